@@ -13,7 +13,7 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::{FromValue, Pairs, read, unexpected};
 
-const PIECE_BYTES: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 4 << 20;
 
 /// One version of an [artifact](crate#artifacts), from [`Client::artifact`].
 #[derive(Clone, Debug)]
@@ -89,8 +89,8 @@ impl Client {
         let draft = self.begin_dedicated(Cmd::new("CAIRN.CREATE").arg(key).uint(len_bytes)).await?;
         let mut offset = 0;
         loop {
-            let mut piece = Vec::with_capacity(PIECE_BYTES.min(len_bytes - offset) as usize);
-            (&mut source).take(PIECE_BYTES).read_to_end(&mut piece).await.map_err(io_error)?;
+            let mut piece = Vec::with_capacity(CHUNK_BYTES.min(len_bytes - offset) as usize);
+            (&mut source).take(CHUNK_BYTES).read_to_end(&mut piece).await.map_err(io_error)?;
             let end = offset + piece.len() as u64;
             if end > len_bytes || piece.is_empty() && end < len_bytes {
                 return Err(Error::Usage(format!("the source does not have {len_bytes} bytes")));
@@ -104,7 +104,7 @@ impl Client {
         }
         let seal = Cmd::new("CAIRN.SEAL").arg(key).flag("NX", if_absent);
         let sealed: Option<()> = self.call_on(&draft.connection, seal).await?;
-        self.idle().put(draft);
+        self.idle_connections().put(draft);
         Ok(sealed.is_some())
     }
 
@@ -127,7 +127,7 @@ impl Artifact {
     pub async fn copy_to(&self, mut sink: impl AsyncWrite + Unpin) -> Result<(), Error> {
         let mut offset = 0;
         while offset < self.len_bytes {
-            let piece = self.read_at(offset, PIECE_BYTES).await?;
+            let piece = self.read_at(offset, CHUNK_BYTES).await?;
             if piece.is_empty() {
                 return unexpected("the rest of an artifact", &Value::Bulk(piece));
             }

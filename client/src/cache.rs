@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::options::Options;
 use crate::reply::{FromValue, read};
 use crate::request::Request;
-use crate::retry::{Attempts, Effect};
+use crate::retry::{Effect, RetryState};
 
 /// Bounds staleness: a partitioned node still answers pings, but sends no invalidations.
 const AGE_MAX: Duration = Duration::from_secs(60);
@@ -47,10 +47,10 @@ impl Cache {
         cmd.unshare();
         let key = cmd.first_key().filter(|_| cmd.spec().is_some_and(|spec| is_cacheable(spec.id)));
         let key = key.ok_or_else(|| Error::Usage(format!("{} cannot be cached", cmd.name())))?;
-        let mut attempts = Attempts::new(self.client.options(), Effect::Read);
+        let mut attempts = RetryState::new(self.client.options(), Effect::Read);
         loop {
             let outcome = self.look_up(key, &cmd).await;
-            if !attempts.again(outcome.as_ref().map(std::slice::from_ref)).await {
+            if !attempts.wait_to_retry(outcome.as_ref().map(std::slice::from_ref)).await {
                 return read(outcome?);
             }
         }
@@ -67,7 +67,7 @@ impl Cache {
     async fn look_up(&self, key: &[u8], cmd: &Cmd) -> Result<Value, Error> {
         let (connection, now) = (self.client.connection().await?, Instant::now());
         let found = connection.with_cache(|store| {
-            store.get(key, cmd.identity(), now).ok_or_else(|| store.ticket(key))
+            store.get(key, cmd.cache_key(), now).ok_or_else(|| store.ticket(key))
         });
         let ticket = match found.ok_or(Error::NotSent)? {
             Ok(reply) => return Ok(reply),
@@ -79,7 +79,7 @@ impl Cache {
         let reply: Value = read(replies.pop().unwrap_or(Value::Null))?;
         let ttl_ms: i64 = read(replies.pop().unwrap_or(Value::Null))?;
         let ttl = u64::try_from(ttl_ms).map_or(AGE_MAX, Duration::from_millis).min(AGE_MAX);
-        connection.with_cache(|store| store.put(ticket, cmd.identity(), &reply, now + ttl));
+        connection.with_cache(|store| store.put(ticket, cmd.cache_key(), &reply, now + ttl));
         Ok(reply)
     }
 }

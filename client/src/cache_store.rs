@@ -10,7 +10,7 @@ const OVERHEAD_BYTES: usize = 192;
 
 #[derive(Debug, Default)]
 pub(crate) struct CacheStore {
-    keys: HashMap<Vec<u8>, Key>,
+    keys: HashMap<Vec<u8>, CachedKey>,
     by_ticket: BTreeMap<u64, Vec<u8>>,
     last_ticket: u64,
     bytes: usize,
@@ -18,7 +18,7 @@ pub(crate) struct CacheStore {
 }
 
 #[derive(Debug)]
-struct Key {
+struct CachedKey {
     ticket: u64,
     bytes: usize,
     replies: HashMap<Vec<u8>, (Value, Instant)>,
@@ -42,7 +42,7 @@ impl CacheStore {
         }
         self.last_ticket += 1;
         let (ticket, bytes) = (self.last_ticket, 2 * key.len() + OVERHEAD_BYTES);
-        self.keys.insert(key.to_vec(), Key { ticket, bytes, replies: HashMap::new() });
+        self.keys.insert(key.to_vec(), CachedKey { ticket, bytes, replies: HashMap::new() });
         self.by_ticket.insert(ticket, key.to_vec());
         self.bytes += bytes;
         self.evict();
@@ -50,7 +50,7 @@ impl CacheStore {
     }
 
     pub(crate) fn put(&mut self, ticket: u64, request: &[u8], reply: &Value, until: Instant) {
-        let cost = |reply: &Value| request.len() + size(reply) + OVERHEAD_BYTES;
+        let cost = |reply: &Value| request.len() + estimated_size(reply) + OVERHEAD_BYTES;
         let added = cost(reply);
         let key = self.by_ticket.get(&ticket).and_then(|key| self.keys.get_mut(key));
         let Some(key) = key.filter(|_| added <= self.bytes_max) else { return };
@@ -88,10 +88,12 @@ impl CacheStore {
     }
 }
 
-fn size(value: &Value) -> usize {
+fn estimated_size(value: &Value) -> usize {
     let inner = match value {
-        Value::Array(items) | Value::Set(items) => items.iter().map(size).sum(),
-        Value::Map(pairs) => pairs.iter().map(|(name, value)| size(name) + size(value)).sum(),
+        Value::Array(items) | Value::Set(items) => items.iter().map(estimated_size).sum(),
+        Value::Map(pairs) => {
+            pairs.iter().map(|(name, value)| estimated_size(name) + estimated_size(value)).sum()
+        }
         other => other.as_bytes().map_or(0, <[u8]>::len),
     };
     size_of::<Value>() + inner
@@ -104,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overtaken_reply_is_not_stored() {
+    fn a_reply_invalidated_in_flight_is_not_cached() {
         for keys in [Value::Null, Value::Array(vec![Value::Bulk(b"k".into())])] {
             let (mut store, now) = (CacheStore::new(4096), Instant::now());
             let ticket = store.ticket(b"k");

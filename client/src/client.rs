@@ -10,20 +10,20 @@ use crate::clock::Clock;
 use crate::cmd::Cmd;
 use crate::connection::Connection;
 use crate::database_id::DatabaseId;
-use crate::dedicated::Idle;
+use crate::dedicated::IdleConnections;
 use crate::error::Error;
 use crate::hosts::Hosts;
 use crate::leaders::Leaders;
 use crate::link::Link;
-use crate::once::{Attempt, Next, Outcome};
+use crate::once::{Attempt, NextAction, Outcome};
 use crate::options::Options;
 use crate::pipeline::Pipeline;
 use crate::reply::{FromValue, read};
 use crate::request::Request;
-use crate::retry::{Attempts, Effect, blames_node};
-use crate::stamps::{Stamp, Stamps};
+use crate::retry::{Effect, RetryState, is_node_error};
+use crate::stamps::{Stamp, StampPool};
 
-const NO_SESSION: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported on a connection that \
+const SESSION_COMMAND_ERROR: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported on a connection that \
     the client may change: use Client::watching, a pipeline, Client::database or Options";
 
 /// A multiplexed connection, shared by all clones. Concurrent requests are pipelined and answered
@@ -39,19 +39,19 @@ const NO_SESSION: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported
 /// for the others.
 #[derive(Clone, Debug)]
 pub struct Client {
-    shared: Arc<Shared>,
+    shared: Arc<ClientInner>,
     /// `None` is the database that the connections have selected.
     pub(crate) database: Option<DatabaseId>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ClientInner {
     hosts: Arc<Hosts>,
     link: Link,
     leaders: Option<Leaders>,
     /// Idle dedicated connections, for blocking requests.
-    idle: Idle,
-    stamps: Stamps,
+    idle: IdleConnections,
+    stamps: StampPool,
 }
 
 impl Client {
@@ -80,12 +80,12 @@ impl Client {
             if hosts.options.route_to_leaders { Some(Leaders::start(&hosts).await?) } else { None };
         Ok(Self {
             database: None,
-            shared: Arc::new(Shared {
+            shared: Arc::new(ClientInner {
                 hosts,
                 link,
                 leaders,
-                idle: Idle::default(),
-                stamps: Stamps::default(),
+                idle: IdleConnections::default(),
+                stamps: StampPool::default(),
             }),
         })
     }
@@ -109,30 +109,30 @@ impl Client {
     /// Sends a request, retrying until it is answered or can no longer be retried.
     pub(crate) async fn send(&self, request: Arc<Request>) -> Outcome {
         if request.effect == Effect::Session && self.options().has_failover() {
-            return Err(Error::Usage(NO_SESSION.into()));
+            return Err(Error::Usage(SESSION_COMMAND_ERROR.into()));
         }
         match self.attempt_anywhere(&request).await {
-            Attempt { next: Next::Answer, outcome, .. } => outcome,
+            Attempt { next: NextAction::Answer, outcome, .. } => outcome,
             failed => Box::pin(self.retry(request, failed)).await,
         }
     }
 
     /// Runs the retry loop after a first attempt.
     pub(crate) async fn retry(&self, request: Arc<Request>, mut last: Attempt) -> Outcome {
-        let mut attempts = Attempts::new(self.options(), request.effect);
+        let mut attempts = RetryState::new(self.options(), request.effect);
         let mut in_doubt = None;
-        while last.next != Next::Answer {
-            let goes_on =
-                last.next != Next::GiveUp && attempts.back_off(last.outcome.as_ref().err()).await;
+        while last.next != NextAction::Answer {
+            let goes_on = last.next != NextAction::GiveUp
+                && attempts.back_off(last.outcome.as_ref().err()).await;
             match last.next {
-                Next::Repeat if goes_on => in_doubt = Some(last),
+                NextAction::Repeat if goes_on => in_doubt = Some(last),
                 _ if goes_on => {}
-                Next::Repeat => break,
+                NextAction::Repeat => break,
                 _ => return in_doubt.unwrap_or(last).outcome,
             }
             last = match &in_doubt {
                 Some(Attempt { stamp, .. }) => {
-                    Attempt::repetition(&request, *stamp, self.repeat(&request, *stamp).await)
+                    Attempt::retry(&request, *stamp, self.resend_in_doubt(&request, *stamp).await)
                 }
                 None => self.attempt_anywhere(&request).await,
             };
@@ -149,22 +149,24 @@ impl Client {
 
     /// Sends a request, with a new stamp if possible. No earlier attempt may be in doubt.
     pub(crate) async fn attempt(&self, connection: &Connection, request: &Arc<Request>) -> Attempt {
-        let is_wanted = connection.knows_stamps() && request.wants_stamp();
+        let is_wanted = connection.supports_stamps() && request.wants_stamp();
         let stamp = is_wanted.then(|| self.shared.stamps.take(connection.time_us()?)).flatten();
         let outcome = self.send_on(connection, request.clone(), stamp).await;
         let attempt = Attempt::first(request, stamp, outcome);
         match (attempt.next, stamp, &attempt.outcome) {
-            (Next::DropStamp, ..) => _ = connection.with_clock(Clock::forget),
-            (Next::Answer | Next::Retry, Some(stamp), Ok(_)) => self.shared.stamps.put(stamp),
+            (NextAction::DropStamp, ..) => _ = connection.with_clock(Clock::invalidate),
+            (NextAction::Answer | NextAction::Retry, Some(stamp), Ok(_)) => {
+                self.shared.stamps.put(stamp)
+            }
             _ => {}
         }
         attempt
     }
 
-    async fn repeat(&self, request: &Arc<Request>, stamp: Option<Stamp>) -> Outcome {
+    async fn resend_in_doubt(&self, request: &Arc<Request>, stamp: Option<Stamp>) -> Outcome {
         let connection = self.connection_for(request).await?;
         // Such a server would reject the prefixed EXEC and keep queueing all callers' commands.
-        if !connection.knows_stamps() {
+        if !connection.supports_stamps() {
             return Err(Error::Usage("the server does not know CAIRN.ONCE".into()));
         }
         self.send_on(&connection, request.clone(), stamp).await
@@ -195,18 +197,18 @@ impl Client {
         }?;
         for reply in &replies {
             self.check_prefix(reply)?;
-            self.leave_if_blamed(connection, reply);
+            self.fail_over_on_node_error(connection, reply);
         }
         Ok(replies)
     }
 
     /// Retires the connection if the reply is a node-specific error, which another node may not
     /// return.
-    pub(crate) fn leave_if_blamed(&self, connection: &Connection, reply: &Value) {
-        if blames_node(reply) && self.options().has_failover() && connection.is_usable() {
+    pub(crate) fn fail_over_on_node_error(&self, connection: &Connection, reply: &Value) {
+        if is_node_error(reply) && self.options().has_failover() && connection.is_usable() {
             let address = self.hosts().address(connection.host);
             tracing::warn!(address, "leaving a node that cannot serve");
-            self.hosts().leave(connection.host);
+            self.hosts().deprioritize(connection.host);
             connection.retire();
         }
     }
@@ -219,7 +221,7 @@ impl Client {
         &self.shared.hosts
     }
 
-    pub(crate) fn idle(&self) -> &Idle {
+    pub(crate) fn idle_connections(&self) -> &IdleConnections {
         &self.shared.idle
     }
 
@@ -227,7 +229,7 @@ impl Client {
     /// enabled.
     fn leader_for(&self, request: &Request) -> Option<Connection> {
         let leaders = self.shared.leaders.as_ref()?;
-        let key = request.callers_cmds().iter().find_map(Cmd::first_key)?;
+        let key = request.user_cmds().iter().find_map(Cmd::first_key)?;
         leaders.connection(
             request.database.clone().unwrap_or_else(|| self.options().selected()).unit(key)?,
         )

@@ -7,10 +7,10 @@ use cairn_protocol::error::code_of;
 use cairn_protocol::resp::Value;
 
 /// Refresh interval, because clocks drift and get adjusted.
-const REFRESH: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Refresh interval while `CAIRN.ONCE` is unavailable, as it briefly is during startup or an
 /// upgrade.
-const REFRESH_UNKNOWN: Duration = Duration::from_secs(1);
+const UNAVAILABLE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A slower reply may have been queued behind others, so its time is stale.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -43,7 +43,8 @@ impl Clock {
     /// Returns whether a refresh is due. If so, the caller queries the node and passes the reply to
     /// [`Clock::set`].
     pub(crate) fn begin_refresh(&mut self, now: Instant) -> bool {
-        let period = if self.reading.is_some() { REFRESH } else { REFRESH_UNKNOWN };
+        let period =
+            if self.reading.is_some() { REFRESH_INTERVAL } else { UNAVAILABLE_REFRESH_INTERVAL };
         if now - self.asked < period || mem::replace(&mut self.is_asking, true) {
             return false;
         }
@@ -61,7 +62,7 @@ impl Clock {
     }
 
     /// Discards the reading, so that writes are sent without `CAIRN.ONCE` until the next refresh.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.reading = None;
     }
 }
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_is_learnt_again_but_not_from_a_slow_reply() {
+    fn refresh_ignores_slow_replies() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(Clock::new(&Value::Error("ERR unknown command 'x'".into()), start).is_none());

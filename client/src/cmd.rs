@@ -92,7 +92,7 @@ impl Cmd {
     }
 
     /// Returns bytes that uniquely identify the request. Call [`Cmd::unshare`] first.
-    pub(crate) fn identity(&self) -> &[u8] {
+    pub(crate) fn cache_key(&self) -> &[u8] {
         &self.body
     }
 

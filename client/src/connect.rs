@@ -30,11 +30,11 @@ pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket
     if address.starts_with('/') && options.tls.is_some() {
         return Err(Error::Usage("TLS over a Unix socket is not supported".into()));
     }
-    establish_by(open(address, options), address, options).await
+    establish_with(open(address, options), address, options).await
 }
 
 /// Like [`establish`], but the caller opens the socket.
-pub(crate) async fn establish_by(
+pub(crate) async fn establish_with(
     opening: impl Future<Output = io::Result<Socket>>,
     address: &str,
     options: &Options,
@@ -45,7 +45,7 @@ pub(crate) async fn establish_by(
     };
     let connecting = async {
         let mut socket = opening.await.map_err(failed)?;
-        match handshake::introduce(&mut socket, options).await {
+        match handshake::perform_handshake(&mut socket, options).await {
             Ok(()) => Ok(socket),
             // No user request has been sent yet.
             Err(Error::ConnectionLost(source)) => {
@@ -68,7 +68,7 @@ pub(crate) async fn open(address: &str, options: &Options) -> io::Result<Socket>
         return Ok(Socket::new(stream.into_split(), options.limits));
     }
     let stream = TcpStream::connect(address).await?;
-    prepare(&stream)?;
+    configure_tcp(&stream)?;
     let Some(tls) = &options.tls else {
         return Ok(Socket::new(stream.into_split(), options.limits));
     };
@@ -79,7 +79,7 @@ pub(crate) async fn open(address: &str, options: &Options) -> io::Result<Socket>
 
 /// Enables `TCP_NODELAY` and keepalive. A subscribed or blocked client may receive nothing for
 /// hours, and only keepalive distinguishes a quiet server from a dead host.
-fn prepare(stream: &TcpStream) -> io::Result<()> {
+fn configure_tcp(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_AFTER)

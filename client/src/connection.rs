@@ -15,8 +15,8 @@ use crate::cache_store::CacheStore;
 use crate::clock::Clock;
 use crate::cmd::Cmd;
 use crate::database_id::DatabaseId;
-use crate::error::{Error, lost};
-use crate::heartbeat::silence;
+use crate::error::{Error, connection_lost};
+use crate::heartbeat::wait_until_unresponsive;
 use crate::hosts::Hosts;
 use crate::incoming::Incoming;
 use crate::inflight::{Inflight, Received};
@@ -27,7 +27,7 @@ use crate::stamps::Stamp;
 
 /// Commands are coalesced in a buffer up to this size. One that does not fit is written without a
 /// copy.
-const WRITE_BYTES: usize = 64 << 10;
+const WRITE_BUFFER_BYTES: usize = 64 << 10;
 
 /// A handle to a connection; the connection closes when the last one is dropped.
 #[derive(Clone)]
@@ -41,7 +41,7 @@ struct Handle {
     submit: mpsc::UnboundedSender<Submission>,
     /// `None` if the connection cannot use `CAIRN.ONCE`.
     clock: Option<Mutex<Clock>>,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionShared>,
 }
 
 struct Submission {
@@ -52,7 +52,7 @@ struct Submission {
 }
 
 /// State shared by the callers and the connection task.
-struct Shared {
+struct ConnectionShared {
     /// Backpressure: bounds the queued and in-flight commands, so the channel can be unbounded.
     /// Permits are released with the reply, even if the caller has cancelled.
     room: Semaphore,
@@ -60,10 +60,10 @@ struct Shared {
     is_usable: AtomicBool,
     /// Number of requests completed by the last socket read.
     answered: AtomicUsize,
-    state: Mutex<State>,
+    state: Mutex<ConnectionState>,
 }
 
-struct State {
+struct ConnectionState {
     inflight: Inflight<oneshot::Sender<Outcome>>,
     /// Dropped when the connection closes, because invalidations stop then.
     cache: Option<CacheStore>,
@@ -81,12 +81,12 @@ impl Connection {
     /// Spawns the connection task for a socket. Must be called within a tokio runtime.
     pub(crate) fn start(mut socket: Socket, capacity: usize) -> Self {
         let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConnectionShared {
             room: Semaphore::new(capacity),
             capacity,
             is_usable: AtomicBool::new(true),
             answered: AtomicUsize::new(0),
-            state: Mutex::new(State { inflight: Inflight::new(), cache: None }),
+            state: Mutex::new(ConnectionState { inflight: Inflight::new(), cache: None }),
         });
         let (submit, submissions) = mpsc::unbounded_channel();
         let (host, clock) = (socket.host, socket.clock.take().map(Mutex::new));
@@ -110,7 +110,7 @@ impl Connection {
     }
 
     /// Whether the server supports `CAIRN.ONCE`.
-    pub(crate) fn knows_stamps(&self) -> bool {
+    pub(crate) fn supports_stamps(&self) -> bool {
         self.handle.clock.is_some()
     }
 
@@ -126,7 +126,7 @@ impl Connection {
             // Refresh in the background: waiting here would reorder this request after later ones.
             let connection = self.clone();
             tokio::spawn(async move {
-                let reply = connection.ask(&Cmd::new("CAIRN.ONCE")).await.ok()?;
+                let reply = connection.call(&Cmd::new("CAIRN.ONCE")).await.ok()?;
                 connection.with_clock(|clock| clock.set(&reply, Instant::now()))
             });
         }
@@ -134,12 +134,12 @@ impl Connection {
     }
 
     /// Sends one request.
-    pub(crate) async fn ask(&self, cmd: &Cmd) -> Result<Value, Error> {
-        self.ask_in(None, cmd.clone()).await
+    pub(crate) async fn call(&self, cmd: &Cmd) -> Result<Value, Error> {
+        self.call_in(None, cmd.clone()).await
     }
 
     /// Sends one request for `database`.
-    pub(crate) async fn ask_in(
+    pub(crate) async fn call_in(
         &self,
         database: Option<DatabaseId>,
         cmd: Cmd,
@@ -174,10 +174,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 async fn run(
     socket: Socket,
     mut submissions: mpsc::UnboundedReceiver<Submission>,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionShared>,
 ) {
     // A separate task keeps the heartbeat's lock off the request path.
-    let mut silent = tokio::spawn(silence(socket.heartbeat));
+    let mut silent = tokio::spawn(wait_until_unresponsive(socket.heartbeat));
     let ended = tokio::select! {
         biased;
         Ok(error) = &mut silent => Err(error),
@@ -202,7 +202,7 @@ async fn run(
 async fn write_requests(
     mut writer: Writer,
     submissions: &mut mpsc::UnboundedReceiver<Submission>,
-    shared: &Shared,
+    shared: &ConnectionShared,
 ) -> Result<(), Error> {
     let mut buf = Vec::new();
     while let Some(first) = submissions.recv().await {
@@ -217,7 +217,7 @@ async fn write_requests(
             lock(&shared.state).inflight.expect(request.cmds().len(), reply);
             for (at, cmd) in request.cmds().iter().enumerate() {
                 request.encode_head(at, stamp.as_ref(), &mut buf);
-                if buf.len() + cmd.body().remaining() < WRITE_BYTES {
+                if buf.len() + cmd.body().remaining() < WRITE_BUFFER_BYTES {
                     buf.put(cmd.body());
                 } else {
                     write(&mut writer, buf.chain(cmd.body())).await?;
@@ -232,7 +232,10 @@ async fn write_requests(
     Ok(())
 }
 
-async fn read_replies(mut incoming: Incoming, shared: &Shared) -> Result<Infallible, Error> {
+async fn read_replies(
+    mut incoming: Incoming,
+    shared: &ConnectionShared,
+) -> Result<Infallible, Error> {
     loop {
         deliver(&mut incoming, shared)?;
         incoming.fill().await?;
@@ -240,7 +243,7 @@ async fn read_replies(mut incoming: Incoming, shared: &Shared) -> Result<Infalli
 }
 
 /// Dispatches all complete replies to their callers.
-fn deliver(incoming: &mut Incoming, shared: &Shared) -> Result<(), Error> {
+fn deliver(incoming: &mut Incoming, shared: &ConnectionShared) -> Result<(), Error> {
     let (mut state, mut answered, mut permits) = (lock(&shared.state), 0, 0);
     while let Some(value) = incoming.decode().map_err(Error::Protocol)? {
         if let (Value::Push(push), Some(cache)) = (&value, &mut state.cache) {
@@ -255,7 +258,7 @@ fn deliver(incoming: &mut Incoming, shared: &Shared) -> Result<(), Error> {
             Received::Partial | Received::Pushed => {}
             Received::Unasked => {
                 let why = "the server sent a reply that nobody asked for";
-                return Err(lost(io::Error::new(io::ErrorKind::InvalidData, why)));
+                return Err(connection_lost(io::Error::new(io::ErrorKind::InvalidData, why)));
             }
         }
     }

@@ -17,7 +17,7 @@ impl Client {
     /// Only Cairn supports it. With another server the handle's commands fail with [`Error::Usage`].
     #[must_use]
     pub fn database(&self, id: impl Into<DatabaseId>) -> Self {
-        let (mut handle, id) = (self.clone(), id.into().seen_from(|| self.database_id()));
+        let (mut handle, id) = (self.clone(), id.into().resolve_relative(|| self.database_id()));
         handle.database = (id != self.options().selected()).then_some(id);
         handle
     }

@@ -36,7 +36,7 @@ impl DatabaseId {
     }
 
     /// Resolves a relative name such as `/run1` against the family of `current`.
-    pub(crate) fn seen_from(self, current: impl FnOnce() -> Self) -> Self {
+    pub(crate) fn resolve_relative(self, current: impl FnOnce() -> Self) -> Self {
         match &self {
             Self::Name(branch) if branch.starts_with('/') => match current() {
                 Self::Number(number) => format!("{number}{branch}").into(),

@@ -19,35 +19,35 @@ use crate::cmd::Cmd;
 use crate::connection::Connection;
 use crate::error::{Action, Error};
 use crate::reply::{FromValue, read};
-use crate::retry::{Attempts, Effect};
+use crate::retry::{Effect, RetryState};
 
 /// Idle timeout. Checked whenever a connection is taken or returned.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum attempts to unblock or to put an element back. With the maximum backoff below, they
 /// outlast a leader election.
-const TRIES: usize = 50;
-const PAUSE: Duration = Duration::from_millis(100);
+const ATTEMPTS_MAX: usize = 50;
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// Builds the command that undoes a request from its reply, or `None` if there is nothing to undo.
 pub(crate) type Undo = fn(Value) -> Option<Cmd>;
 
 /// Pool of idle connections, most recently used last.
 #[derive(Debug, Default)]
-pub(crate) struct Idle(Mutex<Vec<(Dedicated, Instant)>>);
+pub(crate) struct IdleConnections(Mutex<Vec<(DedicatedConnection, Instant)>>);
 
-impl Idle {
-    fn take(&self) -> Option<Dedicated> {
-        self.current().pop().map(|(dedicated, _)| dedicated)
+impl IdleConnections {
+    fn take(&self) -> Option<DedicatedConnection> {
+        self.lock_and_prune().pop().map(|(dedicated, _)| dedicated)
     }
 
-    pub(crate) fn put(&self, dedicated: Dedicated) {
-        self.current().push((dedicated, Instant::now()));
+    pub(crate) fn put(&self, dedicated: DedicatedConnection) {
+        self.lock_and_prune().push((dedicated, Instant::now()));
     }
 
-    fn current(&self) -> MutexGuard<'_, Vec<(Dedicated, Instant)>> {
+    fn lock_and_prune(&self) -> MutexGuard<'_, Vec<(DedicatedConnection, Instant)>> {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|(dedicated, since)| {
-            dedicated.connection.is_usable() && since.elapsed() < IDLE_MAX
+            dedicated.connection.is_usable() && since.elapsed() < IDLE_TIMEOUT
         });
         idle
     }
@@ -55,7 +55,7 @@ impl Idle {
 
 /// A connection for one request at a time.
 #[derive(Debug)]
-pub(crate) struct Dedicated {
+pub(crate) struct DedicatedConnection {
     pub(crate) connection: Connection,
     /// `None` if the server does not report it.
     identity: Option<Identity>,
@@ -69,10 +69,10 @@ struct Identity {
     id: i64,
 }
 
-impl Dedicated {
+impl DedicatedConnection {
     async fn open(client: &Client) -> Result<Self, Error> {
         let connection = Connection::open(client.hosts()).await?;
-        let id = connection.ask(&Cmd::new("CLIENT ID")).await.and_then(read::<i64>);
+        let id = connection.call(&Cmd::new("CLIENT ID")).await.and_then(read::<i64>);
         let identity = match (id, run_id(&connection).await) {
             (Ok(id), Some(server)) => Some(Identity { server, id }),
             _ => None,
@@ -86,7 +86,7 @@ impl Dedicated {
     /// # Errors
     /// The server is unreachable or does not unblock the request. Closing the connection then ends
     /// the wait.
-    async fn end(
+    async fn unblock(
         &self,
         client: &Client,
         mut reply: Pin<&mut impl Future<Output = Result<Value, Error>>>,
@@ -103,12 +103,12 @@ impl Dedicated {
         // CLIENT UNBLOCK may arrive before the request and have no effect, so retry it. Await each
         // reply: a late one must not unblock the next user of the connection.
         let mut pause = Duration::from_millis(1);
-        for _ in 0..TRIES {
-            read::<i64>(shared.ask(&unblock).await?)?;
+        for _ in 0..ATTEMPTS_MAX {
+            read::<i64>(shared.call(&unblock).await?)?;
             if let Ok(reply) = timeout(pause, &mut reply).await {
                 return reply;
             }
-            pause = (pause * 2).min(PAUSE);
+            pause = (pause * 2).min(BACKOFF_MAX);
         }
         Err(Error::Timeout)
     }
@@ -116,7 +116,7 @@ impl Dedicated {
 
 /// Returns the server's `run_id`, which identifies the process.
 async fn run_id(connection: &Connection) -> Option<String> {
-    let info = connection.ask(&Cmd::new("INFO server")).await.and_then(read::<String>).ok()?;
+    let info = connection.call(&Cmd::new("INFO server")).await.and_then(read::<String>).ok()?;
     info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned)
 }
 
@@ -129,12 +129,12 @@ impl Client {
         limit: Option<Duration>,
         undo: Undo,
     ) -> Result<T, Error> {
-        let mut attempts = Attempts::new(self.options(), Effect::of(&cmd));
+        let mut attempts = RetryState::new(self.options(), Effect::of(&cmd));
         let span = debug_span!("command", command = cmd.name());
         let calling = async {
             loop {
-                let outcome = self.wait_once(cmd.clone(), limit, undo).await;
-                if !attempts.again(outcome.as_ref().map(std::slice::from_ref)).await {
+                let outcome = self.call_dedicated_once(cmd.clone(), limit, undo).await;
+                if !attempts.wait_to_retry(outcome.as_ref().map(std::slice::from_ref)).await {
                     return outcome;
                 }
             }
@@ -146,21 +146,21 @@ impl Client {
 
     /// Takes a connection and sends a command whose effect is scoped to that connection, so retries
     /// are safe.
-    pub(crate) async fn begin_dedicated(&self, cmd: Cmd) -> Result<Dedicated, Error> {
-        let mut attempts = Attempts::new(self.options(), Effect::Read);
+    pub(crate) async fn begin_dedicated(&self, cmd: Cmd) -> Result<DedicatedConnection, Error> {
+        let mut attempts = RetryState::new(self.options(), Effect::Read);
         loop {
             let beginning = async {
                 let dedicated = take_or_open(self).await?;
                 self.call_on(&dedicated.connection, cmd.clone()).await.map(|()| dedicated)
             };
             match beginning.await {
-                Err(error) if attempts.again(Err(&error)).await => {}
+                Err(error) if attempts.wait_to_retry(Err(&error)).await => {}
                 outcome => return outcome,
             }
         }
     }
 
-    async fn wait_once(
+    async fn call_dedicated_once(
         &self,
         cmd: Cmd,
         limit: Option<Duration>,
@@ -185,69 +185,69 @@ async fn request(
     client: Client,
     cmd: Cmd,
     undo: Undo,
-    mut answer: oneshot::Sender<Result<Delivery, Error>>,
+    mut answer: oneshot::Sender<Result<ReplyGuard, Error>>,
 ) {
     // Keep connecting even if the caller cancels, so that the next caller skips an unresponsive
     // host.
     let dedicated = match take_or_open(&client).await {
-        Ok(dedicated) if answer.is_closed() => return client.idle().put(dedicated),
+        Ok(dedicated) if answer.is_closed() => return client.idle_connections().put(dedicated),
         Ok(dedicated) => dedicated,
         Err(error) => return drop(answer.send(Err(error))),
     };
     let outcome = {
-        let mut reply = pin!(dedicated.connection.ask_in(client.database.clone(), cmd));
+        let mut reply = pin!(dedicated.connection.call_in(client.database.clone(), cmd));
         tokio::select! {
             biased;
             outcome = &mut reply => outcome,
-            () = answer.closed() => dedicated.end(&client, reply).await,
+            () = answer.closed() => dedicated.unblock(&client, reply).await,
         }
     };
     if let Ok(reply) = &outcome {
-        client.leave_if_blamed(&dedicated.connection, reply);
-        client.idle().put(dedicated);
+        client.fail_over_on_node_error(&dedicated.connection, reply);
+        client.idle_connections().put(dedicated);
     }
     let runtime = Handle::current();
-    let outcome = outcome.map(|reply| Delivery { reply: Some(reply), undo, client, runtime });
+    let outcome = outcome.map(|reply| ReplyGuard { reply: Some(reply), undo, client, runtime });
     // If the caller has cancelled, the reply is dropped here, which undoes the request.
     drop(answer.send(outcome));
 }
 
-async fn take_or_open(client: &Client) -> Result<Dedicated, Error> {
-    match client.idle().take() {
+async fn take_or_open(client: &Client) -> Result<DedicatedConnection, Error> {
+    match client.idle_connections().take() {
         Some(dedicated) => Ok(dedicated),
-        None => Dedicated::open(client).await,
+        None => DedicatedConnection::open(client).await,
     }
 }
 
 /// A reply that undoes its request if it is dropped before the caller takes it.
 #[derive(Debug)]
-struct Delivery {
+struct ReplyGuard {
     reply: Option<Value>,
     undo: Undo,
     client: Client,
     runtime: Handle,
 }
 
-impl Delivery {
+impl ReplyGuard {
     fn take(mut self) -> Value {
         self.reply.take().unwrap_or(Value::Null)
     }
 }
 
-impl Drop for Delivery {
+impl Drop for ReplyGuard {
     fn drop(&mut self) {
         if let Some(cmd) = self.reply.take().and_then(self.undo) {
-            self.runtime.spawn(insist(self.client.clone(), cmd));
+            self.runtime.spawn(send_with_retries(self.client.clone(), cmd));
         }
     }
 }
 
 /// Retries a request while it is known not to have been executed.
-async fn insist(client: Client, cmd: Cmd) {
-    let tries = if client.options().retry_for.is_some() { 1 } else { TRIES };
+async fn send_with_retries(client: Client, cmd: Cmd) {
+    let tries = if client.options().retry_for.is_some() { 1 } else { ATTEMPTS_MAX };
     for _ in 0..tries {
         match client.call::<Value>(cmd.clone()).await {
-            Err(error) if error.action() != Action::GiveUp => sleep(PAUSE).await,
+            Err(error) if error.action() != Action::GiveUp => sleep(BACKOFF_MAX).await,
             _ => return,
         }
     }

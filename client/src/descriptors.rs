@@ -14,10 +14,10 @@ use tokio::net::unix::OwnedReadHalf;
 
 use crate::client::Client;
 use crate::cmd::Cmd;
-use crate::connect::establish_by;
+use crate::connect::establish_with;
 use crate::connection::Connection;
 use crate::error::Error;
-use crate::retry::{Attempts, Effect};
+use crate::retry::{Effect, RetryState};
 use crate::socket::Socket;
 
 impl Client {
@@ -30,23 +30,23 @@ impl Client {
         if !self.options().address.starts_with('/') {
             return Err(Error::Usage("Client::open_file needs a unix:// URL".into()));
         }
-        let mut attempts = Attempts::new(self.options(), Effect::Read);
+        let mut attempts = RetryState::new(self.options(), Effect::Read);
         loop {
-            match self.ask_for_file(key.as_ref()).await {
-                Err(error) if attempts.again(Err(&error)).await => {}
+            match self.request_file(key.as_ref()).await {
+                Err(error) if attempts.wait_to_retry(Err(&error)).await => {}
                 outcome => return outcome,
             }
         }
     }
 
-    async fn ask_for_file(&self, key: &[u8]) -> Result<Option<File>, Error> {
+    async fn request_file(&self, key: &[u8]) -> Result<Option<File>, Error> {
         let (options, (files, received)) = (self.options(), mpsc::channel());
         let opening = async {
             let (half, writer) = UnixStream::connect(&options.address).await?.into_split();
             Ok(Socket::new((FileReader { half, files }, writer), options.limits))
         };
         let connection =
-            Connection::start(establish_by(opening, &options.address, options).await?, 1);
+            Connection::start(establish_with(opening, &options.address, options).await?, 1);
         let len: Option<u64> = self.call_on(&connection, Cmd::new("CAIRN.MAP").arg(key)).await?;
         let why = "no descriptor came with the reply: check the limit on open files";
         let file = len.map(|_| received.try_recv()).transpose();

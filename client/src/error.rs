@@ -88,7 +88,7 @@ impl Error {
     }
 }
 
-pub(crate) fn lost(error: io::Error) -> Error {
+pub(crate) fn connection_lost(error: io::Error) -> Error {
     Error::ConnectionLost(Arc::new(error))
 }
 
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_say_what_to_do() {
+    fn errors_map_to_actions() {
         let redirect = |ask| Action::Redirect { address: "10.0.0.1:7379".into(), ask };
         let rows = [
             ("MOVED 3999 10.0.0.1:7379", redirect(false)),

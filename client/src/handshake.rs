@@ -14,9 +14,9 @@ use crate::reply::read;
 use crate::socket::Socket;
 
 /// Performs the handshake. Falls back to RESP2 if the server lacks HELLO or RESP3.
-pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<(), Error> {
-    let refused = match socket.ask(&[hello(options)]).await?.pop() {
-        Some(Value::Error(text)) if is_old(&text) => true,
+pub(crate) async fn perform_handshake(socket: &mut Socket, options: &Options) -> Result<(), Error> {
+    let refused = match socket.round_trip(&[hello(options)]).await?.pop() {
+        Some(Value::Error(text)) if is_resp3_unsupported(&text) => true,
         Some(reply) => {
             read::<Value>(reply)?;
             false
@@ -25,7 +25,7 @@ pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<
     };
     let mut required = Vec::new();
     if refused {
-        required.extend(old_hello(options));
+        required.extend(resp2_handshake(options));
     }
     let database = options.selected();
     if database != DatabaseId::Number(0) {
@@ -46,7 +46,7 @@ pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<
     let wants_time = options.once && options.retry_for.is_some();
     let time = wants_time.then(|| Cmd::new("CAIRN.ONCE"));
     let cmds: Vec<Cmd> = required.into_iter().chain(optional).chain(time).collect();
-    let replies = socket.ask(&cmds).await?;
+    let replies = socket.round_trip(&cmds).await?;
     let time = replies.last().filter(|_| wants_time);
     socket.clock = time.and_then(|reply| Clock::new(reply, Instant::now()));
     replies.into_iter().take(required_count).try_for_each(|reply| read::<Value>(reply).map(drop))
@@ -66,7 +66,7 @@ fn hello(options: &Options) -> Cmd {
     }
 }
 
-fn old_hello(options: &Options) -> impl Iterator<Item = Cmd> {
+fn resp2_handshake(options: &Options) -> impl Iterator<Item = Cmd> {
     let auth = options
         .password
         .as_ref()
@@ -75,6 +75,6 @@ fn old_hello(options: &Options) -> impl Iterator<Item = Cmd> {
     auth.into_iter().chain(name)
 }
 
-fn is_old(text: &str) -> bool {
+fn is_resp3_unsupported(text: &str) -> bool {
     text.starts_with("NOPROTO") || text.to_ascii_lowercase().starts_with("err unknown command")
 }

@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::cmd::Cmd;
 use crate::connect::open;
-use crate::error::{Error, lost};
-use crate::handshake::introduce;
+use crate::error::{Error, connection_lost};
+use crate::handshake::perform_handshake;
 use crate::hosts::Hosts;
 use crate::options::Options;
 use crate::socket::Socket;
@@ -31,9 +31,9 @@ impl Heartbeat {
             let address = hosts.address(host);
             tokio::select! {
                 () = alive.closed() => {}
-                () = ping_until_silent(address, &hosts.options, limit) => {
+                () = ping_until_timeout(address, &hosts.options, limit) => {
                     tracing::warn!(address, "leaving a silent node");
-                    hosts.leave(host);
+                    hosts.deprioritize(host);
                 }
             }
         });
@@ -46,13 +46,13 @@ impl Heartbeat {
 }
 
 /// Waits until the node is unresponsive. Never completes without a heartbeat.
-pub(crate) async fn silence(heartbeat: Option<Arc<Heartbeat>>) -> Error {
+pub(crate) async fn wait_until_unresponsive(heartbeat: Option<Arc<Heartbeat>>) -> Error {
     let Some(heartbeat) = heartbeat else { return std::future::pending().await };
     let _closed = heartbeat.0.clone().changed().await;
-    lost(io::Error::new(io::ErrorKind::TimedOut, "the node is silent"))
+    connection_lost(io::Error::new(io::ErrorKind::TimedOut, "the node is silent"))
 }
 
-async fn ping_until_silent(address: &str, options: &Options, limit: Duration) {
+async fn ping_until_timeout(address: &str, options: &Options, limit: Duration) {
     let mut socket = None;
     while let Ok(answered) = timeout(limit, ping(socket, address, options)).await {
         // A refused connection is not a timeout: a node that is stopping or full still serves its
@@ -65,10 +65,10 @@ async fn ping_until_silent(address: &str, options: &Options, limit: Duration) {
 /// Returns the socket for the next ping.
 async fn ping(socket: Option<Socket>, address: &str, options: &Options) -> Option<Socket> {
     if let Some(mut socket) = socket {
-        return socket.ask(&[Cmd::new("PING")]).await.ok().map(|_| socket);
+        return socket.round_trip(&[Cmd::new("PING")]).await.ok().map(|_| socket);
     }
     let mut socket = open(address, options).await.ok()?;
     // An error reply, such as after a password change, also proves liveness.
-    let _ = introduce(&mut socket, options).await;
+    let _ = perform_handshake(&mut socket, options).await;
     Some(socket)
 }

@@ -48,7 +48,7 @@ impl Hosts {
         let address = self.address(host);
         let mut socket = establish(address, &self.options).await.inspect_err(|error| {
             tracing::debug!(host, %error, "cannot connect");
-            self.leave(host);
+            self.deprioritize(host);
         })?;
         tracing::debug!(address, "connected");
         (socket.host, socket.heartbeat) = (host, self.heartbeat(host));
@@ -56,7 +56,7 @@ impl Hosts {
     }
 
     /// Makes new connections try this host last. Without failover the order is fixed.
-    pub(crate) fn leave(&self, host: usize) {
+    pub(crate) fn deprioritize(&self, host: usize) {
         if self.options.has_failover() {
             // Many connections report the same failure, and only the first report counts.
             let next = (host + 1) % self.count();

@@ -7,12 +7,12 @@ use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::{Limits, Value, ValueDecoder, ValueError};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::error::{Error, lost};
+use crate::error::{Error, connection_lost};
 
 /// Minimum spare buffer capacity for a read.
 const READ_BYTES: usize = 16 << 10;
 /// A bulk reply of at least this size is read directly into the vector returned to the caller.
-const LONG_BYTES: usize = 32 << 10;
+const LARGE_BULK_BYTES: usize = 32 << 10;
 
 pub(crate) struct Incoming {
     reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
@@ -60,17 +60,17 @@ impl Incoming {
         self.taken += taken;
         self.is_within_reply = value.is_none() && (self.is_within_reply || taken > 0);
         if value.is_none() && !self.is_within_reply {
-            self.begin_long();
+            self.begin_large_bulk();
         }
         Ok(value)
     }
 
     /// Takes over an incomplete large string from the decoder, which has validated its length.
-    fn begin_long(&mut self) -> Option<()> {
+    fn begin_large_bulk(&mut self) -> Option<()> {
         let rest = self.buf[self.taken..].strip_prefix(b"$")?;
         let (digits, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'\r')?);
         let begun = rest.strip_prefix(b"\r\n")?;
-        let len = Some(parse_u64(digits)? as usize + 2).filter(|len| *len >= LONG_BYTES)?;
+        let len = Some(parse_u64(digits)? as usize + 2).filter(|len| *len >= LARGE_BULK_BYTES)?;
         let mut bytes = Vec::new();
         bytes.try_reserve_exact(len).ok()?;
         bytes.extend_from_slice(begun);
@@ -91,8 +91,8 @@ impl Incoming {
             Some((bytes, len)) => (*len - bytes.len(), bytes),
             None => (usize::MAX, &mut self.buf),
         };
-        match self.reader.read_buf(&mut into.limit(room)).await.map_err(lost)? {
-            0 => Err(lost(io::ErrorKind::UnexpectedEof.into())),
+        match self.reader.read_buf(&mut into.limit(room)).await.map_err(connection_lost)? {
+            0 => Err(connection_lost(io::ErrorKind::UnexpectedEof.into())),
             _ => Ok(()),
         }
     }
@@ -117,13 +117,15 @@ mod tests {
 
     #[tokio::test]
     #[ignore = "slow"]
-    async fn long_strings_arrive_in_pieces_of_any_size() {
-        let long = Value::Bulk(b"$9\r\n".repeat(LONG_BYTES / 4));
+    async fn large_strings_arrive_in_chunks_of_any_size() {
+        let long = Value::Bulk(b"$9\r\n".repeat(LARGE_BULK_BYTES / 4));
         let values = [long.clone(), Value::Int(1), Value::Array(vec![long.clone(); 2]), long];
         for piece_bytes in [1, 7, 5000, 1 << 20] {
             let (mut bytes, (mut server, client)) = (Vec::new(), tokio::io::duplex(piece_bytes));
             values.iter().for_each(|it| it.encode(&mut Writer::new(&mut bytes, Proto::Resp3)));
-            bytes.extend(format!("${LONG_BYTES}\r\n{}", "x".repeat(LONG_BYTES + 2)).bytes());
+            bytes.extend(
+                format!("${LARGE_BULK_BYTES}\r\n{}", "x".repeat(LARGE_BULK_BYTES + 2)).bytes(),
+            );
             tokio::spawn(async move { server.write_all(&bytes).await });
             let mut incoming = Incoming::new(client, Limits::AUTHENTICATED);
             for value in &values {

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_go_to_who_asked_first() {
+    fn replies_are_matched_in_fifo_order() {
         let mut inflight = Inflight::new();
         inflight.expect(1, 'a');
         inflight.expect(2, 'b');

@@ -11,7 +11,7 @@ use crate::cmd::Cmd;
 use crate::commands::MemberScanOptions;
 use crate::commands::hashes::Field;
 use crate::commands::keys::ScanOptions;
-use crate::commands::streams::{Entry, found};
+use crate::commands::streams::{Entry, entries_by_stream};
 use crate::commands::zsets::Scored;
 use crate::error::Error;
 use crate::reply::List;
@@ -64,7 +64,7 @@ impl<T> fmt::Debug for Items<'_, T> {
 impl Client {
     /// Iterates over all keys with SCAN. A key may be returned more than once.
     pub fn scan_all<'a>(&self, options: ScanOptions<'a>) -> Items<'a, Vec<u8>> {
-        self.scanning(
+        self.scan_stream(
             b"",
             move |client, _, cursor| async move { client.scan(cursor, options).await },
         )
@@ -76,7 +76,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         options: MemberScanOptions<'a>,
     ) -> Items<'a, Field> {
-        self.scanning(key.as_ref(), move |client, key, cursor| async move {
+        self.scan_stream(key.as_ref(), move |client, key, cursor| async move {
             client.hscan(key, cursor, options).await
         })
     }
@@ -87,7 +87,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         options: MemberScanOptions<'a>,
     ) -> Items<'a, Vec<u8>> {
-        self.scanning(key.as_ref(), move |client, key, cursor| async move {
+        self.scan_stream(key.as_ref(), move |client, key, cursor| async move {
             client.sscan(key, cursor, options).await
         })
     }
@@ -98,7 +98,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         options: MemberScanOptions<'a>,
     ) -> Items<'a, Scored> {
-        self.scanning(key.as_ref(), move |client, key, cursor| async move {
+        self.scan_stream(key.as_ref(), move |client, key, cursor| async move {
             client.zscan(key, cursor, options).await
         })
     }
@@ -120,7 +120,7 @@ impl Client {
             let (client, cmd) = (client.clone(), xread.clone().arg(&after));
             async move {
                 let (_, entries) =
-                    found(client.call_blocking(cmd).await?).pop().unwrap_or_default();
+                    entries_by_stream(client.call_blocking(cmd).await?).pop().unwrap_or_default();
                 let next = entries.last().map_or(after, |entry| entry.id.clone());
                 Ok((entries, Some(next)))
             }
@@ -133,7 +133,7 @@ impl Client {
         Ok(last.map_or_else(|| "0".into(), |entry| entry.id))
     }
 
-    fn scanning<'a, T: Send + 'a, F>(
+    fn scan_stream<'a, T: Send + 'a, F>(
         &self,
         key: &[u8],
         scan: impl Fn(Client, Vec<u8>, u64) -> F + Send + 'a,

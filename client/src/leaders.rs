@@ -21,25 +21,25 @@ use crate::hosts::Hosts;
 use crate::link::Link;
 use crate::reply::{FromValue, List, read, unexpected};
 
-const REFRESH: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Leaders {
-    table: Arc<RwLock<Table>>,
+    table: Arc<RwLock<RoutingTable>>,
     /// The tasks end when this is dropped.
     _tasks: JoinSet<()>,
 }
 
 #[derive(Debug)]
-struct Table {
+struct RoutingTable {
     /// Sorted by slot.
-    ranges: Vec<Range>,
+    ranges: Vec<LeaderRange>,
     /// One for each host.
     nodes: Vec<Option<(NodeId, Connection)>>,
 }
 
 #[derive(Debug)]
-struct Range {
+struct LeaderRange {
     slots: RangeInclusive<u16>,
     leader: NodeId,
 }
@@ -49,16 +49,17 @@ impl Leaders {
         // CLUSTER SLOTS waits during an election, so it must not share a connection with commands.
         let link = Link::open(hosts.clone()).await?;
         let first = async {
-            node_of(&link.connection().await?).await?;
+            fetch_node_id(&link.connection().await?).await?;
             ranges(&link).await
         };
         let ranges = match timeout(hosts.options.connect_timeout, first).await {
             Ok(Err(Error::Server(why))) => return Err(unsupported(&why)),
             outcome => outcome.unwrap_or(Err(Error::Timeout))?,
         };
-        let table = Arc::new(RwLock::new(Table { ranges, nodes: vec![None; hosts.count()] }));
+        let table =
+            Arc::new(RwLock::new(RoutingTable { ranges, nodes: vec![None; hosts.count()] }));
         let mut tasks = JoinSet::new();
-        tasks.spawn(follow_ranges(link, table.clone()));
+        tasks.spawn(poll_ranges(link, table.clone()));
         for host in 0..hosts.count() {
             tasks.spawn(stay_connected(hosts.clone(), host, table.clone()));
         }
@@ -74,7 +75,7 @@ impl Leaders {
     }
 }
 
-impl Table {
+impl RoutingTable {
     fn leader(&self, unit: u16) -> Option<NodeId> {
         let range = match &self.ranges[..] {
             // Databases 1 to 15 have no slot, but a single shard owns them too.
@@ -85,7 +86,7 @@ impl Table {
     }
 }
 
-impl Range {
+impl LeaderRange {
     /// Reads `[first, last, [host, port, id], ...]`. An id begins with the node's number.
     fn parse(value: &Value) -> Option<Self> {
         let Value::Array(parts) = value else { return None };
@@ -98,18 +99,18 @@ impl Range {
     }
 }
 
-impl FromValue for Range {
+impl FromValue for LeaderRange {
     fn from_value(value: Value) -> Result<Self, Error> {
         Self::parse(&value).map_or_else(|| unexpected("a range of slots", &value), Ok)
     }
 }
 
-async fn ranges(link: &Link) -> Result<Vec<Range>, Error> {
-    read(link.connection().await?.ask(&Cmd::new("CLUSTER SLOTS")).await?).map(|List(all)| all)
+async fn ranges(link: &Link) -> Result<Vec<LeaderRange>, Error> {
+    read(link.connection().await?.call(&Cmd::new("CLUSTER SLOTS")).await?).map(|List(all)| all)
 }
 
-async fn node_of(connection: &Connection) -> Result<NodeId, Error> {
-    let info: String = read(connection.ask(&Cmd::new("INFO replication")).await?)?;
+async fn fetch_node_id(connection: &Connection) -> Result<NodeId, Error> {
+    let info: String = read(connection.call(&Cmd::new("INFO replication")).await?)?;
     let number = info.lines().find_map(|line| line.strip_prefix("raft_node:")?.parse().ok());
     number.map(NodeId).ok_or_else(|| unsupported("the server is no member of one"))
 }
@@ -120,27 +121,27 @@ fn unsupported(why: &str) -> Error {
     ))
 }
 
-async fn follow_ranges(link: Link, table: Arc<RwLock<Table>>) {
+async fn poll_ranges(link: Link, table: Arc<RwLock<RoutingTable>>) {
     loop {
-        sleep(REFRESH).await;
+        sleep(REFRESH_INTERVAL).await;
         let ranges = ranges(&link).await.unwrap_or_default();
         table.write().unwrap_or_else(PoisonError::into_inner).ranges = ranges;
     }
 }
 
 /// Runs as one task per host, so that an unresponsive host does not delay the others.
-async fn stay_connected(hosts: Arc<Hosts>, host: usize, table: Arc<RwLock<Table>>) {
+async fn stay_connected(hosts: Arc<Hosts>, host: usize, table: Arc<RwLock<RoutingTable>>) {
     let mut known: Option<(NodeId, Connection)> = None;
     loop {
         if !known.as_ref().is_some_and(|(_, connection)| connection.is_usable()) {
             known = identify(&hosts, host).await.ok();
             table.write().unwrap_or_else(PoisonError::into_inner).nodes[host] = known.clone();
         }
-        sleep(REFRESH).await;
+        sleep(REFRESH_INTERVAL).await;
     }
 }
 
 async fn identify(hosts: &Arc<Hosts>, host: usize) -> Result<(NodeId, Connection), Error> {
     let connection = Connection::start(hosts.connect_to(host).await?, hosts.options.queue_capacity);
-    Ok((node_of(&connection).await?, connection))
+    Ok((fetch_node_id(&connection).await?, connection))
 }

@@ -15,11 +15,11 @@ pub(crate) struct Link {
     hosts: Arc<Hosts>,
     current: RwLock<Connection>,
     /// The lock is fair, so callers that wait for a connection keep their order.
-    replacement: Mutex<Replacement>,
+    replacement: Mutex<ReconnectState>,
 }
 
 #[derive(Debug, Default)]
-struct Replacement {
+struct ReconnectState {
     /// Connecting runs in a task, or callers with short timeouts would never get past an
     /// unresponsive host.
     task: Option<JoinHandle<(Instant, Result<Connection, Error>)>>,
@@ -38,7 +38,7 @@ impl Link {
         match self.usable() {
             Some(current) => Ok(current),
             // The box keeps the futures of all requests small.
-            None => Box::pin(self.replace()).await,
+            None => Box::pin(self.reconnect()).await,
         }
     }
 
@@ -47,7 +47,7 @@ impl Link {
         current.is_usable().then(|| current.clone())
     }
 
-    async fn replace(&self) -> Result<Connection, Error> {
+    async fn reconnect(&self) -> Result<Connection, Error> {
         let arrived = Instant::now();
         let mut replacement = self.replacement.lock().await;
         loop {

@@ -8,13 +8,13 @@ use cairn_protocol::resp::Value;
 
 use crate::error::Error;
 use crate::request::Request;
-use crate::retry::{is_refusal, may_repeat};
+use crate::retry::{is_transient_error, may_retry};
 use crate::stamps::Stamp;
 
 pub(crate) type Outcome = Result<Vec<Value>, Error>;
 
 /// Permanent errors that a node may return for a retry instead of the original reply.
-const FINAL_REFUSALS: [&str; 10] = [
+const PERMANENT_ERROR_CODES: [&str; 10] = [
     "NOREPLY",
     "TOOLATE",
     "MISCONF",
@@ -32,7 +32,7 @@ const FINAL_REFUSALS: [&str; 10] = [
 pub(crate) struct Attempt {
     pub(crate) stamp: Option<Stamp>,
     pub(crate) outcome: Outcome,
-    pub(crate) next: Next,
+    pub(crate) next: NextAction,
 }
 
 impl Attempt {
@@ -42,14 +42,14 @@ impl Attempt {
     }
 
     /// Classifies the retry of an in-doubt attempt.
-    pub(crate) fn repetition(request: &Request, stamp: Option<Stamp>, outcome: Outcome) -> Self {
-        Self { next: after_repetition(request, &outcome), stamp, outcome }
+    pub(crate) fn retry(request: &Request, stamp: Option<Stamp>, outcome: Outcome) -> Self {
+        Self { next: after_retry(request, &outcome), stamp, outcome }
     }
 }
 
 /// The next step after an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum NextAction {
     /// The caller gets this outcome.
     Answer,
     /// The caller gets the outcome of the attempt in doubt.
@@ -62,41 +62,50 @@ pub(crate) enum Next {
     DropStamp,
 }
 
-fn after_first(request: &Request, is_stamped: bool, outcome: &Outcome) -> Next {
+fn after_first(request: &Request, is_stamped: bool, outcome: &Outcome) -> NextAction {
     match outcome {
         Ok(replies) if !replies.iter().any(|reply| matches!(reply, Value::Error(_))) => {
-            Next::Answer
+            NextAction::Answer
         }
-        _ if may_repeat(request.effect, request.is_transaction, outcome.as_deref()) => Next::Retry,
-        Err(Error::ConnectionLost(_)) if is_stamped => Next::Repeat,
+        _ if may_retry(request.effect, request.is_transaction, outcome.as_deref()) => {
+            NextAction::Retry
+        }
+        Err(Error::ConnectionLost(_)) if is_stamped => NextAction::Repeat,
         Ok(replies) if is_stamped => {
             let stamped =
                 || replies.iter().enumerate().filter(|(at, _)| request.carries_stamp(*at));
             if stamped().all(|(_, reply)| refuses_stamp(reply)) {
-                return Next::DropStamp;
+                return NextAction::DropStamp;
             }
             // Preserve order: a rejected command must not be retried if a later write has been
             // executed.
-            let is_in_order = |first| stamped().all(|(at, reply)| at < first || is_refusal(reply));
-            match replies.iter().position(is_refusal) {
-                Some(first) if !request.is_transaction && is_in_order(first) => Next::Repeat,
-                _ => Next::Answer,
+            let is_in_order =
+                |first| stamped().all(|(at, reply)| at < first || is_transient_error(reply));
+            match replies.iter().position(is_transient_error) {
+                Some(first) if !request.is_transaction && is_in_order(first) => NextAction::Repeat,
+                _ => NextAction::Answer,
             }
         }
-        _ => Next::Answer,
+        _ => NextAction::Answer,
     }
 }
 
-fn after_repetition(request: &Request, outcome: &Outcome) -> Next {
+fn after_retry(request: &Request, outcome: &Outcome) -> NextAction {
     match outcome {
-        Ok(replies) if replies.iter().any(|it| is_refusal(it) || has_code(it, &["NOONCE"])) => {
-            Next::Retry
+        Ok(replies)
+            if replies.iter().any(|it| is_transient_error(it) || has_code(it, &["NOONCE"])) =>
+        {
+            NextAction::Retry
         }
-        Ok(replies) if replies.iter().any(|it| has_code(it, &FINAL_REFUSALS)) => Next::GiveUp,
-        Ok(_) | Err(Error::Timeout | Error::Protocol(_)) => Next::Answer,
-        Err(Error::ConnectionLost(_)) => Next::Repeat,
-        Err(error) if may_repeat(request.effect, request.is_transaction, Err(error)) => Next::Retry,
-        Err(_) => Next::GiveUp,
+        Ok(replies) if replies.iter().any(|it| has_code(it, &PERMANENT_ERROR_CODES)) => {
+            NextAction::GiveUp
+        }
+        Ok(_) | Err(Error::Timeout | Error::Protocol(_)) => NextAction::Answer,
+        Err(Error::ConnectionLost(_)) => NextAction::Repeat,
+        Err(error) if may_retry(request.effect, request.is_transaction, Err(error)) => {
+            NextAction::Retry
+        }
+        Err(_) => NextAction::GiveUp,
     }
 }
 

@@ -60,10 +60,10 @@ impl<'a> Pipeline<'a> {
     /// The first error among the replies; the other requests were executed all the same. A tuple of
     /// the wrong length is an [`Error::Usage`], and nothing is sent.
     pub async fn query<T: FromReplies>(self) -> Result<T, Error> {
-        T::from_replies(self.fitting::<T>()?.send(false).await?)
+        T::from_replies(self.check_reply_count::<T>()?.send(false).await?)
     }
 
-    pub(crate) fn fitting<T: FromReplies>(self) -> Result<Self, Error> {
+    pub(crate) fn check_reply_count<T: FromReplies>(self) -> Result<Self, Error> {
         match T::COUNT.filter(|types| *types != self.len()) {
             Some(types) => Err(Error::Usage(format!("{types} types for {} commands", self.len()))),
             None => Ok(self),

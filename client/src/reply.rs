@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_read_as_what_is_wanted() {
+    fn replies_convert_to_the_requested_type() {
         let bulk = |s: &str| Value::Bulk(s.as_bytes().to_vec());
         assert_eq!(read::<Option<Vec<u8>>>(Value::Null).unwrap(), None);
         assert_eq!(read::<Option<String>>(bulk("a")).unwrap(), Some("a".to_owned()));

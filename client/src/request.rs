@@ -62,7 +62,7 @@ impl Request {
     fn new(database: Option<DatabaseId>, cmds: Cmds, is_transaction: bool) -> Arc<Self> {
         let (mut effect, mut writes_end) = (Effect::Read, 0);
         let request = Self { cmds, database, effect, is_transaction, writes_end };
-        for (at, own) in request.callers_cmds().iter().map(Effect::of).enumerate() {
+        for (at, own) in request.user_cmds().iter().map(Effect::of).enumerate() {
             if own != Effect::Read {
                 (effect, writes_end) = (effect.max(own), at + 1);
             }
@@ -78,7 +78,7 @@ impl Request {
     }
 
     /// Returns the commands without the enclosing MULTI and EXEC.
-    pub(crate) fn callers_cmds(&self) -> &[Cmd] {
+    pub(crate) fn user_cmds(&self) -> &[Cmd] {
         match self.cmds() {
             [_, queued @ .., _] if self.is_transaction => queued,
             all => all,
@@ -87,9 +87,9 @@ impl Request {
 
     /// Whether the request writes, and a stamp makes all its writes safe to retry.
     pub(crate) fn wants_stamp(&self) -> bool {
-        let is_covered = |cmd| can_keep_reply(cmd) || Effect::of(cmd) == Effect::Read;
+        let is_covered = |cmd| is_deduplicable(cmd) || Effect::of(cmd) == Effect::Read;
         let fits = self.is_transaction || self.writes_end <= STAMPED_MAX;
-        self.effect != Effect::Read && fits && self.callers_cmds().iter().all(is_covered)
+        self.effect != Effect::Read && fits && self.user_cmds().iter().all(is_covered)
     }
 
     /// Whether this command is prefixed with the stamp. Reads that precede a write are too, since a
@@ -98,7 +98,7 @@ impl Request {
         if self.is_transaction {
             return at + 1 == self.cmds().len();
         }
-        at < self.writes_end && can_keep_reply(&self.cmds()[at])
+        at < self.writes_end && is_deduplicable(&self.cmds()[at])
     }
 
     /// Appends the bytes that go before a command's [`Cmd::body`].
@@ -119,7 +119,7 @@ impl Request {
 }
 
 /// Only shards record replies for deduplication, and not those of blocking commands.
-fn can_keep_reply(cmd: &Cmd) -> bool {
+fn is_deduplicable(cmd: &Cmd) -> bool {
     let Some(spec) = cmd.spec() else { return false };
     let waits = reads_streams(spec.id) && cmd.words().any(|it| it.eq_ignore_ascii_case(b"BLOCK"));
     !waits && !matches!(spec.answered_by, AnsweredBy::Server | AnsweredBy::Attempt)
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stamp_stands_before_writes_and_the_reads_ahead_of_them() {
+    fn writes_and_preceding_reads_are_stamped() {
         let rows: [(_, _, &[usize]); 8] = [
             (false, "GET k", &[]),
             (false, "GET k,PING,EVAL s 0,GET k", &[0, 2]),

@@ -13,8 +13,8 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::options::Options;
 
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// A request's effect on the server. For a pipeline, the maximum over its commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,22 +52,22 @@ impl Effect {
 
 /// Retry state of one request.
 #[derive(Debug)]
-pub(crate) struct Attempts {
+pub(crate) struct RetryState {
     effect: Effect,
     retry_for: Option<Duration>,
     first_failure: Option<Instant>,
     pause: Duration,
 }
 
-impl Attempts {
+impl RetryState {
     pub(crate) fn new(options: &Options, effect: Effect) -> Self {
         let retry_for = options.retry_for;
-        Self { effect, retry_for, first_failure: None, pause: PAUSE_MIN }
+        Self { effect, retry_for, first_failure: None, pause: BACKOFF_MIN }
     }
 
     /// Returns whether to retry a single command. If so, sleeps for the backoff first.
-    pub(crate) async fn again(&mut self, outcome: Result<&[Value], &Error>) -> bool {
-        may_repeat(self.effect, false, outcome) && self.back_off(outcome.err()).await
+    pub(crate) async fn wait_to_retry(&mut self, outcome: Result<&[Value], &Error>) -> bool {
+        may_retry(self.effect, false, outcome) && self.back_off(outcome.err()).await
     }
 
     /// Sleeps before the next attempt. Returns false if the retry budget is exhausted.
@@ -80,7 +80,7 @@ impl Attempts {
         // Jitter keeps clients that lost the same node from retrying in lockstep.
         let percent = 50 + RandomState::new().hash_one(()) % 51;
         let pause = (self.pause * percent as u32 / 100).min(left);
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.pause = (self.pause * 2).min(BACKOFF_MAX);
         tracing::debug!(?pause, error = error.map(tracing::field::display), "retrying");
         sleep(pause).await;
         true
@@ -88,7 +88,7 @@ impl Attempts {
 }
 
 /// True if another attempt may succeed, and can execute no write twice even without a stamp.
-pub(crate) fn may_repeat(
+pub(crate) fn may_retry(
     effect: Effect,
     is_transaction: bool,
     outcome: Result<&[Value], &Error>,
@@ -96,29 +96,29 @@ pub(crate) fn may_repeat(
     match outcome {
         Err(Error::NotSent | Error::Connect { .. }) => true,
         // The server refused the handshake.
-        Err(Error::Server(text)) => is_passing(text),
+        Err(Error::Server(text)) => has_transient_code(text),
         Err(Error::ConnectionLost(_)) => effect == Effect::Read,
         Err(_) => false,
-        Ok(replies) if effect == Effect::Read => replies.iter().any(is_refusal),
+        Ok(replies) if effect == Effect::Read => replies.iter().any(is_transient_error),
         // MULTI was accepted and EXEC was not.
         Ok(replies @ [Value::Simple(_), .., Value::Error(_)]) if is_transaction => {
-            replies.iter().any(is_refusal)
+            replies.iter().any(is_transient_error)
         }
-        Ok(replies) => effect == Effect::Write && replies.iter().all(is_refusal),
+        Ok(replies) => effect == Effect::Write && replies.iter().all(is_transient_error),
     }
 }
 
 /// Whether a reply is a transient error: a retry may succeed later or on another node.
-pub(crate) fn is_refusal(reply: &Value) -> bool {
-    matches!(reply, Value::Error(text) if is_passing(text))
+pub(crate) fn is_transient_error(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if has_transient_code(text))
 }
 
-fn is_passing(error: &str) -> bool {
+fn has_transient_code(error: &str) -> bool {
     matches!(retry_of(code_of(error)), Retry::Later | Retry::Refresh)
 }
 
 /// Whether a reply shows that the node is partitioned or a read-only replica.
-pub(crate) fn blames_node(reply: &Value) -> bool {
+pub(crate) fn is_node_error(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if retry_of(code_of(text)) == Retry::Refresh)
 }
 
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_table_tells_the_effect() {
+    fn effect_is_derived_from_the_command_table() {
         let rows: [(_, &[&str]); 4] = [
             (Read, &["get k", "PING", "EVAL_RO s 0", "XINFO STREAM k", "XREAD STREAMS k 0"]),
             (Write, &["INCR k", "GETEX k", "DEL k", "BLPOP k 0", "XREADGROUP", "XGROUP CREATE"]),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_allow_a_repetition_only_if_no_write_was_executed() {
+    fn retry_is_allowed_only_if_no_write_was_executed() {
         let rows = [
             (Read, false, "OK -LOADING", true),
             (Read, false, "-WRONGTYPE", false),
@@ -160,7 +160,7 @@ mod tests {
         };
         for (effect, is_transaction, words, wanted) in rows {
             let replies: Vec<_> = words.split(' ').map(reply).collect();
-            let got = may_repeat(effect, is_transaction, Ok(&replies));
+            let got = may_retry(effect, is_transaction, Ok(&replies));
             assert_eq!(got, wanted, "{effect:?} {words}");
         }
     }

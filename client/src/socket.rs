@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use crate::clock::Clock;
 use crate::cmd::Cmd;
-use crate::error::{Error, lost};
+use crate::error::{Error, connection_lost};
 use crate::heartbeat::Heartbeat;
 use crate::incoming::Incoming;
 
@@ -40,7 +40,7 @@ impl Socket {
     }
 
     /// Sends commands and waits for their replies, discarding push messages.
-    pub(crate) async fn ask(&mut self, cmds: &[Cmd]) -> Result<Vec<Value>, Error> {
+    pub(crate) async fn round_trip(&mut self, cmds: &[Cmd]) -> Result<Vec<Value>, Error> {
         self.send(cmds).await?;
         let mut replies = Vec::with_capacity(cmds.len());
         while replies.len() < cmds.len() {
@@ -61,7 +61,7 @@ impl Socket {
 }
 
 pub(crate) async fn write(writer: &mut Writer, mut bytes: impl Buf) -> Result<(), Error> {
-    writer.write_all_buf(&mut bytes).await.map_err(lost)?;
+    writer.write_all_buf(&mut bytes).await.map_err(connection_lost)?;
     // TLS buffers the bytes that the socket did not accept immediately.
-    writer.flush().await.map_err(lost)
+    writer.flush().await.map_err(connection_lost)
 }

@@ -30,9 +30,9 @@ impl Stamp {
 
 /// Stamps of completed requests. Ids are reused LIFO, so the server keeps few dedup records.
 #[derive(Debug, Default)]
-pub(crate) struct Stamps(Mutex<Vec<Stamp>>);
+pub(crate) struct StampPool(Mutex<Vec<Stamp>>);
 
-impl Stamps {
+impl StampPool {
     /// Returns the next stamp, or `None` if the system RNG fails.
     pub(crate) fn take(&self, now_us: u64) -> Option<Stamp> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn an_id_has_one_request_at_a_time_and_rising_times() {
-        let stamps = Stamps::default();
+        let stamps = StampPool::default();
         let first = stamps.take(9_000_000).unwrap();
         assert_ne!(stamps.take(9_000_000).unwrap().id, first.id);
         stamps.put(first);

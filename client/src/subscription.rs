@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cmd::Cmd;
 use crate::error::{Action, Error};
-use crate::heartbeat::silence;
+use crate::heartbeat::wait_until_unresponsive;
 use crate::hosts::Hosts;
 use crate::reply::FromValue;
 use crate::socket::Socket;
@@ -22,8 +22,8 @@ use crate::socket::Socket;
 /// limit before it closes the connection.
 const QUEUED_EVENTS: usize = 128;
 /// Initial reconnect backoff, doubled after each failed attempt.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// A [`Stream`] of pub/sub messages, from [`Client::subscribe`](crate::Client::subscribe) and its
 /// variants. It has a dedicated connection, which closes on drop.
@@ -61,13 +61,13 @@ pub struct Message {
 impl Subscription {
     /// Connects and subscribes. Messages published after this returns are delivered.
     pub(crate) async fn open(hosts: &Arc<Hosts>, topics: Topics) -> Result<Self, Error> {
-        let (socket, early) = listen(hosts, &topics).await?;
+        let (socket, early) = connect_and_subscribe(hosts, &topics).await?;
         let (sender, events) = mpsc::channel(QUEUED_EVENTS);
         let hosts = hosts.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
-                () = feed(&hosts, &topics, socket, early, &sender) => {}
+                () = run_subscription(&hosts, &topics, socket, early, &sender) => {}
             }
         });
         Ok(Self { events })
@@ -88,7 +88,7 @@ impl Stream for Subscription {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum TopicKind {
     Channels,
     Patterns,
     ShardChannels,
@@ -102,11 +102,11 @@ pub(crate) struct Topics {
 }
 
 impl Topics {
-    pub(crate) fn new(kind: Kind, names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+    pub(crate) fn new(kind: TopicKind, names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let subscribe = Cmd::new(match kind {
-            Kind::Channels => "SUBSCRIBE",
-            Kind::Patterns => "PSUBSCRIBE",
-            Kind::ShardChannels => "SSUBSCRIBE",
+            TopicKind::Channels => "SUBSCRIBE",
+            TopicKind::Patterns => "PSUBSCRIBE",
+            TopicKind::ShardChannels => "SSUBSCRIBE",
         });
         let count = |(cmd, count): (Cmd, usize), name| (cmd.arg(name), count + 1);
         let (subscribe, count) = names.into_iter().fold((subscribe, 0), count);
@@ -115,17 +115,20 @@ impl Topics {
 }
 
 /// Connects and subscribes. Also returns the messages received before the last confirmation.
-async fn listen(hosts: &Arc<Hosts>, topics: &Topics) -> Result<(Socket, Vec<Message>), Error> {
+async fn connect_and_subscribe(
+    hosts: &Arc<Hosts>,
+    topics: &Topics,
+) -> Result<(Socket, Vec<Message>), Error> {
     let mut socket = hosts.connect().await?;
     let subscribing = async {
         socket.send(std::slice::from_ref(&topics.subscribe)).await?;
         let (mut confirmed, mut early) = (0, Vec::new());
         // With no channels, wait for the server's error.
         while confirmed < topics.count.max(1) {
-            match Received::read(socket.incoming.receive().await?)? {
-                Received::Message(message) => early.push(message),
-                Received::Confirmed => confirmed += 1,
-                Received::Other => {}
+            match PubSubFrame::read(socket.incoming.receive().await?)? {
+                PubSubFrame::Message(message) => early.push(message),
+                PubSubFrame::Confirmed => confirmed += 1,
+                PubSubFrame::Other => {}
             }
         }
         Ok(early)
@@ -136,13 +139,10 @@ async fn listen(hosts: &Arc<Hosts>, topics: &Topics) -> Result<(Socket, Vec<Mess
 }
 
 /// Resubscribes with backoff until it succeeds or fails permanently.
-async fn listen_again(
-    hosts: &Arc<Hosts>,
-    topics: &Topics,
-) -> Result<(Socket, Vec<Message>), Error> {
-    let mut pause = PAUSE;
+async fn resubscribe(hosts: &Arc<Hosts>, topics: &Topics) -> Result<(Socket, Vec<Message>), Error> {
+    let mut pause = BACKOFF_MIN;
     loop {
-        let error = match listen(hosts, topics).await {
+        let error = match connect_and_subscribe(hosts, topics).await {
             Err(error) => error,
             listening => return listening,
         };
@@ -152,12 +152,12 @@ async fn listen_again(
             return Err(error);
         }
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 
 /// Forwards messages across reconnects, until the receiver is dropped or a permanent error occurs.
-async fn feed(
+async fn run_subscription(
     hosts: &Arc<Hosts>,
     topics: &Topics,
     mut socket: Socket,
@@ -174,10 +174,10 @@ async fn feed(
         let heartbeat = socket.heartbeat.take();
         tokio::select! {
             _ = forward(&mut socket, events) => {}
-            _ = silence(heartbeat) => {}
+            _ = wait_until_unresponsive(heartbeat) => {}
         }
         drop(socket);
-        let event = match listen_again(hosts, topics).await {
+        let event = match resubscribe(hosts, topics).await {
             Ok(listening) => {
                 (socket, early) = listening;
                 Ok(Event::Gap)
@@ -196,7 +196,8 @@ async fn forward(
     events: &mpsc::Sender<Result<Event, Error>>,
 ) -> Result<(), Error> {
     loop {
-        if let Received::Message(message) = Received::read(socket.incoming.receive().await?)? {
+        if let PubSubFrame::Message(message) = PubSubFrame::read(socket.incoming.receive().await?)?
+        {
             events.send(Ok(Event::Message(message))).await.map_err(|_| Error::NotSent)?;
         }
     }
@@ -204,14 +205,14 @@ async fn forward(
 
 /// A frame received on a subscriber connection.
 #[derive(Debug, PartialEq)]
-enum Received {
+enum PubSubFrame {
     Message(Message),
     /// Confirms one channel or pattern.
     Confirmed,
     Other,
 }
 
-impl Received {
+impl PubSubFrame {
     /// Parses a RESP3 push or the equivalent RESP2 array.
     ///
     /// # Errors
@@ -252,10 +253,14 @@ mod tests {
     }
 
     #[test]
-    fn both_protocols_say_the_same() {
+    fn resp2_and_resp3_parse_identically() {
         let message = |pattern: Option<&str>| {
             let pattern = pattern.map(|pattern| pattern.as_bytes().to_vec());
-            Received::Message(Message { channel: b"c".to_vec(), pattern, payload: b"p".to_vec() })
+            PubSubFrame::Message(Message {
+                channel: b"c".to_vec(),
+                pattern,
+                payload: b"p".to_vec(),
+            })
         };
         let mut confirmation = bulks(&["subscribe", "c"]);
         confirmation.push(Value::Int(1));
@@ -263,15 +268,15 @@ mod tests {
             (bulks(&["message", "c", "p"]), message(None)),
             (bulks(&["smessage", "c", "p"]), message(None)),
             (bulks(&["pmessage", "c*", "c", "p"]), message(Some("c*"))),
-            (confirmation, Received::Confirmed),
-            (bulks(&["pong", ""]), Received::Other),
-            (Vec::new(), Received::Other),
+            (confirmation, PubSubFrame::Confirmed),
+            (bulks(&["pong", ""]), PubSubFrame::Other),
+            (Vec::new(), PubSubFrame::Other),
         ];
         for (items, wanted) in rows {
-            assert_eq!(Received::read(Value::Array(items.clone())).unwrap(), wanted);
-            assert_eq!(Received::read(Value::Push(items)).unwrap(), wanted);
+            assert_eq!(PubSubFrame::read(Value::Array(items.clone())).unwrap(), wanted);
+            assert_eq!(PubSubFrame::read(Value::Push(items)).unwrap(), wanted);
         }
-        assert!(Received::read(Value::Push(bulks(&["sunsubscribe", "c"]))).is_err());
-        assert!(Received::read(Value::Error("NOPERM x".into())).is_err());
+        assert!(PubSubFrame::read(Value::Push(bulks(&["sunsubscribe", "c"]))).is_err());
+        assert!(PubSubFrame::read(Value::Error("NOPERM x".into())).is_err());
     }
 }

@@ -29,11 +29,11 @@ impl Options {
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let mut options = match scheme {
-            "redis" | "rediss" => at_hosts(hosts, path)?,
+            "redis" | "rediss" => parse_hosts(hosts, path)?,
             "unix" if hosts.is_empty() && !path.is_empty() => {
                 Self::new(format!("/{}", unescape(path)?))
             }
-            _ => return Err(bad("it must begin with redis://, rediss:// or unix:///path")),
+            _ => return Err(url_error("it must begin with redis://, rediss:// or unix:///path")),
         };
         let (username, password) = login.split_once(':').unwrap_or((login, ""));
         options.username = Some(unescape(username)?).filter(|name| !name.is_empty());
@@ -63,7 +63,7 @@ impl Options {
     }
 }
 
-fn at_hosts(hosts: &str, database: &str) -> Result<Options, Error> {
+fn parse_hosts(hosts: &str, database: &str) -> Result<Options, Error> {
     let mut addresses = hosts.split(',').map(address).collect::<Result<Vec<_>, _>>()?;
     let mut options = Options::new(addresses.remove(0));
     options.other_addresses = addresses;
@@ -71,7 +71,7 @@ fn at_hosts(hosts: &str, database: &str) -> Result<Options, Error> {
         "" => Ok(options),
         // It may be the end of a password that has a slash.
         _ if database.contains('@') => {
-            Err(bad("write @ in the database as %40, and / in a password as %2F"))
+            Err(url_error("write @ in the database as %40, and / in a password as %2F"))
         }
         _ => with_database(options, &unescape(database)?),
     }
@@ -85,7 +85,9 @@ fn address(text: &str) -> Result<String, Error> {
         None => host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
     };
     if host.is_empty() || !is_valid {
-        return Err(bad("a host must be a name, an IPv4 address, or an IPv6 address in brackets"));
+        return Err(url_error(
+            "a host must be a name, an IPv4 address, or an IPv6 address in brackets",
+        ));
     }
     Ok(format!("{host}:{}", number::<u16>("a port", port)?))
 }
@@ -96,7 +98,7 @@ fn with_database(mut options: Options, text: &str) -> Result<Options, Error> {
         return Ok(options.database_name(text));
     }
     let database: u64 = number("the database", text).map_err(|_| {
-        bad("the database must be a number, or a name of letters, digits and _-.:@+=")
+        url_error("the database must be a number, or a name of letters, digits and _-.:@+=")
     })?;
     options.database_number = None;
     Ok(match u16::try_from(database) {
@@ -115,7 +117,7 @@ fn take_tls(query: &mut Query<'_>) -> Result<Tls, Error> {
     let tls = query.remove("ssl_ca_certs").map_or_else(Tls::system, Tls::trusting)?;
     match (query.remove("ssl_certfile"), query.remove("ssl_keyfile")) {
         (Some(chain), key) => tls.identity(&chain, key.as_ref().unwrap_or(&chain)),
-        (None, Some(_)) => Err(bad("ssl_keyfile needs ssl_certfile")),
+        (None, Some(_)) => Err(url_error("ssl_keyfile needs ssl_certfile")),
         (None, None) => Ok(tls),
     }
 }
@@ -132,7 +134,7 @@ fn with_option(mut options: Options, (name, value): (&str, String)) -> Result<Op
         "reply_timeout" => options.reply_timeout = seconds(name, &value)?,
         "retry_for" => options.retry_for = seconds(name, &value)?,
         "silence_timeout" => options.silence_timeout = seconds(name, &value)?,
-        _ => return Err(bad(&format!("an option is not supported; there are {SUPPORTED}"))),
+        _ => return Err(url_error(&format!("an option is not supported; there are {SUPPORTED}"))),
     }
     Ok(options)
 }
@@ -140,12 +142,12 @@ fn with_option(mut options: Options, (name, value): (&str, String)) -> Result<Op
 /// Zero turns an option off.
 fn seconds(name: &str, text: &str) -> Result<Option<Duration>, Error> {
     let time = Duration::try_from_secs_f64(number(name, text)?);
-    let time = time.map_err(|_| bad(&format!("{name} is out of range")))?;
+    let time = time.map_err(|_| url_error(&format!("{name} is out of range")))?;
     Ok((!time.is_zero()).then_some(time))
 }
 
 fn number<T: FromStr>(name: &str, text: &str) -> Result<T, Error> {
-    text.parse().map_err(|_| bad(&format!("{name} is no valid number")))
+    text.parse().map_err(|_| url_error(&format!("{name} is no valid number")))
 }
 
 fn unescape(text: &str) -> Result<String, Error> {
@@ -153,14 +155,14 @@ fn unescape(text: &str) -> Result<String, Error> {
     let mut bytes = parts.next().unwrap_or_default().to_vec();
     for part in parts {
         let digit = |at: usize| char::from(*part.get(at)?).to_digit(16);
-        let (high, low) = digit(0).zip(digit(1)).ok_or_else(|| bad("write % as %25"))?;
+        let (high, low) = digit(0).zip(digit(1)).ok_or_else(|| url_error("write % as %25"))?;
         bytes.push((high * 16 + low) as u8);
         bytes.extend(&part[2..]);
     }
-    String::from_utf8(bytes).map_err(|_| bad("escaped bytes must be UTF-8"))
+    String::from_utf8(bytes).map_err(|_| url_error("escaped bytes must be UTF-8"))
 }
 
-fn bad(why: &str) -> Error {
+fn url_error(why: &str) -> Error {
     Error::Usage(format!("bad URL: {why}"))
 }
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use crate::client::Client;
 use crate::cmd::Cmd;
-use crate::commands::transactions::executed;
+use crate::commands::transactions::exec_results;
 use crate::database_id::DatabaseId;
-use crate::dedicated::Dedicated;
+use crate::dedicated::DedicatedConnection;
 use crate::error::Error;
-use crate::once::Next;
+use crate::once::NextAction;
 use crate::pipeline::Pipeline;
 use crate::replies::FromReplies;
 use crate::reply::FromValue;
@@ -19,7 +19,7 @@ use crate::retry::Effect;
 #[must_use = "a watch guards only the transaction that it commits"]
 pub struct Watch {
     client: Client,
-    dedicated: Dedicated,
+    dedicated: DedicatedConnection,
 }
 
 impl Client {
@@ -70,7 +70,7 @@ impl Watch {
     pub async fn commit<T: FromReplies>(self, pipeline: Pipeline<'_>) -> Result<Option<T>, Error> {
         let Self { client, dedicated } = self;
         let is_own = Arc::ptr_eq(client.hosts(), pipeline.client.hosts());
-        let request = pipeline.fitting::<T>()?.into_transaction();
+        let request = pipeline.check_reply_count::<T>()?.into_transaction();
         // In either case, commands could go to the wrong database.
         if !is_own || request.effect == Effect::Session {
             let why =
@@ -79,12 +79,14 @@ impl Watch {
         }
         let attempt = client.attempt(&dedicated.connection, &request).await;
         let replies = match (attempt.next, &attempt.outcome) {
-            (Next::DropStamp, _) | (_, Err(Error::NotSent)) => None,
+            (NextAction::DropStamp, _) | (_, Err(Error::NotSent)) => None,
             // A new connection has no watch, so it may only query the outcome.
-            (Next::Repeat, Err(_)) => executed(client.retry(request.discarded(), attempt).await?)?,
-            _ => executed(attempt.outcome?)?,
+            (NextAction::Repeat, Err(_)) => {
+                exec_results(client.retry(request.discarded(), attempt).await?)?
+            }
+            _ => exec_results(attempt.outcome?)?,
         };
-        client.idle().put(dedicated);
+        client.idle_connections().put(dedicated);
         replies.map(T::from_replies).transpose()
     }
 }

@@ -27,13 +27,13 @@ async fn serve(
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             count.fetch_add(1, Ordering::SeqCst);
-            tokio::spawn(converse(stream, script.clone()));
+            tokio::spawn(serve_connection(stream, script.clone()));
         }
     });
     (address, seen)
 }
 
-async fn converse(mut stream: TcpStream, script: Script) -> Option<()> {
+async fn serve_connection(mut stream: TcpStream, script: Script) -> Option<()> {
     let mut decoder = RequestDecoder::new(Limits::AUTHENTICATED);
     let (mut buf, mut frames) = (Vec::new(), Frames::new());
     loop {
@@ -105,7 +105,7 @@ async fn a_pipeline_answers_each_request() {
 }
 
 #[tokio::test]
-async fn old_servers_are_spoken_to_in_resp2() {
+async fn falls_back_to_resp2() {
     let (address, _) = serve(|request| {
         Some(match request {
             r if r.starts_with("hello") => b"-ERR unknown command 'hello'\r\n".to_vec(),
@@ -121,7 +121,7 @@ async fn old_servers_are_spoken_to_in_resp2() {
 }
 
 #[tokio::test]
-async fn a_wrong_password_is_said_at_once() {
+async fn a_wrong_password_fails_on_connect() {
     let (address, _) = serve(|request| {
         assert_eq!(request, "hello 3 auth default wrong");
         Some(b"-WRONGPASS invalid username-password pair or user is disabled.\r\n".to_vec())
@@ -167,7 +167,7 @@ async fn late_replies_do_not_answer_later_requests() {
 }
 
 #[tokio::test]
-async fn what_is_no_reply_closes_the_connection() {
+async fn a_protocol_error_closes_the_connection() {
     let (address, _) = serve(|request| match request {
         "nonsense" => Some(b"?!\r\n".to_vec()),
         "twice" => Some(b"+a\r\n+b\r\n".to_vec()),
@@ -185,7 +185,7 @@ async fn what_is_no_reply_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn an_address_where_nobody_listens_is_named() {
+async fn a_connect_error_includes_the_address() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -195,7 +195,7 @@ async fn an_address_where_nobody_listens_is_named() {
 }
 
 #[tokio::test]
-async fn a_server_that_never_answers_is_given_up() {
+async fn connecting_to_an_unresponsive_server_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut options = Options::new(listener.local_addr().unwrap().to_string());
     options.connect_timeout = Duration::from_millis(50);
@@ -239,7 +239,7 @@ async fn old_servers_publish_in_resp2() {
 
 /// When servers share an address, the same client id means a different client on each.
 #[tokio::test]
-async fn a_wait_is_ended_by_id_only_on_the_server_that_gave_it() {
+async fn client_unblock_is_sent_only_to_the_same_server() {
     for servers in [1, 2] {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let seen = requests.clone();
@@ -295,7 +295,7 @@ async fn no_password_is_printed() {
 }
 
 #[tokio::test]
-async fn requests_are_repeated_only_on_request_and_where_that_is_safe() {
+async fn requests_are_retried_only_if_enabled_and_safe() {
     let refusal = Some("-TRYAGAIN later\r\n");
     let rows = [
         ("redis://", "GET k", None, true),
@@ -327,7 +327,7 @@ async fn retries_end_with_the_last_error() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn impatient_callers_get_past_a_silent_host() {
+async fn short_timeouts_do_not_prevent_failover() {
     let hellos = AtomicUsize::new(0);
     let (first, _) = serve(move |request| {
         (request == "hello 3" && hellos.fetch_add(1, Ordering::SeqCst) > 0).then(Vec::new)
@@ -391,7 +391,7 @@ async fn a_write_in_doubt_keeps_its_stamp_and_is_never_reported_as_refused() {
 }
 
 #[tokio::test]
-async fn a_doubt_outlasts_the_retries_and_a_server_without_the_prefix() {
+async fn a_write_stays_in_doubt_if_retries_fail_or_once_is_unsupported() {
     for is_offered_again in [true, false] {
         let writes = AtomicUsize::new(0);
         let (address, _) = serve(move |request| {

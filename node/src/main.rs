@@ -10,16 +10,16 @@ use cairn_node::tools::Verdict;
 use cairn_node::{node, tools};
 
 /// Exit code for invalid flags, environment variables or config file. Matches clap's.
-const WRONG_USAGE: u8 = 2;
+const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() -> ExitCode {
     let started = clock::now();
     let outcome = match parse_command_line(std::env::args_os()) {
-        Ok(Invocation::Server(settings)) => tools::stay_with_dev()
+        Ok(Invocation::Server(settings)) => tools::exit_with_dev_parent()
             .and_then(|()| node::serve(*settings, started, tools::load_redis_files)),
-        Ok(Invocation::Check(args)) => return looked(tools::check(&args)),
-        Ok(Invocation::Inspect(args)) => return looked(tools::inspect(&args)),
-        Ok(Invocation::Repair(args)) => return looked(tools::repair(&args)),
+        Ok(Invocation::Check(args)) => return verdict_exit_code(tools::check(&args)),
+        Ok(Invocation::Inspect(args)) => return verdict_exit_code(tools::inspect(&args)),
+        Ok(Invocation::Repair(args)) => return verdict_exit_code(tools::repair(&args)),
         Ok(Invocation::Health(args)) => tools::health(&args),
         Ok(Invocation::Call(args)) => tools::call(&args),
         Ok(Invocation::Dev(args)) => tools::dev(&args),
@@ -31,23 +31,23 @@ fn main() -> ExitCode {
         Ok(Invocation::ClientTool(args)) => tools::client_tool(*args),
         Err(CommandLineError::Usage(usage)) => usage.exit(),
         Err(CommandLineError::Config(error)) => {
-            telemetry::last_words(&error.to_string());
-            return ExitCode::from(WRONG_USAGE);
+            telemetry::print_exit_reason(&error.to_string());
+            return ExitCode::from(USAGE_EXIT_CODE);
         }
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(what) => {
-            telemetry::last_words(&what);
+            telemetry::print_exit_reason(&what);
             ExitCode::FAILURE
         }
     }
 }
 
 /// Returns the exit code of `check`, `inspect` or `repair`.
-fn looked(outcome: Result<Verdict, String>) -> ExitCode {
+fn verdict_exit_code(outcome: Result<Verdict, String>) -> ExitCode {
     let verdict = outcome.unwrap_or_else(|what| {
-        telemetry::last_words(&what);
+        telemetry::print_exit_reason(&what);
         Verdict::Refused
     });
     verdict.into()

@@ -1,13 +1,13 @@
 //! The composition root: builds the layers, runs them and shuts them down in order.
 //!
-//! [`start`] has the startup sequence, [`doors`] the listeners, [`means`] the resource limits and
-//! [`house`] the periodic tasks.
+//! [`start`] has the startup sequence, [`listeners`] the listeners, [`resources`] the resource limits and
+//! [`housekeeping`] the periodic tasks.
 
-mod doors;
-mod house;
-mod means;
+mod housekeeping;
+mod listeners;
 mod password_check;
 mod ready;
+mod resources;
 mod start;
 mod takeover;
 
@@ -21,24 +21,24 @@ use tokio::net::UnixListener;
 use tokio::task::spawn_local;
 
 use crate::cluster::Peers;
-use crate::cluster::shards::KeeperThread;
-use crate::cluster::unsynced::Kept;
+use crate::cluster::shards::ShardManagerThread;
+use crate::cluster::unsynced::RunMarkers;
 use crate::ops::config::{Settings, unknown_variables};
 use crate::ops::lock_file::LockFile;
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::ops::output::Output;
 use crate::ops::signals::{self, Signals};
 use crate::ops::{clock, telemetry};
 use crate::routing::Shards;
 use crate::server::clients::switchover;
-use crate::server::messages::departure::send_clients_away;
+use crate::server::messages::departure::redirect_clients;
 use crate::server::messages::messenger::Messenger;
 use crate::server::net::port_thread::{PortThread, register};
 use crate::server::net::unix_socket::UnixSocket;
-use crate::server::stop::{Stop, Why};
+use crate::server::stop::{Stop, StopReason};
 use crate::server::tasks::drain::drain;
 use crate::server::tasks::handshake::Handshakes;
-use crate::server::tasks::listener::{Dealer, Next, accept_all, accept_local};
+use crate::server::tasks::listener::{AcceptTarget, ClientDispatcher, accept_all, accept_local};
 use crate::server::{Shared, http, rdb, sentinel};
 use crate::shard::host::Host;
 
@@ -46,11 +46,11 @@ pub use ready::CONSOLE_AT;
 pub use takeover::Loader;
 
 /// How long a graceful shutdown waits for requests forwarded by other nodes.
-const FORWARDS: Duration = Duration::from_secs(2);
+const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a leader that stops waits to hear from its successor.
-const SUCCESSOR: Duration = Duration::from_millis(500);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// Environment variables that configure Redis and Valkey images, including the password.
-const OTHER_IMAGES: [&str; 5] =
+const REDIS_IMAGE_VARIABLES: [&str; 5] =
     ["REDIS_PASSWORD", "REDIS_ARGS", "REDIS_EXTRA_FLAGS", "VALKEY_PASSWORD", "VALKEY_EXTRA_FLAGS"];
 
 /// Why a node did not start.
@@ -81,11 +81,11 @@ impl std::fmt::Display for NotStarted {
 pub struct Node {
     shared: Arc<Shared>,
     host: Arc<Host>,
-    keeper_thread: KeeperThread,
+    keeper_thread: ShardManagerThread,
     peers: Option<Peers>,
     messenger: Messenger,
     /// Set on a member that acknowledges entries before syncing them.
-    kept: Option<Kept>,
+    kept: Option<RunMarkers>,
     listeners: Vec<std::net::TcpListener>,
     http_listeners: Vec<std::net::TcpListener>,
     sentinel_listeners: Vec<std::net::TcpListener>,
@@ -133,9 +133,10 @@ impl Node {
         self.shared.artifacts.run_on(runtime.handle());
         // Install the signal handlers before the first reply is sent.
         let signals =
-            runtime.block_on(async { self.signals.take().map_or_else(Signals::hear, Ok) })?;
-        let dealer = Dealer::new(Arc::clone(&self.shared), self.shared.metrics.shard());
-        let accept = Box::new(move |stream, address| dealer.take(stream, address));
+            runtime.block_on(async { self.signals.take().map_or_else(Signals::install, Ok) })?;
+        let dealer =
+            ClientDispatcher::new(Arc::clone(&self.shared), self.shared.metrics.register_thread());
+        let accept = Box::new(move |stream, address| dealer.accept(stream, address));
         let http = http::start(std::mem::take(&mut self.http_listeners), &self.shared, accept);
         let http = http.map_err(|error| format!("cannot start the HTTP thread: {error}"))?;
         let sentinel = sentinel::start(std::mem::take(&mut self.sentinel_listeners), &self.shared);
@@ -149,33 +150,35 @@ impl Node {
         self.unix_socket = None;
         http.into_iter().for_each(PortThread::stop);
         runtime.block_on(async {
-            if send_clients_away(&self.shared).await {
+            if redirect_clients(&self.shared).await {
                 // The node may have been given a shard to lead meanwhile.
-                self.hand_over().await;
+                self.transfer_leadership().await;
             }
         });
-        self.shared.stop.begin();
+        self.shared.stop.begin_draining();
         sentinel.into_iter().for_each(PortThread::stop);
         drop(runtime);
         match &why {
-            Why::Signal(name) => tracing::info!("{name}: stopping"),
-            Why::Command => tracing::info!("SHUTDOWN: stopping"),
-            Why::Failed(reason) => tracing::error!("{reason}"),
+            StopReason::Signal(name) => tracing::info!("{name}: stopping"),
+            StopReason::Command => tracing::info!("SHUTDOWN: stopping"),
+            StopReason::Failed(reason) => tracing::error!("{reason}"),
         }
-        self.take_down(why)
+        self.shut_down(why)
     }
 
     /// Starts the accept thread, which first waits until the ACL is loaded.
     fn start_accepting(&mut self) -> io::Result<PortThread> {
         let (plain, tls) =
             (std::mem::take(&mut self.listeners), std::mem::take(&mut self.tls_listeners));
-        let (shared, stats) = (Arc::clone(&self.shared), self.shared.metrics.shard());
-        let dealer = || Dealer::new(Arc::clone(&self.shared), Arc::clone(&stats));
+        let (shared, stats) = (Arc::clone(&self.shared), self.shared.metrics.register_thread());
+        let dealer = || ClientDispatcher::new(Arc::clone(&self.shared), Arc::clone(&stats));
         let register_all = || {
-            let mut ports: Vec<_> =
-                register(plain)?.into_iter().map(|port| (port, Next::Serve(dealer()))).collect();
+            let mut ports: Vec<_> = register(plain)?
+                .into_iter()
+                .map(|port| (port, AcceptTarget::Serve(dealer())))
+                .collect();
             if let Some(handshakes) = &self.handshakes {
-                let shake = |port| (port, Next::Shake(handshakes.shaking()));
+                let shake = |port| (port, AcceptTarget::Shake(handshakes.sender()));
                 ports.extend(register(tls)?.into_iter().map(shake));
             }
             let local = match &self.unix_socket {
@@ -188,7 +191,7 @@ impl Node {
         };
         PortThread::start("cairn-accept", register_all, |(ports, local)| {
             spawn_local(async move {
-                shared.acl.known().await;
+                shared.acl.wait_until_loaded().await;
                 for (listener, next) in ports {
                     spawn_local(accept_all(listener, next));
                 }
@@ -199,45 +202,47 @@ impl Node {
         })
     }
 
-    async fn serve(&self, mut signals: Signals) -> Why {
+    async fn serve(&self, mut signals: Signals) -> StopReason {
         let (stop, mut attending) = (Arc::clone(&self.shared.stop), tokio::task::JoinSet::new());
         if let Some(peers) = &self.peers {
-            attending.spawn(peers.attend(self.shared.first_replica()));
+            attending.spawn(peers.maintain_membership(self.shared.first_replica()));
         }
         let why = tokio::select! {
             why = stop.wait() => why,
-            name = signals.asked() => Why::Signal(name),
-            () = self.keep_house() => Why::Command,
-            () = self.shared.artifacts.keep() => Why::Command,
-            () = crate::server::stats::readiness::watch_waits(&self.shared) => Why::Command,
-            () = self.learn_users() => Why::Command,
-            () = crate::server::tasks::held_names::keep(&self.shared, &self.stats) => Why::Command,
+            name = signals.recv() => StopReason::Signal(name),
+            () = self.run_housekeeping() => StopReason::Command,
+            () = self.shared.artifacts.run_maintenance() => StopReason::Command,
+            () = crate::server::stats::readiness::monitor_stalls(&self.shared) => StopReason::Command,
+            () = self.load_users() => StopReason::Command,
+            () = crate::server::tasks::name_keepalive::run(&self.shared, &self.stats) => StopReason::Command,
         };
-        self.shared.keeper.note_stopping();
-        self.hand_over().await;
+        self.shared.keeper.mark_stopping();
+        self.transfer_leadership().await;
         attending.shutdown().await;
         why
     }
 
     /// Transfers leadership of all shards, and waits to learn where to redirect clients.
-    async fn hand_over(&self) {
-        for router in self.shared.shards.here() {
+    async fn transfer_leadership(&self) {
+        for router in self.shared.shards.local() {
             // A script might never end.
-            router.replica().end_script();
+            router.replica().kill_script();
         }
-        let here = self.shared.shards.here();
-        let others = join_all(here.iter().skip(1).map(|router| router.replica().hand_over(None)));
-        let (first, others) = join(switchover::hand_over(&self.shared, None, None), others).await;
+        let here = self.shared.shards.local();
+        let others =
+            join_all(here.iter().skip(1).map(|router| router.replica().transfer_leadership(None)));
+        let (first, others) =
+            join(switchover::transfer_leadership(&self.shared, None, None), others).await;
         let (start, keeper) = (clock::now(), &self.shared.keeper);
         while (first || others.contains(&true))
             && keeper.first_leader().is_none()
-            && start.elapsed() < SUCCESSOR
+            && start.elapsed() < SUCCESSOR_TIMEOUT
         {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
 
-    fn take_down(self, why: Why) -> Result<(), String> {
+    fn shut_down(self, why: StopReason) -> Result<(), String> {
         if let Some(handshakes) = self.handshakes {
             handshakes.finish();
         }
@@ -247,27 +252,25 @@ impl Node {
         let handles = self.shared.io_threads.finish();
         drain(&self.shared, &handles);
         let saved = match why {
-            Why::Failed(_) => Ok(()),
+            StopReason::Failed(_) => Ok(()),
             _ => rdb::save_at_stop(&self.shared),
         };
         self.messenger.stop();
         if let Some(peers) = &self.peers {
             finish_forwards(&self.shared.shards);
-            farewell(peers);
+            close_transport(peers);
         }
         self.keeper_thread.stop();
         let committed = self.host.stop();
         let log = self.shared.first_replica().log();
         let closed = log.close();
-        if let Why::Failed(reason) = why {
+        if let StopReason::Failed(reason) = why {
             return Err(reason);
         }
         committed.map_err(|error| format!("the final checkpoint failed: {error}"))?;
         closed.map_err(|error| format!("the log could not be closed: {error}"))?;
         let ended = self.kept.map_or(Ok(()), |kept| kept.end(log));
-        ended.map_err(|error| {
-            format!("cannot record the clean shutdown: {error}")
-        })?;
+        ended.map_err(|error| format!("cannot record the clean shutdown: {error}"))?;
         saved
     }
 }
@@ -276,15 +279,15 @@ impl Node {
 /// shutdown.
 fn finish_forwards(shards: &Shards) {
     let start = clock::now();
-    let here = shards.here();
-    while here.iter().any(|shard| shard.is_serving()) && start.elapsed() < FORWARDS {
+    let here = shards.local();
+    while here.iter().any(|shard| shard.is_serving()) && start.elapsed() < FORWARD_DRAIN_TIMEOUT {
         here.iter().for_each(|shard| shard.replica().drive());
         std::thread::sleep(Duration::from_micros(500));
     }
 }
 
 /// Closes the transport, which notifies the peers of the shutdown.
-fn farewell(peers: &Peers) {
+fn close_transport(peers: &Peers) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     if let Ok(runtime) = runtime {
         runtime.block_on(peers.transport().close());
@@ -297,7 +300,7 @@ fn farewell(peers: &Peers) {
 /// A startup failure, or the cause of an unrequested stop.
 pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), String> {
     let log = telemetry::start(settings.log_level);
-    signals::outlive_terminal_and_limits()?;
+    signals::ignore_sighup_and_sigxfsz()?;
     cairn_store::reuse_long_buffers();
     for name in unknown_variables(std::env::vars_os()) {
         tracing::warn!(
@@ -305,7 +308,7 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
         );
     }
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    for name in OTHER_IMAGES.into_iter().filter(is_set) {
+    for name in REDIS_IMAGE_VARIABLES.into_iter().filter(is_set) {
         tracing::warn!("{name} in the environment is not read: give its options as flags");
     }
     for (reason, names) in &settings.needless {
@@ -320,7 +323,7 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
         }
         Err(NotStarted::Failed(why)) => return Err(why),
     };
-    Output::stdout().say(format!("{}\n", node.ready_line()).as_bytes());
+    Output::stdout().enqueue(format!("{}\n", node.ready_line()).as_bytes());
     let outcome = node.run();
     Output::stderr().finish();
     outcome
@@ -363,11 +366,11 @@ mod tests {
         let reply = std::thread::scope(|scope| {
             // A waiting writer blocks all new readers.
             let _reading = shared.first_replica().read();
-            scope.spawn(|| shared.first_replica().room_wanted());
-            std::thread::sleep(5 * expiry::EVERY);
+            scope.spawn(|| shared.first_replica().requested_space());
+            std::thread::sleep(5 * expiry::INTERVAL);
             ping()
         });
-        shared.stop.ask(Why::Command);
+        shared.stop.request(StopReason::Command);
         assert_eq!(running.join().unwrap(), Ok(()));
         assert_eq!(&reply.unwrap(), b"+PONG\r\n");
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cairn_node::node::Node;
 use cairn_node::ops::config::{Invocation, Settings, parse_command_line};
 use cairn_node::ops::telemetry::LogControl;
-use cairn_node::server::stop::{Stop, Why};
+use cairn_node::server::stop::{Stop, StopReason};
 use cairn_node::tools::load_redis_files;
 use cairn_protocol::command::{AnsweredBy, Spec, TABLE};
 
@@ -44,7 +44,7 @@ fn start(dir: &Path, flags: &[&str]) -> Running {
 
 impl Running {
     fn stop(self) {
-        self.stop.ask(Why::Command);
+        self.stop.request(StopReason::Command);
         assert_eq!(self.thread.join().expect("the node does not panic"), Ok(()));
     }
 
@@ -170,7 +170,7 @@ fn many_connections_write_at_once_and_nothing_is_lost_over_a_restart() {
 
 #[test]
 #[ignore = "slow"]
-fn a_long_value_goes_in_pieces_and_comes_back_whole() {
+fn a_large_value_is_chunked_and_round_trips() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
     let mut client = node.connect();
@@ -191,7 +191,7 @@ fn a_long_value_goes_in_pieces_and_comes_back_whole() {
 }
 
 #[test]
-fn a_broken_request_is_told_and_closed_after_what_came_before_it() {
+fn a_protocol_error_closes_the_connection_after_earlier_replies() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
     let mut client = node.connect();
@@ -204,7 +204,7 @@ fn a_broken_request_is_told_and_closed_after_what_came_before_it() {
 }
 
 #[test]
-fn a_password_is_asked_for_and_strangers_may_send_little() {
+fn a_password_is_required_and_unauthenticated_requests_are_limited() {
     let dir = memory_scratch();
     let node = start(dir.path(), &["--requirepass", "secret"]);
     let mut client = node.connect();
@@ -313,7 +313,7 @@ fn a_second_node_on_the_directory_is_refused_with_the_pid() {
 }
 
 #[test]
-fn keys_sees_the_writes_before_it_and_keeps_its_place() {
+fn keys_sees_earlier_writes_and_replies_in_order() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
     let mut client = node.connect();
@@ -324,7 +324,7 @@ fn keys_sees_the_writes_before_it_and_keeps_its_place() {
 }
 
 #[test]
-fn slow_commands_are_kept_one_by_one_when_asked_for() {
+fn the_slow_log_records_pipelined_commands_individually() {
     let dir = memory_scratch();
     let node = start(dir.path(), &["--slowlog-log-slower-than", "0"]);
     let mut client = node.connect();
@@ -427,7 +427,7 @@ fn long_reads_see_exactly_the_writes_before_them_on_their_connection() {
 }
 
 #[test]
-fn limits_of_encodings_are_kept_and_shared() {
+fn encoding_limits_persist_and_are_shared_by_aliases() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
     let mut client = node.connect();
@@ -468,7 +468,7 @@ fn limits_of_encodings_are_kept_and_shared() {
 
 /// A web page can have a browser send any body to any port.
 #[test]
-fn nothing_behind_a_line_of_http_is_executed() {
+fn nothing_after_an_http_line_is_executed() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
     for request in [
@@ -490,7 +490,7 @@ fn nothing_behind_a_line_of_http_is_executed() {
 }
 
 #[test]
-fn reads_of_a_client_that_does_not_touch_are_no_uses() {
+fn no_touch_reads_do_not_update_access_metadata() {
     let dir = memory_scratch();
     let node = start(dir.path(), &["--maxmemory-policy", "allkeys-lfu"]);
     let mut client = node.connect();
@@ -514,7 +514,7 @@ fn reads_of_a_client_that_does_not_touch_are_no_uses() {
 
 /// Test suites set limits just above the current usage, and reset them with 0.
 #[test]
-fn a_lone_node_takes_any_memory_limit() {
+fn a_standalone_node_accepts_any_memory_limit() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
     let mut client = node.connect();

@@ -4,7 +4,7 @@
 use std::fmt;
 
 /// Maximum length of an artifact's key, in bytes.
-pub const KEY_MAX: usize = 1024;
+pub const KEY_BYTES_MAX: usize = 1024;
 
 /// An artifact's random, cluster-wide id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_description_keeps_its_bytes() {
+    fn descriptor_encoding_is_stable() {
         let artifact = Artifact { id: ArtifactId([7; 16]), len_bytes: 0x0102, crc32: 0x0304 };
         let bytes = artifact.encode();
         assert_eq!(bytes[15..], [7, 2, 1, 0, 0, 0, 0, 0, 0, 4, 3, 0, 0]);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_has_one_spelling() {
+    fn only_canonical_ids_parse() {
         let id = ArtifactId([0x0a; 16]);
         assert_eq!(ArtifactId::parse(&id.to_string()), Some(id));
         for other in [id.to_string().to_uppercase(), id.to_string()[1..].to_owned(), String::new()]

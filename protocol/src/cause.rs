@@ -42,7 +42,7 @@ pub enum Cause {
 }
 
 /// Each cause's error code, and a suffix if the code is shared. The first matching row wins.
-const WORDS: [(Cause, &str, &str); 14] = [
+const ERROR_PATTERNS: [(Cause, &str, &str); 14] = [
     (Cause::NameTaken, "ERR", " already exists"),
     (Cause::KeysLeft, "ERR", ": send the same command again until it answers OK"),
     (Cause::ArtifactLost, "TRYAGAIN", ": seal it again"),
@@ -63,20 +63,22 @@ impl Cause {
     /// Builds an error with this cause. `message` is for humans and may change.
     #[must_use]
     pub fn error(self, message: impl Display) -> WireError {
-        let (_, code, end) = WORDS[self as usize];
+        let (_, code, end) = ERROR_PATTERNS[self as usize];
         WireError::Custom(format!("{code} {message}{end}"))
     }
 
     /// Whether the cause is a lack of space, under any limit.
     #[must_use]
-    pub fn lacks_room(self) -> bool {
+    pub fn is_out_of_space(self) -> bool {
         matches!(self, Cause::ShardFull | Cause::NoRoom)
     }
 
     /// Returns the cause of an error text.
     #[must_use]
     pub fn of(text: &str) -> Option<Cause> {
-        let row = WORDS.iter().find(|(_, code, end)| *code == code_of(text) && text.ends_with(end));
+        let row = ERROR_PATTERNS
+            .iter()
+            .find(|(_, code, end)| *code == code_of(text) && text.ends_with(end));
         row.map(|(cause, ..)| *cause)
     }
 
@@ -92,8 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_known_whatever_its_message_says() {
-        for (cause, ..) in WORDS {
+    fn classification_ignores_the_message() {
+        for (cause, ..) in ERROR_PATTERNS {
             assert_eq!(Cause::of(&cause.error("OOM already exists").text()), Some(cause));
         }
         assert_eq!(Cause::of(&WireError::OutOfMemory.text()), Some(Cause::ShardFull));

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 
 use crate::command::CommandId;
-use crate::op::{ENTRY_HEADER_BYTES, OpRef, runs};
+use crate::op::{ENTRY_HEADER_BYTES, OpRef, op_chunks};
 
 /// The pool splits a large value into chunks of this size, each with a checksum.
 pub const CHUNK_BYTES: usize = (16 << 10) - 16;
 /// Below this size, recomputing a checksum is faster than combining two.
-pub(crate) const LONG_BYTES: usize = 32 << 10;
+pub(crate) const PRECOMPUTE_BYTES_MIN: usize = 32 << 10;
 
 /// The checksum of a buffer, and of each full chunk of the values in it.
 ///
@@ -47,10 +47,10 @@ impl Checksums {
     /// A buffer that is not a valid entry still gets a checksum, but no chunks.
     fn of_entry(entry: &[u8]) -> Checksums {
         let (mut all, mut rest) = (Checksums::default(), entry);
-        for op in long_operations(entry.get(ENTRY_HEADER_BYTES..).unwrap_or_default()) {
+        for op in large_operations(entry.get(ENTRY_HEADER_BYTES..).unwrap_or_default()) {
             let body = op.argv().get(1).filter(|_| op.command == CommandId::InternalExec);
             let parts =
-                long_operations(body.unwrap_or_default()).chain(body.is_none().then_some(op));
+                large_operations(body.unwrap_or_default()).chain(body.is_none().then_some(op));
             let values = parts.flat_map(|part| part.argv().iter());
             for value in values.filter(|value| value.len() >= CHUNK_BYTES) {
                 let (head, behind) = rest.split_at(value.as_ptr().addr() - rest.as_ptr().addr());
@@ -95,8 +95,8 @@ impl Checksums {
     }
 }
 
-fn long_operations(body: &[u8]) -> impl Iterator<Item = OpRef<'_>> {
-    runs(body, 1).filter(|op| op.len() > CHUNK_BYTES).flat_map(OpRef::decode)
+fn large_operations(body: &[u8]) -> impl Iterator<Item = OpRef<'_>> {
+    op_chunks(body, 1).filter(|op| op.len() > CHUNK_BYTES).flat_map(OpRef::decode)
 }
 
 /// Extends the running checksum `crc` with `bytes`.
@@ -116,22 +116,23 @@ fn combine(first: u32, second: u32, second_bytes: usize) -> u32 {
 
 /// An entry's bytes, with precomputed [`Checksums`] if the entry is large.
 #[derive(Clone, Debug, Default)]
-pub struct Summed {
+pub struct ChecksummedBytes {
     bytes: Bytes,
     checksums: Option<Arc<Checksums>>,
 }
 
-impl Summed {
+impl ChecksummedBytes {
     /// Wraps an entry, precomputing its checksums if it is large.
-    pub fn new(entry: impl Into<Bytes>) -> Summed {
+    pub fn new(entry: impl Into<Bytes>) -> ChecksummedBytes {
         let bytes: Bytes = entry.into();
-        let checksums = (bytes.len() >= LONG_BYTES).then(|| Arc::new(Checksums::of_entry(&bytes)));
-        Summed { bytes, checksums }
+        let checksums =
+            (bytes.len() >= PRECOMPUTE_BYTES_MIN).then(|| Arc::new(Checksums::of_entry(&bytes)));
+        ChecksummedBytes { bytes, checksums }
     }
 
     /// Wraps bytes without precomputing, for when only one checksum will be needed.
-    pub fn on_demand(bytes: impl Into<Bytes>) -> Summed {
-        Summed { bytes: bytes.into(), checksums: None }
+    pub fn on_demand(bytes: impl Into<Bytes>) -> ChecksummedBytes {
+        ChecksummedBytes { bytes: bytes.into(), checksums: None }
     }
 
     /// The bytes alone.
@@ -159,7 +160,7 @@ impl Summed {
     }
 }
 
-impl Deref for Summed {
+impl Deref for ChecksummedBytes {
     type Target = [u8];
 
     #[inline]
@@ -168,13 +169,13 @@ impl Deref for Summed {
     }
 }
 
-impl PartialEq for Summed {
-    fn eq(&self, other: &Summed) -> bool {
+impl PartialEq for ChecksummedBytes {
+    fn eq(&self, other: &ChecksummedBytes) -> bool {
         self.bytes == other.bytes
     }
 }
 
-impl Eq for Summed {}
+impl Eq for ChecksummedBytes {}
 
 #[cfg(test)]
 mod tests {
@@ -197,9 +198,9 @@ mod tests {
     }
 
     #[test]
-    fn each_whole_chunk_of_a_value_is_known_and_nothing_else() {
+    fn only_full_chunks_have_precomputed_checksums() {
         for first in [0, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES] {
-            let summed = Summed::new(entry(first, 40_000));
+            let summed = ChecksummedBytes::new(entry(first, 40_000));
             assert_eq!(summed.crc(), Some(crc32fast::hash(&summed)));
             assert_eq!(summed.update(7), update(7, &summed));
             let known = summed.chunks().unwrap();
@@ -216,14 +217,18 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_entry_has_the_checksum_of_its_bytes() {
+    fn a_corrupt_entry_has_the_checksum_of_its_bytes() {
         let whole = entry(20_000, 20_000);
         let heads = (0..120).chain(40_050..40_200);
         for (at, bit) in heads.flat_map(|at| (0..8).map(move |bit| (at, bit))) {
             let mut damaged = whole.clone();
             damaged[at] ^= 1 << bit;
             let wanted = crc32fast::hash(&damaged);
-            assert_eq!(Summed::new(damaged).crc(), Some(wanted), "bit {bit} of byte {at}");
+            assert_eq!(
+                ChecksummedBytes::new(damaged).crc(),
+                Some(wanted),
+                "bit {bit} of byte {at}"
+            );
         }
     }
 }

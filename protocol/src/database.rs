@@ -97,7 +97,7 @@ pub const fn serial(db: u64) -> u32 {
 /// Returns the hidden database that stores the scripts and functions for `db`. Each tenant has its
 /// own.
 #[must_use]
-pub const fn of_scripts(db: u64) -> u64 {
+pub const fn scripts_db(db: u64) -> u64 {
     if tenant(db).is_some() { relative(db, MEMBERS - 2) } else { STAGE }
 }
 
@@ -105,7 +105,7 @@ pub const fn of_scripts(db: u64) -> u64 {
 #[must_use]
 #[inline]
 pub const fn is_hidden(db: u64) -> bool {
-    db == of_scripts(db)
+    db == scripts_db(db)
 }
 
 /// Returns the empty, read-only database that represents a slot's unallocated names.
@@ -123,7 +123,7 @@ pub const fn is_placeholder(db: u64) -> bool {
 /// Whether `db` requires [`ENGINE_VERSION`].
 #[must_use]
 #[inline]
-pub const fn is_newer(db: u64) -> bool {
+pub const fn is_extended(db: u64) -> bool {
     db >= CLASSIC && db != STAGE
 }
 
@@ -151,7 +151,7 @@ pub fn parse(text: &[u8], databases: u64) -> Result<u64, WireError> {
 /// Maps a user-visible database number to the actual one: with a home, 0 to 15 are members of its
 /// family.
 #[must_use]
-pub fn seen_from(home: Option<u64>, db: u64) -> u64 {
+pub fn resolve_in_home(home: Option<u64>, db: u64) -> u64 {
     match home {
         Some(home) if db < CLASSIC => relative(home, db),
         _ => db,
@@ -160,7 +160,7 @@ pub fn seen_from(home: Option<u64>, db: u64) -> u64 {
 
 /// Maps an actual database number to the one that a user with this home sees.
 #[must_use]
-pub fn shown_at(home: Option<u64>, db: u64) -> u64 {
+pub fn visible_number(home: Option<u64>, db: u64) -> u64 {
     match home {
         Some(home) if family(db) == home && member(db) < CLASSIC => member(db),
         _ => db,
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn few_numbers_in_a_row_reach_all_shards_and_relatives_stay_together() {
+    fn consecutive_numbers_cover_all_shards_and_families_are_colocated() {
         let twelfths: BTreeSet<u16> =
             (16..40).map(|db| slot(db).get() / (SLOTS / 12 + 1)).collect();
         assert_eq!(twelfths.len(), 12);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_allocates_families_that_lie_in_it() {
+    fn allocated_families_map_back_to_their_slot() {
         for own in (0..SLOTS).filter_map(SlotId::new) {
             for number in [SERIALS.start, SERIALS.end, SERIALS.start | TENANT_MARK] {
                 let db = allocated(own, number);
@@ -217,9 +217,9 @@ mod tests {
 
     #[test]
     fn a_home_is_seen_as_zero() {
-        assert_eq!(seen_from(Some(42), 0), 42);
-        assert_eq!(shown_at(Some(42), seen_from(Some(42), 3)), 3);
-        assert_eq!(seen_from(Some(42), relative(42, 16)), relative(42, 16));
-        assert_eq!(seen_from(None, 3), 3);
+        assert_eq!(resolve_in_home(Some(42), 0), 42);
+        assert_eq!(visible_number(Some(42), resolve_in_home(Some(42), 3)), 3);
+        assert_eq!(resolve_in_home(Some(42), relative(42, 16)), relative(42, 16));
+        assert_eq!(resolve_in_home(None, 3), 3);
     }
 }

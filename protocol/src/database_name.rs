@@ -49,12 +49,12 @@ impl<'a> DatabaseName<'a> {
         let mut parts = text.splitn(2, |byte| *byte == b'/');
         let (first, branch) = (parts.next()?, parts.next());
         let family = match first {
-            name if is_of_database(name) => Family::Named(name),
+            name if is_valid_database_name(name) => Family::Named(name),
             _ if branch.is_none() => return None,
             b"" => Family::Current,
             number => Family::Number(database::parse(number, CLASSIC).ok()?),
         };
-        branch.is_none_or(is_of_branch).then_some(DatabaseName { family, branch })
+        branch.is_none_or(is_valid_branch_name).then_some(DatabaseName { family, branch })
     }
 
     /// Resolves the family number, given the user's home and the `current` database.
@@ -64,7 +64,7 @@ impl<'a> DatabaseName<'a> {
     pub fn family_number(&self, home: Option<u64>, current: u64) -> Result<u64, &'a [u8]> {
         match self.family {
             Family::Current => Ok(database::family(current)),
-            Family::Number(db) => Ok(database::family(database::seen_from(home, db))),
+            Family::Number(db) => Ok(database::family(database::resolve_in_home(home, db))),
             Family::Named(name) => Err(name),
         }
     }
@@ -73,7 +73,7 @@ impl<'a> DatabaseName<'a> {
 /// Whether `name` is a valid branch name. Valid names need no quoting in a shell, a URL path or ACL
 /// rules.
 #[must_use]
-pub fn is_of_branch(name: &[u8]) -> bool {
+pub fn is_valid_branch_name(name: &[u8]) -> bool {
     let is_allowed = |byte: &u8| {
         byte.is_ascii_alphanumeric()
             || matches!(byte, b'_' | b'-' | b'.' | b':' | b'@' | b'+' | b'=')
@@ -84,8 +84,8 @@ pub fn is_of_branch(name: &[u8]) -> bool {
 /// Whether `name` is a valid database name. It must contain a letter, to distinguish it from a
 /// number.
 #[must_use]
-pub fn is_of_database(name: &[u8]) -> bool {
-    is_of_branch(name) && name.iter().any(u8::is_ascii_alphabetic)
+pub fn is_valid_database_name(name: &[u8]) -> bool {
+    is_valid_branch_name(name) && name.iter().any(u8::is_ascii_alphabetic)
 }
 
 /// The name of a tenant's database: `@acme` for the tenant `acme`.
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_told_from_numbers_and_from_nonsense() {
+    fn parse_rejects_numbers_and_invalid_names() {
         for (text, family, branch) in [
             ("7a@b.c", Family::Named(b"7a@b.c"), None),
             ("ada/1", Family::Named(b"ada"), Some(&b"1"[..])),

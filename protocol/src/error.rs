@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_names_are_cut() {
+    fn untrusted_names_are_truncated() {
         let args: Vec<&[u8]> = vec![b"foo", b"a\0b"];
         let text = WireError::unknown_command(Argv::from(&args[..])).text().into_owned();
         assert_eq!(text, "ERR unknown command 'foo', with args beginning with: 'a' ");

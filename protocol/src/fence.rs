@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 
 /// The steps of an operation on one shard, in their order. An operation may leave some out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum FenceStep {
     /// Clients are blocked.
     Hold = 1,
     /// The shard executes the action.
@@ -29,7 +29,7 @@ impl Fence {
 
     /// The token of a step. An id is the revision of the shard map that recorded the operation.
     #[must_use]
-    pub fn new(id: u64, step: Step) -> Fence {
+    pub fn new(id: u64, step: FenceStep) -> Fence {
         Fence(NonZeroU64::new(id << STEP_BITS | step as u64).expect("no step is zero"))
     }
 
@@ -42,7 +42,7 @@ impl Fence {
     /// Whether the operation is over for a shard that has applied this step.
     #[must_use]
     pub fn is_release(self) -> bool {
-        self == Fence::new(self.id(), Step::Release)
+        self == Fence::new(self.id(), FenceStep::Release)
     }
 
     /// Encodes the token for the log and the pool.
@@ -62,13 +62,13 @@ impl Fence {
 mod tests {
     use super::*;
     use crate::command::CommandId;
-    use crate::once::Once;
-    use crate::op::{OpRef, encode_op, set_fence, set_once};
+    use crate::once::DedupId;
+    use crate::op::{OpRef, encode_op, set_dedup_id, set_fence};
     use crate::resp::Argv;
 
     #[test]
     fn tokens_are_ordered_by_operation_and_then_by_step() {
-        let steps = [Step::Hold, Step::Execute, Step::Release];
+        let steps = [FenceStep::Hold, FenceStep::Execute, FenceStep::Release];
         let all: Vec<Fence> = (0..3).flat_map(|id| steps.map(|it| Fence::new(id, it))).collect();
         assert!(all.is_sorted_by(|earlier, later| earlier < later));
         assert_eq!(all.iter().filter(|fence| fence.is_release()).count(), 3);
@@ -76,15 +76,15 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_carries_its_token_beside_its_database_and_its_name() {
+    fn an_operation_carries_a_token_with_its_database_and_dedup_id() {
         for db in [0, 77] {
-            let (mut op, fence) = (Vec::new(), Fence::new(9, Step::Execute));
+            let (mut op, fence) = (Vec::new(), Fence::new(9, FenceStep::Execute));
             encode_op(&mut op, CommandId::FlushDb, db, Argv::from(&[&b"FLUSHDB"[..], b"SYNC"]));
             assert_eq!(OpRef::decode(&op).unwrap().fence(), None);
             set_fence(&mut op, 0, fence);
-            set_once(&mut op, 0, Some(Once::default()));
+            set_dedup_id(&mut op, 0, Some(DedupId::default()));
             let read = OpRef::decode(&op).unwrap();
-            assert_eq!((read.fence(), read.once()), (Some(fence), Some(Once::default())));
+            assert_eq!((read.fence(), read.dedup_id()), (Some(fence), Some(DedupId::default())));
             assert_eq!((read.db, &read.argv()[1], read.engine_version()), (db, &b"SYNC"[..], 5));
         }
     }

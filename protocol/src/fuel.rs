@@ -11,11 +11,11 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// Bytes copied or compared per step of fuel.
-const BYTES_A_STEP: usize = 64;
+const BYTES_PER_STEP: usize = 64;
 
 /// The time and size limits of a unit of work.
 #[derive(Clone, Copy, Debug)]
-pub struct Bound {
+pub struct FuelLimits {
     /// Steps between clock checks. A step takes tens of nanoseconds.
     pub steps: isize,
     /// Reads the clock.
@@ -26,15 +26,15 @@ pub struct Bound {
     pub bytes: usize,
 }
 
-impl Bound {
+impl FuelLimits {
     /// No limits.
-    pub const NONE: Bound =
-        Bound { steps: isize::MAX, now: || 0, deadline: u64::MAX, bytes: usize::MAX };
+    pub const NONE: FuelLimits =
+        FuelLimits { steps: isize::MAX, now: || 0, deadline: u64::MAX, bytes: usize::MAX };
 }
 
 /// The limit that aborted the work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CutOff {
+pub enum LimitExceeded {
     /// The deadline passed.
     Time,
     /// The reply grew too large.
@@ -43,15 +43,15 @@ pub enum CutOff {
 
 thread_local! {
     static STEPS_LEFT: Cell<isize> = const { Cell::new(isize::MAX) };
-    static BOUND: Cell<Bound> = const { Cell::new(Bound::NONE) };
-    static CUT_OFF: Cell<Option<CutOff>> = const { Cell::new(None) };
+    static BOUND: Cell<FuelLimits> = const { Cell::new(FuelLimits::NONE) };
+    static CUT_OFF: Cell<Option<LimitExceeded>> = const { Cell::new(None) };
 }
 
 /// Runs `work` under `bound`, which replaces any enclosing limits.
 ///
 /// # Errors
 /// The work was aborted, possibly in the middle of a mutation.
-pub fn within<T>(bound: Bound, work: impl FnOnce() -> T) -> Result<T, CutOff> {
+pub fn within<T>(bound: FuelLimits, work: impl FnOnce() -> T) -> Result<T, LimitExceeded> {
     let outer = (STEPS_LEFT.replace(bound.steps), BOUND.replace(bound), CUT_OFF.take());
     let ended = catch_unwind(AssertUnwindSafe(work));
     STEPS_LEFT.set(outer.0);
@@ -67,7 +67,7 @@ pub fn within<T>(bound: Bound, work: impl FnOnce() -> T) -> Result<T, CutOff> {
 /// # Errors
 /// The work was aborted, in this part or earlier.
 #[inline]
-pub fn catch<T>(part: impl FnOnce() -> T) -> Result<T, CutOff> {
+pub fn catch<T>(part: impl FnOnce() -> T) -> Result<T, LimitExceeded> {
     let ended = catch_unwind(AssertUnwindSafe(part));
     CUT_OFF.get().map_or_else(|| Ok(ended.unwrap_or_else(|panic| resume_unwind(panic))), Err)
 }
@@ -97,7 +97,7 @@ pub fn burn(steps: usize) {
 /// Consumes the fuel for one pass over `bytes` bytes.
 #[inline]
 pub fn burn_bytes(bytes: usize) {
-    burn(1 + bytes / BYTES_A_STEP);
+    burn(1 + bytes / BYTES_PER_STEP);
 }
 
 #[cold]
@@ -105,7 +105,7 @@ pub fn burn_bytes(bytes: usize) {
 fn refuel() {
     match check() {
         Ok(()) => STEPS_LEFT.set(BOUND.get().steps),
-        Err(why) => cut_off(why),
+        Err(why) => abort_work(why),
     }
 }
 
@@ -113,24 +113,24 @@ fn refuel() {
 ///
 /// # Errors
 /// The caller must abort the work.
-pub fn check() -> Result<(), CutOff> {
-    let Bound { now, deadline, .. } = BOUND.get();
-    let cut_off = CUT_OFF.get().or_else(|| (now() >= deadline).then_some(CutOff::Time));
+pub fn check() -> Result<(), LimitExceeded> {
+    let FuelLimits { now, deadline, .. } = BOUND.get();
+    let cut_off = CUT_OFF.get().or_else(|| (now() >= deadline).then_some(LimitExceeded::Time));
     CUT_OFF.set(cut_off);
     cut_off.map_or(Ok(()), Err)
 }
 
 /// Brings the deadline forward, if there is one.
-pub fn shorten(by: u64) {
+pub fn shorten_deadline(by: u64) {
     if has_deadline() {
-        BOUND.set(Bound { deadline: BOUND.get().deadline.saturating_sub(by), ..BOUND.get() });
+        BOUND.set(FuelLimits { deadline: BOUND.get().deadline.saturating_sub(by), ..BOUND.get() });
     }
 }
 
 /// The time until the deadline; `u64::MAX` without one.
 #[must_use]
 pub fn time_left() -> u64 {
-    let Bound { now, deadline, .. } = BOUND.get();
+    let FuelLimits { now, deadline, .. } = BOUND.get();
     if has_deadline() { deadline.saturating_sub(now()) } else { u64::MAX }
 }
 
@@ -143,23 +143,23 @@ pub fn bytes_left() -> usize {
 
 /// Aborts the work if a buffer of this size would exceed the limit.
 #[inline]
-pub fn hold(bytes: usize) {
+pub fn check_size(bytes: usize) {
     if bytes > bytes_left() {
-        cut_off(CutOff::Bytes);
+        abort_work(LimitExceeded::Bytes);
     }
 }
 
 /// Checks `bytes` against the limit and deducts them, for a reply that still counts after its
 /// buffer is cleared.
-pub fn keep(bytes: usize) {
-    hold(bytes);
+pub fn charge_bytes(bytes: usize) {
+    check_size(bytes);
     if bytes_left() < usize::MAX {
-        BOUND.set(Bound { bytes: bytes_left() - bytes, ..BOUND.get() });
+        BOUND.set(FuelLimits { bytes: bytes_left() - bytes, ..BOUND.get() });
     }
 }
 
 #[cold]
-fn cut_off(why: CutOff) -> ! {
+fn abort_work(why: LimitExceeded) -> ! {
     CUT_OFF.set(CUT_OFF.get().or(Some(why)));
     STEPS_LEFT.set(0);
     // Unlike a panic, this does not run the panic hook, so nothing is logged.
@@ -171,14 +171,14 @@ mod tests {
     use super::*;
     use crate::resp::{Proto, Writer};
 
-    const LATE: Bound = Bound { steps: 10, deadline: 0, ..Bound::NONE };
+    const LATE: FuelLimits = FuelLimits { steps: 10, deadline: 0, ..FuelLimits::NONE };
 
     #[test]
-    fn late_work_ends_at_the_next_look_even_if_it_catches_that() {
+    fn late_work_aborts_at_the_next_check_even_if_it_catches_the_unwind() {
         assert_eq!(within(LATE, || burn(10)), Ok(()));
-        assert_eq!(within(LATE, || burn(11)), Err(CutOff::Time));
-        assert_eq!(within(LATE, || catch_unwind(|| burn(11)).is_err()), Err(CutOff::Time));
-        assert_eq!(within(LATE, || within(Bound::NONE, || burn(99))), Ok(Ok(())));
+        assert_eq!(within(LATE, || burn(11)), Err(LimitExceeded::Time));
+        assert_eq!(within(LATE, || catch_unwind(|| burn(11)).is_err()), Err(LimitExceeded::Time));
+        assert_eq!(within(LATE, || within(FuelLimits::NONE, || burn(99))), Ok(Ok(())));
         assert_eq!(check(), Ok(()));
     }
 
@@ -186,7 +186,10 @@ mod tests {
     fn a_reply_never_takes_more_than_its_bound() {
         let mut out = Vec::new();
         let write = || (0..100).for_each(|_| Writer::new(&mut out, Proto::Resp2).bulk(&[0; 100]));
-        assert_eq!(within(Bound { bytes: 1500, ..Bound::NONE }, write), Err(CutOff::Bytes));
+        assert_eq!(
+            within(FuelLimits { bytes: 1500, ..FuelLimits::NONE }, write),
+            Err(LimitExceeded::Bytes)
+        );
         assert!(out.len() > 1300 && out.capacity() <= 1500);
     }
 }

@@ -7,7 +7,7 @@ mod peers;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::glob;
-use crate::once::Once;
+use crate::once::DedupId;
 use crate::op::{self, EntryRef};
 use crate::resp::inline_split;
 use crate::resp::{Frames, Limits, Proto, RequestDecoder, Value, ValueDecoder, Writer};
@@ -113,7 +113,7 @@ pub fn entries(data: &[u8]) {
             (0..argv.len()).filter_map(|i| op.staged(i).map(|id| (i, id))).collect();
         let start = again.len();
         op::encode_op_staged(&mut again, op.command, op.db, argv, &staged);
-        op::set_once(&mut again, start, op.once());
+        op::set_dedup_id(&mut again, start, op.dedup_id());
         assert!(data.starts_with(&again), "{op:?} is written as other bytes");
     }
     assert_eq!(again.len(), data.len());
@@ -203,7 +203,7 @@ impl Rng {
     }
 
     /// Corrupts `bytes` in up to three places.
-    pub fn damage(&mut self, bytes: &mut Vec<u8>) {
+    pub fn corrupt(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..self.below(4) {
             let at = self.below(bytes.len() + 1);
             match self.below(4) {
@@ -300,11 +300,11 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
             Argv::from(&args[..]),
             &staged,
         );
-        op::set_once(&mut out, start, (rng.below(3) == 0).then(|| sample_once(rng)));
+        op::set_dedup_id(&mut out, start, (rng.below(3) == 0).then(|| sample_once(rng)));
     }
     out
 }
 
-fn sample_once(rng: &mut Rng) -> Once {
-    Once::decode(&std::array::from_fn(|_| rng.next_u64() as u8))
+fn sample_once(rng: &mut Rng) -> DedupId {
+    DedupId::decode(&std::array::from_fn(|_| rng.next_u64() as u8))
 }

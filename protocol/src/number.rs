@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_ranges_are_read_as_c_reads_them() {
+    fn range_bounds_parse_like_c_strtod() {
         let rows: [(&[u8], Option<f64>); 17] = [
             (b"", Some(0.0)),
             (b"\0x", Some(0.0)),

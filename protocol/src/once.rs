@@ -18,7 +18,7 @@ use crate::resp::Proto;
 use crate::slot::SlotId;
 
 /// Size of an encoded dedup id.
-pub const ONCE_BYTES: usize = 19;
+pub const DEDUP_ID_BYTES: usize = 19;
 /// Number of arguments in the prefix `CAIRN.ONCE id time`.
 pub const PREFIX_WORDS: usize = 3;
 /// Maximum difference between a client's timestamp and cluster time.
@@ -55,7 +55,7 @@ impl SenderKind {
 
 /// An operation's dedup id, with the settings that a replica needs to produce its reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Once {
+pub struct DedupId {
     /// The kind of its sender.
     pub kind: SenderKind,
     /// The sender.
@@ -75,30 +75,30 @@ pub struct Once {
     pub peeks: bool,
 }
 
-impl Once {
-    pub(crate) fn encode(&self) -> [u8; ONCE_BYTES] {
+impl DedupId {
+    pub(crate) fn encode(&self) -> [u8; DEDUP_ID_BYTES] {
         let flags = u64::from(self.proto == Proto::Resp3)
             | (self.kind as u64) << 1
             | u64::from(self.is_binding) << 2
             | u64::from(self.peeks) << 3;
-        let mut bytes = [self.step; ONCE_BYTES];
+        let mut bytes = [self.step; DEDUP_ID_BYTES];
         bytes[..8].copy_from_slice(&self.sender.to_le_bytes());
         bytes[8..16].copy_from_slice(&(self.time_us << 8 | flags).to_le_bytes());
         bytes[17..].copy_from_slice(&self.part.to_le_bytes());
         bytes
     }
 
-    /// Returns the offset of an unknown flag, which [`Once::decode`] would ignore.
+    /// Returns the offset of an unknown flag, which [`DedupId::decode`] would ignore.
     #[inline]
-    pub(crate) fn unknown_flag_at(bytes: &[u8; ONCE_BYTES]) -> Option<usize> {
+    pub(crate) fn unknown_flag_at(bytes: &[u8; DEDUP_ID_BYTES]) -> Option<usize> {
         (bytes[8] >> 4 != 0).then_some(8)
     }
 
     #[inline]
-    pub(crate) fn decode(bytes: &[u8; ONCE_BYTES]) -> Once {
+    pub(crate) fn decode(bytes: &[u8; DEDUP_ID_BYTES]) -> DedupId {
         let word = |at: usize| u64::from_le_bytes(bytes.as_chunks().0[at]);
         let has = |bit: u8| bytes[8] >> bit & 1 == 1;
-        Once {
+        DedupId {
             kind: SenderKind::ALL[usize::from(has(1))],
             sender: word(0),
             time_us: word(1) >> 8,
@@ -146,31 +146,33 @@ fn eight_digits(text: [u8; 8]) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::command::CommandId;
-    use crate::op::{OpRef, encode_op, set_once};
+    use crate::op::{OpRef, encode_op, set_dedup_id};
     use crate::resp::Argv;
 
     #[test]
-    fn a_name_is_added_replaced_and_taken_off() {
+    fn a_dedup_id_is_added_replaced_and_removed() {
         let mut op = Vec::new();
         encode_op(&mut op, CommandId::Incr, 77, Argv::from(&[&b"INCR"[..], b"k"]));
         let (plain, kind, proto) = (op.clone(), SenderKind::Client, Proto::Resp3);
-        let first = Once { sender: u64::MAX, time_us: TIME_US_MAX, peeks: true, ..Once::default() };
-        let second = Once { kind, proto, step: 3, part: 700, is_binding: true, ..Once::default() };
+        let first =
+            DedupId { sender: u64::MAX, time_us: TIME_US_MAX, peeks: true, ..DedupId::default() };
+        let second =
+            DedupId { kind, proto, step: 3, part: 700, is_binding: true, ..DedupId::default() };
         for once in [Some(first), Some(second), None] {
-            set_once(&mut op, 0, once);
+            set_dedup_id(&mut op, 0, once);
             let read = OpRef::decode(&op).unwrap();
-            assert_eq!((read.once(), read.db, &read.argv()[1]), (once, 77, &b"k"[..]));
+            assert_eq!((read.dedup_id(), read.db, &read.argv()[1]), (once, 77, &b"k"[..]));
         }
         assert_eq!(op, plain);
     }
 
     #[test]
-    fn receipts_lie_in_the_slot_of_their_tag() {
+    fn dedup_record_slots_match_their_tags() {
         SenderKind::ALL.iter().for_each(|it| assert_eq!(crate::slot::slot_of(it.tag()), it.slot()));
     }
 
     #[test]
-    fn a_time_of_today_is_read_like_any_other() {
+    fn the_timestamp_fast_path_matches_the_general_parser() {
         for (at, byte) in (0..18).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
             let mut word = *b"1798440399765432-7";
             word[at] = byte;

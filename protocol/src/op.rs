@@ -37,7 +37,7 @@ use std::fmt;
 use crate::command::CommandId;
 use crate::database;
 use crate::fence::Fence;
-use crate::once::{ONCE_BYTES, Once};
+use crate::once::{DEDUP_ID_BYTES, DedupId};
 use crate::resp::Argv;
 
 /// The version of the layout above.
@@ -142,10 +142,10 @@ fn encode(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>, staged
 }
 
 /// Sets or removes the dedup id of the last operation in `out`, which begins at `start`.
-pub fn set_once(out: &mut Vec<u8>, start: usize, once: Option<Once>) {
+pub fn set_dedup_id(out: &mut Vec<u8>, start: usize, once: Option<DedupId>) {
     if out[start + 7] & FLAG_ONCE != 0 {
         out[start + 7] &= !FLAG_ONCE;
-        out.truncate(out.len() - ONCE_BYTES);
+        out.truncate(out.len() - DEDUP_ID_BYTES);
     }
     if let Some(once) = once {
         out[start + 7] |= FLAG_ONCE;
@@ -168,8 +168,8 @@ pub fn set_fence(out: &mut Vec<u8>, start: usize, fence: Fence) {
 /// Returns the dedup id of the valid operation that fills `bytes`, without parsing its arguments.
 #[must_use]
 #[inline]
-pub fn once_of(bytes: &[u8]) -> Option<Once> {
-    bytes.last_chunk().filter(|_| bytes[7] & FLAG_ONCE != 0).map(Once::decode)
+pub fn dedup_id_of(bytes: &[u8]) -> Option<DedupId> {
+    bytes.last_chunk().filter(|_| bytes[7] & FLAG_ONCE != 0).map(DedupId::decode)
 }
 
 /// Appends everything before the table of end offsets, with a placeholder length of 0.
@@ -344,7 +344,7 @@ pub fn operations(body: &[u8]) -> Ops<'_> {
 
 /// Splits `body` at operation boundaries into chunks of `bytes` or slightly more, each readable by
 /// [`operations`].
-pub fn runs(mut body: &[u8], bytes: usize) -> impl Iterator<Item = &[u8]> {
+pub fn op_chunks(mut body: &[u8], bytes: usize) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let mut end = 0;
         while end < bytes
@@ -405,7 +405,7 @@ pub struct OpRef<'a> {
     pub db: u64,
     flags: u8,
     argv: Argv<'a>,
-    once: Option<&'a [u8; ONCE_BYTES]>,
+    once: Option<&'a [u8; DEDUP_ID_BYTES]>,
     fence: Option<Fence>,
 }
 
@@ -443,7 +443,7 @@ impl<'a> OpRef<'a> {
         let (db, rest) = match (flags & FLAG_DATABASE, head[6]) {
             (0, STAGE_BYTE) => (database::STAGE, rest),
             (0, byte @ ..STAGE_BYTE) => (byte.into(), rest),
-            (FLAG_DATABASE, 0) => named_database(rest).ok_or(damaged(OP_HEADER_BYTES))?,
+            (FLAG_DATABASE, 0) => split_database(rest).ok_or(damaged(OP_HEADER_BYTES))?,
             _ => return Err(damaged(6)),
         };
         let table_at = len - rest.len();
@@ -451,8 +451,8 @@ impl<'a> OpRef<'a> {
             0 => (rest, None),
             _ => {
                 let (rest, once) = rest.split_last_chunk().ok_or(damaged(7))?;
-                if let Some(at) = Once::unknown_flag_at(once) {
-                    return Err(OpError::Reserved { offset: offset + len - ONCE_BYTES + at });
+                if let Some(at) = DedupId::unknown_flag_at(once) {
+                    return Err(OpError::Reserved { offset: offset + len - DEDUP_ID_BYTES + at });
                 }
                 (rest, Some(once))
             }
@@ -504,8 +504,8 @@ impl<'a> OpRef<'a> {
     /// Returns the dedup id of an exactly-once operation.
     #[must_use]
     #[inline]
-    pub fn once(&self) -> Option<Once> {
-        self.once.map(Once::decode)
+    pub fn dedup_id(&self) -> Option<DedupId> {
+        self.once.map(DedupId::decode)
     }
 
     /// Its fencing token, if it is a step of a cluster operation.
@@ -542,7 +542,7 @@ impl<'a> OpRef<'a> {
 
 /// Splits off a leading 64-bit database number. Returns `None` if it is invalid or has a one-byte
 /// encoding.
-fn named_database(bytes: &[u8]) -> Option<(u64, &[u8])> {
+fn split_database(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (db, rest) = bytes.split_first_chunk()?;
     let db = u64::from_le_bytes(*db);
     (db >= database::CLASSIC && database::exists(db)).then_some((db, rest))
@@ -570,18 +570,18 @@ mod tests {
     };
 
     #[test]
-    fn runs_hold_whole_operations() {
+    fn chunks_hold_whole_operations() {
         let mut body = Vec::new();
         for key in [&b"a"[..], b"a longer key", b"c", b"d", b"e"] {
             encode_op(&mut body, CommandId::Get, 0, Argv::from(&[&b"GET"[..], key]));
         }
         for bytes in [1, 40, 60, 1000] {
-            let all: Vec<&[u8]> = runs(&body, bytes).collect();
+            let all: Vec<&[u8]> = op_chunks(&body, bytes).collect();
             assert_eq!(all.concat(), body);
             assert!(all.iter().all(|run| operations(run).all(|op| op.is_ok())), "{bytes}");
             assert_eq!(all.len() == 1, bytes == 1000);
         }
-        assert_eq!(runs(&[0; 9], 4).flatten().count(), 9, "nonsense ends, too");
+        assert_eq!(op_chunks(&[0; 9], 4).flatten().count(), 9, "nonsense ends, too");
     }
 
     fn entry() -> Vec<u8> {
@@ -594,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back_as_they_went() {
+    fn entries_round_trip() {
         let bytes = entry();
         let decoded = EntryRef::decode(&bytes).unwrap();
         assert_eq!(decoded.header(), &HEADER);
@@ -610,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_those_of_the_table() {
+    fn encoding_matches_the_documented_layout() {
         let mut out = Vec::new();
         encode_op(&mut out, CommandId::Del, 2, Argv::from(&[&b"del"[..], b"ab"]));
         let wanted: [&[u8]; 6] = [
@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_noticed() {
+    fn every_truncation_is_detected() {
         let bytes = entry();
         for end in 0..bytes.len() {
             let outcome =
@@ -656,7 +656,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_build_cannot_mean_is_refused() {
+    fn unknown_or_corrupt_fields_are_rejected() {
         let broken = |at: usize, byte: u8| {
             let mut bytes = entry();
             bytes[at] = byte;
@@ -681,11 +681,11 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_an_unknown_flag_is_refused() {
+    fn a_dedup_id_with_an_unknown_flag_is_rejected() {
         let mut bytes = Vec::new();
         encode_op(&mut bytes, CommandId::Incr, 0, Argv::from(&[&b"INCR"[..], b"n"]));
         let offset = bytes.len() + 8;
-        set_once(&mut bytes, 0, Some(Once::default()));
+        set_dedup_id(&mut bytes, 0, Some(DedupId::default()));
         for bit in 0..8 {
             bytes[offset] = 1 << bit;
             let wanted = (bit >= 4).then_some(OpError::Reserved { offset });

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn released_builds_use_the_same_words() {
+    fn encoding_matches_released_builds() {
         assert_eq!(Action::Create(b"a".to_vec()).encode(), "ck61");
         assert_eq!(Action::Drop(b"a".to_vec()).encode(), "dk61");
         assert_eq!(Action::Rollback { name: b"a".to_vec(), drops_later: true }.encode(), "rd61");

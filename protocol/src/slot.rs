@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_those_redis_answers() {
+    fn slots_match_redis() {
         // Answers of CLUSTER KEYSLOT.
         assert_eq!(slot_of(b"foo").get(), 12182);
         assert_eq!(slot_of(b"somekey").get(), 11058);

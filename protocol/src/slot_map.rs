@@ -15,7 +15,7 @@ use crate::slot::{SLOTS, SlotId, slot_of};
 /// The databases 1 to 15, each a unit.
 const WHOLE_DATABASES: u16 = 15;
 /// The first line of an encoded map, with the format version.
-const HEAD: &str = "cairn-shards 1";
+const FORMAT_HEADER: &str = "cairn-shards 1";
 /// Maximum number of shards. Each costs memory on every node that hosts one of its replicas.
 pub const SHARDS_MAX: usize = 1024;
 
@@ -90,21 +90,21 @@ impl fmt::Display for Unit {
 
 /// An inclusive range of units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Run {
+pub struct UnitRange {
     /// The first unit.
     pub first: Unit,
     /// The last unit.
     pub last: Unit,
 }
 
-impl Run {
+impl UnitRange {
     /// All units.
-    pub const ALL: Run = Run { first: Unit(0), last: Unit::LAST };
+    pub const ALL: UnitRange = UnitRange { first: Unit(0), last: Unit::LAST };
 
     /// Returns the range `first..=last`, or `None` if it is empty or out of bounds.
     #[must_use]
-    pub fn new(first: u16, last: u16) -> Option<Run> {
-        let run = Run { first: Unit::new(first)?, last: Unit::new(last)? };
+    pub fn new(first: u16, last: u16) -> Option<UnitRange> {
+        let run = UnitRange { first: Unit::new(first)?, last: Unit::new(last)? };
         (first <= last).then_some(run)
     }
 
@@ -121,7 +121,7 @@ impl Run {
 
     /// Returns the number of units in both ranges.
     #[must_use]
-    pub fn common(self, other: Run) -> u16 {
+    pub fn overlap(self, other: UnitRange) -> u16 {
         let (first, last) = (self.first.max(other.first), self.last.min(other.last));
         (last.0 + 1).saturating_sub(first.0)
     }
@@ -133,7 +133,7 @@ impl Run {
     }
 }
 
-impl fmt::Display for Run {
+impl fmt::Display for UnitRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.first == self.last {
             true => write!(f, "{}", self.first),
@@ -144,7 +144,7 @@ impl fmt::Display for Run {
 
 /// The target placement of a shard's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Placed {
+pub struct ShardPlacement {
     /// The nodes.
     pub nodes: Vec<NodeId>,
     /// The node that bootstraps the shard's Raft group and adds the others; `None` once that is
@@ -154,9 +154,9 @@ pub struct Placed {
 
 /// The ownership of a range of units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Owned {
+pub struct RangeOwner {
     /// The units.
-    pub run: Run,
+    pub run: UnitRange,
     /// The owner, or the target of a migration.
     pub shard: ShardId,
     /// The previous owner, which still holds the units that have not migrated yet.
@@ -173,53 +173,54 @@ pub struct ShardMap {
     /// Nodes being drained.
     pub draining: BTreeSet<NodeId>,
     /// The data shards. Excludes the first shard, which stores the cluster-wide metadata.
-    pub shards: BTreeMap<ShardId, Placed>,
+    pub shards: BTreeMap<ShardId, ShardPlacement>,
     /// The cluster-wide operation in progress. A new coordinator resumes it.
     pub operation: Option<Operation>,
     /// The last committed cluster-wide operation.
     pub committed: Committed,
     /// Sorted ranges that cover every unit exactly once.
-    owned: Vec<Owned>,
+    owned: Vec<RangeOwner>,
 }
 
 /// A shard map parse error, with the offending line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unreadable(pub String);
+pub struct ParseMapError(pub String);
 
 impl ShardMap {
     /// Returns the map of a cluster that is about to be sharded: the first shard owns all units.
     #[must_use]
-    pub fn unspread(replicas: u16) -> ShardMap {
+    pub fn unsharded(replicas: u16) -> ShardMap {
         let first = ShardId::FIRST;
-        let owned = vec![Owned { run: Run::ALL, shard: first, before: first }];
+        let owned = vec![RangeOwner { run: UnitRange::ALL, shard: first, before: first }];
         ShardMap { replicas, owned, ..ShardMap::default() }
     }
 
     /// Returns the ownership of all ranges, in order.
     #[must_use]
-    pub fn owned(&self) -> &[Owned] {
+    pub fn owned(&self) -> &[RangeOwner] {
         &self.owned
     }
 
     /// Returns the ownership of a unit. An unmapped unit belongs to the first shard.
     #[must_use]
-    pub fn owner(&self, unit: Unit) -> Owned {
+    pub fn owner(&self, unit: Unit) -> RangeOwner {
         let at = self.owned.partition_point(|owned| owned.run.last < unit);
         let first = ShardId::FIRST;
-        let nobody = Owned { run: Run { first: unit, last: unit }, shard: first, before: first };
+        let nobody =
+            RangeOwner { run: UnitRange { first: unit, last: unit }, shard: first, before: first };
         self.owned.get(at).copied().unwrap_or(nobody)
     }
 
     /// Whether any units have yet to migrate.
     #[must_use]
-    pub fn is_moving(&self) -> bool {
+    pub fn is_migrating(&self) -> bool {
         self.owned.iter().any(|owned| owned.shard != owned.before)
     }
 
     /// Returns the shards that own units of a database, including migration sources and targets.
     #[must_use]
     pub fn shards_of(&self, db: u64) -> BTreeSet<ShardId> {
-        let of_db = |owned: &&Owned| match db {
+        let of_db = |owned: &&RangeOwner| match db {
             0 => owned.run.first.db() == 0,
             _ => owned.run.contains(Unit::of_family(db)),
         };
@@ -228,7 +229,7 @@ impl ShardMap {
 
     /// Reassigns the units evenly among the shards, moving as few as possible. Any earlier
     /// migration must be complete.
-    pub fn divide(&mut self) {
+    pub fn rebalance(&mut self) {
         let Some(count) = u16::try_from(self.shards.len()).ok().filter(|count| *count > 0) else {
             return;
         };
@@ -236,7 +237,7 @@ impl ShardMap {
             self.owned.iter().flat_map(|owned| owned.run.units().map(|_| owned.shard)).collect();
         let mut owners = before.clone();
         for (from, to) in [(0, SLOTS), (SLOTS, Unit::COUNT)] {
-            self.divide_some(&mut owners[usize::from(from)..usize::from(to)], count);
+            self.rebalance_owners(&mut owners[usize::from(from)..usize::from(to)], count);
         }
         self.owned.clear();
         for (unit, (shard, before)) in (0..).zip(owners.into_iter().zip(before)) {
@@ -250,13 +251,17 @@ impl ShardMap {
                 {
                     last.run.last = unit;
                 }
-                _ => self.owned.push(Owned { run: Run { first: unit, last: unit }, shard, before }),
+                _ => self.owned.push(RangeOwner {
+                    run: UnitRange { first: unit, last: unit },
+                    shard,
+                    before,
+                }),
             }
         }
     }
 
     /// Gives each shard an equal share of `owners`. A shard with a surplus gives up its last units.
-    fn divide_some(&self, owners: &mut [ShardId], count: u16) {
+    fn rebalance_owners(&self, owners: &mut [ShardId], count: u16) {
         let (share, more) = (owners.len() / usize::from(count), owners.len() % usize::from(count));
         let mut wanted: BTreeMap<ShardId, usize> = BTreeMap::new();
         for (number, shard) in self.shards.keys().enumerate() {
@@ -282,7 +287,7 @@ impl ShardMap {
     }
 
     /// Records that these units have migrated to `shard`.
-    pub fn settle(&mut self, run: Run, shard: ShardId) {
+    pub fn mark_migrated(&mut self, run: UnitRange, shard: ShardId) {
         let mut settled = Vec::with_capacity(self.owned.len() + 2);
         for owned in std::mem::take(&mut self.owned) {
             let (first, last) = (owned.run.first.max(run.first), owned.run.last.min(run.last));
@@ -291,13 +296,13 @@ impl ShardMap {
                 continue;
             }
             if owned.run.first < first {
-                let run = Run { first: owned.run.first, last: Unit(first.0 - 1) };
-                settled.push(Owned { run, ..owned });
+                let run = UnitRange { first: owned.run.first, last: Unit(first.0 - 1) };
+                settled.push(RangeOwner { run, ..owned });
             }
-            settled.push(Owned { run: Run { first, last }, shard, before: shard });
+            settled.push(RangeOwner { run: UnitRange { first, last }, shard, before: shard });
             if last < owned.run.last {
-                let run = Run { first: Unit(last.0 + 1), last: owned.run.last };
-                settled.push(Owned { run, ..owned });
+                let run = UnitRange { first: Unit(last.0 + 1), last: owned.run.last };
+                settled.push(RangeOwner { run, ..owned });
             }
         }
         for owned in settled {
@@ -317,7 +322,8 @@ impl ShardMap {
     /// Encodes the map as text, one record per line.
     #[must_use]
     pub fn encode(&self) -> String {
-        let mut text = format!("{HEAD}\nrevision {}\nreplicas {}\n", self.revision, self.replicas);
+        let mut text =
+            format!("{FORMAT_HEADER}\nrevision {}\nreplicas {}\n", self.revision, self.replicas);
         // Writing to a string does not fail.
         for node in &self.draining {
             let _ = writeln!(text, "draining {node}");
@@ -343,7 +349,7 @@ impl ShardMap {
             }
             text.push('\n');
         }
-        for Owned { run, shard, before } in &self.owned {
+        for RangeOwner { run, shard, before } in &self.owned {
             let (first, last) = (run.first.0, run.last.0);
             let _ = writeln!(text, "units {first} {last} {shard} {before}");
         }
@@ -354,25 +360,25 @@ impl ShardMap {
     ///
     /// # Errors
     /// The malformed line.
-    pub fn decode(text: &str) -> Result<ShardMap, Unreadable> {
+    pub fn decode(text: &str) -> Result<ShardMap, ParseMapError> {
         let mut lines = text.lines();
         let head = lines.next().unwrap_or_default();
-        if head != HEAD {
-            return Err(Unreadable(head.to_owned()));
+        if head != FORMAT_HEADER {
+            return Err(ParseMapError(head.to_owned()));
         }
         let mut map = ShardMap::default();
         for line in lines {
-            map.read_line(line).ok_or_else(|| Unreadable(line.to_owned()))?;
+            map.read_line(line).ok_or_else(|| ParseMapError(line.to_owned()))?;
         }
         let mut next = 0;
         for owned in &map.owned {
             if owned.run.first.0 != next {
-                return Err(Unreadable(format!("units from {next} on belong to nobody")));
+                return Err(ParseMapError(format!("units from {next} on belong to nobody")));
             }
             next = owned.run.last.0 + 1;
         }
         if next != Unit::COUNT {
-            return Err(Unreadable(format!("units from {next} on belong to nobody")));
+            return Err(ParseMapError(format!("units from {next} on belong to nobody")));
         }
         Ok(map)
     }
@@ -403,7 +409,7 @@ impl ShardMap {
             }
             "shard" => {
                 let shard = ShardId(words.next()?.parse().ok()?);
-                let mut placed = Placed::default();
+                let mut placed = ShardPlacement::default();
                 while let Some(word) = words.next() {
                     match word {
                         "seed" => placed.seed = Some(NodeId(words.next()?.parse().ok()?)),
@@ -415,9 +421,9 @@ impl ShardMap {
             "units" => {
                 let mut number = || words.next()?.parse::<u32>().ok();
                 let (first, last) = (number()?, number()?);
-                let run = Run::new(first.try_into().ok()?, last.try_into().ok()?)?;
+                let run = UnitRange::new(first.try_into().ok()?, last.try_into().ok()?)?;
                 let (shard, before) = (ShardId(number()?), ShardId(number()?));
-                self.owned.push(Owned { run, shard, before });
+                self.owned.push(RangeOwner { run, shard, before });
             }
             _ => {}
         }
@@ -431,14 +437,15 @@ mod tests {
 
     fn with_shards(map: &mut ShardMap, ids: std::ops::RangeInclusive<u32>) {
         for id in ids {
-            let placed = Placed { nodes: vec![NodeId(1), NodeId(2)], seed: Some(NodeId(1)) };
+            let placed =
+                ShardPlacement { nodes: vec![NodeId(1), NodeId(2)], seed: Some(NodeId(1)) };
             map.shards.insert(ShardId(id), placed);
         }
     }
 
-    fn settle_all(map: &mut ShardMap) {
+    fn mark_all_migrated(map: &mut ShardMap) {
         for owned in map.owned().to_vec() {
-            map.settle(owned.run, owned.shard);
+            map.mark_migrated(owned.run, owned.shard);
         }
     }
 
@@ -462,32 +469,36 @@ mod tests {
     /// The migrator relies on this to detect a stale map.
     #[test]
     fn units_only_go_to_newer_shards() {
-        let (mut map, mut count) = (ShardMap::unspread(3), 0);
+        let (mut map, mut count) = (ShardMap::unsharded(3), 0);
         for more in [1, 1, 1, 4, 1, 7, 1, 1, 110, 1, 1] {
             with_shards(&mut map, count + 1..=count + more);
             count += more;
-            map.divide();
+            map.rebalance();
             assert!(map.owned().iter().all(|owned| owned.shard >= owned.before), "{count} shards");
-            settle_all(&mut map);
+            mark_all_migrated(&mut map);
         }
     }
 
     #[test]
     fn units_are_divided_evenly_and_few_of_them_move() {
-        let mut map = ShardMap::unspread(3);
+        let mut map = ShardMap::unsharded(3);
         with_shards(&mut map, 1..=16);
-        map.divide();
-        assert!(map.is_moving());
+        map.rebalance();
+        assert!(map.is_migrating());
         assert_eq!(
             map.owner(Unit(0)),
-            Owned { run: Run::new(0, 1023).unwrap(), shard: ShardId(1), before: ShardId(0) }
+            RangeOwner {
+                run: UnitRange::new(0, 1023).unwrap(),
+                shard: ShardId(1),
+                before: ShardId(0)
+            }
         );
         assert!(counts(&map).values().all(|count| (1024..=1025).contains(count)));
-        settle_all(&mut map);
-        assert!(!map.is_moving());
+        mark_all_migrated(&mut map);
+        assert!(!map.is_migrating());
         let before = map.clone();
         with_shards(&mut map, 17..=20);
-        map.divide();
+        map.rebalance();
         let moved: u32 = map
             .owned()
             .iter()
@@ -497,34 +508,34 @@ mod tests {
         // Four of twenty shards are new.
         assert!((3276..=3290).contains(&moved), "{moved}");
         assert!(counts(&map).values().all(|count| (819..=821).contains(count)));
-        settle_all(&mut map);
-        map.divide();
-        assert!(!map.is_moving(), "an even map stays as it is");
+        mark_all_migrated(&mut map);
+        map.rebalance();
+        assert!(!map.is_migrating(), "an even map stays as it is");
         assert_ne!(before, map);
     }
 
     #[test]
-    fn what_has_moved_is_settled_part_by_part() {
-        let mut map = ShardMap::unspread(1);
+    fn migration_completes_range_by_range() {
+        let mut map = ShardMap::unsharded(1);
         with_shards(&mut map, 1..=2);
-        map.divide();
-        map.settle(Run::new(10, 20).unwrap(), ShardId(1));
+        map.rebalance();
+        map.mark_migrated(UnitRange::new(10, 20).unwrap(), ShardId(1));
         let owner = |number| map.owner(Unit(number));
         assert_eq!((owner(9).before, owner(10).before), (ShardId(0), ShardId(1)));
         assert_eq!((owner(20).before, owner(21).before), (ShardId(1), ShardId(0)));
         // Only the target shard can complete a migration.
-        map.settle(Run::new(30, 40).unwrap(), ShardId(2));
+        map.mark_migrated(UnitRange::new(30, 40).unwrap(), ShardId(2));
         assert_eq!(map.owner(Unit(35)).before, ShardId(0));
     }
 
     #[test]
-    fn a_map_reads_back_and_what_is_none_is_refused() {
-        let mut map = ShardMap::unspread(3);
+    fn maps_round_trip_and_malformed_ones_are_rejected() {
+        let mut map = ShardMap::unsharded(3);
         with_shards(&mut map, 1..=3);
         map.draining.insert(NodeId(9));
         map.committed = Committed { revision: 5, request: u64::MAX };
         (map.revision, map.shards.get_mut(&ShardId(2)).unwrap().seed) = (7, None);
-        map.divide();
+        map.rebalance();
         let rollback = Some(Action::Rollback { name: b"a \n".to_vec(), drops_later: true });
         for (id, action) in [(6, None), (7, rollback.clone()), (0, rollback)] {
             map.operation = Some(Operation { id, action });
@@ -540,11 +551,11 @@ mod tests {
     }
 
     #[test]
-    fn a_database_is_in_one_shard_and_the_first_in_all() {
-        let mut map = ShardMap::unspread(1);
+    fn only_database_0_spans_shards() {
+        let mut map = ShardMap::unsharded(1);
         with_shards(&mut map, 1..=4);
-        map.divide();
-        settle_all(&mut map);
+        map.rebalance();
+        mark_all_migrated(&mut map);
         assert_eq!(map.shards_of(0).len(), 4);
         for db in 1..16 {
             assert_eq!(map.shards_of(db).len(), 1, "{db}");

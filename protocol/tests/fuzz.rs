@@ -7,12 +7,12 @@ use cairn_protocol::op::{EntryRef, OpError};
 use cairn_protocol::resp::{Limits, Proto, ValueDecoder, Writer};
 
 /// Runs `body` on valid and then corrupted input, each prefixed with two control bytes.
-fn sound_and_damaged(rng: &mut Rng, sample: Vec<u8>, body: fn(&[u8])) {
+fn run_valid_and_corrupted(rng: &mut Rng, sample: Vec<u8>, body: fn(&[u8])) {
     let mut data = vec![rng.next_u64() as u8, rng.next_u64() as u8];
     data.extend(sample);
     body(&data);
     let mut tail = data.split_off(2);
-    rng.damage(&mut tail);
+    rng.corrupt(&mut tail);
     data.extend(tail);
     body(&data);
 }
@@ -21,7 +21,7 @@ fn sound_and_damaged(rng: &mut Rng, sample: Vec<u8>, body: fn(&[u8])) {
 fn requests_decode_alike_however_they_arrive() {
     rounds(40_000, |rng| {
         let sample = fuzzing::sample_requests(rng);
-        sound_and_damaged(rng, sample, fuzzing::requests);
+        run_valid_and_corrupted(rng, sample, fuzzing::requests);
         fuzzing::requests(&rng.bytes(60));
     });
 }
@@ -33,13 +33,13 @@ fn values_decode_alike_however_they_arrive() {
         for _ in 0..=rng.below(3) {
             fuzzing::sample_value(rng, 4).encode(&mut Writer::new(&mut sample, Proto::Resp3));
         }
-        sound_and_damaged(rng, sample, fuzzing::values);
+        run_valid_and_corrupted(rng, sample, fuzzing::values);
         fuzzing::values(&rng.bytes(60));
     });
 }
 
 #[test]
-fn values_come_back_as_they_went() {
+fn values_round_trip() {
     rounds(40_000, |rng| {
         let value = fuzzing::sample_value(rng, 4);
         let mut bytes = Vec::new();
@@ -50,7 +50,7 @@ fn values_come_back_as_they_went() {
 }
 
 #[test]
-fn doubles_come_back_as_they_went() {
+fn doubles_round_trip() {
     rounds(200_000, |rng| {
         let value = fuzzing::sample_double(rng);
         let mut text = Vec::new();
@@ -62,28 +62,28 @@ fn doubles_come_back_as_they_went() {
 }
 
 #[test]
-fn entries_come_back_or_are_refused() {
+fn entries_round_trip_or_are_rejected() {
     rounds(40_000, |rng| {
         let mut bytes = fuzzing::sample_entry(rng);
         let ops = EntryRef::decode(&bytes).unwrap();
         assert_eq!(ops.ops().filter(Result::is_ok).count(), ops.header().count as usize);
         fuzzing::entries(&bytes);
-        rng.damage(&mut bytes);
+        rng.corrupt(&mut bytes);
         fuzzing::entries(&bytes);
         fuzzing::entries(&rng.bytes(200));
     });
 }
 
 #[test]
-fn payloads_between_nodes_come_back_or_are_refused() {
+fn peer_payloads_round_trip_or_are_rejected() {
     rounds(40_000, |rng| {
         let sample = fuzzing::sample_payload(rng);
-        sound_and_damaged(rng, sample, fuzzing::payloads);
+        run_valid_and_corrupted(rng, sample, fuzzing::payloads);
     });
 }
 
 #[test]
-fn claimed_counts_are_not_believed() {
+fn declared_counts_are_not_trusted() {
     let mut bytes = vec![1, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];
     bytes.extend([0; 24]);
     let mut ops = EntryRef::decode(&bytes).unwrap().ops();
@@ -92,7 +92,7 @@ fn claimed_counts_are_not_believed() {
 }
 
 #[test]
-fn inline_lines_and_patterns_hold_what_they_promise() {
+fn inline_and_glob_properties_hold() {
     rounds(100_000, |rng| {
         fuzzing::inline(&rng.bytes(40));
         fuzzing::globs(&rng.bytes(24));

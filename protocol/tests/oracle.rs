@@ -170,8 +170,8 @@ fn without_prose(field: &Value, value: Value) -> Value {
 }
 
 /// Normalizes a reply for comparison: sorts sets and maps, and removes the `drop` fields.
-fn normal(value: Value, drop: &[&str]) -> Value {
-    let all = |items: Vec<Value>| items.into_iter().map(|i| normal(i, drop)).collect::<Vec<_>>();
+fn normalize(value: Value, drop: &[&str]) -> Value {
+    let all = |items: Vec<Value>| items.into_iter().map(|i| normalize(i, drop)).collect::<Vec<_>>();
     match value {
         Value::Array(items) => Value::Array(all(items)),
         Value::Set(items) => {
@@ -185,7 +185,7 @@ fn normal(value: Value, drop: &[&str]) -> Value {
             let mut pairs: Vec<_> = pairs
                 .map(|(k, v)| {
                     let v = without_prose(&k, v);
-                    (k, normal(v, drop))
+                    (k, normalize(v, drop))
                 })
                 .collect();
             pairs.sort_by_key(|(key, _)| format!("{key:?}"));
@@ -197,11 +197,11 @@ fn normal(value: Value, drop: &[&str]) -> Value {
 
 #[needs(redis)]
 #[test]
-fn command_info_says_what_redis_says() {
+fn command_info_matches_redis() {
     let mut redis = Redis::start();
     for name in names() {
         let words = ["command", "info", name];
-        let [mut ours, mut theirs] = [ours(&words), redis.ask(&words)].map(|v| normal(v, &[]));
+        let [mut ours, mut theirs] = [ours(&words), redis.ask(&words)].map(|v| normalize(v, &[]));
         // The last field holds the subcommands, of which we have fewer; each has a row of its own.
         for reply in [&mut ours, &mut theirs] {
             let Value::Array(rows) = reply else { panic!("{reply:?}") };
@@ -225,7 +225,7 @@ fn command_info_says_what_redis_says() {
 
 #[needs(redis)]
 #[test]
-fn command_docs_say_what_redis_says() {
+fn command_docs_match_redis() {
     let mut redis = Redis::start();
     // Summaries are our own. 7.2 added display_text, and deprecated SETNX, SETEX, PSETEX and QUIT.
     let drop = ["summary", "display_text", "subcommands"];
@@ -245,7 +245,7 @@ fn command_docs_say_what_redis_says() {
         if EXTENDED.contains(&name) {
             drop.push("history");
         }
-        let [ours, theirs] = [ours(&words), redis.ask(&words)].map(|v| normal(v, &drop));
+        let [ours, theirs] = [ours(&words), redis.ask(&words)].map(|v| normalize(v, &drop));
         assert_eq!(ours, theirs, "{name}");
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::log::{Entry, EntryKind, Log, LogKind, LogOptions};
 use cairn_tests::bench::{Table, conditions, key, median, seconds};
-use cairn_tests::cluster::{Cluster, await_spread, layout};
+use cairn_tests::cluster::{Cluster, await_sharded, layout};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{eventually, setting};
 use cairn_tests::resp::Conn;
@@ -24,7 +24,7 @@ const KEYS: u64 = 100_000;
 const VALUE: [u8; 100] = [b'x'; 100];
 /// Log size of a SET, including its key and sender id, rounded up.
 const OPERATION_BYTES: f64 = 200.0;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// A node starts more of these threads as it needs them.
 const IO: &str = "cairn-io";
 
@@ -34,7 +34,7 @@ fn main() {
     let (shards, consoles) = (SHARDS.to_string(), ports::claim(4));
     let options = NodeOptions::new(scratches[0].path()).set("memory", "1gb").set("shards", &shards);
     let lone = options.set("http-port", &(consoles + 3).to_string()).start();
-    await_spread(lone.address(), SHARDS, PATIENCE);
+    await_sharded(lone.address(), SHARDS, TIMEOUT);
     measure("A lone node", &[&lone]);
     drop(lone);
 
@@ -44,12 +44,12 @@ fn main() {
     (0..3).for_each(|at| cluster.set_for(at, "http-port", &(consoles + at as u16).to_string()));
     let cluster = cluster.started();
     let address = cluster.node(0).address();
-    await_spread(address, SHARDS, PATIENCE);
+    await_sharded(address, SHARDS, TIMEOUT);
     let is_even = || {
         let nodes = layout(address)["nodes"].take();
         (0..3).all(|at| nodes[at]["leads"].as_u64() >= Some(SHARDS as u64 / 3))
     };
-    assert!(eventually(PATIENCE, is_even), "leaders are not spread: {:#}", layout(address));
+    assert!(eventually(TIMEOUT, is_even), "leaders are not spread: {:#}", layout(address));
     measure("Three nodes, plain clients at all", &[0, 1, 2].map(|at| cluster.node(at)));
     println!(
         "\nThreads: processor time. An engine's lock: time held, which includes waits for a processor. The log's \
@@ -60,13 +60,13 @@ fn main() {
 
 /// Counters of some nodes, summed.
 #[derive(Default)]
-struct Used {
+struct Usage {
     thread_seconds: BTreeMap<String, f64>,
     engine_seconds: f64,
     engine_holds: f64,
 }
 
-impl Used {
+impl Usage {
     /// Adds the counters of these nodes, times `sign`.
     fn add(&mut self, nodes: &[&Node], sign: f64) {
         for node in nodes {
@@ -99,7 +99,7 @@ fn measure(title: &str, nodes: &[&Node]) {
     let (lasts, count) = (seconds(3.0), nodes.len() as f64);
     load(&addresses, 16, lasts / 2);
     for depth in [1, 16] {
-        let mut used = Used::default();
+        let mut used = Usage::default();
         used.add(nodes, -1.0);
         let sets = load(&addresses, depth, lasts) as f64;
         used.add(nodes, 1.0);

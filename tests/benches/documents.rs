@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_tests::bench::servers::{Sample, Server};
-use cairn_tests::bench::{Table, is_wanted, pour, seconds};
+use cairn_tests::bench::{Table, is_wanted, seconds, send_pipelined};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{cpu_seconds, setting};
 use cairn_tests::resp::Conn;
@@ -166,7 +166,8 @@ fn index() {
             assert_eq!(reply.text(), "OK");
         }
         let (before, cpu, mut rng) = (used(&started), cpu_seconds(started.pid()), Rng::new(1));
-        pour(started.address(), (0..keys).map(|number| hash_of(&mut rng, number))).expect("taken");
+        send_pipelined(started.address(), (0..keys).map(|number| hash_of(&mut rng, number)))
+            .expect("taken");
         let each = (cpu_seconds(started.pid()) - cpu) * 1e6 / keys as f64;
         let bytes = (used(&started) - before) / keys;
         let name = if is_indexed { "with the index" } else { "without an index" };

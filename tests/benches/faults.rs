@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::rig::faults::{all, distribution};
 use cairn_tests::rig::namespaces::Namespaces;
-use cairn_tests::rig::scene::Report;
-use cairn_tests::rig::tenants::{self, Plan};
+use cairn_tests::rig::scenario::Report;
+use cairn_tests::rig::tenants::{self, RigOptions};
 use cairn_tests::rng::fresh_seed;
 
 /// Name and default rounds of the rig that checks indexes, databases and artifacts against a model.
@@ -20,7 +20,7 @@ const TENANTS: &str = "tenants/against a model";
 const TENANTS_ROUNDS: u64 = 100;
 
 /// Command-line options.
-struct Wanted {
+struct Options {
     only: String,
     rounds: Option<u64>,
     seed: u64,
@@ -37,7 +37,7 @@ struct Row {
 
 fn main() {
     let mut wanted =
-        Wanted { only: String::new(), rounds: None, seed: fresh_seed(), documents: 1000 };
+        Options { only: String::new(), rounds: None, seed: fresh_seed(), documents: 1000 };
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         let mut value = || args.next().unwrap_or_else(|| panic!("{arg} needs a value"));
@@ -60,7 +60,7 @@ fn main() {
     let faults: Vec<_> = all().filter(|fault| fault.full_name().contains(&wanted.only)).collect();
     let has_tenants = TENANTS.contains(&wanted.only);
     assert!(has_tenants || !faults.is_empty(), "{} is the name of no fault", wanted.only);
-    let Wanted { seed, documents, .. } = wanted;
+    let Options { seed, documents, .. } = wanted;
     println!("seed {seed} (--seed {seed} repeats its choices)");
     let mut rows = Vec::new();
     for fault in faults {
@@ -72,7 +72,7 @@ fn main() {
         }));
     }
     if has_tenants {
-        let plan = Plan { seed, rounds: wanted.rounds.unwrap_or(TENANTS_ROUNDS), documents };
+        let plan = RigOptions { seed, rounds: wanted.rounds.unwrap_or(TENANTS_ROUNDS), documents };
         rows.push(run(TENANTS.to_owned(), plan.rounds, || tenants::run(plan)));
     }
     print_table(&rows);

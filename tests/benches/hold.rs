@@ -14,7 +14,7 @@ use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
 /// Timeout for freeing a deleted collection.
-const PATIENCE: Duration = Duration::from_secs(300);
+const FREE_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn main() {
     let text = std::env::var("CAIRN_BENCH_ELEMENTS").unwrap_or_else(|_| "10000000".into());
@@ -55,7 +55,7 @@ fn measure(node: &Node, collection: Collection, elements: u64, table: &mut Table
         assert_eq!(reply.int(), Some(1));
         let start = Instant::now();
         while node.info("lazyfree_pending_objects") != "0" {
-            assert!(start.elapsed() < PATIENCE, "it is never freed");
+            assert!(start.elapsed() < FREE_TIMEOUT, "it is never freed");
             std::thread::sleep(Duration::from_millis(20));
         }
     });
@@ -67,7 +67,7 @@ fn phase(node: &Node, name: &str, table: &mut Table, work: impl FnOnce()) {
     node.connect().call(&["CONFIG", "RESETSTAT"]).expect("the node answers");
     let start = Instant::now();
     let [get, set] = std::thread::scope(|scope| {
-        let other = scope.spawn(|| longest_waits(address, over));
+        let other = scope.spawn(|| max_latencies(address, over));
         work();
         over.store(true, Ordering::Relaxed);
         other.join().expect("the other client is answered")
@@ -90,7 +90,7 @@ fn phase(node: &Node, name: &str, table: &mut Table, work: impl FnOnce()) {
 }
 
 /// Returns the maximum GET and SET latency until `over` is set.
-fn longest_waits(address: SocketAddr, over: &AtomicBool) -> [Duration; 2] {
+fn max_latencies(address: SocketAddr, over: &AtomicBool) -> [Duration; 2] {
     let mut conn = Conn::open(address).expect("the node listens");
     let mut longest = [Duration::ZERO; 2];
     while !over.load(Ordering::Relaxed) {

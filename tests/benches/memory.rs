@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_tests::bench::{Collection, Table, is_wanted, key, key_counts, load, pour};
+use cairn_tests::bench::{Collection, Table, is_wanted, key, key_counts, load, send_pipelined};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::peer::Peer;
 use cairn_tests::process;
@@ -89,7 +89,7 @@ impl Shape {
             Collection::Hash.add(&key, number * 10..number * 10 + 10)
         };
         match self {
-            Shape::Hashes => pour(address, (0..self.count()).map(fields)),
+            Shape::Hashes => send_pipelined(address, (0..self.count()).map(fields)),
             Shape::SortedSet => Collection::SortedSet.fill(address, "zset", self.count()),
         }
     }
@@ -116,15 +116,15 @@ impl Shape {
 
 /// A server's memory usage, in bytes.
 #[derive(Clone, Copy, Default)]
-struct Taken {
+struct MemoryUsage {
     used: u64,
     pool: u64,
     resident: u64,
     log: u64,
 }
 
-impl Taken {
-    fn row(self, empty: Taken, name: &str, keys: u64, when: &str) -> Vec<String> {
+impl MemoryUsage {
+    fn row(self, empty: MemoryUsage, name: &str, keys: u64, when: &str) -> Vec<String> {
         let each = |now: u64, before: u64| {
             format!("{:.1}", now.saturating_sub(before) as f64 / keys as f64)
         };
@@ -157,16 +157,16 @@ fn cairn(keys: u64, table: &mut Table) {
 }
 
 /// Returns the usage after checkpoints have freed the overwritten blocks.
-fn settled(node: &Node) -> Taken {
+fn settled(node: &Node) -> MemoryUsage {
     std::thread::sleep(Duration::from_secs(3));
     of_node(node)
 }
 
-fn of_node(node: &Node) -> Taken {
+fn of_node(node: &Node) -> MemoryUsage {
     let files = std::fs::read_dir(node.dir()).into_iter().flatten().flatten();
     let pools = files.map(|entry| entry.path()).filter(|p| p.extension() == Some("pool".as_ref()));
     let pool = pools.map(|path| disk_bytes(&path)).sum();
-    Taken {
+    MemoryUsage {
         used: node.info("pool_live_bytes").parse().expect("INFO tells pool_live_bytes"),
         pool,
         resident: node.anonymous_bytes() + pool,
@@ -187,11 +187,11 @@ fn redis(program: &Path, keys: u64, table: &mut Table) {
     table.row(of_peer(&peer).row(empty, "redis-server", keys, "overwritten 3 times"));
 }
 
-fn of_peer(peer: &Peer) -> Taken {
-    Taken {
+fn of_peer(peer: &Peer) -> MemoryUsage {
+    MemoryUsage {
         used: used_memory(&mut peer.connect()),
         resident: process::status_bytes(peer.pid(), "VmRSS"),
-        ..Taken::default()
+        ..MemoryUsage::default()
     }
 }
 

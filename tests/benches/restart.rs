@@ -51,7 +51,7 @@ fn cairn(keys: u64, medium: Medium, table: &mut Table) {
         let options = kill_under_load(node, keys);
         let start = Instant::now();
         node = options.start();
-        first_right_get(node.address(), keys - 1 - round % PROBES.min(keys));
+        await_correct_get(node.address(), keys - 1 - round % PROBES.min(keys));
         times.push(start.elapsed());
         replayed = replayed.max(node.info("recovered_log_entries").parse().unwrap_or(0));
         println!("{:.1} ms: {}", ms(start.elapsed()), node.ready_line());
@@ -90,7 +90,7 @@ fn overwrite(address: SocketAddr, keys: u64, seed: u64) {
     }
 }
 
-fn first_right_get(address: SocketAddr, number: u64) {
+fn await_correct_get(address: SocketAddr, number: u64) {
     let right = || {
         let reply =
             Conn::open(address).and_then(|mut conn| conn.call(&[b"GET".as_slice(), &key(number)]));
@@ -120,7 +120,7 @@ fn redis(program: &Path, keys: u64, name: &str, args: &[&str], table: &mut Table
     for round in 0..rounds(3).min(3) {
         let start = Instant::now();
         let peer = Peer::exec(program, scratch.path(), args);
-        first_right_get(peer.address(), keys - 1 - round);
+        await_correct_get(peer.address(), keys - 1 - round);
         times.push(start.elapsed());
         println!("{:.1} ms: {name}, {keys} keys", ms(start.elapsed()));
         peer.kill9();

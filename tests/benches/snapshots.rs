@@ -14,7 +14,7 @@ use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
 /// Timeout for reclaiming the blocks that rollbacks and drops leave behind.
-const PATIENCE: Duration = Duration::from_secs(300);
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(300);
 /// Keys overwritten between a snapshot and its rollback in the idle case.
 const CHANGED: u64 = 1000;
 
@@ -55,7 +55,7 @@ fn cycles(node: &Node, medium: Medium, count: u64, writing: bool) -> Vec<String>
     let mut times = [const { Vec::new() }; 3];
     let mut kept_bytes = 0u64;
     let waited = std::thread::scope(|scope| {
-        let reader = scope.spawn(|| longest_get(address, count, over));
+        let reader = scope.spawn(|| max_get_latency(address, count, over));
         if writing {
             scope.spawn(|| write_until(address, count, over));
         }
@@ -74,7 +74,7 @@ fn cycles(node: &Node, medium: Medium, count: u64, writing: bool) -> Vec<String>
         over.store(true, Ordering::Relaxed);
         reader.join().expect("the reader is answered")
     });
-    let sorted = until_sorted(node);
+    let sorted = time_to_reclaim(node);
     let shown = |times: Vec<f64>| {
         let longest = times.iter().copied().fold(0.0, f64::max);
         format!("{:.0} ({longest:.0})", median(times))
@@ -104,7 +104,7 @@ fn timed(conn: &mut Conn, words: &[&str]) -> f64 {
     took.as_secs_f64() * 1e6
 }
 
-fn longest_get(address: SocketAddr, count: u64, over: &AtomicBool) -> Duration {
+fn max_get_latency(address: SocketAddr, count: u64, over: &AtomicBool) -> Duration {
     let mut conn = Conn::open(address).expect("the node listens");
     let mut longest = Duration::ZERO;
     for number in (0..count).cycle() {
@@ -134,10 +134,10 @@ fn write_until(address: SocketAddr, count: u64, over: &AtomicBool) {
 }
 
 /// Returns the time until all snapshot space is reclaimed.
-fn until_sorted(node: &Node) -> Duration {
+fn time_to_reclaim(node: &Node) -> Duration {
     let start = Instant::now();
     while node.info("snapshots_kept_bytes") != "0" || node.info("lazyfree_pending_objects") != "0" {
-        assert!(start.elapsed() < PATIENCE, "what snapshots left is never sorted");
+        assert!(start.elapsed() < RECLAIM_TIMEOUT, "what snapshots left is never sorted");
         std::thread::sleep(Duration::from_millis(10));
     }
     start.elapsed()

@@ -26,7 +26,9 @@ use std::time::Duration;
 
 use cairn_tests::authority::Authority;
 use cairn_tests::bench::servers::{Comparison, Sample, Server};
-use cairn_tests::bench::{Collection, Table, is_wanted, load, median, pour, rounds, valkey};
+use cairn_tests::bench::{
+    Collection, Table, is_wanted, load, median, rounds, send_pipelined, valkey,
+};
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::process::setting;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -37,7 +39,7 @@ const KEYS: u64 = 1_000_000;
 
 /// The durability of an acknowledged write.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Safety {
+enum Durability {
     /// In memory only.
     Memory,
     /// Queued for a file that is synced every second.
@@ -46,9 +48,9 @@ enum Safety {
     Always,
 }
 
-impl Safety {
+impl Durability {
     fn medium(self) -> Medium {
-        if self == Safety::Memory { Medium::Memory } else { Medium::File }
+        if self == Durability::Memory { Medium::Memory } else { Medium::File }
     }
 }
 
@@ -61,9 +63,9 @@ fn main() {
     let Some(redis) = tools::find("redis-server", REDIS_REMEDY) else { return };
     let valkey = valkey();
     for (name, safety) in [
-        ("memory", Safety::Memory),
-        ("file-always", Safety::Always),
-        ("file-everysec", Safety::EverySecond),
+        ("memory", Durability::Memory),
+        ("file-always", Durability::Always),
+        ("file-everysec", Durability::EverySecond),
     ] {
         if is_wanted(name) {
             measure(safety, &benchmark, &redis, valkey.as_deref());
@@ -75,11 +77,11 @@ fn main() {
         ("families", family_runs),
     ] {
         if is_wanted(name) {
-            let servers = servers(Safety::Memory, &redis, valkey.as_deref(), None);
+            let servers = servers(Durability::Memory, &redis, valkey.as_deref(), None);
             for server in &servers {
                 prepare(server.address).expect("the server takes the collections");
             }
-            println!("\n{name}, {}\n", heading(Safety::Memory));
+            println!("\n{name}, {}\n", heading(Durability::Memory));
             let mut table = Comparison::default();
             for run in runs() {
                 table.add(&run.name(), &servers, |server| run.on(&benchmark, server));
@@ -99,7 +101,7 @@ fn main() {
 }
 
 fn backup(benchmark: &Path) {
-    let server = cairn(Safety::Memory, None);
+    let server = cairn(Durability::Memory, None);
     load(server.address, 3 * KEYS, 0, load::key).expect("the server takes the keys");
     println!("\nbackup, cairn on /dev/shm with its log:\n");
     let mut table = Table::new(&["", "k ops/s", "during a backup", "ratio"]);
@@ -111,9 +113,9 @@ fn backup(benchmark: &Path) {
             for turn in 0..2 * rounds(5) {
                 // Each goes first in half of the rounds.
                 let is_taken = matches!(turn % 4, 1 | 2);
-                let taker = is_taken.then(|| Taker::start(server.address));
+                let taker = is_taken.then(|| BackupProcess::start(server.address));
                 samples[usize::from(is_taken)].push(run.on(benchmark, &server).per_second / 1e3);
-                taker.into_iter().for_each(Taker::stop);
+                taker.into_iter().for_each(BackupProcess::stop);
             }
             let [without, during] = samples.map(median);
             let numbers = [without, during, during / without].map(|number| format!("{number:.2}"));
@@ -125,18 +127,18 @@ fn backup(benchmark: &Path) {
 }
 
 /// A `cairn backup` process that discards its output.
-struct Taker(Child);
+struct BackupProcess(Child);
 
-impl Taker {
+impl BackupProcess {
     /// Starts the backup and gives it time to begin.
-    fn start(address: SocketAddr) -> Taker {
+    fn start(address: SocketAddr) -> BackupProcess {
         let taker = Command::new(binary())
             .args(["backup", "--quiet", "--to", "-", "--port", &address.port().to_string()])
             .stdout(Stdio::null())
             .spawn()
             .expect("cairn backup can be run");
         std::thread::sleep(SETTLE);
-        Taker(taker)
+        BackupProcess(taker)
     }
 
     /// Kills the backup, which must still be running.
@@ -187,7 +189,7 @@ fn tls(benchmark: &Path, redis: &Path) {
     for server in &servers {
         load(server.address, KEYS, 0, load::key).expect("the server takes the keys");
     }
-    println!("\nunder TLS, {}\n", heading(Safety::Memory));
+    println!("\nunder TLS, {}\n", heading(Durability::Memory));
     let mut table = Comparison::default();
     for command in ["get", "set"] {
         for (pipeline, requests, _) in PIPELINES {
@@ -204,11 +206,11 @@ const CACHE: &str = "128mb";
 const CACHE_KEYS: u64 = 1_500_000;
 
 fn cache(benchmark: &Path, redis: &Path, valkey: Option<&Path>) {
-    let servers = servers(Safety::Memory, redis, valkey, Some(CACHE));
+    let servers = servers(Durability::Memory, redis, valkey, Some(CACHE));
     for server in &servers {
         load(server.address, CACHE_KEYS, 0, load::key).expect("the server takes the keys");
     }
-    println!("\nallkeys-lru, {CACHE}, all of it in use; {}\n", heading(Safety::Memory));
+    println!("\nallkeys-lru, {CACHE}, all of it in use; {}\n", heading(Durability::Memory));
     let mut table = Comparison::default();
     for (pipeline, requests, _) in PIPELINES {
         let what = vec!["-t".into(), "set".into()];
@@ -220,7 +222,7 @@ fn cache(benchmark: &Path, redis: &Path, valkey: Option<&Path>) {
 
 /// Starts all servers. `cache` sets a memory limit with LRU eviction.
 fn servers(
-    safety: Safety,
+    safety: Durability,
     redis: &Path,
     valkey: Option<&Path>,
     cache: Option<&str>,
@@ -243,7 +245,7 @@ fn prepare(address: SocketAddr) -> std::io::Result<()> {
         let (longitude, latitude) = (coordinate(number * 7919), coordinate(number * 104_729));
         ["GEOADD", "places", &longitude, &latitude, &number.to_string()].map(Vec::from).to_vec()
     };
-    pour(address, (0..PLACES).map(place))?;
+    send_pipelined(address, (0..PLACES).map(place))?;
     for collection in Collection::ALL {
         for size in SIZES {
             collection.fill(address, &format!("{}:{size}", collection.name()), size)?;
@@ -332,7 +334,7 @@ fn collection_runs() -> Vec<Run> {
     runs
 }
 
-fn measure(safety: Safety, benchmark: &Path, redis: &Path, valkey: Option<&Path>) {
+fn measure(safety: Durability, benchmark: &Path, redis: &Path, valkey: Option<&Path>) {
     let servers = servers(safety, redis, valkey, None);
     for server in &servers {
         load(server.address, KEYS, 0, load::key).expect("the server takes the keys");
@@ -341,7 +343,7 @@ fn measure(safety: Safety, benchmark: &Path, redis: &Path, valkey: Option<&Path>
     let mut table = Comparison::default();
     for command in ["get", "set"] {
         for (pipeline, on_memory, on_file) in PIPELINES {
-            let requests = if safety == Safety::Always { on_file } else { on_memory };
+            let requests = if safety == Durability::Always { on_file } else { on_memory };
             let what = vec!["-t".into(), command.into()];
             let run = Run { what, key_space: KEYS, pipeline, requests };
             table.add(&run.name(), &servers, |server| run.on(benchmark, server));
@@ -350,21 +352,23 @@ fn measure(safety: Safety, benchmark: &Path, redis: &Path, valkey: Option<&Path>
     table.print();
 }
 
-fn heading(safety: Safety) -> &'static str {
+fn heading(safety: Durability) -> &'static str {
     match safety {
-        Safety::Memory => "cairn on /dev/shm with its log; redis and valkey without persistence:",
-        Safety::EverySecond => {
+        Durability::Memory => {
+            "cairn on /dev/shm with its log; redis and valkey without persistence:"
+        }
+        Durability::EverySecond => {
             "on a file, synced each second (valkey and redis: appendfsync everysec):"
         }
-        Safety::Always => {
+        Durability::Always => {
             "on a file, synced before the answer (valkey and redis: appendfsync always):"
         }
     }
 }
 
-fn cairn(safety: Safety, cache: Option<&str>) -> Server {
+fn cairn(safety: Durability, cache: Option<&str>) -> Server {
     let dir = Scratch::new(safety.medium());
-    let durability = if safety == Safety::EverySecond { "everysec" } else { "always" };
+    let durability = if safety == Durability::EverySecond { "everysec" } else { "always" };
     let options = NodeOptions::new(dir.path()).set("durability", durability);
     let options = match cache {
         Some(memory) => options.set("memory", memory).set("maxmemory-policy", "allkeys-lru"),
@@ -373,13 +377,13 @@ fn cairn(safety: Safety, cache: Option<&str>) -> Server {
     Server::cairn(dir, &options)
 }
 
-fn peer(name: &'static str, program: &Path, safety: Safety, cache: Option<&str>) -> Server {
+fn peer(name: &'static str, program: &Path, safety: Durability, cache: Option<&str>) -> Server {
     let dir = Scratch::new(safety.medium());
     let mut args = vec!["--save", "", "--appendonly"];
     args.extend(match safety {
-        Safety::Memory => &["no"][..],
-        Safety::EverySecond => &["yes", "--appendfsync", "everysec"],
-        Safety::Always => &["yes", "--appendfsync", "always"],
+        Durability::Memory => &["no"][..],
+        Durability::EverySecond => &["yes", "--appendfsync", "everysec"],
+        Durability::Always => &["yes", "--appendfsync", "always"],
     });
     if let Some(memory) = cache {
         args.extend(["--maxmemory", memory, "--maxmemory-policy", "allkeys-lru"]);

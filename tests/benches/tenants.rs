@@ -15,11 +15,11 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 /// Name, connections, setup commands with their count, and load commands with their pipeline depth.
 /// `#` is a counter, `%` is 1000 bytes, and `;` separates commands.
-type Way = (&'static str, usize, (&'static str, u64), (&'static str, u64));
+type Workload = (&'static str, usize, (&'static str, u64), (&'static str, u64));
 
 const NOTHING: (&str, u64) = ("", 0);
 const SET: (&str, u64) = ("SADD s #0 #1 #2 #3 #4 #5 #6 #7 #8 #9", 100_000);
-const WAYS: &[Way] = &[
+const WORKLOADS: &[Workload] = &[
     ("idle", 0, NOTHING, NOTHING),
     ("get-flood", 200, ("SET k v", 1), ("GET k", 500)),
     ("set-flood", 200, NOTHING, ("SET k #", 500)),
@@ -70,7 +70,10 @@ fn main() {
         "GET p99, longest ms",
         "SET p99, longest ms",
     ]);
-    WAYS.iter().filter(|way| is_wanted(way.0)).for_each(|way| table.row(beside(way)));
+    WORKLOADS
+        .iter()
+        .filter(|way| is_wanted(way.0))
+        .for_each(|way| table.row(measure_neighbour(way)));
     table.print();
     if is_wanted("many") {
         many(setting("CAIRN_BENCH_TENANTS").unwrap_or(100_000));
@@ -104,12 +107,12 @@ fn log_in(node: &Node, created: &Reply) -> Conn {
 }
 
 /// The node's pool, heap and files.
-fn held_bytes(node: &Node) -> f64 {
+fn used_bytes(node: &Node) -> f64 {
     let parts = ["used_memory", "process_anonymous_bytes", "artifacts_hot_bytes"];
     parts.iter().map(|part| node.number(part) as f64).sum()
 }
 
-fn beside(&(name, connections, before, (each, at_once)): &Way) -> Vec<String> {
+fn measure_neighbour(&(name, connections, before, (each, at_once)): &Workload) -> Vec<String> {
     let scratch = Scratch::new(Medium::Memory);
     let (node, limit_mb) = (start(&scratch), if name.starts_with("long") { 256 } else { 4 });
     let op = &mut node.connect();
@@ -117,7 +120,7 @@ fn beside(&(name, connections, before, (each, at_once)): &Way) -> Vec<String> {
         op,
         &["CAIRN.TENANT", "CREATE", "a", "CPU", "0", "MAXMEMORY", &format!("{limit_mb}mb")],
     );
-    let (b, empty_bytes) = (ask(op, &["CAIRN.TENANT", "CREATE", "b"]), held_bytes(&node));
+    let (b, empty_bytes) = (ask(op, &["CAIRN.TENANT", "CREATE", "b"]), used_bytes(&node));
     let (first, rest) = before.0.split_once(';').unwrap_or(("PING", before.0));
     send(&mut log_in(&node, &a), first, 0..1).expect("answered");
     for from in (0..before.1).step_by(500) {
@@ -141,7 +144,7 @@ fn beside(&(name, connections, before, (each, at_once)): &Way) -> Vec<String> {
         }
         let waits = probes.map(|probe| probe.join().unwrap_or_else(|_| "an error".to_owned()));
         let (account, grown_bytes) =
-            (ask(op, &["CAIRN.TENANT", "INFO", "a"]), held_bytes(&node) - empty_bytes);
+            (ask(op, &["CAIRN.TENANT", "INFO", "a"]), used_bytes(&node) - empty_bytes);
         sockets.iter().for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
         let number = |field| account.field(field).and_then(Reply::int).expect("told") as f64;
         let mb = |bytes: f64| format!("{:.1}", bytes / f64::from(1 << 20));
@@ -176,15 +179,15 @@ fn many(count: u64) {
     let (node, mut table) = (start(&scratch), Table::new(&["tenants", &count.to_string()]));
     let mut row =
         |what: &str, figure: f64| table.row(vec![what.to_owned(), format!("{figure:.1}")]);
-    let (empty_bytes, begun, op) = (held_bytes(&node), Instant::now(), &mut node.connect());
+    let (empty_bytes, begun, op) = (used_bytes(&node), Instant::now(), &mut node.connect());
     let created: Vec<_> =
         (0..count).map(|n| ask(op, &["CAIRN.TENANT", "CREATE", &format!("t{n}")])).collect();
     row("us to make one", begun.elapsed().as_secs_f64() * 1e6 / count as f64);
-    let idle_bytes = held_bytes(&node);
+    let idle_bytes = used_bytes(&node);
     row("bytes of an idle one", (idle_bytes - empty_bytes) / count as f64);
     let mut busy: Vec<_> = created.iter().take(1000).map(|it| log_in(&node, it)).collect();
     busy.iter_mut().for_each(|conn| drop(ask(conn, &["SET", "k", "v"])));
-    row("bytes more of a connected one", (held_bytes(&node) - idle_bytes) / busy.len() as f64);
+    row("bytes more of a connected one", (used_bytes(&node) - idle_bytes) / busy.len() as f64);
     let mut plain: Vec<_> = busy.iter().map(|_| node.connect()).collect();
     ask(op, &["SET", "k", "v"]);
     let cost_us = |conns: &mut [Conn], request: &[&str], depth: u64| {
@@ -209,7 +212,7 @@ fn many(count: u64) {
     }
     row(
         "bytes more of one that runs scripts",
-        (held_bytes(&node) - idle_bytes) / busy.len() as f64,
+        (used_bytes(&node) - idle_bytes) / busy.len() as f64,
     );
     let (options, killed) = (node.kill9(), Instant::now());
     let node = options.start();

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_tests::bench::{Table, is_wanted, pour, seconds};
+use cairn_tests::bench::{Table, is_wanted, seconds, send_pipelined};
 use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{cpu_seconds, setting};
@@ -106,7 +106,7 @@ fn at_new_leader(keys: u64) -> String {
     let first = cluster.leader();
     let address = cluster.node(first).address();
     call_ok(address, &DEFINITION.split(' ').collect::<Vec<_>>());
-    pour(address, (0..keys).map(|number| document(&mut rng, number))).expect("taken");
+    send_pipelined(address, (0..keys).map(|number| document(&mut rng, number))).expect("taken");
     let query = search(&mut rng, "@user:{u7}");
     let wanted = cluster.node(first).connect().call(&query).expect("answered");
     let (killed, leads) = (Instant::now(), |node: &&Node| node.info("role") == "master");
@@ -121,7 +121,7 @@ fn at_new_leader(keys: u64) -> String {
 /// Returns the server's CPU time per write, in microseconds.
 fn cost(node: &Node, count: u64, write: impl FnMut(u64) -> Vec<Vec<u8>>) -> f64 {
     let before = cpu_seconds(node.pid());
-    pour(node.address(), (0..count).map(write)).expect("taken");
+    send_pipelined(node.address(), (0..count).map(write)).expect("taken");
     (cpu_seconds(node.pid()) - before) * 1e6 / count as f64
 }
 

@@ -10,8 +10,8 @@ use crate::cluster::open;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 
-const PATIENCE: Duration = Duration::from_secs(40);
-const PIECE_BYTES: usize = 700_000;
+const TIMEOUT: Duration = Duration::from_secs(40);
+const CHUNK_BYTES: usize = 700_000;
 /// The keys that a [`Sealer`] writes in turn.
 const KEYS: u64 = 3;
 
@@ -28,8 +28,8 @@ fn call(conn: &mut Conn, words: &[&[u8]]) -> io::Result<Reply> {
 pub fn put(conn: &mut Conn, key: &str, bytes: &[u8]) -> io::Result<()> {
     let key = key.as_bytes();
     call(conn, &[b"CAIRN.CREATE", key, bytes.len().to_string().as_bytes()])?;
-    for (number, piece) in bytes.chunks(PIECE_BYTES).enumerate() {
-        call(conn, &[b"CAIRN.WRITE", key, (number * PIECE_BYTES).to_string().as_bytes(), piece])?;
+    for (number, piece) in bytes.chunks(CHUNK_BYTES).enumerate() {
+        call(conn, &[b"CAIRN.WRITE", key, (number * CHUNK_BYTES).to_string().as_bytes(), piece])?;
     }
     call(conn, &[b"CAIRN.SEAL", key]).map(drop)
 }
@@ -41,7 +41,7 @@ pub fn put(conn: &mut Conn, key: &str, bytes: &[u8]) -> io::Result<()> {
 pub fn read(conn: &mut Conn, key: &str) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     loop {
-        let [offset, count] = [bytes.len(), 2 * PIECE_BYTES].map(|number| number.to_string());
+        let [offset, count] = [bytes.len(), 2 * CHUNK_BYTES].map(|number| number.to_string());
         let reply =
             call(conn, &[b"CAIRN.READ", key.as_bytes(), offset.as_bytes(), count.as_bytes()])?;
         match reply.bytes() {
@@ -55,7 +55,7 @@ pub fn read(conn: &mut Conn, key: &str) -> io::Result<Option<Vec<u8>>> {
 /// Reads an artifact on a new connection. Any error fails the test.
 #[track_caller]
 pub fn read_ok(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
-    match open(address, PATIENCE).and_then(|mut conn| read(&mut conn, key)) {
+    match open(address, TIMEOUT).and_then(|mut conn| read(&mut conn, key)) {
         Ok(bytes) => bytes,
         Err(error) => panic!("{key} at {address}: {error}"),
     }
@@ -93,7 +93,7 @@ impl Sealer {
     /// Seals artifacts until a command fails or `goes_on` returns false. The next run retries the
     /// failed artifact.
     pub fn run(&self, address: SocketAddr, goes_on: impl Fn() -> bool) {
-        let Ok(mut conn) = open(address, PATIENCE) else { return };
+        let Ok(mut conn) = open(address, TIMEOUT) else { return };
         while goes_on() {
             let next = self.acknowledged() + 1;
             if put(&mut conn, &key_of(next), &content(next)).is_err() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 /// Connect timeout per server, before the next is tried.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Forwards each connection to the first server that accepts it. Runs until the process exits.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Balancer {
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let servers = current.lock().clone();
-                std::thread::spawn(move || pass_on(&client, &servers));
+                std::thread::spawn(move || proxy(&client, &servers));
             }
         });
         Balancer { address, servers }
@@ -44,8 +44,8 @@ impl Balancer {
 }
 
 /// Copies both ways until one side ends the connection. Without a server the client's is closed.
-fn pass_on(client: &TcpStream, servers: &[SocketAddr]) {
-    let connect = |at: &SocketAddr| TcpStream::connect_timeout(at, PATIENCE).ok();
+fn proxy(client: &TcpStream, servers: &[SocketAddr]) {
+    let connect = |at: &SocketAddr| TcpStream::connect_timeout(at, CONNECT_TIMEOUT).ok();
     let Some(server) = servers.iter().find_map(connect) else { return };
     // Disable Nagle's algorithm, which would delay small requests.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));

@@ -103,7 +103,7 @@ pub fn load(
 ///
 /// # Errors
 /// When the connection breaks or a reply is an error.
-pub fn pour(
+pub fn send_pipelined(
     address: SocketAddr,
     requests: impl IntoIterator<Item = Vec<Vec<u8>>>,
 ) -> io::Result<()> {
@@ -114,7 +114,7 @@ pub fn pour(
     for request in requests {
         push_request(&mut out, &request);
         queued += 1;
-        if out.len() >= POUR_BYTES {
+        if out.len() >= PIPELINE_BYTES {
             writer.write_all(&out)?;
             expect_lines(&mut replies, waiting)?;
             (waiting, queued) = (queued, 0);
@@ -125,8 +125,8 @@ pub fn pour(
     expect_lines(&mut replies, waiting + queued)
 }
 
-/// Bytes of requests that [`pour`] sends before it reads replies.
-const POUR_BYTES: usize = 64 << 10;
+/// Bytes of requests that [`send_pipelined`] sends before it reads replies.
+const PIPELINE_BYTES: usize = 64 << 10;
 
 fn expect_lines(replies: &mut impl BufRead, count: u64) -> io::Result<()> {
     let mut line = String::new();
@@ -172,11 +172,14 @@ impl Collection {
     /// Fills `key` with the elements `0..count`.
     ///
     /// # Errors
-    /// As [`pour`].
+    /// As [`send_pipelined`].
     pub fn fill(self, address: SocketAddr, key: &str, count: u64) -> io::Result<()> {
         const AT_ONCE: u64 = 500;
         let starts = (0..count).step_by(AT_ONCE as usize);
-        pour(address, starts.map(|first| self.add(key, first..(first + AT_ONCE).min(count))))
+        send_pipelined(
+            address,
+            starts.map(|first| self.add(key, first..(first + AT_ONCE).min(count))),
+        )
     }
 
     /// The request that adds these elements to `key`.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{process, tools};
 
 /// Timeout for a condition on a page.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A browser with one page. It is killed when dropped.
 pub struct Browser {
@@ -89,7 +89,7 @@ impl Browser {
     }
 
     /// Sets the viewport width in pixels and the preferred colour scheme.
-    pub fn look(&mut self, width: u32, is_dark: bool) {
+    pub fn emulate(&mut self, width: u32, is_dark: bool) {
         let size =
             json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600 });
         self.call("Emulation.setDeviceMetricsOverride", size);
@@ -108,7 +108,7 @@ impl Browser {
     }
 
     /// Saves a screenshot of the whole page.
-    pub fn shoot(&mut self, path: &Path) {
+    pub fn screenshot(&mut self, path: &Path) {
         let metrics = self.call("Page.getLayoutMetrics", json!({}));
         let mut clip = metrics["cssContentSize"].clone();
         clip["scale"] = 1.into();
@@ -124,7 +124,7 @@ impl Browser {
     /// On timeout.
     pub fn until(&mut self, expression: &str) {
         assert!(
-            process::eventually(PATIENCE, || self.evaluate(expression) == true),
+            process::eventually(TIMEOUT, || self.evaluate(expression) == true),
             "{expression} did not come true in time: {}",
             self.evaluate("document.body?.innerText")
         );

@@ -8,14 +8,14 @@ use serde_json::Value;
 
 use crate::node::{Node, NodeOptions};
 use crate::pools;
-use crate::ports::{self, PEERS_ABOVE};
+use crate::ports::{self, PEER_PORT_OFFSET};
 use crate::process;
 use crate::resp::{Conn, Reply};
 
 /// The cluster secret of all tests.
 pub const SECRET: &str = "6f1c1f0d4b5a4c3e9a7d2f6e8b1a0c9d6f1c1f0d4b5a4c3e9a7d2f6e8b1a0c9d";
 /// Timeout for elections, convergence and replies.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Several nodes, mostly three; some of them may be down.
 pub struct Cluster {
@@ -31,19 +31,24 @@ impl Cluster {
     }
 
     /// Starts `nodes` nodes, and waits until they have `shards` shards.
-    pub fn spread(dir: &std::path::Path, shards: usize, nodes: u16, replicas: &str) -> Cluster {
+    pub fn start_sharded(
+        dir: &std::path::Path,
+        shards: usize,
+        nodes: u16,
+        replicas: &str,
+    ) -> Cluster {
         let mut cluster = Cluster::plan_of(dir, nodes);
         cluster.set("replicas", replicas);
         cluster.set("shards", &shards.to_string());
         let cluster = cluster.started();
-        await_spread(cluster.node(0).address(), shards, Duration::from_secs(60));
+        await_sharded(cluster.node(0).address(), shards, Duration::from_secs(60));
         cluster
     }
 
     /// Configures `count` nodes without starting them.
     pub fn plan_of(dir: &std::path::Path, count: u16) -> Cluster {
         let first = ports::claim(count);
-        let peer = |port| port + PEERS_ABOVE;
+        let peer = |port| port + PEER_PORT_OFFSET;
         let join = (first..first + count).map(|port| format!("127.0.0.1:{}", peer(port)));
         let join: Vec<String> = join.collect();
         let dirs: Vec<PathBuf> = (0..count).map(|at| dir.join(format!("node-{at}"))).collect();
@@ -160,7 +165,7 @@ impl Cluster {
             if let Some(leader) = leader {
                 return leader;
             }
-            assert!(start.elapsed() < PATIENCE, "nobody leads");
+            assert!(start.elapsed() < TIMEOUT, "nobody leads");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -181,7 +186,7 @@ impl Cluster {
             {
                 break;
             }
-            assert!(start.elapsed() < PATIENCE, "the nodes do not come together: {applied:?}");
+            assert!(start.elapsed() < TIMEOUT, "the nodes do not come together: {applied:?}");
             std::thread::sleep(Duration::from_millis(50));
         }
         // Followers first: a stopping leader transfers leadership, which appends an entry.
@@ -189,7 +194,7 @@ impl Cluster {
         let order = (0..self.nodes.len()).filter(|at| *at != leader).chain([leader]);
         order.for_each(|at| self.stop(at));
         let pools = self.options.iter().map(|options| pools::path_of(options.dir(), 0));
-        pools::assert_alike(&pools.collect::<Vec<_>>());
+        pools::assert_equal(&pools.collect::<Vec<_>>());
     }
 }
 
@@ -200,7 +205,7 @@ pub fn layout(address: SocketAddr) -> Value {
 }
 
 /// Waits until `count` shards own slots and no migration is running.
-pub fn await_spread(address: SocketAddr, count: usize, patience: Duration) {
+pub fn await_sharded(address: SocketAddr, count: usize, patience: Duration) {
     let start = Instant::now();
     loop {
         let layout = layout(address);
@@ -242,7 +247,7 @@ pub fn call_ok(address: SocketAddr, args: &[&str]) -> Reply {
 pub fn call_retrying(address: SocketAddr, expected: &[&str], args: &[&str]) -> Reply {
     let start = Instant::now();
     loop {
-        let error = match open(address, PATIENCE).and_then(|mut conn| conn.call(args)) {
+        let error = match open(address, TIMEOUT).and_then(|mut conn| conn.call(args)) {
             Ok(reply) if !reply.is_error() => return reply,
             Ok(reply) => reply.text(),
             Err(error) if is_disconnect(&error) => format!("{DISCONNECTED}: {error}"),
@@ -250,7 +255,7 @@ pub fn call_retrying(address: SocketAddr, expected: &[&str], args: &[&str]) -> R
         };
         let is_expected = expected.iter().any(|prefix| error.starts_with(prefix));
         assert!(
-            is_expected && start.elapsed() < PATIENCE,
+            is_expected && start.elapsed() < TIMEOUT,
             "{address} failed `{:.200}`: {error}",
             args.join(" ")
         );

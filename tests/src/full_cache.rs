@@ -12,7 +12,7 @@ use crate::process::eventually;
 use crate::rng::Rng;
 use crate::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 4;
 /// The usual length of values, each for some rounds.
 const SIZES: [u64; 6] = [3000, 200, 30_000, 800, 12_000, 60];
@@ -98,10 +98,10 @@ impl FullCache {
         if has_snapshot {
             call_ok(self.cluster.node(0).address(), &["CAIRN.SNAPSHOT", "DROP", "round"]);
         }
-        (0..self.nodes).for_each(|at| self.look_at(at));
+        (0..self.nodes).for_each(|at| self.check_node(at));
     }
 
-    fn look_at(&mut self, at: usize) {
+    fn check_node(&mut self, at: usize) {
         let (node, limit_bytes) = (self.cluster.node(at), self.limit_bytes);
         call_ok(node.address(), &["SET", "alive", "1"]);
         assert_eq!(node.info("stopped"), "", "round {}", self.rounds);
@@ -123,7 +123,7 @@ impl FullCache {
                 node.number("pool_bytes") <= cairn_store::pool_bytes(self.limit_bytes) + (4 << 20)
             };
             let info = || call_ok(node.address(), &["INFO", "cairn"]).text();
-            assert!(eventually(PATIENCE, is_within), "round {}: {}", self.rounds, info());
+            assert!(eventually(TIMEOUT, is_within), "round {}: {}", self.rounds, info());
         }
     }
 
@@ -139,7 +139,7 @@ impl FullCache {
 
 /// One client's part of a round; returns how many of its commands have succeeded.
 fn write(address: SocketAddr, mut rng: Rng, size: u64, mut bytes: u64, has_kill: bool) -> u64 {
-    let (mut conn, mut done) = (open(address, PATIENCE), 0);
+    let (mut conn, mut done) = (open(address, TIMEOUT), 0);
     for _ in 0..PIPELINES_MAX {
         let commands = Vec::from_iter((0..16).flat_map(|_| commands(&mut rng, size)));
         let Some(replies) = conn.as_mut().ok().and_then(|conn| conn.call_all(&commands).ok())

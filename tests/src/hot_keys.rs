@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use crate::bench::{VALUE_BYTES, pour};
+use crate::bench::{VALUE_BYTES, send_pipelined};
 use crate::resp::Conn;
 
 /// Keys that are asked for at once.
@@ -58,5 +58,5 @@ fn key(kind: &str, number: u64) -> Vec<u8> {
 
 fn set(address: SocketAddr, kind: &str, numbers: impl Iterator<Item = u64>) {
     let set = |n| vec![b"SET".to_vec(), key(kind, n), vec![b'v'; VALUE_BYTES]];
-    pour(address, numbers.map(set)).expect("a cache takes every write");
+    send_pipelined(address, numbers.map(set)).expect("a cache takes every write");
 }

@@ -4,11 +4,11 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The code, such as 200.
     pub status: u16,
     /// The status line and headers.
@@ -17,7 +17,7 @@ pub struct Answer {
     pub body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// A header's value, empty when it is not there.
     pub fn header(&self, name: &str) -> &str {
         let lines = self.head.lines().filter_map(|line| line.split_once(": "));
@@ -30,7 +30,7 @@ impl Answer {
 ///
 /// # Errors
 /// If there is no response.
-pub fn get(at: SocketAddr, path: &str, headers: &[&str]) -> io::Result<Answer> {
+pub fn get(at: SocketAddr, path: &str, headers: &[&str]) -> io::Result<HttpResponse> {
     let named = headers.iter().any(|line| line.to_ascii_lowercase().starts_with("host:"));
     let host = if named { String::new() } else { format!("Host: {at}\r\n") };
     let headers: String = headers.iter().map(|line| format!("{line}\r\n")).collect();
@@ -41,9 +41,9 @@ pub fn get(at: SocketAddr, path: &str, headers: &[&str]) -> io::Result<Answer> {
 ///
 /// # Errors
 /// If there is no response.
-pub fn ask(at: SocketAddr, request: &str) -> io::Result<Answer> {
-    let mut stream = TcpStream::connect_timeout(&at, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+pub fn ask(at: SocketAddr, request: &str) -> io::Result<HttpResponse> {
+    let mut stream = TcpStream::connect_timeout(&at, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(request.as_bytes())?;
     let mut answer = Vec::new();
     // The server may reset a rejected request's connection after responding.
@@ -54,5 +54,5 @@ pub fn ask(at: SocketAddr, request: &str) -> io::Result<Answer> {
         None => return Err(read.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())),
     };
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or_default();
-    Ok(Answer { status, head, body })
+    Ok(HttpResponse { status, head, body })
 }

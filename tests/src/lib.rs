@@ -8,7 +8,7 @@
 //!   load balancer), [`pools`] (the data of stopped nodes).
 //! - Clients: [`resp`] (blocking, and independent of Cairn's codec so that it can check it),
 //!   [`http`] (the console port), [`browser`] (rendered pages).
-//! - Workloads: [`writers`] (crash recovery), [`moment`] (point-in-time consistency), [`queues`]
+//! - Workloads: [`writers`] (crash recovery), [`point_in_time`] (point-in-time consistency), [`queues`]
 //!   (blocked clients), [`generate`] (random commands), [`soak`] (long runs against a model),
 //!   [`load`] (measured load), [`bench`] (loading, medians, tables).
 //! - Checking: [`history`] (client operations), [`linearize`] (the linearizability checker),
@@ -31,11 +31,11 @@ pub mod http;
 pub mod linearize;
 pub mod load;
 pub mod local;
-pub mod moment;
 pub mod mount;
 pub mod node;
 pub mod node_log;
 pub mod peer;
+pub mod point_in_time;
 pub mod pools;
 pub mod ports;
 pub mod process;

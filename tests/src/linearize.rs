@@ -42,7 +42,7 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
     }
     for (key, operations) in keys {
         if !is_linearizable(&operations) {
-            let least = shrink::least(&operations);
+            let least = shrink::minimize(&operations);
             return Err(Violation { key, operations: operations.len(), least });
         }
     }

@@ -22,7 +22,7 @@ use crate::rng::Rng;
 /// Unmeasured load before each measurement.
 const WARM_UP: Duration = Duration::from_millis(300);
 /// Interval between checks of the stop flag.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The command that each connection sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub type OpenFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Client>>>>>
 
 /// The batch latencies of all connections during the measurement.
 #[derive(Default)]
-struct Count {
+struct Measurement {
     counts: bool,
     over: bool,
     batches: Vec<Duration>,
@@ -112,7 +112,7 @@ pub fn run_until(
 ) -> Sample {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     LocalSet::new().block_on(&runtime.expect("a runtime"), async {
-        let count = Rc::<RefCell<Count>>::default();
+        let count = Rc::<RefCell<Measurement>>::default();
         let mut clients = Vec::new();
         for _ in 0..shape.connections {
             clients.push(open(address, shape).await.expect("the server accepts connections"));
@@ -131,7 +131,7 @@ pub fn run_until(
         count.borrow_mut().counts = true;
         while start.elapsed().as_secs_f64() < shape.seconds && !enough.load(Ordering::Relaxed) {
             let left = shape.seconds - start.elapsed().as_secs_f64();
-            tokio::time::sleep(LOOK.min(Duration::from_secs_f64(left.max(0.0)))).await;
+            tokio::time::sleep(POLL_INTERVAL.min(Duration::from_secs_f64(left.max(0.0)))).await;
         }
         let (took, cpu) = (start.elapsed(), cpu() - cpu_before);
         count.borrow_mut().over = true;
@@ -143,7 +143,7 @@ pub fn run_until(
     })
 }
 
-async fn keep_busy(mut client: Box<dyn Client>, mut rng: Rng, count: Rc<RefCell<Count>>) {
+async fn keep_busy(mut client: Box<dyn Client>, mut rng: Rng, count: Rc<RefCell<Measurement>>) {
     loop {
         let start = Instant::now();
         client.batch(&mut rng).await.expect("every request is answered, and rightly");

@@ -12,7 +12,7 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg}
 use crate::node::Node;
 use crate::resp::push_request;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The connection.
 pub struct Local(pub UnixStream);
@@ -21,7 +21,7 @@ impl Local {
     /// Connects to a node.
     pub fn of(node: &Node) -> Local {
         let socket = UnixStream::connect(node.info("unixsocket")).expect("it listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a time");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a time");
         Local(socket)
     }
 

@@ -31,7 +31,7 @@ impl Mounted {
     ///
     /// # Errors
     /// If `mkfs` or `mount` fails.
-    pub fn made(scratch: Scratch, kind: &str, mib: u64) -> Result<Mounted, String> {
+    pub fn create(scratch: Scratch, kind: &str, mib: u64) -> Result<Mounted, String> {
         let file = scratch.path().join("image");
         make(kind, mib, &file)?;
         let at = scratch.path().join("mounted");

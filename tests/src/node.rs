@@ -15,7 +15,7 @@ use crate::resp::Conn;
 use crate::scratch::{Medium, Scratch};
 
 /// Timeout for a node to start, stop or refuse to start.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the binary under test: `CAIRN_BIN`, or this workspace's, built once per process with the
 /// tests' profile. Cargo only exposes binaries of the test's own package.
@@ -28,7 +28,7 @@ pub fn binary() -> &'static Path {
 }
 
 /// Whether `cairn health` with these flags succeeds for `address`.
-pub fn is_well(address: SocketAddr, flags: &[&str]) -> bool {
+pub fn is_healthy(address: SocketAddr, flags: &[&str]) -> bool {
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     let asked = Command::new(binary())
         .args(["health", "--host", &host, "--port", &port])
@@ -38,7 +38,7 @@ pub fn is_well(address: SocketAddr, flags: &[&str]) -> bool {
 }
 
 /// Starts a default standalone node. Its in-memory directory must outlive it.
-pub fn lone_node() -> (Scratch, Node) {
+pub fn standalone_node() -> (Scratch, Node) {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
     (scratch, node)
@@ -87,12 +87,12 @@ pub struct NodeOptions {
     args: Vec<String>,
     user: Option<u32>,
     expected: Vec<Fault>,
-    around: Box<Around>,
+    around: Box<Environment>,
 }
 
 /// A node's execution environment.
 #[derive(Clone, Debug, Default)]
-struct Around {
+struct Environment {
     /// Command prefix, such as `ip netns exec NAME`.
     within: Vec<String>,
     env: Vec<(String, String)>,
@@ -219,7 +219,7 @@ impl NodeOptions {
         let mut child = self.command().spawn().expect("the cairn binary can be run");
         let log = NodeLog::collect(child.stderr.take().expect("stderr is piped"), &self.expected);
         let ready = first_line(child.stdout.take().expect("stdout is piped"));
-        match ready.recv_timeout(PATIENCE) {
+        match ready.recv_timeout(TIMEOUT) {
             Ok(line) => {
                 let address = self.around.reached_at.unwrap_or_else(|| address_in(&line));
                 Ok(Node { options: self.clone(), child, address, ready: line, log })
@@ -239,7 +239,7 @@ pub struct Refusal {
 }
 
 fn refusal(mut child: Child, mut log: NodeLog) -> Refusal {
-    let status = process::wait(&mut child, PATIENCE).unwrap_or_else(|| {
+    let status = process::wait(&mut child, TIMEOUT).unwrap_or_else(|| {
         child.kill().and_then(|()| child.wait()).expect("a child of ours can be killed")
     });
     // The test sees this fault: it is the reason for the refusal.
@@ -312,7 +312,7 @@ impl Node {
 
     /// Waits for `text` to appear in the log, which is written asynchronously. Returns false on
     /// timeout.
-    pub fn comes_to_log(&self, text: &str) -> bool {
+    pub fn eventually_logs(&self, text: &str) -> bool {
         process::eventually(Duration::from_secs(10), || self.log().contains(text))
     }
 
@@ -353,14 +353,14 @@ impl Node {
 
     /// Waits for the node to exit by itself. Returns its options, exit status and log.
     pub fn wait(mut self) -> (NodeOptions, ExitStatus, String) {
-        let status = process::wait(&mut self.child, PATIENCE).expect("the node ends by itself");
+        let status = process::wait(&mut self.child, TIMEOUT).expect("the node ends by itself");
         (self.options.clone(), status, self.log.final_text())
     }
 
     /// Shuts the node down gracefully, and waits for it to exit.
     pub fn stop(mut self) -> (NodeOptions, ExitStatus) {
         process::terminate(self.pid());
-        let status = process::wait(&mut self.child, PATIENCE).expect("SIGTERM ends the node");
+        let status = process::wait(&mut self.child, TIMEOUT).expect("SIGTERM ends the node");
         (self.options.clone(), status)
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cairn_engine::{Engine, Holding, read_shard_map, state_hash, value_hash};
+use cairn_engine::{Engine, UnitState, read_shard_map, state_hash, value_hash};
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::slot_map::{Run, ShardMap, Unit};
+use cairn_protocol::slot_map::{ShardMap, Unit, UnitRange};
 use cairn_store::{Db, PoolOptions, Store};
 
 /// Maps (database, key) to (value hash, expiry time).
@@ -55,19 +55,20 @@ pub fn map_in(pool: &Path) -> Option<ShardMap> {
 }
 
 /// Returns the units that a shard owns, and those migrating to or from it.
-pub fn units_in(pool: &Path, shard: ShardId) -> (Vec<Run>, Vec<Run>) {
+pub fn units_in(pool: &Path, shard: ShardId) -> (Vec<UnitRange>, Vec<UnitRange>) {
     let mut engine = Engine::new(opened(pool));
     if shard != ShardId::FIRST {
-        engine.begin_with_nothing();
+        engine.start_without_units();
     }
-    let there = engine.units().runs().filter(|(_, holding)| *holding != Holding::Nothing);
-    let (own, moving): (Vec<_>, Vec<_>) = there.partition(|(_, holding)| *holding == Holding::Own);
-    let runs = |some: Vec<(Run, Holding)>| some.into_iter().map(|(run, _)| run).collect();
+    let there = engine.units().runs().filter(|(_, holding)| *holding != UnitState::Nothing);
+    let (own, moving): (Vec<_>, Vec<_>) =
+        there.partition(|(_, holding)| *holding == UnitState::Own);
+    let runs = |some: Vec<(UnitRange, UnitState)>| some.into_iter().map(|(run, _)| run).collect();
     (runs(own), runs(moving))
 }
 
 /// Whether a shard has a unit, going by [`units_in`].
-pub fn has(own: &[Run], unit: Unit) -> bool {
+pub fn has(own: &[UnitRange], unit: Unit) -> bool {
     own.iter().any(|run| run.contains(unit))
 }
 
@@ -75,7 +76,7 @@ pub fn has(own: &[Run], unit: Unit) -> bool {
 ///
 /// # Panics
 /// If they differ, naming some of the keys.
-pub fn assert_alike(pools: &[PathBuf]) {
+pub fn assert_equal(pools: &[PathBuf]) {
     let hashes: Vec<u64> = pools.iter().map(|pool| hash_of(pool)).collect();
     if hashes.iter().all(|hash| *hash == hashes[0]) {
         return;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 /// Default offset of a node's UDP peer port from its client port.
-pub const PEERS_ABOVE: u16 = 10_000;
+pub const PEER_PORT_OFFSET: u16 = 10_000;
 
 /// Ephemeral ports start at 32768. Peer ports stay below that too.
 const FIRST: u16 = 12_000;
@@ -26,7 +26,7 @@ struct Block {
     given: u16,
 }
 
-/// Reserves `count` consecutive TCP ports, and the UDP ports [`PEERS_ABOVE`] higher, until the
+/// Reserves `count` consecutive TCP ports, and the UDP ports [`PEER_PORT_OFFSET`] higher, until the
 /// process exits. Returns the first.
 pub fn claim(count: u16) -> u16 {
     assert!(count < BLOCK_PORTS, "{count} ports are more than a block has");
@@ -64,7 +64,7 @@ impl Block {
 fn is_free(port: u16) -> bool {
     let probe = TcpSocket::new_v4().expect("a socket");
     probe.set_reuseaddr(true).expect("Linux has the option");
-    let for_peers = format!(":{:04X} ", port + PEERS_ABOVE);
+    let for_peers = format!(":{:04X} ", port + PEER_PORT_OFFSET);
     let lists_it = |table| read_to_string(table).is_ok_and(|table| table.contains(&for_peers));
     probe.bind(([127, 0, 0, 1], port).into()).is_ok()
         && !["/proc/net/udp", "/proc/net/udp6"].into_iter().any(lists_it)
@@ -91,7 +91,7 @@ mod tests {
             for _ in (0..1000).take_while(|_| !starting.is_finished()) {
                 let port = claim(1);
                 TcpListener::bind(("127.0.0.1", port)).expect("free for clients");
-                UdpSocket::bind(("127.0.0.1", port + PEERS_ABOVE)).expect("free for peers");
+                UdpSocket::bind(("127.0.0.1", port + PEER_PORT_OFFSET)).expect("free for peers");
             }
         });
     }
@@ -101,7 +101,7 @@ mod tests {
         let _turn = TURN.lock();
         let first = claim(3);
         let taken = TcpListener::bind(("127.0.0.1", first + 3));
-        let taken_for_peers = UdpSocket::bind(("127.0.0.1", first + 4 + PEERS_ABOVE));
+        let taken_for_peers = UdpSocket::bind(("127.0.0.1", first + 4 + PEER_PORT_OFFSET));
         let mut given: Vec<u16> = (0..100).map(|_| claim(1)).collect();
         assert!(taken.is_err() || !given.contains(&(first + 3)));
         assert!(taken_for_peers.is_err() || !given.contains(&(first + 4)));
@@ -110,6 +110,6 @@ mod tests {
         given.sort_unstable();
         given.dedup();
         assert_eq!(given.len(), count);
-        assert!(given.iter().all(|port| port + PEERS_ABOVE < 32_768));
+        assert!(given.iter().all(|port| port + PEER_PORT_OFFSET < 32_768));
     }
 }

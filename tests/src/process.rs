@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 pub use cairn_protocol::seeds::setting;
 
 /// `USER_HZ`, the unit of CPU times in `/proc`.
-const TICKS_A_SECOND: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// A field of `/proc/PID/status` in bytes, such as `VmRSS` or `RssAnon`; 0 when it is not there.
 pub fn status_bytes(pid: u32, field: &str) -> u64 {
@@ -24,7 +24,7 @@ pub fn cpu_seconds(pid: u32) -> f64 {
     let ticks = |at: usize| -> f64 {
         fields.split_whitespace().nth(at).and_then(|t| t.parse().ok()).unwrap_or(0.0)
     };
-    (ticks(11) + ticks(12)) / TICKS_A_SECOND
+    (ticks(11) + ticks(12)) / TICKS_PER_SECOND
 }
 
 /// Asks a process to end, with SIGTERM.

@@ -19,18 +19,18 @@ use crate::rng::Rng;
 /// Queues per type. The last one stays empty.
 const QUEUES: u64 = 4;
 /// Longer than a node tries to find a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum delay between pushes, so as not to saturate the machine.
 const PAUSE_US: u64 = 16_000;
 /// Blocking timeouts, in seconds.
 const WAITS: [&str; 4] = ["0.05", "0.3", "1", "4"];
-const DRAINED: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The group that reads the streams.
 const GROUP: &str = "workers";
 
 /// A blocking command that consumes from a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum PopCommand {
     Left,
     Right,
     Several,
@@ -40,41 +40,43 @@ enum Kind {
     Entries,
 }
 
-const KINDS: [Kind; 7] = [
-    Kind::Left,
-    Kind::Right,
-    Kind::Several,
-    Kind::Moved,
-    Kind::Least,
-    Kind::Greatest,
-    Kind::Entries,
+const KINDS: [PopCommand; 7] = [
+    PopCommand::Left,
+    PopCommand::Right,
+    PopCommand::Several,
+    PopCommand::Moved,
+    PopCommand::Least,
+    PopCommand::Greatest,
+    PopCommand::Entries,
 ];
 
-impl Kind {
+impl PopCommand {
     fn queues(self) -> &'static str {
         match self {
-            Kind::Left | Kind::Right | Kind::Several | Kind::Moved => "list",
-            Kind::Least | Kind::Greatest => "zset",
-            Kind::Entries => "stream",
+            PopCommand::Left | PopCommand::Right | PopCommand::Several | PopCommand::Moved => {
+                "list"
+            }
+            PopCommand::Least | PopCommand::Greatest => "zset",
+            PopCommand::Entries => "stream",
         }
     }
 
     /// Elements that one command may take.
     fn most(self) -> usize {
-        if self == Kind::Several { 3 } else { 1 }
+        if self == PopCommand::Several { 3 } else { 1 }
     }
 
     fn request(self, queue: &str, wait: &str, taker: usize) -> Vec<String> {
         let millis = (wait.parse::<f64>().expect("a number") * 1000.0).to_string();
         let text = match self {
-            Kind::Left => format!("BLPOP {queue} {wait}"),
-            Kind::Right => format!("BRPOP {queue} {wait}"),
-            Kind::Several => format!("BLMPOP {wait} 1 {queue} LEFT COUNT 3"),
+            PopCommand::Left => format!("BLPOP {queue} {wait}"),
+            PopCommand::Right => format!("BRPOP {queue} {wait}"),
+            PopCommand::Several => format!("BLMPOP {wait} 1 {queue} LEFT COUNT 3"),
             // Both keys hash to the same slot.
-            Kind::Moved => format!("BLMOVE {queue} {queue}:moved LEFT RIGHT {wait}"),
-            Kind::Least => format!("BZPOPMIN {queue} {wait}"),
-            Kind::Greatest => format!("BZMPOP {wait} 1 {queue} MAX"),
-            Kind::Entries => format!(
+            PopCommand::Moved => format!("BLMOVE {queue} {queue}:moved LEFT RIGHT {wait}"),
+            PopCommand::Least => format!("BZPOPMIN {queue} {wait}"),
+            PopCommand::Greatest => format!("BZMPOP {wait} 1 {queue} MAX"),
+            PopCommand::Entries => format!(
                 "XREADGROUP GROUP {GROUP} {taker} COUNT 1 BLOCK {millis} NOACK STREAMS {queue} >"
             ),
         };
@@ -85,11 +87,13 @@ impl Kind {
     fn taken(self, reply: &Reply) -> Vec<String> {
         let items = reply.items();
         match self {
-            Kind::Left | Kind::Right | Kind::Least => vec![items[1].text()],
-            Kind::Several => items[1].items().iter().map(Reply::text).collect(),
-            Kind::Moved => vec![reply.text()],
-            Kind::Greatest => items[1].items().iter().map(|pair| pair.items()[0].text()).collect(),
-            Kind::Entries => {
+            PopCommand::Left | PopCommand::Right | PopCommand::Least => vec![items[1].text()],
+            PopCommand::Several => items[1].items().iter().map(Reply::text).collect(),
+            PopCommand::Moved => vec![reply.text()],
+            PopCommand::Greatest => {
+                items[1].items().iter().map(|pair| pair.items()[0].text()).collect()
+            }
+            PopCommand::Entries => {
                 let entries = items[0].items()[1].items();
                 entries.iter().map(|entry| entry.items()[1].items()[1].text()).collect()
             }
@@ -116,7 +120,7 @@ impl Shared {
 
 /// A client's record of its operations.
 #[derive(Debug, Default)]
-struct Done {
+struct ClientLog {
     /// Elements whose push was acknowledged.
     pushed: Vec<String>,
     /// Received elements, each with the queue it was requested from.
@@ -129,8 +133,8 @@ struct Done {
 /// Running producers and consumers.
 pub struct Queues {
     shared: Arc<Shared>,
-    pushers: Vec<JoinHandle<Done>>,
-    takers: Vec<JoinHandle<Done>>,
+    pushers: Vec<JoinHandle<ClientLog>>,
+    takers: Vec<JoinHandle<ClientLog>>,
 }
 
 /// The totals of a run.
@@ -191,16 +195,16 @@ impl Queues {
     /// # Errors
     /// If an element was duplicated, lost, or delivered from the wrong queue.
     pub fn finish(mut self) -> Result<Outcome, String> {
-        let mut all = Done::default();
+        let mut all = ClientLog::default();
         self.shared.pushing.store(false, Ordering::Relaxed);
         all.join(&mut self.pushers)?;
         let (start, address) = (Instant::now(), self.shared.any(&mut Rng::new(0)));
-        while !left(address).is_empty() && start.elapsed() < DRAINED {
+        while !left(address).is_empty() && start.elapsed() < DRAIN_TIMEOUT {
             std::thread::sleep(Duration::from_millis(50));
         }
         self.shared.taking.store(false, Ordering::Relaxed);
         all.join(&mut self.takers)?;
-        all.judge(left(address), moved(address))
+        all.check(left(address), moved(address))
     }
 }
 
@@ -211,8 +215,8 @@ impl Drop for Queues {
     }
 }
 
-impl Done {
-    fn join(&mut self, threads: &mut Vec<JoinHandle<Done>>) -> Result<(), String> {
+impl ClientLog {
+    fn join(&mut self, threads: &mut Vec<JoinHandle<ClientLog>>) -> Result<(), String> {
         for thread in threads.drain(..) {
             let done = thread.join().map_err(|_| "a client panicked".to_owned())?;
             self.pushed.extend(done.pushed);
@@ -226,7 +230,7 @@ impl Done {
     }
 
     /// Checks the deliveries. `left` is still queued, and `moved` is in the BLMOVE destinations.
-    fn judge(self, left: Vec<String>, moved: Vec<String>) -> Result<Outcome, String> {
+    fn check(self, left: Vec<String>, moved: Vec<String>) -> Result<Outcome, String> {
         let (mut wrong, mut given) = (String::new(), BTreeSet::new());
         let mut once = BTreeSet::new();
         for element in moved.iter().chain(&left).filter(|element| !once.insert(*element)) {
@@ -292,12 +296,12 @@ fn left(address: SocketAddr) -> Vec<String> {
     left
 }
 
-fn push(shared: &Shared, mut rng: Rng) -> Done {
-    let (mut done, mut conn) = (Done::default(), None);
+fn push(shared: &Shared, mut rng: Rng) -> ClientLog {
+    let (mut done, mut conn) = (ClientLog::default(), None);
     while shared.pushing.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from_micros(rng.below(PAUSE_US)));
         if conn.is_none() || rng.once_in(200) {
-            conn = Conn::open_within(shared.any(&mut rng), PATIENCE).ok();
+            conn = Conn::open_within(shared.any(&mut rng), REPLY_TIMEOUT).ok();
         }
         let Some(open) = &mut conn else { continue };
         let ty = *rng.pick(&["list", "zset", "stream"]);
@@ -319,11 +323,11 @@ fn push(shared: &Shared, mut rng: Rng) -> Done {
     done
 }
 
-fn take(shared: &Shared, mut rng: Rng, kind: Kind, taker: usize) -> Done {
-    let (mut done, mut conn) = (Done::default(), None);
+fn take(shared: &Shared, mut rng: Rng, kind: PopCommand, taker: usize) -> ClientLog {
+    let (mut done, mut conn) = (ClientLog::default(), None);
     while shared.taking.load(Ordering::Relaxed) {
         if conn.is_none() || rng.once_in(200) {
-            conn = Conn::open_within(shared.any(&mut rng), PATIENCE).ok();
+            conn = Conn::open_within(shared.any(&mut rng), REPLY_TIMEOUT).ok();
         }
         let Some(open) = &mut conn else {
             std::thread::sleep(Duration::from_millis(20));
@@ -356,14 +360,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_judge_sees_what_was_lost_given_twice_or_to_the_wrong_client() {
+    fn checker_finds_lost_duplicated_and_misdelivered_elements() {
         let element = |queue: &str, serial: u64| format!("{queue}/{serial}");
         let judge = |taken: &[(u64, &str)], left: &[u64], broken: usize| {
             let taken = taken.iter().map(|(serial, of)| (element("a", *serial), (*of).to_owned()));
             let pushed = (1..=3).map(|serial| element("a", serial)).collect();
             let broken = BTreeMap::from([("a".to_owned(), broken)]);
-            let done = Done { pushed, taken: taken.collect(), broken, ..Done::default() };
-            done.judge(left.iter().map(|serial| element("a", *serial)).collect(), Vec::new())
+            let done = ClientLog { pushed, taken: taken.collect(), broken, ..ClientLog::default() };
+            done.check(left.iter().map(|serial| element("a", *serial)).collect(), Vec::new())
         };
         let sound = judge(&[(1, "a"), (2, "a")], &[3], 0).expect("all are there");
         assert_eq!((sound.taken, sound.gone), (2, 0));

@@ -213,7 +213,7 @@ impl<S: Read + Write> Conn<S> {
         };
         match kind {
             b'+' | b'-' | b':' | b',' | b'#' | b'_' | b'(' => Ok(Reply::Line(kind, rest.to_vec())),
-            b'$' | b'=' | b'!' => Ok(Reply::Bulk(kind, self.counted(rest)?)),
+            b'$' | b'=' | b'!' => Ok(Reply::Bulk(kind, self.read_bulk(rest)?)),
             b'*' | b'~' | b'>' | b'%' => {
                 let Some(count) = length(rest)? else { return Ok(Reply::List(kind, None)) };
                 let count = if kind == b'%' { count * 2 } else { count };
@@ -233,7 +233,7 @@ impl<S: Read + Write> Conn<S> {
         }
     }
 
-    fn counted(&mut self, rest: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    fn read_bulk(&mut self, rest: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let Some(len) = length(rest)? else { return Ok(None) };
         while self.input.len() - self.at < len + 2 {
             self.fill()?;

@@ -79,7 +79,7 @@ pub struct Progress {
 
 /// How many writes had been sent, and acknowledged, at a moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moment {
+pub struct WriteCounts {
     /// Handed to the socket, or about to be.
     pub sent: usize,
     /// Of these, those whose replies had come.
@@ -88,16 +88,16 @@ pub struct Moment {
 
 impl Progress {
     /// Returns the current counts.
-    pub fn moment(&self) -> Moment {
+    pub fn counts(&self) -> WriteCounts {
         // Acknowledged first: it never passes what was sent.
         let acknowledged = self.acknowledged.load(Ordering::SeqCst);
-        Moment { sent: self.sent.load(Ordering::SeqCst), acknowledged }
+        WriteCounts { sent: self.sent.load(Ordering::SeqCst), acknowledged }
     }
 }
 
 /// The model's state after a prefix of the writes.
 #[derive(Clone, Debug, Default)]
-pub struct Reached {
+pub struct PrefixState {
     state: Model,
     writes: usize,
 }
@@ -127,8 +127,8 @@ impl Writer {
     }
 
     /// The state of the last check.
-    pub fn settled(&self) -> Reached {
-        Reached { state: self.settled.clone(), writes: 0 }
+    pub fn settled(&self) -> PrefixState {
+        PrefixState { state: self.settled.clone(), writes: 0 }
     }
 
     fn key(&self, number: u64) -> Vec<u8> {
@@ -248,7 +248,7 @@ impl Writer {
     /// # Panics
     /// If no valid prefix explains the state. The message includes `seed`.
     pub fn check(&mut self, conn: &mut Conn, seed: u64) {
-        let moment = self.progress.moment();
+        let moment = self.progress.counts();
         let found = self.read_back(conn);
         if let Err(complaint) = self.prefix(&mut self.settled(), moment, &found) {
             panic!("seed {seed}: {complaint}");
@@ -266,11 +266,11 @@ impl Writer {
     ///
     /// # Errors
     /// Describes missing or unexpected values.
-    pub fn judge(
+    pub fn check_image(
         &self,
         conn: &mut Conn,
-        from: &mut Reached,
-        moment: Moment,
+        from: &mut PrefixState,
+        moment: WriteCounts,
     ) -> Result<u64, String> {
         let found = self.read_back(conn);
         self.prefix(from, moment, &found)?;
@@ -279,7 +279,12 @@ impl Writer {
 
     /// Whether `found` is the state after some prefix of what was sent that has everything
     /// acknowledged in it.
-    fn prefix(&self, from: &mut Reached, moment: Moment, found: &Model) -> Result<(), String> {
+    fn prefix(
+        &self,
+        from: &mut PrefixState,
+        moment: WriteCounts,
+        found: &Model,
+    ) -> Result<(), String> {
         while from.writes < moment.acknowledged {
             from.state.apply(&self.sent[from.writes]);
             from.writes += 1;
@@ -288,14 +293,14 @@ impl Writer {
         let mut on_their_way = self.sent[from.writes..moment.sent].iter();
         while state != *found {
             let Some(write) = on_their_way.next() else {
-                return Err(self.complaint(moment, &from.state, found));
+                return Err(self.describe_mismatch(moment, &from.state, found));
             };
             state.apply(write);
         }
         Ok(())
     }
 
-    fn complaint(&self, moment: Moment, wanted: &Model, found: &Model) -> String {
+    fn describe_mismatch(&self, moment: WriteCounts, wanted: &Model, found: &Model) -> String {
         let differing = (0..KEYS).filter(|key| wanted.keys.get(key) != found.keys.get(key));
         let shown = |value: Option<&Vec<u8>>| {
             value.map(|v| String::from_utf8_lossy(&v[..v.len().min(40)]).into_owned())

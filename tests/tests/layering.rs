@@ -82,7 +82,7 @@ fn tests_of_the_engine_alone_use_the_libraries_of_the_workspace() {
 }
 
 #[test]
-fn unsafe_stands_in_the_store_alone() {
+fn unsafe_code_is_confined_to_the_store() {
     for dir in [
         "protocol/src",
         "client/src",
@@ -105,7 +105,7 @@ fn unsafe_stands_in_the_store_alone() {
 }
 
 #[test]
-fn the_core_knows_no_runtime_clock_chance_or_network() {
+fn the_core_uses_no_runtime_clock_randomness_or_network() {
     let forbidden = [
         "tokio",
         "Instant::now",
@@ -125,7 +125,7 @@ fn the_core_knows_no_runtime_clock_chance_or_network() {
 }
 
 #[test]
-fn special_crates_stay_in_their_rooms() {
+fn special_crates_are_confined_to_their_modules() {
     let rooms = [
         ("openraft", "node/src/raft"),
         ("quinn", "node/src/transport"),
@@ -176,7 +176,7 @@ fn paths_in(module: &[&str], text: &str) -> Vec<String> {
 
 /// Asserts that each module under `house` is in one of the layers `floors`, listed bottom up, and
 /// imports no higher one.
-fn assert_floors(src: &str, house: &str, floors: &str) {
+fn assert_layers(src: &str, house: &str, floors: &str) {
     let floor_of = |path: &str| {
         let name = path.strip_prefix(house)?.split("::").next()?;
         floors.split(' ').position(|floor| floor == name)
@@ -206,22 +206,22 @@ fn assert_floors(src: &str, house: &str, floors: &str) {
 fn the_engine_imports_downwards() {
     let floors = "recordings base script values observe query index keyspace search commands entry room chores \
                   rehearsal transfer";
-    assert_floors("node/engine/src", "", floors);
+    assert_layers("node/engine/src", "", floors);
 }
 
 #[test]
 fn the_node_imports_downwards() {
     let floors = "ops transport raft shard routing artifacts cluster background server node tools";
-    assert_floors("node/src", "", floors);
+    assert_layers("node/src", "", floors);
 }
 
 #[test]
 fn the_tools_of_clients_import_downwards() {
-    assert_floors("client/tools/src", "", "base history db tenant model mcp");
+    assert_layers("client/tools/src", "", "base history db tenant model mcp");
 }
 
 #[test]
 fn the_server_imports_downwards() {
     let floors = "stop rdb net acl clients messages stats http commands connection tasks sentinel";
-    assert_floors("node/src", "server::", floors);
+    assert_layers("node/src", "server::", floors);
 }

@@ -140,7 +140,7 @@ impl Client {
     /// BITPOS: returns the position of the first bit equal to `bit`. In a string of all ones, the
     /// first zero is just past the end.
     pub async fn bit_pos(&self, key: impl AsRef<[u8]>, bit: bool) -> Result<Option<u64>, Error> {
-        self.call(Cmd::new("BITPOS").arg(key).uint(bit.into())).await.map(place)
+        self.call(Cmd::new("BITPOS").arg(key).uint(bit.into())).await.map(bit_position)
     }
 
     /// BITPOS within a range.
@@ -150,7 +150,9 @@ impl Client {
         bit: bool,
         range: BitRange,
     ) -> Result<Option<u64>, Error> {
-        self.call(range.add_to(Cmd::new("BITPOS").arg(key).uint(bit.into()))).await.map(place)
+        self.call(range.add_to(Cmd::new("BITPOS").arg(key).uint(bit.into())))
+            .await
+            .map(bit_position)
     }
 
     /// BITOP: the length of the result, which is that of the longest source.
@@ -197,6 +199,6 @@ impl Client {
 }
 
 /// BITPOS answers -1 when there is no such bit.
-fn place(place: i64) -> Option<u64> {
+fn bit_position(place: i64) -> Option<u64> {
     u64::try_from(place).ok()
 }

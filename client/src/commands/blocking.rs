@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_for_nothing_is_not_waiting_for_ever() {
+    fn a_zero_timeout_does_not_block_forever() {
         let rows = [
             (None, "0.000"),
             (Some(Duration::ZERO), "0.001"),
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_goes_back_where_it_was() {
+    fn undo_restores_popped_elements() {
         let one = Value::Array(vec![bulk("k"), bulk("a")]);
         assert_eq!(encoded(push_back("LPUSH", one)), "LPUSH k a ");
         let three = Value::Array(vec![bulk("a"), bulk("b"), bulk("c")]);

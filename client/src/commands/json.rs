@@ -43,7 +43,7 @@ impl Precision {
     }
 }
 
-fn at(name: &str, key: impl AsRef<[u8]>, path: &str) -> Cmd {
+fn path_command(name: &str, key: impl AsRef<[u8]>, path: &str) -> Cmd {
     Cmd::new(name).arg(key).arg(path)
 }
 
@@ -59,7 +59,7 @@ impl Client {
         value: &str,
         options: JsonSetOptions,
     ) -> Result<bool, Error> {
-        let mut cmd = at("JSON.SET", key, path).arg(value);
+        let mut cmd = path_command("JSON.SET", key, path).arg(value);
         if let Some(exists) = options.exists {
             cmd = cmd.arg(if exists { "XX" } else { "NX" });
         }
@@ -84,7 +84,7 @@ impl Client {
         path: &str,
         patch: &str,
     ) -> Result<bool, Error> {
-        self.call::<Option<()>>(at("JSON.MERGE", key, path).arg(patch))
+        self.call::<Option<()>>(path_command("JSON.MERGE", key, path).arg(patch))
             .await
             .map(|done| done.is_some())
     }
@@ -100,7 +100,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         path: &str,
     ) -> Result<Option<String>, Error> {
-        self.call(at("JSON.GET", key, path)).await
+        self.call(path_command("JSON.GET", key, path)).await
     }
 
     /// JSON.MGET: the same for each key that holds a document.
@@ -109,17 +109,17 @@ impl Client {
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
         path: &str,
     ) -> Result<Vec<Option<String>>, Error> {
-        self.each(Cmd::new("JSON.MGET").args(keys).arg(path)).await
+        self.call_per_match(Cmd::new("JSON.MGET").args(keys).arg(path)).await
     }
 
     /// JSON.DEL: how many values were deleted.
     pub async fn json_del(&self, key: impl AsRef<[u8]>, path: &str) -> Result<u64, Error> {
-        self.call(at("JSON.DEL", key, path)).await
+        self.call(path_command("JSON.DEL", key, path)).await
     }
 
     /// JSON.CLEAR: how many containers were emptied, and numbers set to 0.
     pub async fn json_clear(&self, key: impl AsRef<[u8]>, path: &str) -> Result<u64, Error> {
-        self.call(at("JSON.CLEAR", key, path)).await
+        self.call(path_command("JSON.CLEAR", key, path)).await
     }
 
     /// JSON.TOGGLE: the new values.
@@ -128,12 +128,12 @@ impl Client {
         key: impl AsRef<[u8]>,
         path: &str,
     ) -> Result<Vec<Option<bool>>, Error> {
-        self.each(at("JSON.TOGGLE", key, path)).await
+        self.call_per_match(path_command("JSON.TOGGLE", key, path)).await
     }
 
     /// JSON.TYPE: the names of the types; none if the key does not exist.
     pub async fn json_type(&self, key: impl AsRef<[u8]>, path: &str) -> Result<Vec<String>, Error> {
-        let reply: Option<List<Value>> = self.call(at("JSON.TYPE", key, path)).await?;
+        let reply: Option<List<Value>> = self.call(path_command("JSON.TYPE", key, path)).await?;
         let mut names = Vec::new();
         for item in reply.into_iter().flat_map(|list| list.0) {
             match item {
@@ -153,7 +153,7 @@ impl Client {
         path: &str,
         by: &str,
     ) -> Result<Vec<Option<f64>>, Error> {
-        self.numbers(at("JSON.NUMINCRBY", key, path).arg(by)).await
+        self.call_for_numbers(path_command("JSON.NUMINCRBY", key, path).arg(by)).await
     }
 
     /// JSON.NUMMULTBY, in the same way.
@@ -163,7 +163,7 @@ impl Client {
         path: &str,
         by: &str,
     ) -> Result<Vec<Option<f64>>, Error> {
-        self.numbers(at("JSON.NUMMULTBY", key, path).arg(by)).await
+        self.call_for_numbers(path_command("JSON.NUMMULTBY", key, path).arg(by)).await
     }
 
     /// JSON.STRAPPEND: the new lengths in bytes. `value` is JSON text, with its quotes.
@@ -173,7 +173,7 @@ impl Client {
         path: &str,
         value: &str,
     ) -> Result<Vec<Option<u64>>, Error> {
-        self.each(at("JSON.STRAPPEND", key, path).arg(value)).await
+        self.call_per_match(path_command("JSON.STRAPPEND", key, path).arg(value)).await
     }
 
     /// JSON.STRLEN: lengths in bytes.
@@ -182,7 +182,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         path: &str,
     ) -> Result<Vec<Option<u64>>, Error> {
-        self.each(at("JSON.STRLEN", key, path)).await
+        self.call_per_match(path_command("JSON.STRLEN", key, path)).await
     }
 
     /// JSON.ARRAPPEND: the new lengths.
@@ -192,7 +192,7 @@ impl Client {
         path: &str,
         values: &[&str],
     ) -> Result<Vec<Option<u64>>, Error> {
-        self.each(at("JSON.ARRAPPEND", key, path).args(values)).await
+        self.call_per_match(path_command("JSON.ARRAPPEND", key, path).args(values)).await
     }
 
     /// JSON.ARRINSERT: the new lengths. A negative index counts from the end.
@@ -203,7 +203,7 @@ impl Client {
         index: i64,
         values: &[&str],
     ) -> Result<Vec<Option<u64>>, Error> {
-        self.each(at("JSON.ARRINSERT", key, path).int(index).args(values)).await
+        self.call_per_match(path_command("JSON.ARRINSERT", key, path).int(index).args(values)).await
     }
 
     /// JSON.ARRINDEX: returns the index of the first occurrence, or -1.
@@ -213,7 +213,7 @@ impl Client {
         path: &str,
         value: &str,
     ) -> Result<Vec<Option<i64>>, Error> {
-        self.each(at("JSON.ARRINDEX", key, path).arg(value)).await
+        self.call_per_match(path_command("JSON.ARRINDEX", key, path).arg(value)).await
     }
 
     /// JSON.ARRLEN
@@ -222,7 +222,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         path: &str,
     ) -> Result<Vec<Option<u64>>, Error> {
-        self.each(at("JSON.ARRLEN", key, path)).await
+        self.call_per_match(path_command("JSON.ARRLEN", key, path)).await
     }
 
     /// JSON.ARRPOP: the removed elements; `None` also for an empty array. -1 is the last element.
@@ -232,7 +232,7 @@ impl Client {
         path: &str,
         index: i64,
     ) -> Result<Vec<Option<String>>, Error> {
-        self.each(at("JSON.ARRPOP", key, path).int(index)).await
+        self.call_per_match(path_command("JSON.ARRPOP", key, path).int(index)).await
     }
 
     /// JSON.ARRTRIM: the new lengths. The elements at `start` and `stop` stay.
@@ -243,7 +243,7 @@ impl Client {
         start: i64,
         stop: i64,
     ) -> Result<Vec<Option<u64>>, Error> {
-        self.each(at("JSON.ARRTRIM", key, path).int(start).int(stop)).await
+        self.call_per_match(path_command("JSON.ARRTRIM", key, path).int(start).int(stop)).await
     }
 
     /// JSON.OBJKEYS: the names of the members, in their order.
@@ -252,7 +252,8 @@ impl Client {
         key: impl AsRef<[u8]>,
         path: &str,
     ) -> Result<Vec<Option<Vec<String>>>, Error> {
-        let all = self.each::<List<String>>(at("JSON.OBJKEYS", key, path)).await?;
+        let all =
+            self.call_per_match::<List<String>>(path_command("JSON.OBJKEYS", key, path)).await?;
         Ok(all.into_iter().map(|names| names.map(|names| names.0)).collect())
     }
 
@@ -262,15 +263,15 @@ impl Client {
         key: impl AsRef<[u8]>,
         path: &str,
     ) -> Result<Vec<Option<u64>>, Error> {
-        self.each(at("JSON.OBJLEN", key, path)).await
+        self.call_per_match(path_command("JSON.OBJLEN", key, path)).await
     }
 
-    async fn each<T: FromValue>(&self, cmd: Cmd) -> Result<Vec<Option<T>>, Error> {
+    async fn call_per_match<T: FromValue>(&self, cmd: Cmd) -> Result<Vec<Option<T>>, Error> {
         self.call::<List<_>>(cmd).await.map(|list| list.0)
     }
 
     /// Reads numbers from a RESP3 array, or from a JSON array in RESP2.
-    async fn numbers(&self, cmd: Cmd) -> Result<Vec<Option<f64>>, Error> {
+    async fn call_for_numbers(&self, cmd: Cmd) -> Result<Vec<Option<f64>>, Error> {
         let reply: Value = self.call(cmd).await?;
         if let Value::Array(_) = reply {
             return List::from_value(reply).map(|list| list.0);

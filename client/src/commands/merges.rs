@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, unexpected};
 
 /// Number of changes requested per call.
-const PAGE: u64 = 1000;
+const CHANGES_PER_PAGE: u64 = 1000;
 
 /// The side that wins conflicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,6 +179,6 @@ impl Client {
         offset: u64,
     ) -> Result<KeyChanges, Error> {
         let cmd = with_other(command("CHANGES").arg(key), other);
-        self.call(cmd.arg("LIMIT").uint(offset).uint(PAGE)).await
+        self.call(cmd.arg("LIMIT").uint(offset).uint(CHANGES_PER_PAGE)).await
     }
 }

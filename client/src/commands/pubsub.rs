@@ -19,7 +19,7 @@
 use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::error::Error;
-use crate::subscription::{Kind, Subscription, Topics};
+use crate::subscription::{Subscription, TopicKind, Topics};
 
 /// # Errors
 /// All methods: see [`Error`]; the server's NOPERM when the user may not use a channel.
@@ -48,7 +48,7 @@ impl Client {
         &self,
         channels: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Subscription, Error> {
-        Subscription::open(self.hosts(), Topics::new(Kind::Channels, channels)).await
+        Subscription::open(self.hosts(), Topics::new(TopicKind::Channels, channels)).await
     }
 
     /// PSUBSCRIBE: subscribes to all channels that match any of the patterns.
@@ -56,7 +56,7 @@ impl Client {
         &self,
         patterns: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Subscription, Error> {
-        Subscription::open(self.hosts(), Topics::new(Kind::Patterns, patterns)).await
+        Subscription::open(self.hosts(), Topics::new(TopicKind::Patterns, patterns)).await
     }
 
     /// SSUBSCRIBE: subscribes to shard channels; see [`Client::spublish`]. If slots are sharded
@@ -65,6 +65,6 @@ impl Client {
         &self,
         channels: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Subscription, Error> {
-        Subscription::open(self.hosts(), Topics::new(Kind::ShardChannels, channels)).await
+        Subscription::open(self.hosts(), Topics::new(TopicKind::ShardChannels, channels)).await
     }
 }

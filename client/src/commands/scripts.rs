@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_knows_its_hash() {
+    fn script_hash_matches_script_load() {
         // The digest that SCRIPT LOAD returns.
         assert_eq!(Script::new("return 1").hash(), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
     }

@@ -156,7 +156,7 @@ pub struct Consumer<'a> {
 /// Stream keys, each with the entries read.
 type Found = Vec<(Vec<u8>, Vec<Entry>)>;
 
-pub(crate) fn found(streams: Option<Pairs<Vec<u8>, List<Entry>>>) -> Found {
+pub(crate) fn entries_by_stream(streams: Option<Pairs<Vec<u8>, List<Entry>>>) -> Found {
     let streams = streams.map(|streams| streams.0).unwrap_or_default();
     streams.into_iter().map(|(key, entries)| (key, entries.0)).collect()
 }
@@ -262,7 +262,9 @@ impl Client {
         streams: &[(K, &str)],
         caps: ReadCaps,
     ) -> Result<Vec<(Vec<u8>, Vec<Entry>)>, Error> {
-        self.call(with_streams(caps.add_to(Cmd::new("XREAD")), streams)).await.map(found)
+        self.call(with_streams(caps.add_to(Cmd::new("XREAD")), streams))
+            .await
+            .map(entries_by_stream)
     }
 
     /// XREADGROUP: returns up to `count` entries of each stream. The id `>` reads entries not yet
@@ -284,7 +286,7 @@ impl Client {
         caps: ReadCaps,
     ) -> Result<Vec<(Vec<u8>, Vec<Entry>)>, Error> {
         let cmd = Cmd::new("XREADGROUP").arg("GROUP").arg(consumer.group).arg(consumer.name);
-        self.call(with_streams(caps.add_to(cmd), streams)).await.map(found)
+        self.call(with_streams(caps.add_to(cmd), streams)).await.map(entries_by_stream)
     }
 
     /// XACK: how many of these entries were pending for the group.
@@ -417,10 +419,10 @@ mod tests {
         let one = Entry { id: "1-0".into(), fields: vec![(b"f".to_vec(), b"v".to_vec())] };
         let gone = Entry { id: "2-0".into(), fields: vec![] };
         for reply in [list, map] {
-            let streams = found(read(reply).expect("streams"));
+            let streams = entries_by_stream(read(reply).expect("streams"));
             assert_eq!(streams, [(b"s".to_vec(), vec![one.clone(), gone.clone()])]);
         }
-        assert!(found(read(Value::Null).expect("none")).is_empty());
+        assert!(entries_by_stream(read(Value::Null).expect("none")).is_empty());
         let numbers = [Value::Int(20), Value::Int(3)];
         let entry = [bulk("1-0"), Value::Array(vec![bulk("f"), bulk("v")])];
         let claimed = read::<Claimed>(Value::Array([&entry[..], &numbers].concat()));

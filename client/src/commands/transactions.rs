@@ -44,7 +44,7 @@ impl Pipeline<'_> {
     /// An invalid command aborts the transaction, and its error is returned. A connection failure
     /// fails the whole call.
     pub async fn execute_atomically(self) -> Result<Option<Vec<Result<Value, Error>>>, Error> {
-        let replies = executed(self.send(true).await?)?;
+        let replies = exec_results(self.send(true).await?)?;
         Ok(replies.map(|replies| replies.into_iter().map(read).collect()))
     }
 
@@ -53,7 +53,7 @@ impl Pipeline<'_> {
     /// # Errors
     /// As [`Pipeline::query`] and [`Pipeline::execute_atomically`].
     pub async fn query_atomically<T: FromReplies>(self) -> Result<T, Error> {
-        match executed(self.fitting::<T>()?.send(true).await?)? {
+        match exec_results(self.check_reply_count::<T>()?.send(true).await?)? {
             Some(replies) => T::from_replies(replies),
             None => unexpected("a transaction that watches no key", &Value::Null),
         }
@@ -62,7 +62,7 @@ impl Pipeline<'_> {
 
 /// Extracts the commands' results from the replies to MULTI ... EXEC. Returns `None` if a watched
 /// key changed.
-pub(crate) fn executed(mut replies: Vec<Value>) -> Result<Option<Vec<Value>>, Error> {
+pub(crate) fn exec_results(mut replies: Vec<Value>) -> Result<Option<Vec<Value>>, Error> {
     let outcome = replies.pop().unwrap_or(Value::Null);
     match outcome {
         Value::Array(replies) => Ok(Some(replies)),

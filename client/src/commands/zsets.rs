@@ -544,7 +544,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_of_ranges_are_written_as_the_server_reads_them() {
+    fn range_bounds_use_redis_syntax() {
         let range = ZRange::Score(ScoreEnd::Exclusive(0.5), ScoreEnd::Inclusive(f64::INFINITY));
         assert_eq!(range.ends(), [b"(0.5".to_vec(), b"inf".to_vec()]);
         let range = ZRange::Lex(LexEnd::Lowest, LexEnd::Exclusive(b"x"));

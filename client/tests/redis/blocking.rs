@@ -8,13 +8,13 @@ use cairn_client::commands::zsets::ZEnd;
 use cairn_client::{Client, Cmd, Error, List};
 use cairn_needs::needs;
 
-use crate::{Redis, comes_to_say};
+use crate::{Redis, wait_for_info};
 
 const BRIEF: Option<Duration> = Some(Duration::from_millis(10));
 
 #[needs(redis)]
 #[tokio::test]
-async fn each_command_takes_what_is_there_and_else_waits_in_vain() -> Result<(), Error> {
+async fn each_command_pops_or_times_out() -> Result<(), Error> {
     let redis = Redis::start();
     let client = redis.client().await;
     let text = |text: &str| text.as_bytes().to_vec();
@@ -48,7 +48,7 @@ async fn each_command_takes_what_is_there_and_else_waits_in_vain() -> Result<(),
 
 #[needs(redis)]
 #[tokio::test]
-async fn who_waits_holds_up_nobody_and_connections_are_used_again() -> Result<(), Error> {
+async fn blocking_uses_pooled_dedicated_connections() -> Result<(), Error> {
     let redis = Redis::start();
     let client = redis.client().await;
     for round in 0..3 {
@@ -58,20 +58,20 @@ async fn who_waits_holds_up_nobody_and_connections_are_used_again() -> Result<()
                 tokio::spawn(async move { client.blpop(["queue"], None).await })
             })
             .collect();
-        comes_to_say(&client, "blocked_clients:5").await;
+        wait_for_info(&client, "blocked_clients:5").await;
         client.rpush("queue", (0..5).map(|i| format!("{round}-{i}"))).await?;
         for waiting in waiting {
             assert!(waiting.await.unwrap()?.is_some());
         }
     }
-    comes_to_say(&client, "connected_clients:6").await;
-    comes_to_say(&client, "total_connections_received:6").await;
+    wait_for_info(&client, "connected_clients:6").await;
+    wait_for_info(&client, "total_connections_received:6").await;
     Ok(())
 }
 
 #[needs(redis)]
 #[tokio::test]
-async fn a_wait_that_is_given_up_ends_on_the_server_too() -> Result<(), Error> {
+async fn cancellation_unblocks_on_the_server() -> Result<(), Error> {
     let redis = Redis::start();
     let client = redis.client().await;
     for _ in 0..3 {
@@ -79,22 +79,22 @@ async fn a_wait_that_is_given_up_ends_on_the_server_too() -> Result<(), Error> {
             let client = client.clone();
             async move { client.blpop(["queue"], None).await }
         });
-        comes_to_say(&client, "blocked_clients:1").await;
+        wait_for_info(&client, "blocked_clients:1").await;
         waiting.abort();
-        comes_to_say(&client, "blocked_clients:0").await;
+        wait_for_info(&client, "blocked_clients:0").await;
     }
     client.rpush("queue", ["a"]).await?;
     assert_eq!(client.llen("queue").await?, 1);
     assert!(client.blpop(["queue"], None).await?.is_some());
     // The cancelled request's connection was reused, so no third one was opened.
-    comes_to_say(&client, "total_connections_received:2").await;
+    wait_for_info(&client, "total_connections_received:2").await;
     Ok(())
 }
 
 /// Cancels pops at every stage: before sending, while blocked, and with an element in transit.
 #[needs(redis)]
 #[tokio::test]
-async fn nothing_is_lost_by_giving_up() -> Result<(), Error> {
+async fn cancellation_loses_no_elements() -> Result<(), Error> {
     const ELEMENTS: usize = 2000;
     let redis = Redis::start();
     let client = redis.client().await;
@@ -135,7 +135,7 @@ async fn nothing_is_lost_by_giving_up() -> Result<(), Error> {
 
 #[needs(redis)]
 #[tokio::test]
-async fn a_server_that_ends_is_an_error_and_the_next_one_is_found() -> Result<(), Error> {
+async fn server_loss_fails_the_pop_then_fails_over() -> Result<(), Error> {
     let (first, second) = (Redis::start(), Redis::start());
     let other = second.client().await;
     first.client().await;
@@ -144,7 +144,7 @@ async fn a_server_that_ends_is_an_error_and_the_next_one_is_found() -> Result<()
         let client = client.clone();
         async move { client.blpop(["queue"], None).await }
     });
-    comes_to_say(&client, "blocked_clients:1").await;
+    wait_for_info(&client, "blocked_clients:1").await;
     drop(first);
     let error = waiting.await.unwrap().unwrap_err();
     assert!(matches!(error, Error::ConnectionLost(_)), "{error}");

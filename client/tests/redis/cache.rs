@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::Redis;
 
-async fn comes_to_hold(cache: &Cache, wanted: Option<&[u8]>) {
+async fn wait_for_value(cache: &Cache, wanted: Option<&[u8]>) {
     for _ in 0..1000 {
         if cache.get("k").await.unwrap().as_deref() == wanted {
             return;
@@ -20,7 +20,7 @@ async fn comes_to_hold(cache: &Cache, wanted: Option<&[u8]>) {
 
 #[needs(redis)]
 #[tokio::test]
-async fn replies_stay_until_a_change_or_the_end_of_their_connection() -> Result<(), Error> {
+async fn replies_are_cached_until_invalidation_or_disconnect() -> Result<(), Error> {
     let redis = Redis::start();
     let writer = redis.client().await;
     let cache = Client::open(redis.options().failover()).await?.open_cache(1 << 20).await?;
@@ -31,11 +31,11 @@ async fn replies_stay_until_a_change_or_the_end_of_their_connection() -> Result<
     assert!(matches!(cache.call::<i64>(Cmd::new("TTL k")).await, Err(Error::Usage(_))));
 
     writer.set("k", "1").await?;
-    comes_to_hold(&cache, Some(b"1")).await;
+    wait_for_value(&cache, Some(b"1")).await;
     writer.call::<u64>(Cmd::new("CLIENT KILL TYPE normal")).await?;
     writer.set("k", "2").await?;
-    comes_to_hold(&cache, Some(b"2")).await;
+    wait_for_value(&cache, Some(b"2")).await;
     writer.call::<()>(Cmd::new("FLUSHALL")).await?;
-    comes_to_hold(&cache, None).await;
+    wait_for_value(&cache, None).await;
     Ok(())
 }

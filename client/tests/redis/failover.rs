@@ -7,7 +7,7 @@ use crate::Redis;
 
 #[needs(redis)]
 #[tokio::test]
-async fn writes_leave_a_replica_for_its_master() -> Result<(), Error> {
+async fn writes_fail_over_from_a_replica_to_its_master() -> Result<(), Error> {
     let (replica, master) = (Redis::start(), Redis::start());
     let at_master = master.client().await;
     let follow = Cmd::new("REPLICAOF").args(master.address.split(':'));

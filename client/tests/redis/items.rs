@@ -9,7 +9,7 @@ use cairn_client::{Client, Cmd, Error};
 use cairn_needs::needs;
 use futures_util::TryStreamExt;
 
-use crate::{Redis, comes_to_say};
+use crate::{Redis, wait_for_info};
 
 #[needs(redis)]
 #[tokio::test]
@@ -39,7 +39,7 @@ async fn a_followed_stream_outlives_a_cancelled_read_and_its_connection() -> Res
         Client::open(redis.options().failover()).await?.xread_follow("s", "$").await?;
     assert_eq!(add().await?, entries.next().await.unwrap()?.id);
     assert!(tokio::time::timeout(Duration::ZERO, entries.next()).await.is_err());
-    comes_to_say(&writer, "blocked_clients:1").await;
+    wait_for_info(&writer, "blocked_clients:1").await;
     writer.call::<u64>(Cmd::new("CLIENT KILL TYPE normal")).await?;
     assert_eq!(add().await?, entries.next().await.unwrap()?.id);
     Ok(())

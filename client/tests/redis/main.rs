@@ -73,7 +73,7 @@ impl Drop for Redis {
 }
 
 /// Polls INFO until it contains the given `name:value` line.
-async fn comes_to_say(client: &Client, field: &str) {
+async fn wait_for_info(client: &Client, field: &str) {
     for _ in 0..1000 {
         let info = client.info(Some("everything")).await.unwrap();
         if info.lines().any(|line| line == field) {
@@ -86,28 +86,28 @@ async fn comes_to_say(client: &Client, field: &str) {
 
 #[needs(redis)]
 #[tokio::test]
-async fn typed_methods_mean_what_they_say() -> Result<(), Error> {
+async fn typed_methods_work_against_redis() -> Result<(), Error> {
     let redis = Redis::start();
     let client = redis.client().await;
-    introduction(&client).await?;
+    handshake(&client).await?;
     strings(&client).await?;
     numbers_and_ranges(&client).await?;
     keys(&client).await?;
-    times(&client).await?;
+    expiry(&client).await?;
     lists(&client).await?;
     hashes(&client).await?;
     sets(&client).await?;
     sorting(&client).await?;
     transactions(&client).await?;
     sorted_sets(&client).await?;
-    sorted_sets_together(&client).await?;
+    sorted_set_algebra(&client).await?;
     positions(&client).await?;
     let wrong = Client::open(Options::new(&redis.address).password("wrong")).await;
     assert_eq!(wrong.unwrap_err().code(), Some("WRONGPASS"));
     Ok(())
 }
 
-async fn introduction(client: &Client) -> Result<(), Error> {
+async fn handshake(client: &Client) -> Result<(), Error> {
     client.ping().await?;
     let info: String = client.call(Cmd::new("CLIENT INFO")).await?;
     assert!(
@@ -209,7 +209,7 @@ async fn keys(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn times(client: &Client) -> Result<(), Error> {
+async fn expiry(client: &Client) -> Result<(), Error> {
     let in_ms = |ms| Expiry::In(Duration::from_millis(ms));
     assert!(!client.expire("t", in_ms(100_000), ExpireIf::Always).await?);
     assert_eq!(client.ttl("t").await?, Ttl::Missing);
@@ -366,7 +366,7 @@ async fn positions(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn sorted_sets_together(client: &Client) -> Result<(), Error> {
+async fn sorted_set_algebra(client: &Client) -> Result<(), Error> {
     client.zadd("m", [(0.0, "a"), (0.0, "b"), (0.0, "c")]).await?;
     client.zadd("n", [(1.0, "b"), (2.0, "c"), (3.0, "d")]).await?;
     let (low, high) = (LexEnd::Exclusive(b"a"), LexEnd::Highest);

@@ -12,7 +12,7 @@ use crate::Redis;
 
 #[needs(redis)]
 #[tokio::test]
-async fn sessions_neither_collide_nor_return() -> Result<(), Box<dyn std::error::Error>> {
+async fn sessions_do_not_collide_or_resurrect() -> Result<(), Box<dyn std::error::Error>> {
     let redis = Redis::start();
     let client = redis.client().await;
     let store = Arc::new(Sessions::new(client.clone(), "s:"));

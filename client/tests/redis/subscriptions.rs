@@ -21,7 +21,7 @@ fn message(channel: &str, payload: &str) -> Event {
 }
 
 /// Kills all subscriber connections.
-async fn cut(client: &Client) -> Result<(), Error> {
+async fn kill_subscribers(client: &Client) -> Result<(), Error> {
     let cut: u64 = client.call(Cmd::new("CLIENT KILL TYPE pubsub")).await?;
     assert_eq!(cut, 1);
     Ok(())
@@ -72,7 +72,7 @@ async fn a_lost_connection_is_a_gap() -> Result<(), Error> {
     for round in ["first", "second"] {
         client.publish("news", round).await?;
         assert_eq!(next(&mut news).await, message("news", round));
-        cut(&client).await?;
+        kill_subscribers(&client).await?;
         assert_eq!(next(&mut news).await, Event::Gap);
     }
     assert_eq!(client.publish("news", "last").await?, 1);
@@ -97,14 +97,14 @@ async fn a_subscription_moves_to_another_node() -> Result<(), Error> {
 
 #[needs(redis)]
 #[tokio::test]
-async fn a_refusal_ends_the_stream() -> Result<(), Error> {
+async fn a_permanent_error_ends_the_stream() -> Result<(), Error> {
     let redis = Redis::start();
     let client = redis.client().await;
     let nothing = client.subscribe([""; 0]).await;
     assert_eq!(nothing.unwrap_err().code(), Some("ERR"));
     let mut news = client.subscribe(["news"]).await?;
     client.call::<()>(Cmd::new("CONFIG SET requirepass changed")).await?;
-    cut(&client).await?;
+    kill_subscribers(&client).await?;
     let error = news.next().await.expect("a reason").unwrap_err();
     assert_eq!(error.code(), Some("WRONGPASS"));
     assert!(news.next().await.is_none());

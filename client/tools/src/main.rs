@@ -20,13 +20,13 @@ struct CommandLine {
     #[command(subcommand)]
     tool: Tool,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
 }
 
 // The server's binary has the same flags, but takes their defaults from a local node's configuration.
 #[derive(clap::Args)]
 #[command(next_help_heading = "Connection")]
-struct Connection {
+struct ConnectionArgs {
     /// Host name or address of a node
     #[arg(long, global = true, default_value = "127.0.0.1")]
     host: String,
@@ -63,7 +63,7 @@ fn port(text: &str) -> Result<u16, std::num::ParseIntError> {
     if text.is_empty() || text.contains("://") { Ok(DEFAULT_PORT) } else { text.parse() }
 }
 
-impl Connection {
+impl ConnectionArgs {
     /// Credentials and TLS files in the URL take precedence over the flags.
     fn options(&self) -> Result<Options, Box<dyn Error>> {
         let wants_tls = self.tls || self.cacert.is_some() || self.cert.is_some();

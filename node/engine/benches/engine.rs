@@ -7,13 +7,13 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_engine::{At, Engine};
+use cairn_engine::{Engine, OpEnv};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
-use cairn_store::{Committer, Db, Key, PoolOptions, Store};
+use cairn_store::{Checkpointer, Db, Key, PoolOptions, Store};
 use criterion::{Criterion, criterion_group, criterion_main};
 
 const KEYS: u64 = 1_000_000;
@@ -22,14 +22,14 @@ const CAPACITY_BYTES: u64 = 1 << 30;
 const EPOCH_OPS: u64 = 50_000;
 /// Commands whose keys are fetched together, as a pipeline's are.
 const BATCH: usize = 16;
-const AT: At = At { now_ms: 1_700_000_000_000, seed: 0 };
+const AT: OpEnv = OpEnv { now_ms: 1_700_000_000_000, seed: 0 };
 
 const LIST: &[u8] = b"list";
 const PUSH: &[&[u8]] = &[b"RPUSH", LIST, b"ten bytes!"];
 
 struct Bench {
     engine: Engine,
-    committer: Committer,
+    committer: Checkpointer,
     /// PRNG state, kept across runs so that each visits the keys in a different order.
     state: u64,
     reply: Vec<u8>,
@@ -59,10 +59,10 @@ impl Bench {
         for n in 0..KEYS {
             bench.set(n);
             if n % EPOCH_OPS == 0 {
-                bench.commit();
+                bench.checkpoint();
             }
         }
-        bench.commit();
+        bench.checkpoint();
         bench
     }
 
@@ -84,8 +84,8 @@ impl Bench {
         black_box(self.engine.apply(&op, &AT, &mut w)).expect("a sound store");
     }
 
-    fn commit(&mut self) {
-        self.committer.commit_now(self.engine.store_mut()).expect("a heap does not fail");
+    fn checkpoint(&mut self) {
+        self.committer.checkpoint_now(self.engine.store_mut()).expect("a heap does not fail");
     }
 
     fn get(&mut self, name: &[u8], key: Option<Key<'_>>) {
@@ -144,7 +144,7 @@ impl Bench {
                 from = end;
             }
             spent += start.elapsed();
-            self.commit();
+            self.checkpoint();
             done += ops;
         }
         spent
@@ -161,7 +161,7 @@ impl Bench {
                 self.apply(op);
             }
             spent += start.elapsed();
-            self.commit();
+            self.checkpoint();
             done += count;
         }
         spent
@@ -184,7 +184,7 @@ impl Bench {
             }
             spent += start.elapsed();
             undo(self, ops);
-            self.commit();
+            self.checkpoint();
             done += ops;
         }
         spent
@@ -223,10 +223,10 @@ impl Bench {
             encode_op(&mut op, CommandId::Del, 0, Argv::from(&[&b"DEL"[..], &name]));
             self.apply(&op);
             if n % EPOCH_OPS == 0 {
-                self.commit();
+                self.checkpoint();
             }
         }
-        self.commit();
+        self.checkpoint();
     }
 }
 
@@ -269,10 +269,10 @@ impl Scores {
             let op = zadd(n, n);
             scores.bench.apply(&op);
             if n % EPOCH_OPS == 0 {
-                scores.bench.commit();
+                scores.bench.checkpoint();
             }
         }
-        scores.bench.commit();
+        scores.bench.checkpoint();
         scores
     }
 
@@ -348,7 +348,7 @@ fn hashes_and_sets(c: &mut Criterion) {
             bench.apply(&on_member(HSet, [b"HSET", b"h"], n, &[b"twenty bytes of text"]));
             bench.apply(&on_member(SAdd, [b"SADD", b"s"], n, &[]));
         }
-        bench.commit();
+        bench.checkpoint();
         let mut group = c.benchmark_group(format!("hash and set of {members}"));
         group.sample_size(10).measurement_time(Duration::from_secs(2));
         group.bench_function("HSET, another value", |b| {
@@ -387,7 +387,7 @@ fn hashes_and_sets(c: &mut Criterion) {
                     let member = members + bench.draw();
                     bench.apply(&on_member(SAdd, [b"SADD", b"s"], member, &[]));
                     if i % EPOCH_OPS == 0 {
-                        bench.commit();
+                        bench.checkpoint();
                     }
                 }
                 start.elapsed()
@@ -401,7 +401,7 @@ fn lists(c: &mut Criterion) {
     let mut bench = Bench::new();
     for _ in 0..KEYS / EPOCH_OPS {
         bench.push(EPOCH_OPS);
-        bench.commit();
+        bench.checkpoint();
     }
     let mut group = c.benchmark_group("1M elements");
     group.sample_size(10).measurement_time(Duration::from_secs(3));
@@ -440,7 +440,7 @@ fn documents(c: &mut Criterion) {
         // Later benchmarks need the key even if this one is filtered out.
         bench.apply(&op);
         group.bench_function(name, |b| b.iter(|| bench.apply(&op)));
-        bench.commit();
+        bench.checkpoint();
     }
     let reads = [
         ("HGET of 1 KB", CommandId::HGet, ["HGET", "hash", "text"]),

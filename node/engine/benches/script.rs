@@ -1,7 +1,7 @@
 //! Script overhead against a stub host: a lock release, an empty script, arithmetic, JSON and
 //! pattern matching.
 
-use cairn_engine::script::{Host, Machine, Script};
+use cairn_engine::script::{Host, LuaVm, Script};
 use cairn_protocol::resp::{Argv, Proto};
 use criterion::{Criterion, criterion_group, criterion_main};
 
@@ -40,7 +40,7 @@ const SCRIPTS: [(&str, &str); 6] = [
 ];
 
 fn scripts(c: &mut Criterion) {
-    let mut machine = Machine::new(64 << 20);
+    let mut machine = LuaVm::new(64 << 20);
     let (keys, args) = ([&b"lock:resource"[..]], [&b"token"[..]]);
     let mut out = Vec::new();
     for (name, body) in SCRIPTS {

@@ -11,17 +11,17 @@
 #![forbid(unsafe_code)]
 
 mod base;
-mod chores;
+mod capacity;
 mod commands;
+mod dry_run;
 mod entry;
 mod index;
 mod keyspace;
+mod maintenance;
 mod observe;
 mod query;
 #[cfg(test)]
 mod recordings;
-mod rehearsal;
-mod room;
 pub mod script;
 mod search;
 mod transfer;
@@ -29,71 +29,74 @@ mod values;
 
 pub use base::effects::Effects;
 pub use base::expiry::has_passed;
-pub use base::failure::{Fatal, PANICKED, unless_panic};
-pub use base::seed::At;
 #[cfg(debug_assertions)]
 #[doc(hidden)]
-pub use base::trap;
-pub use base::version::LONG_OPERATIONS;
-pub use base::version::{ENGINE_VERSION, ENGINE_VERSION_USUAL, FIFTH_ENGINE, FOURTH_ENGINE};
-pub use chores::reclaim::{Expired, PassedOver};
-pub use chores::slices::Slice;
+pub use base::failpoint;
+pub use base::failure::{Fatal, PANICKED, catch_panic};
+pub use base::seed::OpEnv;
+pub use base::version::ENGINE_VERSION_LARGE_OPS;
+pub use base::version::{ENGINE_V4, ENGINE_V5, ENGINE_VERSION, ENGINE_VERSION_BASE};
+pub use capacity::effort::risk::{Risk, is_slow_read};
+pub use capacity::effort::{is_amplifying, is_amplifying_command};
+pub use capacity::estimate::{Estimate, demand_at_most, required_reserve};
+pub use capacity::eviction::{EvictingKeys, Eviction, Victims};
+pub use capacity::margin::{Forecast, ForecastContext, can_speculate, forks, redefines};
+pub use capacity::speculation::Shortage;
 pub use commands::artifacts::ArtifactStep;
 pub use commands::databases::internal::DatabaseChange;
 pub use commands::databases::names::{NamesChange, UNKNOWN_NAME, VACANT_NAME};
 pub use commands::internal::{
-    Piece, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict, encode_expire,
-    encode_expire_fields, encode_fill_limit, encode_limits, encode_memory, encode_reclaim,
-    encode_stage, encode_upgrade, encode_upgrade_5,
+    StageChunk, denied_by, encode_clock, encode_deny, encode_drop_stages, encode_evict,
+    encode_expire, encode_expire_fields, encode_fill_limit, encode_limits, encode_memory,
+    encode_reclaim, encode_stage, encode_upgrade, encode_upgrade_5,
 };
-pub use commands::keys::slots_in;
-pub use commands::snapshots::{KEEPS_USERS, check_create, check_rollback};
-pub use entry::allowance::{Allowance, TimeLimits, TimeRules};
-pub use entry::applying::{Applying, Executes, Unapplied, apply_entry};
+pub use commands::keys::parse_slots_reply;
+pub use commands::snapshots::{ROLLBACK_KEEPS_USERS, check_create, check_rollback};
+pub use dry_run::{
+    DryRun, ScriptEnv, ScriptPermissions, ScriptRequest, Scripts, cached_scripts, may_be_poll,
+};
+pub use entry::abort::{AbortCause, AbortedOp, OpPosition};
+pub use entry::applying::{ApplyError, EntryApplier, OpExecutor, apply_entry};
+pub use entry::command_limits::{CommandLimits, TimeLimits, TimeRules};
 pub use entry::engine::Engine;
-pub use entry::long::{Staged, encode_long, staged_by, staged_for};
+pub use entry::large_ops::{StagedOps, encode_staged_ref, staged_by, staged_for};
 pub use entry::once::{CLAIMED, REPLY_BYTES, encode_recall};
-pub use entry::read::{read_lent, read_view};
-pub use entry::transaction::{Parts, Transaction, encode_exec};
-pub use entry::units::is_about_own_scripts;
-pub use entry::void::{Position, Void, VoidCause};
+pub use entry::read::{read_view, read_zero_copy};
+pub use entry::transaction::{ReplyParts, Transaction, encode_exec};
+pub use entry::units::is_tenant_scripting;
 pub use index::definition::with_approximation;
-pub use keyspace::census::Census;
-pub use keyspace::fetch::{
-    Member, Prefetch, WINDOW, fetch_among, fetch_members, first_key, member_of,
-};
+pub use keyspace::dedup::{SMALL_REPLY_BYTES, SavedOutcome, tenant_dedup_bytes};
+pub use keyspace::key_counts::KeyCounts;
 pub use keyspace::names;
 pub use keyspace::policy::EvictionPolicy;
-pub use keyspace::receipts::{Kept, SHORT_REPLY_BYTES, tenant_receipt_bytes};
-pub use keyspace::rules::may_use_by_reading;
+pub use keyspace::prefetch::{
+    Member, PREFETCH_WINDOW, Prefetch, fetch_members, first_key, member_of, prefetch_across_shards,
+};
+pub use keyspace::rules::may_access_without_write;
 pub use keyspace::shard_map::{decode_shard_map, encode_shard_map, read_shard_map};
 pub use keyspace::staged::LOST_STAGE;
 pub use keyspace::system;
 pub use keyspace::tenants::tenant_bytes;
 pub use keyspace::units::{
-    Holding, Units, UnitsChange, are_all, databases_in, encode_put, encode_units, reaches_beyond,
+    UnitState, Units, UnitsChange, covers_database, cross_shard_error, databases_in, encode_put,
+    encode_units,
 };
-pub use keyspace::{Lent, Touch};
-pub use observe::awaited::KeyId;
-pub use observe::events::{EventClasses, Events, Happened, Happening, Noted};
+pub use keyspace::{Touch, ZeroCopyReply};
+pub use maintenance::backfill::BackfillBatch;
+pub use maintenance::reclaim::{Expired, ExpiryCursor};
+pub use observe::blocking_keys::KeyId;
+pub use observe::events::{EventBatch, EventClasses, EventPayload, EventRecord, Events};
 pub use observe::recency::{Recency, RecencyPolicy};
-pub use observe::running::Running;
+pub use observe::running::RunningScript;
 pub use observe::watch::{Watch, Watches};
-pub use rehearsal::{Asks, Rehearsal, Rights, Scripts, Stage, cached_scripts, may_be_poll};
-pub use room::effort::risk::{Risk, is_long_read};
-pub use room::effort::{is_wide, is_wide_with};
-pub use room::estimate::{Estimate, demand_at_most, spare_behind};
-pub use room::eviction::{Eviction, Going, Victims};
-pub use room::margin::{Forecast, Outlook, can_be_tried, forks, redefines};
-pub use room::trial::Shortage;
 pub use search::answer::Pages;
 pub use search::check::{IndexReport, check_indexes};
-pub use search::inquiry::{Inquiry, Progress};
-pub use search::redefinition::{Order, Plan, Redefinition};
-pub use search::survey::Survey;
-pub use transfer::export::{ExportOptions, Exported, export};
-pub use transfer::moving::{
-    Bodies, Definitions, encode_changes, encode_families, encode_key, encode_receipts,
+pub use search::distributed::{DistributedSearch, SearchProgress};
+pub use search::redefinition::{Redefinition, RedefinitionStep, ShardCommand};
+pub use search::survey::IndexSurvey;
+pub use transfer::export::{ExportOptions, ExportStats, export};
+pub use transfer::migration::{
+    Definitions, MigrationSink, encode_changes, encode_dedup_records, encode_families, encode_key,
 };
 pub use transfer::state_hash::{state_hash, value_hash};
 pub use values::limits::{FIRST_LATE_LIMIT, LIMITS, Limit, LimitKind, Limits};

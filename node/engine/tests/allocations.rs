@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use allocation_counter::measure;
-use cairn_engine::{At, Engine, Touch};
+use cairn_engine::{Engine, OpEnv, Touch};
 use cairn_protocol::command::{CommandId, resolve};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::encode::push_request;
@@ -16,7 +16,7 @@ use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{Db, Key, PoolOptions, Store};
 
-const AT: At = At { now_ms: 1_700_000_000_000, seed: 0 };
+const AT: OpEnv = OpEnv { now_ms: 1_700_000_000_000, seed: 0 };
 const KEYS: usize = 1000;
 /// Values have varying lengths up to this, covering inline, out-of-line and integer values.
 const VALUE_LEN_BYTES_MAX: usize = 1000;

@@ -7,21 +7,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_protocol::artifact::Artifact;
-use cairn_protocol::cluster::artifacts::{Answer, PIECE_BYTES, Question};
+use cairn_protocol::cluster::artifacts::{ArtifactReply, ArtifactRequest, TRANSFER_CHUNK_BYTES};
 use cairn_protocol::ids::NodeId;
-use cairn_store::{BackupAbout, FrameWriter};
+use cairn_store::{BackupHeader, FrameWriter};
 
-use super::{Artifacts, reason};
+use super::{Artifacts, strip_error_code};
 
 /// The artifacts of a backup. No node removes their files while this lives.
 #[derive(Debug)]
-pub(super) struct Borrowed(pub(super) Vec<Artifact>);
+pub(super) struct PinnedArtifacts(pub(super) Vec<Artifact>);
 
 /// The header and artifact files that surround a backup's pools.
 #[derive(Debug)]
 pub struct ArtifactsBackup {
     artifacts: Arc<Artifacts>,
-    borrowed: Arc<Borrowed>,
+    borrowed: Arc<PinnedArtifacts>,
     /// The header, until it is taken.
     header: Option<Vec<u8>>,
     frame: Option<FrameWriter>,
@@ -37,13 +37,13 @@ impl Artifacts {
     /// The artifacts cannot be listed.
     pub async fn begin_backup(
         self: &Arc<Self>,
-        about: &BackupAbout,
+        about: &BackupHeader,
         holders: &[NodeId],
     ) -> Result<Option<ArtifactsBackup>, String> {
         let mut all = self.needs(false).await?.artifacts;
         for node in holders {
-            match self.ask(*node, Question::Needs { is_proven: false }).await? {
-                Answer::Needs(needs) => all.extend(needs.artifacts),
+            match self.ask(*node, ArtifactRequest::Needs { is_proven: false }).await? {
+                ArtifactReply::Needs(needs) => all.extend(needs.artifacts),
                 _ => return Err(format!("node {node} cannot list its artifacts: see its log")),
             }
         }
@@ -55,11 +55,11 @@ impl Artifacts {
         if named.is_empty() {
             return Ok(None);
         }
-        let borrowed = Arc::new(Borrowed(named.into_values().collect()));
+        let borrowed = Arc::new(PinnedArtifacts(named.into_values().collect()));
         let mut all = self.borrowed.lock();
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&borrowed));
-        let (frame, header) = FrameWriter::begin(&BackupAbout {
+        let (frame, header) = FrameWriter::begin(&BackupHeader {
             artifacts: borrowed.0.len() as u64,
             ..about.clone()
         });
@@ -70,12 +70,12 @@ impl Artifacts {
 
 impl ArtifactsBackup {
     /// Returns the number of chunks, excluding those of the pools.
-    pub fn pieces(&self) -> u64 {
+    pub fn chunk_count(&self) -> u64 {
         2 + self
             .borrowed
             .0
             .iter()
-            .map(|artifact| artifact.len_bytes.div_ceil(PIECE_BYTES).max(1))
+            .map(|artifact| artifact.len_bytes.div_ceil(TRANSFER_CHUNK_BYTES).max(1))
             .sum::<u64>()
     }
 
@@ -85,8 +85,8 @@ impl ArtifactsBackup {
     }
 
     /// Records a pool chunk in the frame.
-    pub fn pass(&mut self, piece: &[u8]) {
-        self.frame.iter_mut().for_each(|frame| frame.pass(piece));
+    pub fn record_pool_chunk(&mut self, piece: &[u8]) {
+        self.frame.iter_mut().for_each(|frame| frame.update(piece));
     }
 
     /// Returns the next chunk after the pools, or `None` at the end.
@@ -97,11 +97,11 @@ impl ArtifactsBackup {
         let (number, offset) = self.next;
         let (Some(frame), Some(artifact)) = (&mut self.frame, self.borrowed.0.get(number)) else {
             let end = self.frame.take().map(FrameWriter::end);
-            self.borrowed = Arc::new(Borrowed(Vec::new()));
+            self.borrowed = Arc::new(PinnedArtifacts(Vec::new()));
             return Ok(end);
         };
-        let piece = self.artifacts.read(*artifact, offset, PIECE_BYTES, false).await;
-        let mut piece = piece.map_err(|why| reason(&why).to_owned())?;
+        let piece = self.artifacts.read(*artifact, offset, TRANSFER_CHUNK_BYTES, false).await;
+        let mut piece = piece.map_err(|why| strip_error_code(&why).to_owned())?;
         let offset_after = offset + piece.len() as u64;
         self.next = if offset_after < artifact.len_bytes {
             (number, offset_after)
@@ -109,7 +109,7 @@ impl ArtifactsBackup {
             (number + 1, 0)
         };
         let description = (offset == 0).then(|| frame.artifact(artifact));
-        frame.pass(&piece);
+        frame.update(&piece);
         piece.splice(..0, description.into_iter().flatten());
         Ok(Some(piece))
     }

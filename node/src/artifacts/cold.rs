@@ -10,32 +10,32 @@ use std::path::{Path, PathBuf};
 
 use cairn_store::media::try_lock;
 
-use super::shelf::{DIR, list, make_tier, unfinished_in};
+use super::file_store::{DIR, list, make_tier, new_draft_path};
 use crate::ops::{durable, entropy};
 
 /// The file in the data directory that lists the cold tiers, one per line.
-const NOTE: &str = "artifacts.cold";
+const TIER_LIST_FILE: &str = "artifacts.cold";
 /// Name prefix of a node's private subdirectory.
-const OWN: &str = "cairn-artifacts-";
+const DIR_PREFIX: &str = "cairn-artifacts-";
 
 /// Returns the cold tiers last recorded by the node in `dir`.
-pub(super) fn noted(dir: &Path) -> Result<Vec<PathBuf>, String> {
-    match fs::read_to_string(dir.join(NOTE)) {
+pub(super) fn recorded_tiers(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    match fs::read_to_string(dir.join(TIER_LIST_FILE)) {
         Ok(note) => Ok(note.lines().map(PathBuf::from).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(format!(
             "cannot read {}: {error}; make it readable, or write the node's directories below \
              --artifacts-cold into it, one per line",
-            dir.join(NOTE).display()
+            dir.join(TIER_LIST_FILE).display()
         )),
     }
 }
 
 /// Creates, locks and records the node's subdirectory in each `given` path.
 pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)>, String> {
-    let before = noted(dir)?;
+    let before = recorded_tiers(dir)?;
     let own = before.first().and_then(|tier| tier.file_name()).map(PathBuf::from);
-    let own = own.unwrap_or_else(|| format!("{OWN}{:016x}", entropy::random_u64()).into());
+    let own = own.unwrap_or_else(|| format!("{DIR_PREFIX}{:016x}", entropy::random_u64()).into());
     let claimed: Vec<_> =
         given.iter().map(|path| claim_one(path, &own)).collect::<Result<_, _>>()?;
     let tiers: Vec<PathBuf> = claimed.iter().map(|(tier, _)| tier.clone()).collect();
@@ -51,8 +51,8 @@ pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)
     }
     if tiers != before {
         let lines: Vec<_> = tiers.iter().map(|tier| format!("{}\n", tier.display())).collect();
-        durable::write(&dir.join(NOTE), &lines.concat())
-            .map_err(|error| format!("{}: {error}", dir.join(NOTE).display()))?;
+        durable::write(&dir.join(TIER_LIST_FILE), &lines.concat())
+            .map_err(|error| format!("{}: {error}", dir.join(TIER_LIST_FILE).display()))?;
     }
     Ok(claimed)
 }
@@ -60,7 +60,7 @@ pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)
 fn claim_one(path: &Path, own: &Path) -> Result<(PathBuf, File), String> {
     let made = make_tier(&path.join(own)).and_then(|()| {
         let tier = fs::canonicalize(path.join(own))?;
-        let trial = unfinished_in(&tier);
+        let trial = new_draft_path(&tier);
         // A full device must not prevent startup.
         match File::create_new(&trial) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
@@ -79,7 +79,9 @@ fn claim_one(path: &Path, own: &Path) -> Result<(PathBuf, File), String> {
     })?;
     let others = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_left = |other: &PathBuf| {
-        other.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(OWN.as_bytes()))
+        other
+            .file_name()
+            .is_some_and(|name| name.as_encoded_bytes().starts_with(DIR_PREFIX.as_bytes()))
             && File::open(other).is_ok_and(|other| try_lock(&other).is_ok())
     };
     for other in others.filter(is_left) {

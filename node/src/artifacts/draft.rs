@@ -14,18 +14,18 @@ use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_store::media::{allocate, has_writers};
 use rustix::fs::{AtFlags, CWD, fstatfs, linkat};
 
-use super::checks::{Checks, Sums};
-use super::shelf::{Asker, SEALED_MODE, Shelf, put_in_place};
+use super::checksums::{RunningChecksums, VerificationState};
+use super::file_store::{FileStore, Requester, SEALED_MODE, install_file};
 use super::tiers::create;
 use crate::ops::entropy;
 
 /// The only place in the data directory from which files may be adopted. The data directory is
 /// often a separate mount.
-const INCOMING: &str = "incoming";
+const INCOMING_DIR: &str = "incoming";
 
 /// File systems that delegate mappings to an underlying one: overlayfs and FUSE. Their file leases
 /// do not see those mappings.
-const STACKED: [u32; 2] = [0x794c_7630, 0x6573_5546];
+const STACKED_FILE_SYSTEMS: [u32; 2] = [0x794c_7630, 0x6573_5546];
 
 const HAS_WRITERS: &str =
     "ERR the file is still open or mapped for writing: close it, and try again";
@@ -33,7 +33,7 @@ const HAS_WRITERS: &str =
 /// An unsealed file and its space reservation. Both are released on drop.
 #[derive(Debug)]
 pub struct Draft {
-    shelf: Arc<Shelf>,
+    shelf: Arc<FileStore>,
     path: PathBuf,
     len_bytes: u64,
     /// Another process has had write access.
@@ -42,7 +42,7 @@ pub struct Draft {
 
 /// The original path of an adopted file. It stays linked until a key references the file.
 #[derive(Debug)]
-pub struct Source {
+pub struct AdoptedFile {
     path: PathBuf,
     file: File,
     before: Metadata,
@@ -54,13 +54,13 @@ impl Draft {
     ///
     /// # Errors
     /// The reply for the client.
-    pub fn create(shelf: &Arc<Shelf>, len_bytes: u64) -> Result<Draft, String> {
+    pub fn create(shelf: &Arc<FileStore>, len_bytes: u64) -> Result<Draft, String> {
         let path = shelf.reserve(len_bytes, false, |path| {
             let made = create(path).and_then(|file| {
                 allocate(&file, 0, len_bytes)?;
                 file.set_len(len_bytes)
             });
-            made.map_err(|error| failed(path, &error))
+            made.map_err(|error| write_error_reply(path, &error))
         })?;
         Ok(Draft { shelf: Arc::clone(shelf), path, len_bytes, is_shared: false.into() })
     }
@@ -69,7 +69,7 @@ impl Draft {
     ///
     /// # Errors
     /// The reply for the client: `NOADOPT` if copying would work.
-    pub fn adopt(shelf: &Arc<Shelf>, from: &Path) -> Result<(Artifact, Source), String> {
+    pub fn adopt(shelf: &Arc<FileStore>, from: &Path) -> Result<(Artifact, AdoptedFile), String> {
         let shown = from.display();
         let refuse = |why: &str| format!("NOADOPT {shown} {why}: copy it with CAIRN.CREATE");
         // Without `O_NONBLOCK`, opening a FIFO would block.
@@ -92,7 +92,7 @@ impl Draft {
             () if before.nlink() != 1 => return Err(refuse("has another hard link")),
             () if own_dirs
                 .flat_map(fs::canonicalize)
-                .any(|dir| path.starts_with(&dir) && !path.starts_with(dir.join(INCOMING))) =>
+                .any(|dir| path.starts_with(&dir) && !path.starts_with(dir.join(INCOMING_DIR))) =>
             {
                 return Err(refuse("is in one of the node's own directories"));
             }
@@ -115,9 +115,10 @@ impl Draft {
         };
         let len_bytes = before.len();
         let draft = shelf.reserve(len_bytes, true, link).map_err(|why| match Cause::of(&why) {
-            Some(Cause::NoRoom) if shelf.tiers.len() > 1 => {
-                refuse(&format!("does not fit into the hot tier ({})", super::reason(&why)))
-            }
+            Some(Cause::NoRoom) if shelf.tiers.len() > 1 => refuse(&format!(
+                "does not fit into the hot tier ({})",
+                super::strip_error_code(&why)
+            )),
             _ => why,
         })?;
         let draft =
@@ -126,7 +127,7 @@ impl Draft {
         drop(draft);
         // Remove the extra link of a rejected file before replying.
         shelf.remove_abandoned();
-        Ok((sealed?, Source { path, file, before }))
+        Ok((sealed?, AdoptedFile { path, file, before }))
     }
 
     /// A descriptor for a client that writes in place.
@@ -139,7 +140,7 @@ impl Draft {
             .read(true)
             .write(true)
             .open(&self.path)
-            .map_err(|error| failed(&self.path, &error))
+            .map_err(|error| write_error_reply(&self.path, &error))
     }
 
     /// Writes bytes from `offset` on.
@@ -157,7 +158,7 @@ impl Draft {
             .write(true)
             .open(&self.path)
             .and_then(|file| file.write_all_at(bytes, offset));
-        written.map_err(|error| failed(&self.path, &error))
+        written.map_err(|error| write_error_reply(&self.path, &error))
     }
 
     /// Adds the file to the store as a new artifact. On failure the draft is unchanged.
@@ -165,13 +166,15 @@ impl Draft {
     /// # Errors
     /// The reply for the client.
     pub fn seal(&self) -> Result<Artifact, String> {
-        let broken = |error: io::Error| failed(&self.path, &error);
+        let broken = |error: io::Error| write_error_reply(&self.path, &error);
         let file = File::open(&self.path).map_err(broken)?;
         let mode = file.metadata().map_err(broken)?.permissions();
         // Prevents new opens for writing.
         file.set_permissions(Permissions::from_mode(SEALED_MODE)).map_err(broken)?;
-        let sealed = self.shut_out_writers(&file).and_then(|()| {
-            let sums = File::open(&self.path).and_then(|own| Sums::of(&own)).map_err(broken)?;
+        let sealed = self.exclude_writers(&file).and_then(|()| {
+            let sums = File::open(&self.path)
+                .and_then(|own| RunningChecksums::of(&own))
+                .map_err(broken)?;
             self.check_len(sums.len_bytes())?;
             let (id, crc32) = (ArtifactId(entropy::random_16()), sums.crc32());
             self.finish(id, sums).map(|()| Artifact { id, len_bytes: self.len_bytes, crc32 })
@@ -184,12 +187,13 @@ impl Draft {
     }
 
     /// Ensures that the draft has no writers. If the kernel cannot tell, replaces it with a copy.
-    fn shut_out_writers(&self, file: &File) -> Result<(), String> {
-        let broken = |error: io::Error| failed(&self.path, &error);
+    fn exclude_writers(&self, file: &File) -> Result<(), String> {
+        let broken = |error: io::Error| write_error_reply(&self.path, &error);
         let is_certain = !self.is_shared.load(Ordering::Relaxed)
             || match has_writers(file) {
                 Ok(true) => return Err(HAS_WRITERS.to_owned()),
-                Ok(false) => fstatfs(file).is_ok_and(|it| !STACKED.contains(&(it.f_type as u32))),
+                Ok(false) => fstatfs(file)
+                    .is_ok_and(|it| !STACKED_FILE_SYSTEMS.contains(&(it.f_type as u32))),
                 Err(_) => false,
             };
         self.check_len(file.metadata().map_err(broken)?.len())?;
@@ -207,17 +211,17 @@ impl Draft {
     }
 
     /// Adds the file to the store. `sums` must cover the whole file.
-    pub(super) fn finish(&self, id: ArtifactId, sums: Sums) -> Result<(), String> {
-        let broken = |error: io::Error| failed(&self.path, &error);
+    pub(super) fn finish(&self, id: ArtifactId, sums: RunningChecksums) -> Result<(), String> {
+        let broken = |error: io::Error| write_error_reply(&self.path, &error);
         let file = File::open(&self.path).map_err(broken)?;
         // Wait for a concurrent removal of this artifact's previous file.
         drop(self.shelf.naming.lock());
-        if let Err(error) = put_in_place(&file, &self.path, id) {
+        if let Err(error) = install_file(&file, &self.path, id) {
             let named = self.path.with_file_name(id.to_string());
             self.shelf.abandon(&self.shelf.naming.lock(), &named);
             return Err(broken(error));
         }
-        self.shelf.enter(&self.path, id, Checks::proven(&file, sums));
+        self.shelf.insert_sealed(&self.path, id, VerificationState::verified(&file, sums));
         Ok(())
     }
 }
@@ -231,9 +235,9 @@ impl Drop for Draft {
     }
 }
 
-impl Source {
+impl AdoptedFile {
     /// Unlinks the original path, now that a key references the file.
-    pub fn give_up(self, shelf: &Shelf, sealed: ArtifactId) {
+    pub fn unlink_original(self, shelf: &FileStore, sealed: ArtifactId) {
         let is_same =
             |now: Metadata| (now.dev(), now.ino()) == (self.before.dev(), self.before.ino());
         if fs::symlink_metadata(&self.path).is_ok_and(is_same)
@@ -245,7 +249,7 @@ impl Source {
             );
         }
         // The unlink changed the ctime, which should not force another full verification.
-        if let Ok(Some((file, checks))) = shelf.open_file(sealed, Asker::Scrub)
+        if let Ok(Some((file, checks))) = shelf.open_file(sealed, Requester::Scrub)
             && file.metadata().is_ok_and(|now| now.modified().ok() == self.before.modified().ok())
         {
             checks.note_renamed(&file);
@@ -253,14 +257,14 @@ impl Source {
     }
 
     /// Undoes the adoption, because no key will reference the file.
-    pub fn give_back(self, shelf: &Shelf, sealed: ArtifactId) {
+    pub fn restore(self, shelf: &FileStore, sealed: ArtifactId) {
         shelf.remove(&[sealed], None);
         // If this fails, the owner can restore the permissions.
         let _ = self.file.set_permissions(self.before.permissions());
     }
 }
 
-fn failed(path: &Path, error: &io::Error) -> String {
+fn write_error_reply(path: &Path, error: &io::Error) -> String {
     let dir = path.parent().unwrap_or(path).display();
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::OutOfMemory => {

@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_protocol::artifact::Artifact;
-use cairn_protocol::cluster::artifacts::{Answer, PIECE_BYTES, Question};
+use cairn_protocol::cluster::artifacts::{ArtifactReply, ArtifactRequest, TRANSFER_CHUNK_BYTES};
 use cairn_protocol::ids::NodeId;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
 
-use super::checks::Sums;
-use super::shelf::Asker;
-use super::{Artifacts, Draft, aside, reason};
+use super::checksums::RunningChecksums;
+use super::file_store::Requester;
+use super::{Artifacts, Draft, run_blocking, strip_error_code};
 use crate::ops::clock;
-use crate::routing::Way;
+use crate::routing::ShardRoute;
 
 /// Maximum number of chunk requests in flight.
-const PIECES_AHEAD: usize = 4;
+const MAX_CHUNKS_IN_FLIGHT: usize = 4;
 /// A node that cannot be reached for this long does not count towards a majority.
-const REACHED_WITHIN: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(100);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A fetch in progress, shared by all tasks that need the file.
 pub(super) struct Fetch {
@@ -40,7 +40,7 @@ impl Artifacts {
     ) -> Result<(), String> {
         let done = {
             let mut fetches = self.fetches.lock();
-            if self.shelf.hold(artifact.id) {
+            if self.shelf.touch(artifact.id) {
                 return Ok(());
             }
             let runtime = self.runtime.get().ok_or("ERR this node is not serving yet")?;
@@ -51,8 +51,9 @@ impl Artifacts {
                     this.fetches.lock().remove(&artifact.id);
                     fetched
                 });
-                let done =
-                    task.map(|done| done.unwrap_or_else(|_| Err("ERR this node is shutting down".to_owned())));
+                let done = task.map(|done| {
+                    done.unwrap_or_else(|_| Err("ERR this node is shutting down".to_owned()))
+                });
                 Fetch { artifact, done: done.boxed().shared() }
             };
             fetches.entry(artifact.id).or_insert_with(begin).done.clone()
@@ -62,11 +63,12 @@ impl Artifacts {
 
     async fn fetch_from_any(&self, artifact: Artifact, hint: Option<NodeId>) -> Result<(), String> {
         let (mut refusals, mut draft) = (Vec::new(), None);
-        for node in
-            hint.into_iter().chain(self.others().into_iter().filter(|node| Some(*node) != hint))
+        for node in hint
+            .into_iter()
+            .chain(self.other_members().into_iter().filter(|node| Some(*node) != hint))
         {
             // Check that the peer has the file before reserving space.
-            if let Err(why) = self.piece_from(node, &artifact, artifact.len_bytes).await {
+            if let Err(why) = self.fetch_chunk(node, &artifact, artifact.len_bytes).await {
                 refusals.push(why);
                 continue;
             }
@@ -74,11 +76,12 @@ impl Artifacts {
             let into = match draft.take() {
                 Some(draft) => draft,
                 None => {
-                    aside(move || Draft::create(&shelf, artifact.len_bytes).map(Arc::new)).await?
+                    run_blocking(move || Draft::create(&shelf, artifact.len_bytes).map(Arc::new))
+                        .await?
                 }
             };
             match self.fill_from(node, &artifact, &into).await {
-                Ok(sums) => return aside(move || into.finish(artifact.id, sums)).await,
+                Ok(sums) => return run_blocking(move || into.finish(artifact.id, sums)).await,
                 Err(why) => refusals.push(why),
             }
             draft = Some(into);
@@ -91,12 +94,12 @@ impl Artifacts {
         node: NodeId,
         artifact: &Artifact,
         draft: &Arc<Draft>,
-    ) -> Result<Sums, String> {
-        let mut pieces = std::pin::pin!(self.pieces_from(node, artifact, 0..artifact.len_bytes));
-        let mut sums = Sums::default();
+    ) -> Result<RunningChecksums, String> {
+        let mut pieces = std::pin::pin!(self.fetch_chunks(node, artifact, 0..artifact.len_bytes));
+        let mut sums = RunningChecksums::default();
         while let Some(piece) = pieces.next().await {
             let (piece, draft) = (piece?, Arc::clone(draft));
-            sums = aside(move || {
+            sums = run_blocking(move || {
                 draft.write(sums.len_bytes(), &piece)?;
                 sums.add(&piece);
                 Ok(sums)
@@ -110,26 +113,28 @@ impl Artifacts {
     }
 
     /// Streams the chunks that cover a range, in order.
-    fn pieces_from<'a>(
+    fn fetch_chunks<'a>(
         &'a self,
         node: NodeId,
         artifact: &'a Artifact,
         range: Range<u64>,
     ) -> impl Stream<Item = Result<Bytes, String>> + 'a {
-        let offsets = stream::iter(range.step_by(PIECE_BYTES as usize));
-        offsets.map(move |offset| self.piece_from(node, artifact, offset)).buffered(PIECES_AHEAD)
+        let offsets = stream::iter(range.step_by(TRANSFER_CHUNK_BYTES as usize));
+        offsets
+            .map(move |offset| self.fetch_chunk(node, artifact, offset))
+            .buffered(MAX_CHUNKS_IN_FLIGHT)
     }
 
-    async fn piece_from(
+    async fn fetch_chunk(
         &self,
         node: NodeId,
         artifact: &Artifact,
         offset: u64,
     ) -> Result<Bytes, String> {
-        let due_bytes = (artifact.len_bytes - offset).min(PIECE_BYTES);
-        match self.ask(node, Question::ReadChecked(*artifact, offset)).await? {
-            Answer::Piece(piece) if piece.len() as u64 == due_bytes => Ok(piece),
-            Answer::Failed(why) => Err(format!("node {node}: {why}")),
+        let due_bytes = (artifact.len_bytes - offset).min(TRANSFER_CHUNK_BYTES);
+        match self.ask(node, ArtifactRequest::ReadChecked(*artifact, offset)).await? {
+            ArtifactReply::Piece(piece) if piece.len() as u64 == due_bytes => Ok(piece),
+            ArtifactReply::Failed(why) => Err(format!("node {node}: {why}")),
             _ => Err(format!("the file at node {node} has the wrong length")),
         }
     }
@@ -142,7 +147,7 @@ impl Artifacts {
     pub async fn open(self: &Arc<Self>, artifact: Artifact) -> Result<File, String> {
         let open = || {
             let shelf = Arc::clone(&self.shelf);
-            aside(move || {
+            run_blocking(move || {
                 shelf.checked_reader(&artifact).map_err(|error| unreadable(&artifact, &error))
             })
         };
@@ -167,8 +172,9 @@ impl Artifacts {
         let range =
             offset.min(artifact.len_bytes)..offset.saturating_add(count).min(artifact.len_bytes);
         let (shelf, len_bytes) = (Arc::clone(&self.shelf), range.end - range.start);
-        let (wanted, asked) = (range.clone(), if is_use { Asker::Client } else { Asker::Node });
-        let here = aside(move || {
+        let (wanted, asked) =
+            (range.clone(), if is_use { Requester::Client } else { Requester::Node });
+        let here = run_blocking(move || {
             let read = shelf.checked_bytes(&artifact, wanted, asked);
             read.map_err(|error| unreadable(&artifact, &error))
         });
@@ -176,9 +182,9 @@ impl Artifacts {
             return Ok(bytes);
         }
         let mut refusals = Vec::new();
-        'nodes: for node in self.others() {
+        'nodes: for node in self.other_members() {
             let (mut pieces, mut bytes) =
-                (std::pin::pin!(self.pieces_from(node, &artifact, range.clone())), Vec::new());
+                (std::pin::pin!(self.fetch_chunks(node, &artifact, range.clone())), Vec::new());
             while let Some(piece) = pieces.next().await {
                 match piece {
                     Ok(piece) => bytes.extend_from_slice(&piece),
@@ -195,9 +201,10 @@ impl Artifacts {
     }
 
     fn unavailable(&self, artifact: &Artifact, refusals: &[String]) -> String {
-        let others: String = refusals.iter().map(|why| format!("; {}", reason(why))).collect();
+        let others: String =
+            refusals.iter().map(|why| format!("; {}", strip_error_code(why))).collect();
         let own =
-            if self.shelf.is_damaged(artifact.id) { "has found it damaged" } else { "lacks it" };
+            if self.shelf.is_corrupt(artifact.id) { "has found it damaged" } else { "lacks it" };
         format!(
             "ERR no node that answers has the file of artifact {}: this node {own}{others}. Start the nodes that are \
              down, or put the artifact again",
@@ -210,24 +217,28 @@ impl Artifacts {
     ///
     /// # Errors
     /// The reply for the client.
-    pub async fn replicate(&self, artifact: Artifact, way: &Way) -> Result<(), String> {
-        const UNLED: &str = "NOREPLICAS no leader is available to say which nodes must store the artifact: \
+    pub async fn replicate(&self, artifact: Artifact, way: &ShardRoute) -> Result<(), String> {
+        const NO_LEADER: &str = "NOREPLICAS no leader is available to say which nodes must store the artifact: \
                check which nodes are down";
-        let mut asked = way.voters().await.ok_or(UNLED)?;
+        let mut asked = way.voters().await.ok_or(NO_LEADER)?;
         loop {
-            let outcome = self.give_to_majority(artifact, &asked).await;
+            let outcome = self.replicate_to_majority(artifact, &asked).await;
             // The voters may change during a long transfer.
             match way.voters().await {
                 Some(voters) if voters != asked => asked = voters,
                 Some(_) => return outcome,
-                None => return outcome.and(Err(UNLED.to_owned())),
+                None => return outcome.and(Err(NO_LEADER.to_owned())),
             }
         }
     }
 
-    async fn give_to_majority(&self, artifact: Artifact, nodes: &[NodeId]) -> Result<(), String> {
+    async fn replicate_to_majority(
+        &self,
+        artifact: Artifact,
+        nodes: &[NodeId],
+    ) -> Result<(), String> {
         let mut answers: FuturesUnordered<_> =
-            nodes.iter().map(|node| self.have_fetched(*node, artifact)).collect();
+            nodes.iter().map(|node| self.replicate_to(*node, artifact)).collect();
         let (mut held, mut refusals) = (0, Vec::new());
         while let Some(answer) = answers.next().await {
             match answer {
@@ -245,29 +256,31 @@ impl Artifacts {
         ))
     }
 
-    async fn have_fetched(&self, node: NodeId, artifact: Artifact) -> Result<(), String> {
+    async fn replicate_to(&self, node: NodeId, artifact: Artifact) -> Result<(), String> {
         if node == self.shards.node() {
             return self
                 .shelf
-                .hold(artifact.id)
+                .touch(artifact.id)
                 .then_some(())
                 .ok_or_else(|| "its file is gone".to_owned());
         }
         let mut heard = clock::now();
         // This node serves chunks only to known members, and its log may lag.
-        while !self.shards.first().replica().has_member(node) && heard.elapsed() < REACHED_WITHIN {
-            tokio::time::sleep(PAUSE).await;
+        while !self.shards.first().replica().has_member(node)
+            && heard.elapsed() < UNREACHABLE_TIMEOUT
+        {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         loop {
             // Protect the file from garbage collection: no stage references it while a slow node
             // delays the others.
-            self.shelf.hold(artifact.id);
-            match self.ask(node, Question::Fetch(artifact)).await {
-                Ok(Answer::Held) => return Ok(()),
-                Ok(Answer::Failed(why)) => return Err(format!("node {node}: {why}")),
+            self.shelf.touch(artifact.id);
+            match self.ask(node, ArtifactRequest::Fetch(artifact)).await {
+                Ok(ArtifactReply::Held) => return Ok(()),
+                Ok(ArtifactReply::Failed(why)) => return Err(format!("node {node}: {why}")),
                 Ok(_) => heard = clock::now(),
-                Err(why) if heard.elapsed() > REACHED_WITHIN => return Err(why),
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(why) if heard.elapsed() > UNREACHABLE_TIMEOUT => return Err(why),
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }

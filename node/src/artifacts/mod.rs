@@ -13,28 +13,28 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | [`shelf`] | this node's file store |
-//! | `checks` | checksum verification before reads |
+//! | [`file_store`] | this node's file store |
+//! | `checksums` | checksum verification before reads |
 //! | `cold` | the directories of the cold tiers |
 //! | `tiers` | space reservation, and moves between tiers |
 //! | `draft` | unsealed files |
 //! | `needs` | the artifacts that this node's pools reference |
 //! | `peers` | requests to and from other nodes |
 //! | `fetch` | fetching, and replication to a majority |
-//! | `keeping` | periodic fetching, garbage collection and promotion |
+//! | `maintenance` | periodic fetching, garbage collection and promotion |
 //! | `scrub` | background detection of corruption |
 //! | `backup` | artifacts in a backup |
 
 mod backup;
-mod checks;
+mod checksums;
 mod cold;
 mod draft;
 mod fetch;
-mod keeping;
+pub mod file_store;
+mod maintenance;
 mod needs;
 mod peers;
 mod scrub;
-pub mod shelf;
 mod tiers;
 
 use std::collections::{HashMap, HashSet};
@@ -46,30 +46,30 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::Shards;
 use crate::shard::replica::Replica;
 use crate::transport::SharedTransport;
 pub use backup::ArtifactsBackup;
-pub use checks::crc32_of;
-pub use draft::{Draft, Source};
+pub use checksums::crc32_of;
+pub use draft::{AdoptedFile, Draft};
 use fetch::Fetch;
-use needs::Searches;
-use shelf::Shelf;
+use file_store::FileStore;
+use needs::ReferenceCache;
 
 /// A node's artifact service.
 pub struct Artifacts {
     /// The local file store.
-    pub shelf: Arc<Shelf>,
+    pub shelf: Arc<FileStore>,
     /// Scrub rate in bytes per second; 0 disables scrubbing.
     scrub_rate: u64,
     shards: Shards,
     /// The peer transport; `None` on a standalone node.
     peers: Option<SharedTransport>,
-    searches: Mutex<Searches>,
+    searches: Mutex<ReferenceCache>,
     fetches: Mutex<HashMap<ArtifactId, Fetch>>,
     /// The artifacts that backups of this node still have to read.
-    borrowed: Mutex<Vec<std::sync::Weak<backup::Borrowed>>>,
+    borrowed: Mutex<Vec<std::sync::Weak<backup::PinnedArtifacts>>>,
     /// Number of artifacts that local keys reference but whose files are missing here.
     missing: AtomicU64,
     /// The shards that have had a full fetch pass since their replica caught up.
@@ -85,16 +85,16 @@ impl std::fmt::Debug for Artifacts {
 }
 
 impl Artifacts {
-    /// Nothing is fetched or removed before [`Artifacts::keep`] runs.
+    /// Nothing is fetched or removed before [`Artifacts::run_maintenance`] runs.
     pub fn new(
-        shelf: Shelf,
+        shelf: FileStore,
         scrub_rate: u64,
         shards: Shards,
         peers: Option<SharedTransport>,
         stats: Arc<Stats>,
     ) -> Arc<Artifacts> {
         let (fetches, borrowed, missing, filled, runtime) = Default::default();
-        let (shelf, searches) = (Arc::new(shelf), Mutex::new(Searches::new(stats)));
+        let (shelf, searches) = (Arc::new(shelf), Mutex::new(ReferenceCache::new(stats)));
         Arc::new(Artifacts {
             shelf,
             scrub_rate,
@@ -117,13 +117,13 @@ impl Artifacts {
     /// Whether a new or restarted replica has yet to fetch its files. No other node should be
     /// stopped meanwhile.
     pub fn is_behind(&self, replica: &Replica) -> bool {
-        !replica.is_alone()
+        !replica.is_standalone()
             && !self.filled.lock().contains(&replica.shard())
             && replica.may_have_artifacts()
     }
 
     /// The other members of the cluster.
-    fn others(&self) -> Vec<NodeId> {
+    fn other_members(&self) -> Vec<NodeId> {
         let members = self.peers.iter().flat_map(|_| self.shards.first().replica().members());
         members.map(|member| member.node).filter(|node| *node != self.shards.node()).collect()
     }
@@ -133,14 +133,16 @@ impl Artifacts {
 ///
 /// # Errors
 /// `work` fails or panics, or the node is stopping.
-pub async fn aside<T: Send + 'static>(
+pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|_| Err("ERR the node is shutting down or had an internal error: see its log".to_owned()))
+    done.unwrap_or_else(|_| {
+        Err("ERR the node is shutting down or had an internal error: see its log".to_owned())
+    })
 }
 
 /// Strips the code from an error reply, for embedding in another message.
-fn reason(error: &str) -> &str {
+fn strip_error_code(error: &str) -> &str {
     error.strip_prefix("ERR ").or(error.strip_prefix("OOM ")).unwrap_or(error)
 }

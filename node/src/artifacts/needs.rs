@@ -6,37 +6,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_protocol::artifact::{Artifact, ArtifactId};
-use cairn_protocol::cluster::artifacts::{Need, Needs};
+use cairn_protocol::cluster::artifacts::{NeededArtifact, NeededArtifacts};
 use cairn_protocol::ids::ShardId;
 use cairn_store::artifacts::{ArtifactSearch, Reference};
 use futures_util::future::join_all;
 
-use super::{Artifacts, aside};
-use crate::ops::metrics::Shard as Stats;
+use super::{Artifacts, run_blocking};
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::router::Router;
 use crate::shard::replica::Replica;
 
 /// A replica that takes longer to catch up is not reported as up to date.
-pub(super) const PROVEN_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// References checked per acquisition of the engine lock.
-const CHECKED_AT_ONCE: usize = 256;
+const CHECK_BATCH_SIZE: usize = 256;
 
 /// The last search of each pool.
-pub(super) struct Searches {
+pub(super) struct ReferenceCache {
     last: HashMap<ShardId, ArtifactSearch>,
     stats: Arc<Stats>,
 }
 
-impl Searches {
-    pub(super) fn new(stats: Arc<Stats>) -> Searches {
-        Searches { last: HashMap::new(), stats }
+impl ReferenceCache {
+    pub(super) fn new(stats: Arc<Stats>) -> ReferenceCache {
+        ReferenceCache { last: HashMap::new(), stats }
     }
 
     /// Returns the references in a replica's pool. Rescans only if they have changed.
     fn of(&mut self, replica: &Replica) -> Result<&[Reference], String> {
         let holds = |search: &ArtifactSearch| {
-            let mut parts = search.found().chunks(CHECKED_AT_ONCE).chain([&[][..]]);
-            parts.all(|part| replica.read().store().still_finds(search, part))
+            let mut parts = search.found().chunks(CHECK_BATCH_SIZE).chain([&[][..]]);
+            parts.all(|part| replica.read().store().is_search_current(search, part))
         };
         let last = match self.last.remove(&replica.shard()).filter(holds) {
             Some(last) => last,
@@ -52,7 +52,7 @@ impl Searches {
         let _pinned = replica.pin(&self.stats);
         let failed =
             |error| format!("the artifacts of shard {} cannot be listed: {error}", replica.shard());
-        while !replica.read().store().go_on_searching(&mut search).map_err(failed)? {}
+        while !replica.read().store().step_artifact_search(&mut search).map_err(failed)? {}
         Ok(search)
     }
 }
@@ -60,11 +60,14 @@ impl Searches {
 impl Artifacts {
     /// Returns the artifacts that this node needs. With `is_proven`, a shard is listed only if its
     /// replica has first applied all acknowledged writes.
-    pub(super) async fn needs(self: &Arc<Self>, is_proven: bool) -> Result<Needs, String> {
-        let here = self.shards.here();
+    pub(super) async fn needs(
+        self: &Arc<Self>,
+        is_proven: bool,
+    ) -> Result<NeededArtifacts, String> {
+        let here = self.shards.local();
         let proves = async |router: &Arc<Router>| {
             !is_proven
-                || tokio::time::timeout(PROVEN_WITHIN, router.catch_up()).await.unwrap_or(false)
+                || tokio::time::timeout(CATCH_UP_TIMEOUT, router.catch_up()).await.unwrap_or(false)
         };
         let proven = join_all(here.iter().map(proves)).await;
         let shards = here
@@ -80,19 +83,19 @@ impl Artifacts {
         // This thread also handles signals, so it must not block on an engine.
         if here.iter().any(|router| router.replica().may_have_artifacts()) {
             let this = Arc::clone(self);
-            let named = aside(move || this.references(&here)).await?;
+            let named = run_blocking(move || this.references(&here)).await?;
             named.into_iter().for_each(|reference| add(reference.artifact, !reference.is_staged));
         }
         self.fetches.lock().values().for_each(|fetch| add(fetch.artifact, false));
         let borrowed: Vec<_> =
             self.borrowed.lock().iter().filter_map(std::sync::Weak::upgrade).collect();
         borrowed.iter().flat_map(|borrowed| &borrowed.0).for_each(|artifact| add(*artifact, false));
-        let need = |(artifact, has_key): (Artifact, bool)| Need {
+        let need = |(artifact, has_key): (Artifact, bool)| NeededArtifact {
             artifact,
             has_key,
             is_held: self.shelf.tier_of(artifact.id).is_some(),
         };
-        Ok(Needs { shards, artifacts: all.into_values().map(need).collect() })
+        Ok(NeededArtifacts { shards, artifacts: all.into_values().map(need).collect() })
     }
 
     fn references(&self, here: &[Arc<Router>]) -> Result<Vec<Reference>, String> {

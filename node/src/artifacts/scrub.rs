@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use cairn_protocol::artifact::Artifact;
 
-use super::{Artifacts, aside};
+use super::{Artifacts, run_blocking};
 
 /// Bytes per step. For rate limiting, a smaller file counts as at least a sixteenth of this.
 const STEP_BYTES: u64 = 2 << 20;
 /// Slowdown factor of passes after a file's first, as for pools.
-const SLOWER: u32 = 20;
+const RESCRUB_SLOWDOWN: u32 = 20;
 /// The pause between two rounds through all files.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -41,11 +41,11 @@ impl Artifacts {
         let Some(mut scrub) = self.shelf.begin_scrub(artifact) else { return Ok(()) };
         let step_bytes = artifact.len_bytes.clamp(STEP_BYTES / 16, STEP_BYTES);
         let pause = Duration::from_secs_f64(step_bytes as f64 / self.scrub_rate as f64);
-        let pause = if scrub.is_first() { pause } else { pause * SLOWER };
+        let pause = if scrub.is_first() { pause } else { pause * RESCRUB_SLOWDOWN };
         loop {
             let shelf = Arc::clone(&self.shelf);
-            let stepped = aside(move || {
-                let goes_on = shelf.go_on_scrubbing(&mut scrub, STEP_BYTES);
+            let stepped = run_blocking(move || {
+                let goes_on = shelf.scrub_step(&mut scrub, STEP_BYTES);
                 Ok(goes_on.map_err(|error| error.to_string())?.then_some(scrub))
             });
             let rest = stepped.await?;

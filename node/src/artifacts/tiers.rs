@@ -13,10 +13,10 @@ use std::time::Instant;
 
 use cairn_protocol::artifact::ArtifactId;
 
-use super::shelf::{Entry, Shelf, make_tier, put_in_place, unfinished_in};
+use super::file_store::{FileEntry, FileStore, install_file, make_tier, new_draft_path};
 use crate::ops::host;
 use crate::ops::units::human_bytes;
-use crate::shard::shares::Shares;
+use crate::shard::disk_budget::DiskBudget;
 
 /// Maximum files per node. The list of their ids must fit in one message.
 const FILES_MAX: usize = 100_000;
@@ -25,12 +25,12 @@ const HEADROOM_BYTES: u64 = 256 << 20;
 
 /// Which files may be demoted to free space.
 #[derive(Clone, Copy)]
-enum GiveWay {
+enum Demotable {
     Any,
     ReadBefore(Instant),
 }
 
-impl Shelf {
+impl FileStore {
     /// Reserves `len_bytes` and calls `make` to create the draft at the chosen path. `is_there`
     /// means that the file already exists on the hot tier's device: it needs no more space there,
     /// and cannot go to another tier.
@@ -49,13 +49,13 @@ impl Shelf {
         make_tier(&self.tiers[0])
             .map_err(|error| format!("ERR {}: {error}", self.tiers[0].display()))?;
         let new = (len_bytes, is_there);
-        let path = self.take_room(0, new).or_else(|| {
+        let path = self.try_reserve(0, new).or_else(|| {
             let _arranging = self.arranging.lock();
             let tiers = 0..if is_there { 1 } else { self.tiers.len() };
-            let mut roomy = tiers.filter(|tier| self.make_room(*tier, new, GiveWay::Any));
-            roomy.find_map(|tier| self.take_room(tier, new))
+            let mut roomy = tiers.filter(|tier| self.make_space(*tier, new, Demotable::Any));
+            roomy.find_map(|tier| self.try_reserve(tier, new))
         });
-        let path = path.ok_or_else(|| self.no_room(len_bytes, is_there))?;
+        let path = path.ok_or_else(|| self.no_space_error(len_bytes, is_there))?;
         let made = make(&path);
         let mut index = self.index.lock();
         index.promised_bytes -= len_bytes;
@@ -67,12 +67,12 @@ impl Shelf {
     }
 
     /// Records a reservation in `tier` if it has enough free space.
-    fn take_room(&self, tier: usize, new: (u64, bool)) -> Option<PathBuf> {
+    fn try_reserve(&self, tier: usize, new: (u64, bool)) -> Option<PathBuf> {
         let _reserving = self.reserving.lock();
-        if self.short_bytes(tier, new) > 0 {
+        if self.shortfall_bytes(tier, new) > 0 {
             return None;
         }
-        let (path, mut index) = (unfinished_in(&self.tiers[tier]), self.index.lock());
+        let (path, mut index) = (new_draft_path(&self.tiers[tier]), self.index.lock());
         index.promised_bytes = index.promised_bytes.checked_add(new.0)?;
         index.drafts.insert(path.clone(), (tier, new.0));
         Some(path)
@@ -91,7 +91,7 @@ impl Shelf {
             }
             self.index.lock().promised_bytes += len_bytes;
         }
-        let unfinished = unfinished_in(&self.tiers[tier]);
+        let unfinished = new_draft_path(&self.tiers[tier]);
         let copied = create(&unfinished).and_then(|mut copy| {
             io::copy(&mut io::Read::take(File::open(path)?, len_bytes), &mut copy)?;
             std::fs::rename(&unfinished, path)
@@ -104,9 +104,9 @@ impl Shelf {
 
     /// Returns the space on a tier's device that is still available to artifacts.
     fn spare_bytes(&self, tier: usize) -> u64 {
-        let Ok(room) = host::room(&self.tiers[tier]) else { return 0 };
+        let Ok(room) = host::disk_space(&self.tiers[tier]) else { return 0 };
         let shares =
-            self.tiers[0].parent().filter(|_| tier == 0).and_then(|dir| Shares::of(dir).ok());
+            self.tiers[0].parent().filter(|_| tier == 0).and_then(|dir| DiskBudget::of(dir).ok());
         let beside_pools = shares
             .map_or(u64::MAX, |shares| shares.there_bytes.saturating_sub(self.bounds.pools_bytes));
         let kept_bytes = HEADROOM_BYTES
@@ -115,12 +115,12 @@ impl Shelf {
         room.free_bytes.min(beside_pools).saturating_sub(kept_bytes)
     }
 
-    fn no_room(&self, len_bytes: u64, is_there: bool) -> String {
+    fn no_space_error(&self, len_bytes: u64, is_there: bool) -> String {
         let why = match self.bounds.hot_limit_bytes {
             Some(limit) if is_there || self.over_limit_bytes(len_bytes) > 0 => format!(
                 "the limit on this node is {} (--artifacts-size), and artifacts use {}",
                 human_bytes(limit),
-                human_bytes(self.taken_bytes(0))
+                human_bytes(self.used_bytes(0))
             ),
             _ => format!(
                 "{} has {} to spare beyond the space reserved for the pool (--memory)",
@@ -135,7 +135,7 @@ impl Shelf {
         )
     }
 
-    fn taken_bytes(&self, tier: usize) -> u64 {
+    fn used_bytes(&self, tier: usize) -> u64 {
         let index = self.index.lock();
         let drafts = index.drafts.values().filter(|(at, _)| *at == tier);
         index.sums[tier].bytes + drafts.map(|(_, bytes)| bytes).sum::<u64>()
@@ -145,18 +145,18 @@ impl Shelf {
     fn over_limit_bytes(&self, len_bytes: u64) -> u64 {
         self.bounds
             .hot_limit_bytes
-            .map_or(0, |limit| self.taken_bytes(0).saturating_add(len_bytes).saturating_sub(limit))
+            .map_or(0, |limit| self.used_bytes(0).saturating_add(len_bytes).saturating_sub(limit))
     }
 
     /// The bytes that must leave a tier before a file fits.
-    fn short_bytes(&self, tier: usize, (len_bytes, is_there): (u64, bool)) -> u64 {
+    fn shortfall_bytes(&self, tier: usize, (len_bytes, is_there): (u64, bool)) -> u64 {
         let of_medium = if is_there { 0 } else { len_bytes.saturating_sub(self.spare_bytes(tier)) };
         of_medium.max(if tier == 0 { self.over_limit_bytes(len_bytes) } else { 0 })
     }
 
     /// Moves files down until a new one fits; false if that is not possible.
-    fn make_room(&self, tier: usize, new: (u64, bool), give_way: GiveWay) -> bool {
-        let short_bytes = self.short_bytes(tier, new);
+    fn make_space(&self, tier: usize, new: (u64, bool), give_way: Demotable) -> bool {
+        let short_bytes = self.shortfall_bytes(tier, new);
         if short_bytes == 0 {
             return true;
         }
@@ -164,11 +164,12 @@ impl Shelf {
         let leaving =
             if lower.is_empty() { None } else { self.least_used(tier, short_bytes, give_way) };
         let move_down = |(id, len_bytes)| {
-            let to = lower.clone().find(|to| self.make_room(*to, (len_bytes, false), GiveWay::Any));
+            let to =
+                lower.clone().find(|to| self.make_space(*to, (len_bytes, false), Demotable::Any));
             to.is_some_and(|to| self.move_to(id, to))
         };
         leaving.is_some_and(|leaving| leaving.into_iter().all(move_down))
-            && self.short_bytes(tier, new) == 0
+            && self.shortfall_bytes(tier, new) == 0
     }
 
     /// Returns the files to demote, with their sizes, or `None` if they would free less than
@@ -177,11 +178,11 @@ impl Shelf {
         &self,
         tier: usize,
         bytes: u64,
-        give_way: GiveWay,
+        give_way: Demotable,
     ) -> Option<Vec<(ArtifactId, u64)>> {
-        let may_go = |entry: &Entry| match give_way {
-            GiveWay::Any => true,
-            GiveWay::ReadBefore(then) => entry.used[0].is_none_or(|used| used < then),
+        let may_go = |entry: &FileEntry| match give_way {
+            Demotable::Any => true,
+            Demotable::ReadBefore(then) => entry.used[0].is_none_or(|used| used < then),
         };
         let mut files: Vec<_> = {
             let index = self.index.lock();
@@ -207,10 +208,10 @@ impl Shelf {
     fn move_to(&self, id: ArtifactId, tier: usize) -> bool {
         let Some((from, checks)) = self.tier_of(id).zip(self.checks_of(id)) else { return false };
         let (unfinished, old, new) =
-            (unfinished_in(&self.tiers[tier]), self.path(from, id), self.path(tier, id));
+            (new_draft_path(&self.tiers[tier]), self.path(from, id), self.path(tier, id));
         let copied = create(&unfinished).and_then(|mut copy| {
             io::copy(&mut File::open(&old)?, &mut copy)?;
-            put_in_place(&copy, &unfinished, id)
+            install_file(&copy, &unfinished, id)
         });
         if let Err(error) = &copied {
             tracing::warn!(
@@ -256,9 +257,9 @@ impl Shelf {
         };
         let _ = make_tier(&self.tiers[0]);
         // Pin the file so that it is not demoted itself.
-        let _reader = self.keeper(id);
+        let _reader = self.pin_file(id);
         let has_room = |tier: &usize| {
-            self.make_room(*tier, (entry.len_bytes, false), GiveWay::ReadBefore(first_use))
+            self.make_space(*tier, (entry.len_bytes, false), Demotable::ReadBefore(first_use))
         };
         if let Some(tier) = (0..entry.tier).find(has_room) {
             self.move_to(id, tier);
@@ -275,34 +276,38 @@ pub(super) fn create(path: &Path) -> io::Result<File> {
 mod tests {
     use super::*;
     use crate::artifacts::Draft;
-    use crate::artifacts::shelf::{Asker, Bounds};
+    use crate::artifacts::file_store::{HotTierLimits, Requester};
 
     /// Opens a store whose hot tier holds two files of 100 bytes.
-    fn shelf(dir: &Path, has_cold: bool) -> Arc<Shelf> {
+    fn shelf(dir: &Path, has_cold: bool) -> Arc<FileStore> {
         let cold: Vec<_> = has_cold.then(|| dir.join("cold")).into_iter().collect();
         Arc::new(
-            Shelf::open(dir, &cold, Bounds { hot_limit_bytes: Some(200), pools_bytes: 0 })
-                .expect("a shelf"),
+            FileStore::open(
+                dir,
+                &cold,
+                HotTierLimits { hot_limit_bytes: Some(200), pools_bytes: 0 },
+            )
+            .expect("a shelf"),
         )
     }
 
-    fn put(shelf: &Arc<Shelf>, byte: u8) -> Result<ArtifactId, String> {
+    fn put(shelf: &Arc<FileStore>, byte: u8) -> Result<ArtifactId, String> {
         let draft = Draft::create(shelf, 100)?;
         draft.write(0, &[byte; 100])?;
         draft.seal().map(|artifact| artifact.id)
     }
 
-    fn read(shelf: &Shelf, id: ArtifactId) -> File {
-        shelf.open_file(id, Asker::Client).expect("it opens").expect("it is here").0
+    fn read(shelf: &FileStore, id: ArtifactId) -> File {
+        shelf.open_file(id, Requester::Client).expect("it opens").expect("it is here").0
     }
 
     /// Another test may fork, and its child would keep the lock for a moment.
-    fn glance(shelf: &Shelf, id: ArtifactId) {
+    fn read_and_unlock(shelf: &FileStore, id: ArtifactId) {
         read(shelf, id).unlock().expect("it was locked");
     }
 
     #[test]
-    fn without_a_further_tier_a_full_one_refuses() {
+    fn a_full_hot_tier_rejects_files_without_a_cold_tier() {
         let dir = tempfile::tempdir().expect("a directory");
         let shelf = shelf(dir.path(), false);
         let draft = Draft::create(&shelf, 100).expect("room");
@@ -322,16 +327,17 @@ mod tests {
         let shelf = shelf(dir.path(), true);
         let [first, second] = [1, 2].map(|byte| put(&shelf, byte).expect("room"));
         let mapped = read(&shelf, first);
-        glance(&shelf, second);
+        read_and_unlock(&shelf, second);
         let third = put(&shelf, 3).expect("room");
-        let tiers =
-            |shelf: &Shelf| [first, second, third].map(|id| shelf.tier_of(id).expect("it is here"));
+        let tiers = |shelf: &FileStore| {
+            [first, second, third].map(|id| shelf.tier_of(id).expect("it is here"))
+        };
         assert_eq!(tiers(&shelf), [0, 1, 0], "the first was read longest ago, and has a reader");
         mapped.unlock().expect("it was locked");
-        glance(&shelf, third);
+        read_and_unlock(&shelf, third);
         shelf.promote();
         assert_eq!(tiers(&shelf), [0, 1, 0]);
-        glance(&shelf, second);
+        read_and_unlock(&shelf, second);
         shelf.promote();
         assert_eq!(tiers(&shelf), [1, 0, 0]);
         for (id, byte) in [(first, 1), (second, 2)] {
@@ -347,16 +353,16 @@ mod tests {
         // Two interrupted moves, an interrupted draft, and an unrelated file.
         std::fs::write(before.path(0, ids[0]), "cut").expect("a part");
         std::fs::copy(before.path(0, ids[2]), before.path(1, ids[2])).expect("a copy");
-        std::fs::write(unfinished_in(&before.tiers[1]), "half").expect("a draft");
+        std::fs::write(new_draft_path(&before.tiers[1]), "half").expect("a draft");
         std::fs::write(before.tiers[1].join("notes"), "mine").expect("a file");
         assert!(
-            Shelf::open(dir.path(), &[dir.path().join("cold")], Bounds::default())
+            FileStore::open(dir.path(), &[dir.path().join("cold")], HotTierLimits::default())
                 .is_err_and(|why| why.contains("a copy of this node"))
         );
         let (cold, usage) = (before.tiers[1].clone(), before.usage());
         before.unlock_cold();
         assert!(
-            Shelf::open(dir.path(), &[], Bounds::default())
+            FileStore::open(dir.path(), &[], HotTierLimits::default())
                 .is_err_and(|why| why.contains("--artifacts-cold"))
         );
         let after = shelf(dir.path(), true);
@@ -365,31 +371,33 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_other_data_does_not_meet_the_cold_files() {
+    fn nodes_sharing_a_cold_path_are_isolated() {
         let (dir, other) =
             (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("another"));
         let first = shelf(dir.path(), true);
         (1..=3).for_each(|byte| assert!(put(&first, byte).is_ok()));
-        let second = Shelf::open(other.path(), &[dir.path().join("cold")], Bounds::default())
-            .expect("a shelf");
+        let second =
+            FileStore::open(other.path(), &[dir.path().join("cold")], HotTierLimits::default())
+                .expect("a shelf");
         assert_eq!((first.usage().cold.files, second.usage().cold.files), (1, 0));
     }
 
     #[test]
-    fn a_note_of_cold_tiers_that_cannot_be_read_is_not_written_over() {
+    fn an_unreadable_tier_list_is_not_overwritten() {
         let dir = tempfile::tempdir().expect("a directory");
         let note = dir.path().join("artifacts.cold");
         std::fs::write(&note, b"\xff").expect("a damaged note");
-        let opened = Shelf::open(dir.path(), &[dir.path().join("cold")], Bounds::default());
+        let opened =
+            FileStore::open(dir.path(), &[dir.path().join("cold")], HotTierLimits::default());
         assert!(opened.is_err_and(|why| why.contains("artifacts.cold")));
         assert_eq!(std::fs::read(note).expect("the note"), b"\xff");
     }
 
     #[test]
-    fn the_room_of_the_pools_is_not_given_away() {
+    fn artifacts_do_not_use_space_reserved_for_pools() {
         let dir = tempfile::tempdir().expect("a directory");
-        let bounds = Bounds { hot_limit_bytes: None, pools_bytes: u64::MAX };
-        let shelf = Arc::new(Shelf::open(dir.path(), &[], bounds).expect("a shelf"));
+        let bounds = HotTierLimits { hot_limit_bytes: None, pools_bytes: u64::MAX };
+        let shelf = Arc::new(FileStore::open(dir.path(), &[], bounds).expect("a shelf"));
         assert!(put(&shelf, 1).is_err_and(|why| why.contains("--memory")));
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use cairn_engine::encode_drop_stages;
-use cairn_engine::system::{SystemRecord, scan_but_users};
+use cairn_engine::system::{SystemRecord, scan_skipping_large_slots};
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
@@ -17,13 +17,13 @@ use crate::routing::client::ShardClient;
 use crate::shard::replica::Replica;
 
 /// Poll interval.
-pub const EVERY: Duration = Duration::from_secs(1);
+pub const INTERVAL: Duration = Duration::from_secs(1);
 /// All stages are dropped when no chunk has arrived for this long.
-const QUIET: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A stage this old is dropped even while others are active.
-const LIFE: Duration = Duration::from_secs(600);
+const MAX_AGE: Duration = Duration::from_secs(600);
 /// Maximum stages examined and dropped per pass.
-const AT_ONCE: usize = 1024;
+const BATCH_SIZE: usize = 1024;
 
 /// The staged arguments seen in the last pass.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub struct AbandonedStages {
 
 impl AbandonedStages {
     /// Records the current stages (id to length) and returns the ids to drop.
-    fn judge(&mut self, now: Instant, found: &BTreeMap<u64, u64>) -> Vec<u64> {
+    fn find_abandoned(&mut self, now: Instant, found: &BTreeMap<u64, u64>) -> Vec<u64> {
         let seen = |(id, len): (&u64, &u64)| {
             let first = self.seen.get(id).map_or(now, |(_, first)| *first);
             (*id, (*len, first))
@@ -47,8 +47,8 @@ impl AbandonedStages {
         }
         self.seen = seen;
         let since = |at: Instant| now.duration_since(at);
-        let is_quiet = self.changed.is_some_and(|at| since(at) >= QUIET);
-        let old = self.seen.iter().filter(|(_, (_, first))| is_quiet || since(*first) >= LIFE);
+        let is_quiet = self.changed.is_some_and(|at| since(at) >= IDLE_TIMEOUT);
+        let old = self.seen.iter().filter(|(_, (_, first))| is_quiet || since(*first) >= MAX_AGE);
         old.map(|(id, _)| *id).collect()
     }
 }
@@ -59,7 +59,7 @@ pub async fn drop_abandoned(way: &mut ShardClient<'_>, abandoned: &mut Abandoned
         *abandoned = AbandonedStages::default();
         return;
     }
-    let old = abandoned.judge(clock::now(), &staged(way.replica()));
+    let old = abandoned.find_abandoned(clock::now(), &staged(way.replica()));
     if old.is_empty() {
         return;
     }
@@ -79,11 +79,11 @@ fn staged(replica: &Replica) -> BTreeMap<u64, u64> {
         return found;
     }
     // Corruption is reported by the command that reads the stage.
-    let _ = scan_but_users(&engine.store().view(), &mut |record| {
+    let _ = scan_skipping_large_slots(&engine.store().view(), &mut |record| {
         if let SystemRecord::Staged(id) = SystemRecord::named(&record.key()?) {
             found.insert(id, record.value().len());
         }
-        Ok(found.len() < AT_ONCE)
+        Ok(found.len() < BATCH_SIZE)
     });
     found
 }
@@ -93,11 +93,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_grows_stays_and_what_rests_goes() {
+    fn growing_stages_are_kept_and_idle_ones_dropped() {
         let (mut abandoned, start) = (AbandonedStages::default(), clock::now());
         let mut judge = |seconds, found: &[(u64, u64)]| {
             let found = found.iter().copied().collect();
-            abandoned.judge(start + Duration::from_secs(seconds), &found)
+            abandoned.find_abandoned(start + Duration::from_secs(seconds), &found)
         };
         assert!(judge(0, &[]).is_empty());
         assert!(judge(100, &[]).is_empty());

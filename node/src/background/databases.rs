@@ -12,27 +12,27 @@ use cairn_store::Db;
 use super::expiry;
 use super::homes::Homes;
 use super::indexing::Indexer;
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::ops::{clock, entropy};
 use crate::routing::client::ShardClient;
 use crate::shard::eviction::push_evictions;
 
 /// Databases per proposal: about a millisecond under the lock.
-const DATABASES_AT_ONCE: usize = 128;
+const DATABASES_PER_BATCH: usize = 128;
 /// Expired keys per proposal.
-const KEYS_AT_ONCE: usize = 256;
+const KEYS_PER_BATCH: usize = 256;
 /// Time budget per tick, as for active expiry.
-const AT_MOST: Duration = Duration::from_millis(25);
+const TIME_BUDGET: Duration = Duration::from_millis(25);
 
 /// Commits the reads of these databases to the log. Those that fail stay in the set.
-pub async fn note_uses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
+pub async fn log_accesses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
     while !read.is_empty() {
-        let some: Vec<Db> = read.iter().take(DATABASES_AT_ONCE).copied().collect();
+        let some: Vec<Db> = read.iter().take(DATABASES_PER_BATCH).copied().collect();
         some.iter().for_each(|db| push(way, &DatabaseChange::Use, *db));
         for &db in some.iter().filter(|db| db.member() >= Db::CLASSIC) {
             // A snapshot from before engine version 4 is not marked due while its index awaits
             // backfill.
-            if way.replica().read().waits_to_index(db) {
+            if way.replica().read().needs_backfill(db) {
                 push(way, &DatabaseChange::Tend, db);
             }
         }
@@ -49,7 +49,7 @@ pub async fn note_uses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
 }
 
 /// Services due databases within the time budget. `expires` enables active expiry.
-pub(super) async fn tend(
+pub(super) async fn maintain(
     way: &mut ShardClient<'_>,
     stats: &Stats,
     homes: &mut Homes,
@@ -57,15 +57,16 @@ pub(super) async fn tend(
     expires: bool,
 ) {
     let (start, mut last) = (clock::now(), Vec::new());
-    while start.elapsed() < AT_MOST && !way.is_lost() {
+    while start.elapsed() < TIME_BUDGET && !way.is_lost() {
         let replica = way.replica();
         let (draw, samples) =
             ((replica.wall_ms(), entropy::random_u64()), replica.eviction().samples);
         let (due, expired, slice, victims) = {
             let engine = replica.read();
             let now_ms = draw.0.max(engine.store().clock_ms());
-            let due = engine.due_databases(now_ms, DATABASES_AT_ONCE);
-            let expired = engine.expired_in(if expires { &due } else { &[] }, now_ms, KEYS_AT_ONCE);
+            let due = engine.due_databases(now_ms, DATABASES_PER_BATCH);
+            let expired =
+                engine.expired_in(if expires { &due } else { &[] }, now_ms, KEYS_PER_BATCH);
             let mut slices = due.iter().filter_map(|db| engine.next_to_index_in(*db));
             let slice = slices.find(|slice| indexer.may_run(slice));
             let mut victims = due.iter().map(|db| engine.victims_of_family(*db, samples, draw));
@@ -89,14 +90,14 @@ pub(super) async fn tend(
         // too.
         match &victims {
             Some(victims) => push_evictions(&mut way.batch(), victims),
-            None => push_tends(way, homes, &due).await,
+            None => push_maintenance(way, homes, &due).await,
         }
         expiry::run_pushed(way, stats).await;
         last = due;
     }
 }
 
-async fn push_tends(way: &mut ShardClient<'_>, homes: &mut Homes, due: &[Db]) {
+async fn push_maintenance(way: &mut ShardClient<'_>, homes: &mut Homes, due: &[Db]) {
     // User records refer to a home by name, or else by number.
     let mortal: Vec<Option<Vec<u8>>> = {
         let engine = way.replica().read();

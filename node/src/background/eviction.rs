@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_engine::{Going, Victims, encode_memory};
+use cairn_engine::{EvictingKeys, Victims, encode_memory};
 use cairn_protocol::command::CommandId;
 
 use crate::ops::{clock, entropy};
@@ -11,14 +11,14 @@ use crate::shard::eviction::push_evictions;
 use crate::shard::replica::Replica;
 
 /// Time budget per tick, as for active expiry.
-const AT_MOST: Duration = Duration::from_millis(25);
+const TIME_BUDGET: Duration = Duration::from_millis(25);
 /// Bytes evicted per proposal of [`shrink`].
 const SHRINK_BYTES: u64 = 1 << 20;
 /// Evicts keys, as the policy allows, until the data fits `limit_bytes` or `at_most` has elapsed.
 async fn shrink(way: &mut ShardClient<'_>, limit_bytes: u64, at_most: Option<Duration>) {
     let start = clock::now();
     while at_most.is_none_or(|most| start.elapsed() < most) {
-        let victims = too_much(way.replica(), limit_bytes);
+        let victims = next_victims(way.replica(), limit_bytes);
         if victims.is_empty() || way.is_lost() {
             return;
         }
@@ -33,7 +33,7 @@ async fn shrink(way: &mut ShardClient<'_>, limit_bytes: u64, at_most: Option<Dur
 }
 
 /// Returns the next batch of keys to evict to meet `limit_bytes`.
-fn too_much(replica: &Replica, limit_bytes: u64) -> Victims {
+fn next_victims(replica: &Replica, limit_bytes: u64) -> Victims {
     let rules = replica.eviction();
     let engine = replica.read();
     let bytes = engine.store().overflow_bytes(limit_bytes, 0).min(SHRINK_BYTES);
@@ -41,13 +41,13 @@ fn too_much(replica: &Replica, limit_bytes: u64) -> Victims {
         return Victims::default();
     }
     let draw = (replica.wall_ms(), entropy::random_u64());
-    engine.choose_victims(rules, bytes, draw, &Going::default()).unwrap_or_default()
+    engine.choose_victims(rules, bytes, draw, &EvictingKeys::default()).unwrap_or_default()
 }
 
 /// Evicts data above the limit, for example after a restart with a lower limit.
-pub async fn relieve(way: &mut ShardClient<'_>) {
+pub async fn evict_excess(way: &mut ShardClient<'_>) {
     let limit_bytes = way.replica().read().store().limit_bytes();
-    shrink(way, limit_bytes, Some(AT_MOST)).await;
+    shrink(way, limit_bytes, Some(TIME_BUDGET)).await;
 }
 
 /// Changes the memory limit. With an eviction policy, evicts down to a lower limit first, so that

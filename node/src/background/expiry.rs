@@ -3,27 +3,27 @@
 
 use std::time::Duration;
 
-use cairn_engine::{Expired, PassedOver, encode_expire};
+use cairn_engine::{Expired, ExpiryCursor, encode_expire};
 use cairn_protocol::command::CommandId;
 use cairn_store::Db;
 
 use crate::ops::clock;
-use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::routing::client::ShardClient;
 
 /// Poll interval.
-pub const EVERY: Duration = Duration::from_millis(100);
+pub const INTERVAL: Duration = Duration::from_millis(100);
 /// Keys and fields per batch: a few hundred microseconds under the lock.
-const KEYS_AT_ONCE: usize = 128;
+const KEYS_PER_BATCH: usize = 128;
 /// Maximum unreadable keys skipped per cycle. They are never deleted, so they recur.
-const UNREADABLE_AT_ONCE: u64 = 1024;
-/// Time budget per cycle: a quarter of [`EVERY`], as in Redis.
-const AT_MOST: Duration = Duration::from_millis(25);
+const MAX_UNREADABLE_KEYS: u64 = 1024;
+/// Time budget per cycle: a quarter of [`INTERVAL`], as in Redis.
+const TIME_BUDGET: Duration = Duration::from_millis(25);
 
 /// State of active expiry between cycles.
 #[derive(Debug, Default)]
 pub struct Reclaimer {
-    passed_over: PassedOver,
+    passed_over: ExpiryCursor,
     has_told: bool,
 }
 
@@ -32,12 +32,12 @@ impl Reclaimer {
     pub async fn reclaim(&mut self, way: &mut ShardClient<'_>, stats: &Stats) {
         let start = clock::now();
         let mut unreadable = 0;
-        while start.elapsed() < AT_MOST && unreadable < UNREADABLE_AT_ONCE {
+        while start.elapsed() < TIME_BUDGET && unreadable < MAX_UNREADABLE_KEYS {
             let expired = self.choose(way);
             unreadable += expired.unreadable;
             if !expired.has_more {
                 // The next cycle starts from the beginning.
-                self.passed_over = PassedOver::default();
+                self.passed_over = ExpiryCursor::default();
             }
             let is_in_vain = !expired.is_empty() && !run(way, &expired, stats).await;
             let is_refused = is_in_vain && (!expired.unlists || way.is_lost());
@@ -50,7 +50,7 @@ impl Reclaimer {
     fn choose(&mut self, way: &ShardClient<'_>) -> Expired {
         let engine = way.replica().read();
         let now_ms = way.replica().wall_ms().max(engine.store().clock_ms());
-        let expired = engine.expired(now_ms, &mut self.passed_over, KEYS_AT_ONCE);
+        let expired = engine.expired(now_ms, &mut self.passed_over, KEYS_PER_BATCH);
         if let Some(damage) = expired.damage.as_ref().filter(|_| !self.has_told) {
             self.has_told = true;
             tracing::error!(
@@ -63,14 +63,14 @@ impl Reclaimer {
 
 /// Resets the clock of an idle shard if it is far ahead. Every proposal checks the clock, so a
 /// no-op suffices.
-pub async fn look_at_clock(way: &mut ShardClient<'_>) {
+pub async fn correct_clock(way: &mut ShardClient<'_>) {
     if way.replica().is_clock_ahead() {
-        propose_nothing(way).await;
+        propose_noop(way).await;
     }
 }
 
 /// Proposes a no-op, which forces an entry with any pending internal operations.
-pub async fn propose_nothing(way: &mut ShardClient<'_>) {
+pub async fn propose_noop(way: &mut ShardClient<'_>) {
     let spec = CommandId::InternalExpire.spec();
     way.batch().push_encoded(spec, |out| encode_expire(out, Db(0), []));
     way.run().await;

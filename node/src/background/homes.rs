@@ -10,7 +10,7 @@ use crate::ops::clock;
 use crate::routing::Shards;
 
 /// Minimum delay between reloads, as a multiple of the last reload's duration.
-const REST_TIMES: u32 = 20;
+const BACKOFF_FACTOR: u32 = 20;
 
 /// Accessors for the user records, which a higher layer owns.
 #[derive(Clone, Copy)]
@@ -50,7 +50,7 @@ impl Homes {
     /// Reloads the homes if users have changed.
     pub(super) async fn refresh(&mut self) {
         let (first, start, mut cursor) = (self.shards.first().replica(), clock::now(), 0);
-        first.stand_by().await;
+        first.wait_for_engine().await;
         let changes = (self.records.changes)(first.read().store().view());
         if changes == self.changes || self.read_at.elapsed() < self.rest {
             return;
@@ -64,7 +64,7 @@ impl Homes {
             }
             cursor = next;
             // Back off only if the users span several pages.
-            self.rest = start.elapsed() * REST_TIMES;
+            self.rest = start.elapsed() * BACKOFF_FACTOR;
             tokio::task::yield_now().await;
         }
         self.hashes.sort_unstable();

@@ -2,18 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_engine::Slice;
+use cairn_engine::BackfillBatch;
 use cairn_protocol::command::CommandId;
 
-use super::expiry::EVERY;
+use super::expiry::INTERVAL;
 use crate::ops::clock;
 use crate::routing::client::ShardClient;
 
-/// Time budget per [`EVERY`].
-const AT_MOST: Duration = EVERY.checked_div(4).expect("four is not zero");
+/// Time budget per [`INTERVAL`].
+const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero");
 /// Delay before retrying a slice that did not fit, because its speculative execution blocks
 /// writers.
-const TRIAL_BACKOFF: Duration = Duration::from_secs(10);
+const SPECULATION_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The background indexing of one replica.
 #[derive(Default)]
@@ -24,9 +24,9 @@ pub(super) struct Indexer {
 
 impl Indexer {
     /// Indexes slices within the time budget.
-    pub(super) async fn take_in(&mut self, way: &mut ShardClient<'_>) {
+    pub(super) async fn backfill(&mut self, way: &mut ShardClient<'_>) {
         let start = clock::now();
-        while start.elapsed() < AT_MOST {
+        while start.elapsed() < TIME_BUDGET {
             let slice = way.replica().read().next_to_index();
             let Some(slice) = slice.filter(|slice| self.may_run(slice)) else { return };
             if !self.run(way, &slice).await {
@@ -37,15 +37,15 @@ impl Indexer {
     }
 
     /// False for a slice that needs speculative execution during the backoff.
-    pub(super) fn may_run(&self, slice: &Slice) -> bool {
-        !slice.needs_trial || self.refused_at.is_none_or(|at| at.elapsed() > TRIAL_BACKOFF)
+    pub(super) fn may_run(&self, slice: &BackfillBatch) -> bool {
+        !slice.needs_trial || self.refused_at.is_none_or(|at| at.elapsed() > SPECULATION_BACKOFF)
     }
 
     /// Proposes a slice in a batch of its own; false if it is refused.
-    pub(super) async fn run(&mut self, way: &mut ShardClient<'_>, slice: &Slice) -> bool {
+    pub(super) async fn run(&mut self, way: &mut ShardClient<'_>, slice: &BackfillBatch) -> bool {
         way.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
         if slice.needs_trial {
-            way.batch().ask_for_trial();
+            way.batch().require_speculation();
         }
         way.run().await;
         let mut replies = Vec::new();

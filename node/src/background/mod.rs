@@ -1,15 +1,15 @@
 //! Background maintenance that a leader proposes.
 
-pub mod abandoned_moments;
+pub mod abandoned_snapshots;
 pub mod abandoned_stages;
-pub mod chores;
 mod databases;
+mod dedup;
 pub mod eviction;
 pub mod expiry;
+pub mod history_usage;
 pub mod homes;
 pub mod indexing;
-pub mod moving;
+pub mod maintenance;
+pub mod migration;
 mod names;
-mod receipts;
 pub mod recency;
-pub mod weighing;

@@ -9,17 +9,17 @@ use cairn_store::Db;
 use crate::routing::client::ShardClient;
 
 /// A full sweep takes less than two minutes.
-const SLOTS_A_TICK: u64 = 16;
+const SLOTS_PER_TICK: u64 = 16;
 
 /// Sweeps the slots scheduled for `tick`.
 pub async fn sweep(way: &mut ShardClient<'_>, tick: u64) {
-    let first = (tick * SLOTS_A_TICK % u64::from(SLOTS)) as u16;
-    for slot in (first..first + SLOTS_A_TICK as u16).filter_map(SlotId::new) {
+    let first = (tick * SLOTS_PER_TICK % u64::from(SLOTS)) as u16;
+    for slot in (first..first + SLOTS_PER_TICK as u16).filter_map(SlotId::new) {
         let (replica, db) = (way.replica(), database::placeholder(slot));
         let engine = replica.read();
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
         // The scrubber reports corruption.
-        if engine.has(Db(db), b"")
+        if engine.owns(Db(db), b"")
             && matches!(names::swept(engine.store(), slot, now_ms), Ok(Some(_)))
         {
             let spec = CommandId::InternalNames.spec();

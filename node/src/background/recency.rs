@@ -16,32 +16,32 @@ use crate::shard::recency_file::RecencyFile;
 use crate::shard::replica::Replica;
 
 /// Interval between checks of the key count.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which a follower reports its reads to the leader.
-const REPORTED_EVERY: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum intervals between a follower's syncs, and between saves to disk.
-const LEARNED_EVERY: Duration = Duration::from_millis(500);
-const SAVED_EVERY: Duration = Duration::from_secs(2);
+const SYNC_INTERVAL: Duration = Duration::from_millis(500);
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The same intervals are also at least these multiples of the last run's duration.
-const LEARNED_RESTS: u32 = 20;
-const SAVED_RESTS: u32 = 100;
+const SYNC_BACKOFF_FACTOR: u32 = 20;
+const SAVE_BACKOFF_FACTOR: u32 = 100;
 /// An access may be recorded this long after its timestamp.
 const LATE_MS: u64 = 50;
 
 /// Maintains the access metadata until the replica stops.
-pub async fn keep(router: Arc<Router>) {
+pub async fn run(router: Arc<Router>) {
     let report = async {
-        while !router.replica().is_alone() && router.replica().stop_reason().is_none() {
-            sleep(REPORTED_EVERY).await;
-            router.report_uses().await;
+        while !router.replica().is_standalone() && router.replica().stop_reason().is_none() {
+            sleep(REPORT_INTERVAL).await;
+            router.report_accesses().await;
         }
     };
-    tokio::join!(keep_record(&router), report);
+    tokio::join!(maintain_metadata(&router), report);
 }
 
-async fn keep_record(router: &Router) {
+async fn maintain_metadata(router: &Router) {
     let replica = router.replica();
-    let mut keeper = Keeper::new(Arc::clone(replica));
+    let mut keeper = RecencyManager::new(Arc::clone(replica));
     let (mut learned_ms, mut learns_at) = (0, clock::now());
     while replica.stop_reason().is_none() {
         if keeper.has_work() {
@@ -54,19 +54,17 @@ async fn keep_record(router: &Router) {
         }
         let start = clock::now();
         if start >= learns_at && replica.read().needs_recency() {
-            learned_ms = router
-                .learn_recency(learned_ms)
-                .await
-                .map_or(learned_ms, |ms| ms - LATE_MS.min(ms));
-            learns_at = clock::now() + LEARNED_EVERY.max(start.elapsed() * LEARNED_RESTS);
+            learned_ms =
+                router.sync_recency(learned_ms).await.map_or(learned_ms, |ms| ms - LATE_MS.min(ms));
+            learns_at = clock::now() + SYNC_INTERVAL.max(start.elapsed() * SYNC_BACKOFF_FACTOR);
         }
-        sleep(LOOK).await;
-        replica.stand_by().await;
+        sleep(POLL_INTERVAL).await;
+        replica.wait_for_engine().await;
     }
 }
 
 /// Manages the size and the file of the access metadata.
-struct Keeper {
+struct RecencyManager {
     replica: Arc<Replica>,
     file: Option<RecencyFile>,
     has_begun: bool,
@@ -78,10 +76,10 @@ struct Keeper {
     saves_at: Instant,
 }
 
-impl Keeper {
-    fn new(replica: Arc<Replica>) -> Keeper {
-        let (file, saves_at) = (replica.location().recency(), clock::now() + SAVED_EVERY);
-        Keeper { replica, file, has_begun: false, is_placed: false, saved_ms: 0, saves_at }
+impl RecencyManager {
+    fn new(replica: Arc<Replica>) -> RecencyManager {
+        let (file, saves_at) = (replica.location().recency(), clock::now() + SAVE_INTERVAL);
+        RecencyManager { replica, file, has_begun: false, is_placed: false, saved_ms: 0, saves_at }
     }
 
     fn has_work(&self) -> bool {
@@ -108,7 +106,7 @@ impl Keeper {
             self.is_placed = left.is_some_and(|cells| self.replace(&old, cells));
             if self.is_placed && !self.replica.eviction().is_on() {
                 // The databases that it was saved for have not been written to yet.
-                old.serve_databases();
+                old.mark_db_eviction();
             }
         } else if !self.is_placed || len != old.cells().len() {
             let mapped = file.filter(|_| is_in_memory).and_then(|file| {
@@ -118,12 +116,17 @@ impl Keeper {
             let is_mapped = mapped.is_some();
             self.replace(&old, mapped.unwrap_or_else(|| Cells::new(len)));
             self.is_placed = true;
-            file.filter(|_| is_mapped).map(RecencyFile::put).into_iter().for_each(tell_unkept);
+            file.filter(|_| is_mapped)
+                .map(RecencyFile::install)
+                .into_iter()
+                .for_each(log_save_error);
         } else if self.is_due(&old) {
             let start = clock::now();
             self.saved_ms = old.changed_ms();
-            file.map(|file| file.save(old.cells(), spare_bytes)).into_iter().for_each(tell_unkept);
-            self.saves_at = clock::now() + SAVED_EVERY.max(start.elapsed() * SAVED_RESTS);
+            file.map(|file| file.save(old.cells(), spare_bytes))
+                .into_iter()
+                .for_each(log_save_error);
+            self.saves_at = clock::now() + SAVE_INTERVAL.max(start.elapsed() * SAVE_BACKOFF_FACTOR);
         }
     }
 
@@ -133,13 +136,13 @@ impl Keeper {
         let start_ms = self.replica.wall_ms();
         let Some(new) = old.successor(cells, start_ms).map(Arc::new) else { return false };
         self.replica.set_recency(Arc::clone(&new));
-        new.learn_from(old, start_ms.saturating_sub(LATE_MS), self.replica.wall_ms());
-        new.cells().enlarge_pages();
+        new.merge_from(old, start_ms.saturating_sub(LATE_MS), self.replica.wall_ms());
+        new.cells().request_huge_pages();
         true
     }
 }
 
-fn tell_unkept(kept: std::io::Result<()>) {
+fn log_save_error(kept: std::io::Result<()>) {
     if let Err(error) = kept {
         tracing::debug!("cannot save access metadata for the next start: {error}");
     }

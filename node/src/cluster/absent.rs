@@ -12,25 +12,26 @@ use cairn_protocol::ids::NodeId;
 
 use crate::shard::replica::{GroupMember, Replica};
 
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Warns about long-absent voters of `replica`'s group while this node leads. Runs forever.
-pub async fn keep(replica: &Arc<Replica>) {
+pub async fn run(replica: &Arc<Replica>) {
     let mut told = BTreeSet::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         // The next leader warns again.
         let members = if replica.leads() { replica.members() } else { Vec::new() };
-        for line in news(&members, &mut told) {
+        for line in new_warnings(&members, &mut told) {
             tracing::warn!("{line}");
         }
     }
 }
 
 /// Returns a warning for each absent voter not yet reported.
-fn news(members: &[GroupMember], told: &mut BTreeSet<NodeId>) -> Vec<String> {
+fn new_warnings(members: &[GroupMember], told: &mut BTreeSet<NodeId>) -> Vec<String> {
     let voters = members.iter().filter(|member| member.is_voter);
-    let (count, there) = (voters.clone().count(), voters.clone().filter(|m| m.is_there()).count());
+    let (count, there) =
+        (voters.clone().count(), voters.clone().filter(|m| m.is_reachable()).count());
     told.retain(|node| voters.clone().any(|voter| voter.node == *node && voter.is_gone()));
     let gone = voters.filter(|voter| voter.is_gone() && told.insert(voter.node));
     let line = |voter: &GroupMember| {
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_that_is_gone_for_long_is_named_once() {
+    fn a_long_absent_voter_is_reported_once() {
         let member = |node, missing_ms| GroupMember {
             node: NodeId(node),
             address: format!("host-{node}:16379"),
@@ -63,16 +64,16 @@ mod tests {
             missed_ms: 1000,
         };
         let (mut told, mut members) = (BTreeSet::new(), [1, 2, 3, 4].map(|node| member(node, 0)));
-        assert!(news(&members, &mut told).is_empty());
+        assert!(new_warnings(&members, &mut told).is_empty());
         members[3] = member(4, 60_000);
-        assert!(news(&members, &mut told).is_empty(), "it may be starting anew");
+        assert!(new_warnings(&members, &mut told).is_empty(), "it may be starting anew");
         members[3] = member(4, 700_000);
-        let [line] = &news(&members, &mut told)[..] else { panic!("one is gone") };
+        let [line] = &new_warnings(&members, &mut told)[..] else { panic!("one is gone") };
         for part in ["node 4 (host-4:16379)", "11 minutes", "3 of 4", "and 3 are", "REMOVE 4"] {
             assert!(line.contains(part), "{line}");
         }
-        assert!(news(&members, &mut told).is_empty(), "that was said");
+        assert!(new_warnings(&members, &mut told).is_empty(), "that was said");
         members[3] = member(4, 0);
-        assert!(news(&members, &mut told).is_empty() && told.is_empty());
+        assert!(new_warnings(&members, &mut told).is_empty() && told.is_empty());
     }
 }

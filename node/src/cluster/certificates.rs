@@ -11,7 +11,7 @@ use crate::ops::clock;
 use crate::transport::quic::QuicTransport;
 use crate::transport::tls::Identity;
 
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Warn daily from this many days before a certificate expires.
 const WARN_DAYS: u64 = 14;
 
@@ -28,7 +28,7 @@ pub struct Certificates {
 
 /// State of the last reload.
 #[derive(Debug, Default)]
-struct Seen {
+struct ReloadState {
     used: Option<Identity>,
     /// Why the files could not be used.
     failed: String,
@@ -38,25 +38,23 @@ struct Seen {
 
 impl Certificates {
     /// Polls the files for as long as the node runs.
-    pub async fn keep(self) {
-        let mut seen = Seen::default();
+    pub async fn run(self) {
+        let mut seen = ReloadState::default();
         loop {
-            self.look(&mut seen, Duration::from_millis(clock::wall_ms()));
-            tokio::time::sleep(LOOK).await;
+            self.poll(&mut seen, Duration::from_millis(clock::wall_ms()));
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Reloads changed files and warns if expiry is near. `now` is Unix time.
-    fn look(&self, seen: &mut Seen, now: Duration) {
-        match self.take(seen.used.as_ref()) {
+    fn poll(&self, seen: &mut ReloadState, now: Duration) {
+        match self.reload(seen.used.as_ref()) {
             Ok(None) => seen.failed.clear(),
             Ok(Some(identity)) => {
                 if seen.used.is_some() {
-                    tracing::info!(
-                        "reloaded the peer certificates"
-                    );
+                    tracing::info!("reloaded the peer certificates");
                 }
-                *seen = Seen { used: Some(identity), ..Seen::default() };
+                *seen = ReloadState { used: Some(identity), ..ReloadState::default() };
             }
             // The files may be partly updated. Log each error once.
             Err(why) if why != seen.failed => {
@@ -75,7 +73,7 @@ impl Certificates {
     }
 
     /// Installs the identity in the files if it differs from `used`.
-    fn take(&self, used: Option<&Identity>) -> Result<Option<Identity>, String> {
+    fn reload(&self, used: Option<&Identity>) -> Result<Option<Identity>, String> {
         let [ca, certificate, key] = &self.files;
         let found = Identity::from_files(self.node, ca, certificate, key);
         let found = found.map_err(|error| error.to_string())?;
@@ -89,7 +87,7 @@ impl Certificates {
 
 /// Returns the validity warning for `own`'s certificate in `file`, at Unix time `now`.
 pub(super) fn warning(file: &Path, own: &Identity, now: Duration) -> String {
-    let until = match own.trouble(now) {
+    let until = match own.validation_error(now) {
         Some(trouble) => format!("is not currently valid, so peers reject this node: {trouble}"),
         None => {
             let days = own.days_left(now);
@@ -157,7 +155,7 @@ mod tests {
     }
 
     /// Whether `a` and `b` authenticate each other on a new connection.
-    fn meets(a: &Certificates, b: &Certificates) -> bool {
+    fn connects(a: &Certificates, b: &Certificates) -> bool {
         let introduce = Introduce {
             member: cairn_protocol::cluster::message::Member {
                 node: a.node,
@@ -170,40 +168,40 @@ mod tests {
         };
         let address = b.transport.local_address().to_string();
         let request = Request::Introduce(introduce);
-        let asked = a.transport.ask_address(&address, request, Duration::from_secs(5));
+        let asked = a.transport.call_address(&address, request, Duration::from_secs(5));
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(asked).is_ok()
     }
 
     #[test]
-    fn certificates_are_renewed_while_nodes_run_and_their_end_is_told() {
+    fn certificates_reload_at_runtime_and_expiry_is_reported() {
         let dir = tempfile::tempdir().expect("a directory");
         issue(dir.path(), [1, 2]);
         let (a, b) = (node(dir.path(), 1), node(dir.path(), 2));
-        let (mut of_a, mut of_b) = (Seen::default(), Seen::default());
+        let (mut of_a, mut of_b) = (ReloadState::default(), ReloadState::default());
         // The 20th of December 2029.
         let now = Duration::from_secs(1_892_419_200);
-        a.look(&mut of_a, now);
-        b.look(&mut of_b, now);
-        assert!(meets(&a, &b));
+        a.poll(&mut of_a, now);
+        b.poll(&mut of_b, now);
+        assert!(connects(&a, &b));
         assert_eq!((a.transport.certificate_days(), of_a.days), (Some(12), Some(12)));
-        a.look(&mut of_a, now + Duration::from_secs(20 * 86_400));
+        a.poll(&mut of_a, now + Duration::from_secs(20 * 86_400));
         assert_eq!(a.transport.certificate_days(), Some(0));
-        let trouble = of_a.used.as_ref().and_then(|used| used.trouble(Duration::ZERO));
+        let trouble = of_a.used.as_ref().and_then(|used| used.validation_error(Duration::ZERO));
         assert!(
             trouble.is_some_and(|why| why.contains("not yet valid, and will be in 18262 days"))
         );
-        a.look(&mut of_a, Duration::ZERO);
+        a.poll(&mut of_a, Duration::ZERO);
         assert_eq!(a.transport.certificate_days(), Some(0), "it is valid later, and not now");
 
         issue(dir.path(), [1, 2]);
         std::fs::write(&a.files[2], "half written").expect("written");
-        a.look(&mut of_a, now);
-        assert!(of_a.failed.contains("1.key") && meets(&a, &b), "{}", of_a.failed);
+        a.poll(&mut of_a, now);
+        assert!(of_a.failed.contains("1.key") && connects(&a, &b), "{}", of_a.failed);
         issue(dir.path(), [1, 2]);
-        a.look(&mut of_a, now);
-        assert!(!meets(&a, &b), "only one has read the new ones");
-        b.look(&mut of_b, now);
-        assert!(meets(&a, &b) && meets(&b, &a));
+        a.poll(&mut of_a, now);
+        assert!(!connects(&a, &b), "only one has read the new ones");
+        b.poll(&mut of_b, now);
+        assert!(connects(&a, &b) && connects(&b, &a));
     }
 }

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cairn_protocol::cluster::message::{Found, Member};
+use cairn_protocol::cluster::message::{BootstrapRequest, Member};
 use cairn_protocol::ids::{ClusterId, NodeId};
 use serde_json::{Value, json};
 
@@ -31,7 +31,7 @@ pub struct Identity {
     pub first: Vec<Member>,
     /// The cluster that this node promised to found, while the outcome is unknown. It must not
     /// found another.
-    pub promised: Option<Found>,
+    pub promised: Option<BootstrapRequest>,
     /// The node has been a voter, so it must not rejoin without its votes and acknowledged entries.
     pub has_voted: bool,
 }
@@ -109,7 +109,7 @@ impl IdentityFile {
     ///
     /// # Errors
     /// As [`IdentityFile::find`], or the file cannot be written.
-    pub fn find_or_draw(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
+    pub fn load_or_create(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
         if let Some(found) = IdentityFile::find(dir)? {
             if found.identity.promised.is_some() {
                 // The promise will be repeated to peers, and an earlier run may have crashed before
@@ -128,12 +128,12 @@ impl IdentityFile {
             has_voted: false,
         };
         let mut file = IdentityFile { path: dir.join(FILE), identity: identity.clone() };
-        file.keep(identity)?;
+        file.persist(identity)?;
         Ok(file)
     }
 
     /// Creates, without persisting it, the identity of a node that starts a new cluster.
-    pub fn of_first(dir: &Path, node: NodeId) -> IdentityFile {
+    pub fn for_new_cluster(dir: &Path, node: NodeId) -> IdentityFile {
         let identity = Identity {
             node,
             cluster: new_cluster(),
@@ -169,15 +169,15 @@ impl IdentityFile {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn keep(&mut self, identity: Identity) -> Result<(), String> {
+    pub fn persist(&mut self, identity: Identity) -> Result<(), String> {
         let failed = |error| format!("cannot write {}: {error}", self.path.display());
-        durable::write(&self.path, &show(&identity)).map_err(failed)?;
+        durable::write(&self.path, &serialize(&identity)).map_err(failed)?;
         self.identity = identity;
         Ok(())
     }
 }
 
-fn show(identity: &Identity) -> String {
+fn serialize(identity: &Identity) -> String {
     let member = |member: &Member| json!({"node": member.node.0, "address": member.address});
     let members = |members: &[Member]| members.iter().map(member).collect::<Vec<_>>();
     let promised = identity.promised.as_ref().map(
@@ -200,7 +200,7 @@ fn parse(text: &str) -> Option<Identity> {
     let value: Value = serde_json::from_str(text).ok()?;
     (value.get("version")?.as_u64()? == VERSION).then_some(())?;
     let promised = match value.get("promised").filter(|promised| !promised.is_null()) {
-        Some(promised) => Some(Found {
+        Some(promised) => Some(BootstrapRequest {
             cluster: parse_cluster(promised.get("cluster")?)?,
             shards: 1,
             members: parse_members(promised.get("members")?)?,
@@ -241,19 +241,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_is_drawn_once_and_kept() {
+    fn an_identity_is_generated_once_and_persisted() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut file = IdentityFile::find_or_draw(dir.path(), None).expect("drawn");
+        let mut file = IdentityFile::load_or_create(dir.path(), None).expect("drawn");
         assert!(file.identity.cluster.is_none() && file.identity.node.0 != 0);
-        let again = IdentityFile::find_or_draw(dir.path(), Some(NodeId(7))).expect("found");
+        let again = IdentityFile::load_or_create(dir.path(), Some(NodeId(7))).expect("found");
         assert_eq!(again.identity, file.identity);
         let member = Member { node: NodeId(u64::MAX >> 1), address: "a.b:16379".into() };
         let (cluster, first) = (ClusterId([0xa5; 16]), vec![member]);
-        let promised = Some(Found { cluster, shards: 1, members: first.clone() });
+        let promised = Some(BootstrapRequest { cluster, shards: 1, members: first.clone() });
         let promises = Identity { promised, ..again.identity };
         let born = Identity { cluster, first, promised: None, has_voted: true, ..promises.clone() };
         for identity in [promises, born] {
-            file.keep(identity.clone()).expect("kept");
+            file.persist(identity.clone()).expect("kept");
             let kept = IdentityFile::find(dir.path()).expect("read").expect("there");
             assert_eq!(kept.identity, identity);
         }
@@ -265,7 +265,7 @@ mod tests {
         for text in ["", "{}", "{\"version\":2,\"node\":1,\"cluster\":\"00\",\"first_members\":[]}"]
         {
             fs::write(dir.path().join(FILE), text).expect("written");
-            assert!(IdentityFile::find_or_draw(dir.path(), None).is_err(), "{text}");
+            assert!(IdentityFile::load_or_create(dir.path(), None).is_err(), "{text}");
         }
     }
 }

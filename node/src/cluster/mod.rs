@@ -3,17 +3,17 @@
 //! Imports `routing` and the layers below it; never the server.
 
 pub mod absent;
-pub mod birth;
+pub mod bootstrap;
 pub mod certificates;
+mod duplicate_node;
 pub mod identity;
+pub mod peer_addresses;
 pub mod placement;
 pub mod report;
 pub mod service;
 pub mod shards;
-mod twin;
 pub mod unsynced;
 pub mod users;
-pub mod whereabouts;
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -26,26 +26,26 @@ use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 
 use crate::ops::clock;
 use crate::ops::config::{DIRECT_PORT_OFFSET, DerivedPort, PEER_PORT_OFFSET, Reads, Settings};
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::ops::signals::Signals;
 use crate::raft::timeouts::Timeouts;
 use crate::routing::Shards;
 use crate::shard::convert_standalone;
 use crate::shard::pool_file::PoolFile;
-use crate::shard::recovery::{LOG_DIR, LONE_NODE, Member, boot_id, pool_path};
+use crate::shard::recovery::{LOG_DIR, Member, STANDALONE_NODE, boot_id, pool_path};
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
 use crate::transport::quic::{Limits, Options, QuicTransport};
 use crate::transport::tls::{self, Identity as TlsIdentity};
-use birth::{Birth, Plan};
+use bootstrap::{Bootstrap, BootstrapConfig};
 use certificates::Certificates;
 use identity::IdentityFile;
 use report::Reporter;
-use service::{MessageTaker, Service};
-use shards::{Configure, Keeper};
+use service::{MessageHandler, Service};
+use shards::{ReplicaConfigFactory, ShardManager};
 
 /// The outcome of cluster discovery.
-pub enum Met {
+pub enum JoinOutcome {
     /// Standalone: the node has no seeds and no stored identity.
     Alone,
     /// This node belongs to a cluster. Includes the signal handlers if it had to wait.
@@ -58,7 +58,7 @@ pub enum Met {
 pub struct Peers {
     transport: SharedTransport,
     service: Arc<Service>,
-    birth: Arc<Birth>,
+    birth: Arc<Bootstrap>,
     /// `None` if the cluster uses a shared secret.
     certificates: Option<Certificates>,
     keep_bytes: u64,
@@ -72,11 +72,11 @@ impl Peers {
     ///
     /// # Errors
     /// A message with the problem and its remedy.
-    pub fn meet(
+    pub fn join_cluster(
         settings: &Settings,
         capacity_bytes: u64,
         stats: Arc<Stats>,
-    ) -> Result<Met, String> {
+    ) -> Result<JoinOutcome, String> {
         let dir = &settings.dir;
         let mut found = IdentityFile::find(dir)?;
         if settings.join.is_empty() && !pool_path(dir, ShardId::FIRST).exists() {
@@ -88,13 +88,13 @@ impl Peers {
         // A device is linked in --dir before it holds a pool.
         let holds_data = pool_path(dir, ShardId::FIRST).exists() && dir.join(LOG_DIR).exists();
         if begins && !(settings.expect == 1 && holds_data) {
-            return alone(settings).map(|()| Met::Alone);
+            return check_standalone_options(settings).map(|()| JoinOutcome::Alone);
         }
-        let proof = Proof::of(settings)?;
+        let proof = Credentials::of(settings)?;
         let mut file = match found {
             Some(file) => file,
-            None if begins => first(dir, proof.node()?)?,
-            None => draw(dir, proof.node()?)?,
+            None if begins => standalone_identity(dir, proof.node()?)?,
+            None => new_identity(dir, proof.node()?)?,
         };
         let identity = file.identity.clone();
         let (listen, advertise) = addresses(settings)?;
@@ -102,8 +102,8 @@ impl Peers {
         let timeouts = Timeouts::of(Duration::from_millis(settings.peer_rtt_ms));
         let own = proof.identity(identity.node)?;
         let now = Duration::from_millis(clock::wall_ms());
-        if let Proof::Files { certificate, .. } = proof
-            && own.trouble(now).is_some()
+        if let Credentials::Files { certificate, .. } = proof
+            && own.validation_error(now).is_some()
         {
             tracing::warn!("{}", certificates::warning(certificate, &own, now));
         }
@@ -115,12 +115,12 @@ impl Peers {
             client_advertise,
             cluster: identity.cluster,
             boot_id: boot_id(),
-            limits: Limits::default().farther(timeouts.allow(Duration::ZERO, 1)),
+            limits: Limits::default().with_extra_rtt(timeouts.scale(Duration::ZERO, 1)),
         };
         let transport = QuicTransport::start(options).map_err(|error| error.to_string())?;
         if begins {
-            convert_standalone::settle(dir, settings.durability, capacity_bytes, None)?;
-            file.keep(identity.clone())?;
+            convert_standalone::prepare_pools(dir, settings.durability, capacity_bytes, None)?;
+            file.persist(identity.clone())?;
             tracing::info!(
                 "bootstrapping a cluster from the data in {}: add nodes with --join {advertise}",
                 dir.display()
@@ -130,8 +130,14 @@ impl Peers {
         let certificates = proof.certificates(identity.node, &quic);
         let transport: SharedTransport = Arc::clone(&quic) as _;
         let (join, expect) = (settings.join.clone(), settings.expect);
-        let plan = Plan { advertise: advertise.clone(), join, expect, capacity_bytes, timeouts };
-        let birth = Arc::new(Birth::new(plan, file));
+        let plan = BootstrapConfig {
+            advertise: advertise.clone(),
+            join,
+            expect,
+            capacity_bytes,
+            timeouts,
+        };
+        let birth = Arc::new(Bootstrap::new(plan, file));
         let service = Service::new(Arc::clone(&birth), Arc::clone(&transport), stats);
         transport.serve(Arc::clone(&service) as _);
         let (keep_bytes, reads) = (settings.log_keep_bytes, settings.reads);
@@ -143,22 +149,22 @@ impl Peers {
             let members = PoolFile::new(pool_path(dir, ShardId::FIRST)).members().into_iter();
             let members =
                 members.map(|(node, address)| message::Member { node, address }).collect();
-            runtime.block_on(twin::check(&peers.birth, &peers.transport, members))?;
+            runtime.block_on(duplicate_node::check(&peers.birth, &peers.transport, members))?;
         }
         quic.set_advertise(&advertise);
         match is_member {
-            true => Ok(Met::Member(peers, None)),
-            false => runtime.block_on(peers.seek()),
+            true => Ok(JoinOutcome::Member(peers, None)),
+            false => runtime.block_on(peers.discover()),
         }
     }
 
-    async fn seek(self) -> Result<Met, String> {
-        let mut signals = Signals::hear()?;
+    async fn discover(self) -> Result<JoinOutcome, String> {
+        let mut signals = Signals::install()?;
         tokio::select! {
-            sought = self.birth.seek(&self.transport) => sought.map(drop)?,
-            name = signals.asked() => return Ok(Met::Stopped(name)),
+            sought = self.birth.discover(&self.transport) => sought.map(drop)?,
+            name = signals.recv() => return Ok(JoinOutcome::Stopped(name)),
         }
-        Ok(Met::Member(self, Some(signals)))
+        Ok(JoinOutcome::Member(self, Some(signals)))
     }
 
     /// Returns the configuration of the first shard's replica.
@@ -182,7 +188,7 @@ impl Peers {
     }
 
     /// Returns a factory for the configuration of other shards' replicas.
-    pub fn configure(&self) -> Configure {
+    pub fn configure(&self) -> ReplicaConfigFactory {
         let (birth, transport) = (Arc::clone(&self.birth), Arc::clone(&self.transport));
         let (keep_bytes, reads, timeouts) = (self.keep_bytes, self.reads, self.timeouts);
         Box::new(move |is_first| {
@@ -199,8 +205,8 @@ impl Peers {
     }
 
     /// Starts serving peers' status requests and forwarded admin commands.
-    pub fn serve_keeper(&self, keeper: &Arc<Keeper>) {
-        self.service.set_keeper(Arc::clone(keeper));
+    pub fn serve_shard_manager(&self, keeper: &Arc<ShardManager>) {
+        self.service.set_shard_manager(Arc::clone(keeper));
     }
 
     /// Starts serving peers' artifact requests.
@@ -214,18 +220,18 @@ impl Peers {
     }
 
     /// Sets the source of the status reports sent to peers.
-    pub fn report_by(&self, reporter: Reporter) {
+    pub fn set_reporter(&self, reporter: Reporter) {
         self.service.set_reporter(reporter);
     }
 
     /// Sets the handler for pub/sub messages from other nodes.
-    pub fn take_messages_by(&self, taker: MessageTaker) {
-        self.service.set_message_taker(taker);
+    pub fn set_message_handler(&self, taker: MessageHandler) {
+        self.service.set_message_handler(taker);
     }
 
     /// Sets the callback that reloads users after another node changes them.
-    pub fn follow_users_by(&self, follower: users::UserFollower) {
-        self.service.set_user_follower(follower);
+    pub fn set_user_sync(&self, follower: users::UserSync) {
+        self.service.set_user_sync(follower);
     }
 
     /// Returns the cluster id.
@@ -240,7 +246,7 @@ impl Peers {
 
     /// Returns this node's id and hash key. Founding members derive the key from the cluster id, so
     /// it is unique to the cluster. Later members receive it with a pool.
-    pub fn own(&self) -> Member {
+    pub fn local_member(&self) -> Member {
         let id = u128::from_le_bytes(self.cluster().0);
         Member { node: self.transport.node(), hash_key: [id as u64, (id >> 64) as u64] }
     }
@@ -252,7 +258,10 @@ impl Peers {
 
     /// Returns the lifelong membership task: joins `replica`'s group, keeps member addresses
     /// current, warns about absent voters and reloads certificates.
-    pub fn attend(&self, replica: &Arc<Replica>) -> impl Future<Output = ()> + Send + use<> {
+    pub fn maintain_membership(
+        &self,
+        replica: &Arc<Replica>,
+    ) -> impl Future<Output = ()> + Send + use<> {
         let (node, birth) = (self.birth.identity().node, Arc::clone(&self.birth));
         let (transport, replica) = (Arc::clone(&self.transport), Arc::clone(replica));
         let certificates = self.certificates.clone();
@@ -264,11 +273,11 @@ impl Peers {
             let is_member = || is_named() && (is_founder || replica.is_voter());
             futures_util::join!(
                 birth.announce(&transport, is_member),
-                whereabouts::keep(&birth, &transport, &replica),
-                absent::keep(&replica),
+                peer_addresses::run(&birth, &transport, &replica),
+                absent::run(&replica),
                 async {
                     if let Some(certificates) = certificates {
-                        certificates.keep().await;
+                        certificates.run().await;
                     }
                 }
             );
@@ -277,7 +286,7 @@ impl Peers {
 }
 
 /// Validates the cluster options of a standalone node.
-fn alone(settings: &Settings) -> Result<(), String> {
+fn check_standalone_options(settings: &Settings) -> Result<(), String> {
     let Settings { dir, expect, cluster_secret, peer_cert, .. } = settings;
     if *expect == 1 {
         return Err(format!(
@@ -293,33 +302,33 @@ fn alone(settings: &Settings) -> Result<(), String> {
         ));
     }
     if !cluster_secret.is_empty() || peer_cert.is_some() {
-        tracing::warn!(
-            "peer credentials are set but --join is not: this node is standalone"
-        );
+        tracing::warn!("peer credentials are set but --join is not: this node is standalone");
     }
     Ok(())
 }
 
 /// The configured credentials for peer authentication.
-enum Proof<'a> {
+enum Credentials<'a> {
     Secret(&'a str),
     Files { ca: &'a Path, certificate: &'a Path, key: &'a Path },
 }
 
-impl<'a> Proof<'a> {
-    fn of(settings: &'a Settings) -> Result<Proof<'a>, String> {
+impl<'a> Credentials<'a> {
+    fn of(settings: &'a Settings) -> Result<Credentials<'a>, String> {
         let files = (&settings.peer_ca, &settings.peer_cert, &settings.peer_key);
         match (settings.cluster_secret.as_str(), files) {
             ("", (Some(ca), Some(certificate), Some(key))) => {
-                Ok(Proof::Files { ca, certificate, key })
+                Ok(Credentials::Files { ca, certificate, key })
             }
-            ("", (None, None, None)) => {
-                Err("a cluster node needs the shared cluster secret: generate one with `openssl rand \
+            ("", (None, None, None)) => Err(
+                "a cluster node needs the shared cluster secret: generate one with `openssl rand \
                  -hex 32`, and set CAIRN_CLUSTER_SECRET to it on every node"
-                    .to_owned())
+                    .to_owned(),
+            ),
+            (secret, (None, None, None)) => Ok(Credentials::Secret(secret)),
+            ("", _) => {
+                Err("--peer-ca, --peer-cert and --peer-key must be given together".to_owned())
             }
-            (secret, (None, None, None)) => Ok(Proof::Secret(secret)),
-            ("", _) => Err("--peer-ca, --peer-cert and --peer-key must be given together".to_owned()),
             _ => Err("give either a cluster secret or peer certificates, not both".to_owned()),
         }
     }
@@ -327,23 +336,23 @@ impl<'a> Proof<'a> {
     /// Returns the node id in the certificate, or `None` if the id is to be generated.
     fn node(&self) -> Result<Option<NodeId>, String> {
         match self {
-            Proof::Secret(_) => Ok(None),
-            Proof::Files { certificate, .. } => {
+            Credentials::Secret(_) => Ok(None),
+            Credentials::Files { certificate, .. } => {
                 tls::node_in(certificate).map(Some).map_err(|error| error.to_string())
             }
         }
     }
 
     fn certificates(&self, node: NodeId, transport: &Arc<QuicTransport>) -> Option<Certificates> {
-        let Proof::Files { ca, certificate, key } = *self else { return None };
+        let Credentials::Files { ca, certificate, key } = *self else { return None };
         let files = [ca, certificate, key].map(Path::to_owned);
         Some(Certificates { transport: Arc::clone(transport), node, files })
     }
 
     fn identity(&self, node: NodeId) -> Result<TlsIdentity, String> {
         let identity = match self {
-            Proof::Secret(secret) => TlsIdentity::from_secrets(node, secret),
-            Proof::Files { ca, certificate, key } => {
+            Credentials::Secret(secret) => TlsIdentity::from_secrets(node, secret),
+            Credentials::Files { ca, certificate, key } => {
                 TlsIdentity::from_files(node, ca, certificate, key)
             }
         };
@@ -352,7 +361,7 @@ impl<'a> Proof<'a> {
 }
 
 /// Creates a new identity. Fails if `dir` holds a standalone node's data.
-fn draw(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
+fn new_identity(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
     let pool = pool_path(dir, ShardId::FIRST);
     if pool.exists() {
         return Err(format!(
@@ -362,16 +371,16 @@ fn draw(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
             pool.display()
         ));
     }
-    IdentityFile::find_or_draw(dir, given)
+    IdentityFile::load_or_create(dir, given)
 }
 
 /// Returns the identity of a standalone node that starts a cluster.
-fn first(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
-    match given.filter(|given| *given != LONE_NODE) {
-        None => Ok(IdentityFile::of_first(dir, LONE_NODE)),
+fn standalone_identity(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
+    match given.filter(|given| *given != STANDALONE_NODE) {
+        None => Ok(IdentityFile::for_new_cluster(dir, STANDALONE_NODE)),
         Some(other) => Err(format!(
-            "a standalone node becomes node {LONE_NODE} of its cluster, and --peer-cert is node \
-             {other}'s: have one issued for node {LONE_NODE}"
+            "a standalone node becomes node {STANDALONE_NODE} of its cluster, and --peer-cert is node \
+             {other}'s: have one issued for node {STANDALONE_NODE}"
         )),
     }
 }
@@ -474,7 +483,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_are_heard_where_they_come() {
+    fn the_peer_listener_binds_a_reachable_address() {
         let ip = |bind: &[&str], advertise: &str, join: &str| {
             let mut settings = Settings::defaults();
             settings.bind = bind.iter().map(|ip| ip.parse().expect("an address")).collect();
@@ -497,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_advertised_has_a_port() {
+    fn advertised_addresses_include_a_port() {
         let rows = [
             ("fd00::5", "[fd00::5]:16379"),
             ("[fd00::5]", "[fd00::5]:16379"),
@@ -513,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_the_port_that_there_is() {
+    fn the_advertised_client_port_falls_back_to_tls() {
         let mut settings = Settings::defaults();
         assert_eq!(client_advertise(&settings), "");
         settings.client_advertise = "db.example".to_owned();

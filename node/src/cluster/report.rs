@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::forward::{Ask, REPORT};
+use cairn_protocol::cluster::forward::{PeerRequest, REPORT};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -36,7 +36,7 @@ pub async fn ask(
     node: NodeId,
     deadline: Duration,
 ) -> Result<Bytes, NoReport> {
-    let request = Request::Forward(Ask::Report.into());
+    let request = Request::Forward(PeerRequest::Report.into());
     let call = Call { to: node, class: Class::Replication, shard, request, deadline };
     match transport.call(call).await {
         Ok(Reply::Forward(Forwarded::Done { flags, payload, .. })) if flags & REPORT != 0 => {

@@ -3,39 +3,39 @@
 
 use std::sync::{Arc, OnceLock};
 
-use cairn_engine::FIFTH_ENGINE;
+use cairn_engine::ENGINE_V5;
 use cairn_protocol::cluster::envelope::{ENGINE_4, ENGINE_5};
-use cairn_protocol::cluster::forward::Ask;
+use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::{
-    Join, Joined, Member, Messages, MessagesTaken, Refused, RefusedCode,
+    Join, Joined, Member, Messages, MessagesAck, Refused, RefusedCode,
 };
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
 
-use super::birth::Birth;
+use super::bootstrap::Bootstrap;
 use super::report::{self, Reporter};
-use super::shards::Keeper;
-use super::users::{self, UserFollower};
+use super::shards::ShardManager;
+use super::users::{self, UserSync};
 use crate::artifacts::Artifacts;
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::Shards;
-use crate::routing::router::{Router, TAKEN_OUT};
+use crate::routing::router::{NODE_REMOVED, Router};
 use crate::shard::replica::{GroupMember, Replica, Role};
 use crate::transport::{BoxFuture, Handler, Incoming, SharedTransport, refused};
 
 /// Handles pub/sub messages from another node. Yields `None` during shutdown.
-pub type MessageTaker =
-    Arc<dyn Fn(NodeId, Messages) -> BoxFuture<Option<MessagesTaken>> + Send + Sync>;
+pub type MessageHandler =
+    Arc<dyn Fn(NodeId, Messages) -> BoxFuture<Option<MessagesAck>> + Send + Sync>;
 
 /// The handler of all peer requests.
 pub struct Service {
-    birth: Arc<Birth>,
+    birth: Arc<Bootstrap>,
     transport: SharedTransport,
     shards: OnceLock<Shards>,
     reporter: OnceLock<Reporter>,
-    message_taker: OnceLock<MessageTaker>,
-    user_follower: OnceLock<UserFollower>,
-    keeper: OnceLock<Arc<Keeper>>,
+    message_taker: OnceLock<MessageHandler>,
+    user_follower: OnceLock<UserSync>,
+    keeper: OnceLock<Arc<ShardManager>>,
     artifacts: OnceLock<Arc<Artifacts>>,
     /// Counters of the transport's threads.
     stats: Arc<Stats>,
@@ -43,7 +43,11 @@ pub struct Service {
 
 impl Service {
     /// Creates a service that initially handles only bootstrap requests.
-    pub fn new(birth: Arc<Birth>, transport: SharedTransport, stats: Arc<Stats>) -> Arc<Service> {
+    pub fn new(
+        birth: Arc<Bootstrap>,
+        transport: SharedTransport,
+        stats: Arc<Stats>,
+    ) -> Arc<Service> {
         let (shards, reporter, message_taker, keeper, artifacts) = Default::default();
         Arc::new(Service {
             birth,
@@ -76,19 +80,19 @@ impl Service {
     }
 
     /// Sets the handler for pub/sub messages from other nodes.
-    pub fn set_message_taker(&self, taker: MessageTaker) {
+    pub fn set_message_handler(&self, taker: MessageHandler) {
         // As in `set_shards`.
         let _ = self.message_taker.set(taker);
     }
 
     /// Sets the callback that reloads users at a member's request.
-    pub fn set_user_follower(&self, follower: UserFollower) {
+    pub fn set_user_sync(&self, follower: UserSync) {
         // As in `set_shards`.
         let _ = self.user_follower.set(follower);
     }
 
     /// Starts serving status requests and, on the coordinator, admin commands.
-    pub fn set_keeper(&self, keeper: Arc<Keeper>) {
+    pub fn set_shard_manager(&self, keeper: Arc<ShardManager>) {
         // As in `set_shards`.
         let _ = self.keeper.set(keeper);
     }
@@ -100,10 +104,13 @@ impl Service {
     }
 
     /// Passes a status request or admin command to the shard manager.
-    async fn ask_keeper(keeper: Option<Arc<Keeper>>, ask: Ask) -> Result<Reply, Refused> {
+    async fn ask_shard_manager(
+        keeper: Option<Arc<ShardManager>>,
+        ask: PeerRequest,
+    ) -> Result<Reply, Refused> {
         let answer = match (keeper, ask) {
-            (Some(keeper), Ask::Order(order)) => keeper.obey_text(&order).await,
-            (Some(keeper), _) => Some(keeper.tell_standing()),
+            (Some(keeper), PeerRequest::Order(order)) => keeper.serve_admin(&order).await,
+            (Some(keeper), _) => Some(keeper.status_reply()),
             _ => None,
         };
         answer.ok_or_else(|| refused(RefusedCode::Unavailable, "not here, or not yet"))
@@ -131,7 +138,7 @@ impl Service {
     /// address, where the other members will dial it.
     async fn join(
         replica: Option<Arc<Replica>>,
-        birth: Arc<Birth>,
+        birth: Arc<Bootstrap>,
         transport: SharedTransport,
         join: Join,
     ) -> Result<Joined, Refused> {
@@ -148,7 +155,7 @@ impl Service {
             return Ok(Joined::Lost);
         }
         if known.is_none_or(|member| !member.is_voter) {
-            birth.find(&transport, *node, address).await.map_err(|why| {
+            birth.probe(&transport, *node, address).await.map_err(|why| {
                 let text = format!(
                     "it advertises {address}, but is unreachable there ({why}): give it another \
                      --advertise"
@@ -166,7 +173,7 @@ impl Service {
                     "the cluster has switched to engine version {version}, which the joining node's build \
                      does not have: start a newer cairn there"
                 );
-                replica.tell_not_admitted(*node, &text);
+                replica.log_not_admitted(*node, &text);
                 return Err(refused(RefusedCode::Unavailable, text));
             }
         }
@@ -179,15 +186,15 @@ impl Service {
 
 /// Whether a node that asks to join lacks the engine that the cluster has switched to.
 async fn is_older(
-    birth: &Birth,
+    birth: &Bootstrap,
     transport: &SharedTransport,
     Member { node, address }: &Member,
     engine_version: u16,
 ) -> Result<bool, Refused> {
-    let feature = if engine_version >= FIFTH_ENGINE { ENGINE_5 } else { ENGINE_4 };
+    let feature = if engine_version >= ENGINE_V5 { ENGINE_5 } else { ENGINE_4 };
     // The transport stores the Hello only of registered peers.
     transport.set_peer(*node, address);
-    let found = birth.find(transport, *node, address).await;
+    let found = birth.probe(transport, *node, address).await;
     found.map_err(|why| refused(RefusedCode::Unavailable, why))?;
     let hello = transport.peers().into_iter().find(|peer| peer.node == *node);
     Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature == 0))
@@ -215,7 +222,7 @@ impl Handler for Service {
                 ready(Ok(Reply::Introduce(own)))
             }
             Request::Found(found) => {
-                let founded = self.birth.found(from, &found);
+                let founded = self.birth.handle_founding(from, &found);
                 let founded = founded.map_err(|error| refused(RefusedCode::Failed, error));
                 ready(founded.map(Reply::Found))
             }
@@ -225,28 +232,28 @@ impl Handler for Service {
                 Box::pin(async move { joined.await.map(Reply::Join) })
             }
             Request::Forward(forward) => {
-                let ask = Ask::from(forward);
-                if ask == Ask::Report {
+                let ask = PeerRequest::from(forward);
+                if ask == PeerRequest::Report {
                     return ready(self.report(from));
                 }
-                if matches!(ask, Ask::Standing | Ask::Order(_)) {
-                    return Box::pin(Service::ask_keeper(self.keeper.get().cloned(), ask));
+                if matches!(ask, PeerRequest::Standing | PeerRequest::Order(_)) {
+                    return Box::pin(Service::ask_shard_manager(self.keeper.get().cloned(), ask));
                 }
-                if let Ask::ReadIndex(asked) = ask {
+                if let PeerRequest::ReadIndex(asked) = ask {
                     let shards = self.shards.get().cloned();
                     return Box::pin(async move {
                         let shards =
                             shards.ok_or_else(|| refused(RefusedCode::Unavailable, "not yet"))?;
-                        Ok(Reply::Forward(shards.tell_read_indexes(from, &asked).await))
+                        Ok(Reply::Forward(shards.serve_read_indexes(from, &asked).await))
                     });
                 }
                 let first = self.first_replica();
                 let is_member = || first.is_some_and(|first| first.has_member(from));
-                if let Ask::Users { changes } = ask {
+                if let PeerRequest::Users { changes } = ask {
                     let follower = self.user_follower.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move { Ok(users::answer(follower, changes).await) });
                 }
-                if let Ask::Artifacts(question) = ask {
+                if let PeerRequest::Artifacts(question) = ask {
                     let artifacts = self.artifacts.get().filter(|_| is_member()).cloned();
                     return Box::pin(async move {
                         let nobody = || refused(RefusedCode::Unavailable, "not yet, or not to you");
@@ -261,7 +268,7 @@ impl Handler for Service {
                     // The first shard's replica answers removed nodes itself, including about their
                     // pending requests.
                     Ok(_) if shard != ShardId::FIRST && !is_member() => {
-                        ready(Err(refused(RefusedCode::Malformed, TAKEN_OUT)))
+                        ready(Err(refused(RefusedCode::Malformed, NODE_REMOVED)))
                     }
                     Ok(router) => {
                         let served = router.serve(from, ask, Arc::clone(&self.stats));

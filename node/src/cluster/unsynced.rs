@@ -31,13 +31,13 @@ const RUNNING: &str = "running";
 /// A temporary control file that is never read or written.
 const UNTOUCHED: &str = "untouched";
 /// Tolerated shift of the computed boot time, caused by clock adjustments.
-const MOVED_MS: u64 = 2000;
+const BOOT_TIME_TOLERANCE_MS: u64 = 2000;
 /// Minimum uptime: two boots closer than this cannot be distinguished.
-const UP_MS: u64 = 3 * MOVED_MS;
+const MIN_UPTIME_MS: u64 = 3 * BOOT_TIME_TOLERANCE_MS;
 
 /// A node's `stopped` and `running` marker files.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct RunMarkers {
     dir: PathBuf,
     cache: Arc<dyn PageCache>,
 }
@@ -76,7 +76,7 @@ struct Boot {
 
 impl Boot {
     fn now() -> Boot {
-        let up_ms = clock::up_ms();
+        let up_ms = clock::uptime_ms();
         Boot { at_ms: clock::wall_ms().saturating_sub(up_ms), up_ms }
     }
 
@@ -90,9 +90,9 @@ impl Boot {
     }
 
     /// Whether `later` is a later observation of the same boot.
-    fn is(self, later: Boot) -> bool {
-        self.at_ms.abs_diff(later.at_ms) <= MOVED_MS
-            && self.up_ms >= UP_MS
+    fn is_same_boot(self, later: Boot) -> bool {
+        self.at_ms.abs_diff(later.at_ms) <= BOOT_TIME_TOLERANCE_MS
+            && self.up_ms >= MIN_UPTIME_MS
             && self.up_ms <= later.up_ms
     }
 }
@@ -106,25 +106,25 @@ fn state(log: &Log) -> String {
     std::iter::once(ShardId::FIRST).chain(others).map(one).collect()
 }
 
-impl Kept {
+impl RunMarkers {
     /// Uses the marker files in `dir`.
-    pub fn new(dir: &Path) -> Kept {
-        Kept { dir: dir.to_owned(), cache: Arc::new(Kernel) }
+    pub fn new(dir: &Path) -> RunMarkers {
+        RunMarkers { dir: dir.to_owned(), cache: Arc::new(Kernel) }
     }
 
     /// Whether all writes of the previous run survived, including those to `log`.
-    pub fn has_all(&self, log: &Log) -> bool {
+    pub fn has_all_writes(&self, log: &Log) -> bool {
         let stopped = fs::read_to_string(self.dir.join(STOPPED));
-        stopped.is_ok_and(|text| text == state(log)) || self.has_run_on(Boot::now())
+        stopped.is_ok_and(|text| text == state(log)) || self.has_stayed_up(Boot::now())
     }
 
     /// Whether the machine has stayed up since the previous run.
-    fn has_run_on(&self, now: Boot) -> bool {
+    fn has_stayed_up(&self, now: Boot) -> bool {
         let path = self.dir.join(RUNNING);
         let is_here = self.cache.holds(&path).unwrap_or(false) && self.is_cache_honest();
         // Read only after the check, because reading caches the file.
         let then = || Boot::parse(&fs::read_to_string(&path).ok()?);
-        is_here && then().is_some_and(|then| then.is(now))
+        is_here && then().is_some_and(|then| then.is_same_boot(now))
     }
 
     /// Whether the kernel reports an uncached file as uncached.
@@ -137,7 +137,7 @@ impl Kept {
     }
 
     /// Records the boot time.
-    fn note(&self, now: Boot) -> io::Result<()> {
+    fn record_boot(&self, now: Boot) -> io::Result<()> {
         let path = self.dir.join(RUNNING);
         fs::write(&path, now.show())?;
         // If this fails, a restart after a kill under another boot id is rejected with
@@ -157,17 +157,17 @@ impl Kept {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
-        self.note(Boot::now()).map_err(failed)
+        self.record_boot(Boot::now()).map_err(failed)
     }
 
     /// Keeps `running` cached, and rewrites it after a clock adjustment.
-    pub fn keep_up(&self) {
+    pub fn refresh(&self) {
         let (path, now) = (self.dir.join(RUNNING), Boot::now());
         let then = fs::read_to_string(&path).ok().and_then(|text| Boot::parse(&text));
         // A failure can only cause a later restart to be rejected.
-        let _ = match then.is_some_and(|then| then.is(now)) {
+        let _ = match then.is_some_and(|then| then.is_same_boot(now)) {
             true => self.cache.hold(&path),
-            false => self.note(now),
+            false => self.record_boot(now),
         };
     }
 
@@ -199,25 +199,27 @@ mod tests {
     const BOOT: Boot = Boot { at_ms: 1_700_000_000_000, up_ms: 50_000 };
 
     #[test]
-    fn a_boot_is_known_by_its_moment_and_not_taken_for_a_later_one() {
+    fn boots_are_distinguished_by_time() {
         let later = |moved_ms, up_ms| Boot { at_ms: BOOT.at_ms + moved_ms, up_ms };
-        assert!(BOOT.is(later(0, 50_000)) && BOOT.is(later(1500, 900_000)));
+        assert!(BOOT.is_same_boot(later(0, 50_000)) && BOOT.is_same_boot(later(1500, 900_000)));
         // Another boot, with a correct clock.
-        assert!(!BOOT.is(later(60_000, 10_000)) && !BOOT.is(later(60_000, 90_000)));
+        assert!(
+            !BOOT.is_same_boot(later(60_000, 10_000)) && !BOOT.is_same_boot(later(60_000, 90_000))
+        );
         // Another boot, with a clock that always starts at the same time.
-        assert!(!BOOT.is(later(0, 10_000)));
+        assert!(!BOOT.is_same_boot(later(0, 10_000)));
         // Too soon to tell.
         let young = Boot { up_ms: 1_000, ..BOOT };
-        assert!(!young.is(later(1_900, 2_000)));
+        assert!(!young.is_same_boot(later(1_900, 2_000)));
         assert_eq!(Boot::parse(&BOOT.show()), Some(BOOT));
         assert_eq!(Boot::parse("half writ"), None);
     }
 
     /// A page cache that writes bypass, as on a file system with its own cache.
     #[derive(Debug, Default)]
-    struct Beside(Mutex<BTreeSet<PathBuf>>);
+    struct BypassedCache(Mutex<BTreeSet<PathBuf>>);
 
-    impl PageCache for Beside {
+    impl PageCache for BypassedCache {
         fn hold(&self, path: &Path) -> io::Result<()> {
             self.0.lock().insert(path.to_owned());
             Ok(())
@@ -230,9 +232,9 @@ mod tests {
 
     /// A page cache that reports every file as cached.
     #[derive(Debug)]
-    struct Boastful;
+    struct AlwaysCached;
 
-    impl PageCache for Boastful {
+    impl PageCache for AlwaysCached {
         fn hold(&self, _path: &Path) -> io::Result<()> {
             Ok(())
         }
@@ -244,42 +246,42 @@ mod tests {
 
     // Promise: failures.md#a-member-that-has-lost-what-it-promised
     #[test]
-    fn a_member_has_all_while_the_machine_runs_on_whatever_cache_its_file_system_has() {
+    fn writes_survive_without_a_reboot_on_any_file_system() {
         let dir = tempfile::tempdir().expect("a directory");
         let later = Boot { up_ms: BOOT.up_ms + 9, ..BOOT };
-        let of = |cache: Arc<dyn PageCache>| Kept { dir: dir.path().to_owned(), cache };
-        let cache = Arc::<Beside>::default();
+        let of = |cache: Arc<dyn PageCache>| RunMarkers { dir: dir.path().to_owned(), cache };
+        let cache = Arc::<BypassedCache>::default();
         let kept = of(cache.clone());
         kept.begin().expect("written");
-        kept.note(BOOT).expect("written");
-        assert!(kept.has_run_on(later));
+        kept.record_boot(BOOT).expect("written");
+        assert!(kept.has_stayed_up(later));
         // A power loss that the machine's clock does not reveal.
         cache.0.lock().clear();
-        assert!(!kept.has_run_on(later));
-        assert!(!of(Arc::new(Boastful)).has_run_on(later), "nobody can tell");
+        assert!(!kept.has_stayed_up(later));
+        assert!(!of(Arc::new(AlwaysCached)).has_stayed_up(later), "nobody can tell");
         assert!(!dir.path().join(UNTOUCHED).exists());
     }
 
     // Promise: failures.md#a-member-that-has-lost-what-it-promised
     #[test]
-    fn a_member_has_all_after_a_stop_in_order_or_while_the_machine_runs_on() {
+    fn writes_survive_a_clean_shutdown_or_a_restart_without_reboot() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (kept, later) = (Kept::new(dir.path()), Boot { up_ms: BOOT.up_ms + 9, ..BOOT });
+        let (kept, later) = (RunMarkers::new(dir.path()), Boot { up_ms: BOOT.up_ms + 9, ..BOOT });
         let (log, _) =
             Log::open(&LogOptions::new(dir.path(), LogKind::FileEverySec)).expect("opens");
-        assert!(!kept.has_all(&log), "nothing is known");
+        assert!(!kept.has_all_writes(&log), "nothing is known");
         kept.end(&log).expect("written");
-        assert!(kept.has_all(&log));
+        assert!(kept.has_all_writes(&log));
         log.save_vote(ShardId::FIRST, b"an older build votes", Box::new(drop));
-        assert!(!kept.has_all(&log), "somebody has run since");
+        assert!(!kept.has_all_writes(&log), "somebody has run since");
         kept.end(&log).expect("written");
         kept.begin().expect("written");
         assert!(!dir.path().join(STOPPED).exists());
 
         fs::write(dir.path().join(RUNNING), BOOT.show()).expect("written");
-        assert!(kept.has_run_on(later));
-        assert!(!kept.has_run_on(Boot { up_ms: 9, ..BOOT }), "the machine was started anew");
-        kept.keep_up();
-        assert!(kept.has_run_on(Boot::now()) || clock::up_ms() < UP_MS);
+        assert!(kept.has_stayed_up(later));
+        assert!(!kept.has_stayed_up(Boot { up_ms: 9, ..BOOT }), "the machine was started anew");
+        kept.refresh();
+        assert!(kept.has_stayed_up(Boot::now()) || clock::uptime_ms() < MIN_UPTIME_MS);
     }
 }

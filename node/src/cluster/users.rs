@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::forward::Ask;
+use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::ShardId;
@@ -16,10 +16,10 @@ use crate::shard::replica::Replica;
 use crate::transport::{BoxFuture, Call, Class, LinkState, PeerStatus, SharedTransport};
 
 /// How long an unresponsive node can delay the command.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Completes once this node has applied the given number of user changes, or has given up.
-pub type UserFollower = Arc<dyn Fn(u64) -> BoxFuture<()> + Send + Sync>;
+pub type UserSync = Arc<dyn Fn(u64) -> BoxFuture<()> + Send + Sync>;
 
 /// Waits until the other members of the `first` shard have applied `changes` user changes. A node
 /// that fails learns them from its log.
@@ -35,15 +35,15 @@ pub async fn announce(transport: &SharedTransport, first: &Replica, changes: u64
             to: peer.node,
             class: Class::Replication,
             shard: ShardId::FIRST,
-            request: Request::Forward(Ask::Users { changes }.into()),
-            deadline: PATIENCE,
+            request: Request::Forward(PeerRequest::Users { changes }.into()),
+            deadline: SYNC_TIMEOUT,
         })
     });
     join_all(calls).await;
 }
 
 /// Handles the request. A node without the callback is not accepting clients yet.
-pub(super) async fn answer(follower: Option<UserFollower>, changes: u64) -> Reply {
+pub(super) async fn answer(follower: Option<UserSync>, changes: u64) -> Reply {
     if let Some(follow) = follower {
         follow(changes).await;
     }

@@ -69,7 +69,8 @@ fn missing_password(
     is_open: bool,
     had_password: bool,
 ) -> Option<String> {
-    if let Some(user) = configured.iter().find(|user| !user.is_nopass() && user.takes(b"")) {
+    if let Some(user) = configured.iter().find(|user| !user.is_nopass() && user.authenticates(b""))
+    {
         return Some(format!("the password of the user '{}' is empty", user.name().escape_ascii()));
     }
     let hint = settings.password_hint.as_ref()?;

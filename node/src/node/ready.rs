@@ -8,7 +8,7 @@ use cairn_store::media::{Dax, Medium};
 
 use crate::ops::clock;
 use crate::ops::config::Durability;
-use crate::shard::recovery::Found;
+use crate::shard::recovery::RecoverySummary;
 
 /// Precedes the console's address in the ready line. `cairn dev` searches for it.
 pub const CONSOLE_AT: &str = "console at ";
@@ -18,7 +18,7 @@ pub(super) fn ready_line(
     addresses: [&[SocketAddr]; 2],
     medium: &str,
     dir: &Path,
-    found: &Found,
+    found: &RecoverySummary,
     started: Instant,
 ) -> String {
     let plain = addresses[0].iter().map(ToString::to_string);

@@ -11,25 +11,25 @@ use cairn_protocol::ids::ShardId;
 use cairn_store::media::{Dax, Medium};
 use tokio::task::JoinSet;
 
-use super::doors::{Doors, Listening};
-use super::means::{affordable_clients, artifacts_bounds, capacity_bytes, no_less_than_before};
+use super::listeners::{BoundPorts, Listeners};
 use super::ready::{console_text, durability_on, medium_text, ready_line};
+use super::resources::{affordable_clients, artifacts_bounds, capacity_bytes, no_less_than_before};
 use super::takeover::{Loader, take_over};
 use super::{Node, NotStarted, password_check};
 use crate::artifacts::Artifacts;
-use crate::artifacts::shelf::Shelf;
-use crate::cluster::shards::{self, Keeper, KeeperThread};
-use crate::cluster::unsynced::Kept;
-use crate::cluster::{Met, Peers, direct_advertise, sentinel_advertise};
+use crate::artifacts::file_store::FileStore;
+use crate::cluster::shards::{self, ShardManager, ShardManagerThread};
+use crate::cluster::unsynced::RunMarkers;
+use crate::cluster::{JoinOutcome, Peers, direct_advertise, sentinel_advertise};
 use crate::ops::config::{Config, DerivedPort, Settings, read_secret_files};
 use crate::ops::lock_file::LockFile;
-use crate::ops::metrics::{Metrics, Shard as Stats};
+use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
 use crate::ops::telemetry::LogControl;
-use crate::ops::{cleanup, clock, entropy};
+use crate::ops::{clock, entropy, systemd_cleanup};
 use crate::raft::runtime::{Alarm, Executor};
 use crate::raft::state_machine::GroupError;
 use crate::routing::Shards;
-use crate::server::acl::initial::Knows;
+use crate::server::acl::initial_sync::UserSyncState;
 use crate::server::acl::records::UserChange;
 use crate::server::acl::user::User;
 use crate::server::acl::{self, Acl};
@@ -40,23 +40,23 @@ use crate::server::net::certificate::Certificate;
 use crate::server::net::unix_socket::UnixSocket;
 use crate::server::rdb::Saves;
 use crate::server::stats::latency::LatencyMonitor;
-use crate::server::stop::{Stop, Why};
+use crate::server::stop::{Stop, StopReason};
 use crate::server::tasks::handshake::{HANDSHAKES_MAX, Handshakes};
-use crate::server::tasks::listener::Dealer;
+use crate::server::tasks::listener::ClientDispatcher;
 use crate::server::tasks::shard_service;
 use crate::server::{Identity, Shared, http};
 use crate::shard::batch::Submission;
 use crate::shard::host::{self, Host};
-use crate::shard::recovery::{self, Found};
+use crate::shard::recovery::{self, RecoverySummary};
 use crate::shard::replica::ReplicaConfig;
-use crate::shard::threads::committer::Pace;
+use crate::shard::threads::checkpointer::CheckpointPolicy;
 use crate::shard::{pool_device, start as replicas};
 
 /// Descriptors the node needs beside those of its clients.
-const OWN_FILES: u64 = 128;
+const RESERVED_FILES: u64 = 128;
 
 /// A handle to the server state, set once that exists.
-type Late = Arc<OnceLock<Weak<Shared>>>;
+type LateShared = Arc<OnceLock<Weak<Shared>>>;
 
 impl Node {
     /// Recovers what lies in `--dir` and binds the listeners. `started` is when `main` began; `load` loads Redis's
@@ -76,27 +76,35 @@ impl Node {
             &settings,
             users_of_file.as_deref().unwrap_or_default(),
         )?;
-        let ground = Ground::take(&mut settings)?;
+        let ground = Resources::acquire(&mut settings)?;
         let metrics = Arc::new(Metrics::new(TABLE.len()));
-        let doors = Doors::take(&mut settings)?;
+        let doors = BoundPorts::bind_configured(&mut settings)?;
         let (direct_port, sentinel_port) = (doors.direct_port(), doors.sentinel_port());
         // Every check that refuses a new directory must come before this, which may give it a pool.
         let takeover = take_over(&mut settings, load)?;
-        let (peers, signals) = match Peers::meet(&settings, ground.capacity_bytes, metrics.shard())?
-        {
-            Met::Alone => (None, takeover.signals),
-            Met::Member(peers, signals) => (Some(peers), signals.or(takeover.signals)),
-            Met::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
-        };
-        let base = Base::lay(&mut settings, &ground, peers.as_ref(), &metrics)?;
-        let late = Late::default();
+        let (peers, signals) =
+            match Peers::join_cluster(&settings, ground.capacity_bytes, metrics.register_thread())?
+            {
+                JoinOutcome::Alone => (None, takeover.signals),
+                JoinOutcome::Member(peers, signals) => (Some(peers), signals.or(takeover.signals)),
+                JoinOutcome::Stopped(signal) => return Err(NotStarted::Stopped(signal)),
+            };
+        let base = Storage::recover(&mut settings, &ground, peers.as_ref(), &metrics)?;
+        let late = LateShared::default();
         let keeper = {
             let direct_at = direct_advertise(&settings, direct_port);
             let is_new = (base.found.created || takeover.has_loaded)
                 && peers.as_ref().is_none_or(Peers::is_founder);
             let found_by =
                 (&settings, [direct_at, sentinel_advertise(&settings, sentinel_port)], is_new);
-            keeper(&base.host, &base.shards, found_by, peers.as_ref(), &late, metrics.shard())
+            build_shard_manager(
+                &base.host,
+                &base.shards,
+                found_by,
+                peers.as_ref(),
+                &late,
+                metrics.register_thread(),
+            )
         };
         let certificate = doors.certificate.clone();
         let listening = doors.listen(&settings)?;
@@ -108,45 +116,51 @@ impl Node {
             peers.as_ref(),
             (started, [direct_port, sentinel_port]),
         );
-        let stats = metrics.shard();
-        let artifacts = base.artifacts(&settings, peers.as_ref(), metrics.shard())?;
+        let stats = metrics.register_thread();
+        let artifacts = base.artifacts(&settings, peers.as_ref(), metrics.register_thread())?;
         let rdb_file = settings.dir.join(&settings.redis_files.dbfilename);
         let saves = Saves::new(
             takeover.record,
             &rdb_file,
             (&base.shards, base.found.keys),
-            metrics.shard(),
+            metrics.register_thread(),
         );
-        let ends =
-            Ends { artifacts, saves, metrics, certificate, log, keeper: Arc::clone(&keeper) };
-        let shared = share(settings, &base, identity, peers.as_ref(), ends);
+        let ends = ServerHandles {
+            artifacts,
+            saves,
+            metrics,
+            certificate,
+            log,
+            keeper: Arc::clone(&keeper),
+        };
+        let shared = build_shared(settings, &base, identity, peers.as_ref(), ends);
         if let Some(peers) = &peers {
             let shared = Arc::downgrade(&shared);
-            peers.report_by(Arc::new(move || http::report(&shared)));
+            peers.set_reporter(Arc::new(move || http::report(&shared)));
         }
         // This is the only place that sets it.
         let _ = late.set(Arc::downgrade(&shared));
-        shard_service::adopt(&shared, shared.first_replica());
-        know_users(&shared, users_of_file)?;
+        shard_service::configure_replica(&shared, shared.first_replica());
+        init_users(&shared, users_of_file)?;
         keeper.watch_artifacts(&shared.artifacts);
-        keeper.begin_known()?;
-        notifications::listen(&shared);
+        keeper.start_existing_replicas()?;
+        notifications::update_interest(&shared);
         let (messenger, taker) = Messenger::start(Arc::clone(&shared))
             .map_err(|error| format!("cannot start the messaging thread: {error}"))?;
         if let Some(peers) = &peers {
-            peers.take_messages_by(taker);
+            peers.set_message_handler(taker);
         }
         let threads = shared.io_threads.start(&shared);
         threads.map_err(|error| format!("cannot start an io thread: {error}"))?;
-        let handshakes = shake_hands(&shared)?;
+        let handshakes = start_handshakes(&shared)?;
         if let Some(peers) = &peers {
-            peers.serve_keeper(&keeper);
+            peers.serve_shard_manager(&keeper);
             peers.serve_artifacts(&shared.artifacts);
         }
-        let keeper_thread = KeeperThread::start(keeper)
+        let keeper_thread = ShardManagerThread::start(keeper)
             .map_err(|error| format!("cannot start the shard management thread: {error}"))?;
         takeover.undo.cancel();
-        let Listening { plain, tls, http, sentinel, addresses: [addresses, _], .. } = listening;
+        let Listeners { plain, tls, http, sentinel, addresses: [addresses, _], .. } = listening;
         Ok(Node {
             shared,
             host: base.host,
@@ -172,42 +186,47 @@ impl Node {
 }
 
 /// The locked data directory and the memory limit.
-struct Ground {
+struct Resources {
     lock: LockFile,
     capacity_bytes: u64,
     /// `--memory` was set explicitly.
     memory_given: bool,
 }
 
-impl Ground {
-    fn take(settings: &mut Settings) -> Result<Ground, String> {
+impl Resources {
+    fn acquire(settings: &mut Settings) -> Result<Resources, String> {
         let dir = settings.dir.clone();
         std::fs::create_dir_all(&dir).map_err(|error| {
             format!("cannot create the directory {}: {error}; choose another --dir", dir.display())
         })?;
         let lock = LockFile::acquire(&dir).map_err(|refusal| refusal.to_string())?;
-        cleanup::threat(&dir).iter().for_each(|threat| tracing::warn!("{threat}"));
+        systemd_cleanup::deletion_warning(&dir)
+            .iter()
+            .for_each(|threat| tracing::warn!("{threat}"));
         if let Some(device) = &settings.pool {
             pool_device::link_device(&dir, device)?;
         }
         let capacity_bytes = capacity_bytes(settings, &dir)?;
         let memory_given = settings.memory.replace(capacity_bytes).is_some();
-        let own_files =
-            if settings.tls.port > 0 { OWN_FILES + HANDSHAKES_MAX as u64 } else { OWN_FILES };
+        let own_files = if settings.tls.port > 0 {
+            RESERVED_FILES + HANDSHAKES_MAX as u64
+        } else {
+            RESERVED_FILES
+        };
         // The Sentinel port takes as many connections as the data ports.
         let files_each = 1 + u64::from(settings.sentinel.port != DerivedPort::Off);
         settings.maxclients = affordable_clients(settings.maxclients, files_each, own_files);
-        Ok(Ground { lock, capacity_bytes, memory_given })
+        Ok(Resources { lock, capacity_bytes, memory_given })
     }
 }
 
 /// The first shard, recovered, and the threads that serve this node's replicas of all shards.
-struct Base {
+struct Storage {
     shards: Shards,
     host: Arc<Host>,
-    found: Found,
+    found: RecoverySummary,
     /// Set on a member that acknowledges entries before syncing them.
-    kept: Option<Kept>,
+    kept: Option<RunMarkers>,
     stop: Arc<Stop>,
     capacity_bytes: u64,
     medium: Medium,
@@ -215,15 +234,15 @@ struct Base {
     log_medium: Medium,
 }
 
-impl Base {
-    fn lay(
+impl Storage {
+    fn recover(
         settings: &mut Settings,
-        ground: &Ground,
+        ground: &Resources,
         peers: Option<&Peers>,
         metrics: &Arc<Metrics>,
-    ) -> Result<Base, String> {
+    ) -> Result<Storage, String> {
         let (dir, durability, member) =
-            (settings.dir.clone(), settings.durability, peers.map(Peers::own));
+            (settings.dir.clone(), settings.durability, peers.map(Peers::local_member));
         let options = recovery::Options {
             dir: &dir,
             shard: ShardId::FIRST,
@@ -241,8 +260,8 @@ impl Base {
             false => no_less_than_before(ground.capacity_bytes, recovery.engine.store()),
         };
         settings.memory = Some(capacity_bytes);
-        let kept = member.filter(|_| recovery.log.is_lazy()).map(|_| Kept::new(&dir));
-        recovery.has_all = kept.as_ref().is_some_and(|kept| kept.has_all(&recovery.log));
+        let kept = member.filter(|_| recovery.log.is_lazy()).map(|_| RunMarkers::new(&dir));
+        recovery.has_all = kept.as_ref().is_some_and(|kept| kept.has_all_writes(&recovery.log));
         let mem = recovery.engine.store().mem_arc();
         let (medium, dax) = (mem.medium(), mem.media().dax());
         let log_medium = recovery.log_medium;
@@ -250,14 +269,16 @@ impl Base {
         let stop = Arc::<Stop>::default();
         let asked = Arc::clone(&stop);
         let on_stop: Arc<dyn Fn(&GroupError) + Send + Sync> =
-            Arc::new(move |error: &GroupError| asked.ask(Why::Failed(error.to_string())));
+            Arc::new(move |error: &GroupError| {
+                asked.request(StopReason::Failed(error.to_string()))
+            });
         let (alarm, told) = (Arc::<Alarm>::default(), Arc::clone(&on_stop));
         let (replica, committer, found) = replicas::start(
             recovery,
             Executor::with_alarm(Arc::clone(&alarm)),
             peers.map_or(ReplicaConfig::Alone, Peers::replica_config),
             capacity_bytes,
-            [metrics.shard(), metrics.shard()],
+            [metrics.register_thread(), metrics.register_thread()],
             Box::new(move |error: &GroupError| told(error)),
         )?;
         if let Some(kept) = &kept {
@@ -268,19 +289,19 @@ impl Base {
             peers.serve(&shards);
         }
         let counted = Arc::clone(metrics);
-        let common = host::Shared {
+        let common = host::HostConfig {
             dir,
             durability,
             capacity_bytes,
-            pace: Pace::new(medium.is_memory(), settings.epoch_ms, settings.epoch_ops),
+            pace: CheckpointPolicy::new(medium.is_memory(), settings.epoch_ms, settings.epoch_ops),
             scrub_rate: settings.scrub_mib << 20,
             log_medium,
             alarm,
-            new_stats: Box::new(move || counted.shard()),
+            new_stats: Box::new(move || counted.register_thread()),
             on_stop,
         };
         let host = Arc::new(Host::start(common, &replica, committer)?);
-        Ok(Base { shards, host, found, kept, stop, capacity_bytes, medium, dax, log_medium })
+        Ok(Storage { shards, host, found, kept, stop, capacity_bytes, medium, dax, log_medium })
     }
 
     fn artifacts(
@@ -290,7 +311,7 @@ impl Base {
         stats: Arc<Stats>,
     ) -> Result<Arc<Artifacts>, String> {
         let bounds = artifacts_bounds(settings, self.log_medium, self.capacity_bytes);
-        let shelf = Shelf::open(&settings.dir, &settings.artifacts_cold, bounds)?;
+        let shelf = FileStore::open(&settings.dir, &settings.artifacts_cold, bounds)?;
         Ok(Artifacts::new(
             shelf,
             settings.scrub_mib << 20,
@@ -300,7 +321,7 @@ impl Base {
         ))
     }
 
-    fn ready_line(&self, settings: &Settings, listening: &Listening, started: Instant) -> String {
+    fn ready_line(&self, settings: &Settings, listening: &Listeners, started: Instant) -> String {
         let medium = medium_text(self.medium, self.dax, self.log_medium);
         let [plain, tls] = &listening.addresses;
         ready_line([plain, tls], &medium, &settings.dir, &self.found, started)
@@ -310,7 +331,7 @@ impl Base {
     fn identity(
         &self,
         settings: &Settings,
-        listening: &Listening,
+        listening: &Listeners,
         peers: Option<&Peers>,
         (started, [direct_port, sentinel_port]): (Instant, [Option<u16>; 2]),
     ) -> Identity {
@@ -337,22 +358,22 @@ impl Base {
 }
 
 /// The server's handles to the other parts of the node.
-struct Ends {
+struct ServerHandles {
     artifacts: Arc<Artifacts>,
     saves: Saves,
     metrics: Arc<Metrics>,
     certificate: Option<Arc<Certificate>>,
     log: LogControl,
-    keeper: Arc<Keeper>,
+    keeper: Arc<ShardManager>,
 }
 
 /// Makes the state that all connections share.
-fn share(
+fn build_shared(
     settings: Settings,
-    base: &Base,
+    base: &Storage,
     identity: Identity,
     peers: Option<&Peers>,
-    ends: Ends,
+    ends: ServerHandles,
 ) -> Arc<Shared> {
     Arc::new(Shared {
         acl: Acl::new(&settings),
@@ -404,29 +425,29 @@ fn users_of_file(settings: &Settings) -> Result<Option<Vec<User>>, String> {
     if settings.join.is_empty() || !recovery::pool_path(&settings.dir, ShardId::FIRST).exists() {
         acl::file::refuse_empty(settings, &users)?;
     }
-    Ok(settings.names_users().then_some(users))
+    Ok(settings.defines_users().then_some(users))
 }
 
 /// Loads the stored users or, on a standalone node, those of its ACL file.
-fn know_users(shared: &Shared, of_file: Option<Vec<User>>) -> Result<(), String> {
-    acl::follow(shared);
-    let (settings, is_alone) = (shared.config.get(), shared.first_replica().is_alone());
+fn init_users(shared: &Shared, of_file: Option<Vec<User>>) -> Result<(), String> {
+    acl::refresh_users(shared);
+    let (settings, is_alone) = (shared.config.get(), shared.first_replica().is_standalone());
     let configured = of_file.as_deref().unwrap_or_default();
     shared.acl.set_configured(configured);
     if is_alone && of_file.is_some() {
-        begin_with(shared, configured.to_vec())?;
+        store_configured_users(shared, configured.to_vec())?;
     }
     password_check::before_serving(&settings, configured, &shared.acl.default_user(&settings))?;
     if is_alone {
         // A standalone node has applied all committed entries.
-        shared.acl.set_knows(Knows::Current);
+        shared.acl.set_sync_state(UserSyncState::Current);
         acl::warn_if_open(shared);
     }
     Ok(())
 }
 
 /// Replaces a standalone node's users with those of its ACL file, before clients are accepted.
-fn begin_with(shared: &Shared, users: Vec<User>) -> Result<(), String> {
+fn store_configured_users(shared: &Shared, users: Vec<User>) -> Result<(), String> {
     let change = acl::replace_users(shared, users);
     if change == UserChange::default() {
         return Ok(());
@@ -441,47 +462,47 @@ fn begin_with(shared: &Shared, users: Vec<User>) -> Result<(), String> {
             spec.name
         ));
     }
-    acl::follow(shared);
+    acl::refresh_users(shared);
     Ok(())
 }
 
 /// Starts the TLS handshake thread, if TLS is enabled.
-fn shake_hands(shared: &Arc<Shared>) -> Result<Option<Handshakes>, String> {
+fn start_handshakes(shared: &Arc<Shared>) -> Result<Option<Handshakes>, String> {
     let Some(certificate) = shared.certificate.clone() else { return Ok(None) };
-    let stats = shared.metrics.shard();
-    let dealer = Dealer::new(Arc::clone(shared), Arc::clone(&stats));
+    let stats = shared.metrics.register_thread();
+    let dealer = ClientDispatcher::new(Arc::clone(shared), Arc::clone(&stats));
     let started = Handshakes::start(dealer, Arc::clone(shared), certificate, stats);
     started.map(Some).map_err(|error| format!("cannot start the TLS thread: {error}"))
 }
 
 /// Builds the shard manager. `direct` and `sentinel` are advertised addresses, `is_new` means that
 /// the node started without data, and `late` is set once clients are served.
-fn keeper(
+fn build_shard_manager(
     host: &Arc<Host>,
     shards: &Shards,
     (settings, [direct, sentinel], is_new): (&Settings, [String; 2], bool),
     peers: Option<&Peers>,
-    late: &Late,
+    late: &LateShared,
     stats: Arc<Stats>,
-) -> Arc<Keeper> {
-    let shared = |late: &Late| {
+) -> Arc<ShardManager> {
+    let shared = |late: &LateShared| {
         let late = Arc::clone(late);
         move || late.get().and_then(Weak::upgrade)
     };
     let (adopting, attending, losing) = (shared(late), shared(late), shared(late));
     let adopt = move |replica: &Arc<_>| {
         if let Some(shared) = adopting() {
-            shard_service::adopt(&shared, replica);
+            shard_service::configure_replica(&shared, replica);
         }
     };
     let attend = move |router: Arc<_>, tasks: &mut JoinSet<()>| {
         if let Some(shared) = attending() {
-            shard_service::attend(&shared, router, tasks);
+            shard_service::spawn_replica_tasks(&shared, router, tasks);
         }
     };
     let lose = move || {
         if let Some(shared) = losing() {
-            shared.tracking.forget_kept(&shared, &shared.config.get());
+            shared.tracking.invalidate_if_cached(&shared, &shared.config.get());
         }
     };
     let own = shards::Settings {
@@ -499,7 +520,7 @@ fn keeper(
         has_password: (!settings.requirepass.is_empty()).into(),
     };
     let configure = peers.map_or_else(|| Box::new(|_| ReplicaConfig::Alone) as _, Peers::configure);
-    let peers = peers.map(|peers| (Arc::clone(peers.transport()), peers.own()));
+    let peers = peers.map(|peers| (Arc::clone(peers.transport()), peers.local_member()));
     let attended = (Box::new(adopt) as _, Box::new(attend) as _, Box::new(lose) as _);
-    Keeper::new(Arc::clone(host), shards.clone(), own, peers, configure, attended, stats)
+    ShardManager::new(Arc::clone(host), shards.clone(), own, peers, configure, attended, stats)
 }

@@ -3,7 +3,7 @@
 //! The data are loaded into a pool in a staging directory, so a start that fails or is killed leaves no pool behind.
 //! Then three steps follow, each durable before the next:
 //!
-//! 1. The [`Record`] is written into the staging directory: the staged pool is complete.
+//! 1. The [`RdbRecord`] is written into the staging directory: the staged pool is complete.
 //! 2. Redis's files are moved aside, the loaded one last. That is the commit point. Until then Redis may run again
 //!    and change them, so the next start discards the staged pool.
 //! 3. Log, pool and record move into the node's directory. The next start completes that if it is interrupted.
@@ -22,7 +22,7 @@ use crate::cluster::identity;
 use crate::ops::config::Settings;
 use crate::ops::lock_file::{LockError, LockFile};
 use crate::ops::redis_files::{
-    Present, RECORD_FILE, Record, Source, is_written_by_cairn, move_aside, writer_of,
+    DetectedFiles, RECORD_FILE, RdbRecord, Source, is_written_by_cairn, move_aside, writer_of,
 };
 use crate::ops::signals::Signals;
 use crate::ops::temp_dir::{self, TempDir};
@@ -42,7 +42,7 @@ pub type Loader = fn(&Settings, &Source, &Path) -> Result<(), String>;
 /// The outcome of looking for Redis's files.
 pub(super) struct Takeover {
     /// The record as the previous process left it.
-    pub(super) record: Option<Record>,
+    pub(super) record: Option<RdbRecord>,
     /// The pool was made from Redis's files during this start.
     pub(super) has_loaded: bool,
     /// The signal handlers, if they were installed for the load.
@@ -105,7 +105,7 @@ pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeove
     let mut undo = Undo::default();
     let is_standalone = settings.join.is_empty() && !identity::is_in(&dir);
     let may_load = is_standalone && settings.redis_files.loads;
-    let present = Present::find(&dir, &settings.redis_files);
+    let present = DetectedFiles::find(&dir, &settings.redis_files);
     if may_load
         && !has_pool(&dir)
         && let Some(source) = present.choose(settings.redis_files.appendonly)?
@@ -114,7 +114,8 @@ pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeove
         (has_loaded, signals) = (true, Some(heard));
         (undo.dir, undo.originals) = (dir.clone(), originals);
     }
-    let (present, record) = (Present::find(&dir, &settings.redis_files), Record::read(&dir)?);
+    let (present, record) =
+        (DetectedFiles::find(&dir, &settings.redis_files), RdbRecord::read(&dir)?);
     if let Some(record) = record {
         if may_load && has_pool(&dir) {
             check_pool_is_newest(&dir, &present, record)?;
@@ -142,14 +143,16 @@ fn recover_staging(settings: &Settings) -> Result<bool, String> {
         return Ok(false);
     }
     let start = clock::now();
-    while let Err(refusal @ LockError::Held { .. }) = LockFile::acquire_to_look(&staging) {
+    while let Err(refusal @ LockError::Held { .. }) = LockFile::acquire_read_only(&staging) {
         if start.elapsed() > LOADER_EXIT_TIMEOUT {
             return Err(refusal.to_string());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
     let is_committed = match staging.join(LOG_DIR).exists() {
-        true => !has_pool(dir) && Present::find(dir, &settings.redis_files).paths().count() == 0,
+        true => {
+            !has_pool(dir) && DetectedFiles::find(dir, &settings.redis_files).paths().count() == 0
+        }
         false => dir.join(LOG_DIR).exists(),
     };
     if is_committed && staging.join(RECORD_FILE).exists() {
@@ -165,7 +168,7 @@ fn recover_staging(settings: &Settings) -> Result<bool, String> {
 /// Returns the signal handlers and the new paths of Redis's files.
 fn load_and_commit(
     settings: &Settings,
-    present: &Present,
+    present: &DetectedFiles,
     source: Source,
     load: Loader,
 ) -> Result<(Signals, Vec<PathBuf>), String> {
@@ -189,7 +192,7 @@ fn load_and_commit(
     tracing::info!("loading {name}; clients are accepted afterwards");
     let mut paths: Vec<&Path> = present.paths().collect();
     paths.sort_by_key(|path| *path == source.path);
-    let record = Record { had_aof: source.is_aof, ..Record::default() };
+    let record = RdbRecord { had_aof: source.is_aof, ..RdbRecord::default() };
     let staging = TempDir::create(dir.join(STAGING_DIR))?;
     let (own_settings, own_dir) = (settings.clone(), staging.path().to_owned());
     let signals = unless_signalled(move || load(&own_settings, &source, &own_dir));
@@ -214,14 +217,14 @@ fn unless_signalled(
 ) -> Result<Signals, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| format!("cannot start a runtime: {error}"))?.block_on(async {
-        let mut signals = Signals::hear()?;
+        let mut signals = Signals::install()?;
         let (sender, outcome) = tokio::sync::oneshot::channel();
         let thread = crate::ops::threads::named("cairn-load");
         let started = thread.spawn(move || sender.send(work()));
         started.map_err(|error| format!("cannot start a thread: {error}"))?;
         tokio::select! {
             outcome = outcome => outcome.map_err(|_| "loading has panicked".to_owned())??,
-            name = signals.asked() => return Err(format!("{name} interrupted it")),
+            name = signals.recv() => return Err(format!("{name} interrupted it")),
         }
         Ok(signals)
     })
@@ -262,8 +265,12 @@ fn install(staging: &Path, dir: &Path) -> Result<(), String> {
 }
 
 /// Rejects a pool that may be stale: Redis has run here since, or a backup was copied in.
-fn check_pool_is_newest(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
-    let unknown = present.rdb.as_deref().filter(|rdb| !record.knows(rdb, dir));
+fn check_pool_is_newest(
+    dir: &Path,
+    present: &DetectedFiles,
+    record: RdbRecord,
+) -> Result<(), String> {
+    let unknown = present.rdb.as_deref().filter(|rdb| !record.is_own_file(rdb, dir));
     let Some(path) = present.foreign().next().or(unknown) else { return Ok(()) };
     let caution = match record.is_current {
         true => "",
@@ -282,7 +289,7 @@ fn check_pool_is_newest(dir: &Path, present: &Present, record: Record) -> Result
 
 /// Invalidates the files that a clean shutdown left for Redis, since they are about to become
 /// stale.
-fn resume(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
+fn resume(dir: &Path, present: &DetectedFiles, record: RdbRecord) -> Result<(), String> {
     if let Some(aof) = present.aof_file.as_ref().filter(|aof| is_written_by_cairn(aof)) {
         fs::remove_file(aof)
             .map_err(|error| format!("cannot remove {}: {error}", aof.display()))?;
@@ -293,7 +300,7 @@ fn resume(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
         tracing::warn!("{} is not loaded, and is now in {}", rdb.display(), kept.display());
     }
     match record.is_current {
-        true => Record { is_current: false, ..record }.write(dir),
+        true => RdbRecord { is_current: false, ..record }.write(dir),
         false => Ok(()),
     }
 }
@@ -301,7 +308,7 @@ fn resume(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
 /// Names the files whose data the operator may expect to find, and the directives that have no effect.
 fn warn_of_unused(settings: &Settings, has_record: bool) {
     let (dir, files) = (&settings.dir, &settings.redis_files);
-    let present = Present::find(dir, files);
+    let present = DetectedFiles::find(dir, files);
     let is_unused = |path: &&Path| !has_record || !is_written_by_cairn(path);
     let mut unused: Vec<PathBuf> = present.paths().filter(is_unused).map(Path::to_owned).collect();
     if !has_pool(dir) {

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_has_the_lowest_limit_of_all_that_it_is_in() {
+    fn a_service_has_the_lowest_limit_of_its_ancestors() {
         let own = (CGROUP, "0::/app.slice/cairn.service\n");
         let mounts = (MOUNTS, V2_HOST);
         let service = "/sys/fs/cgroup/app.slice/cairn.service/memory.max";
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_versions_beside_each_other_the_one_that_counts_memory_has_the_limit() {
+    fn hybrid_hierarchy_uses_the_memory_controllers_limit() {
         let mounts = "\
 33 24 0:29 / /sys/fs/cgroup/unified rw,nosuid shared:10 - cgroup2 cgroup2 rw,nsdelegate
 42 24 0:38 / /my\\040groups/memory rw,nosuid shared:19 - cgroup cgroup rw,memory\n";

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use super::steady::Steady;
+use super::steady_clock::SteadyClock;
 
 /// Wall-clock milliseconds since the Unix epoch; 0 if the clock is before 1970.
 pub fn wall_ms() -> u64 {
@@ -23,21 +23,21 @@ pub fn now() -> Instant {
 /// Nanoseconds since boot, including suspend time and, where the TSC reveals them, VM pauses. Used
 /// for leases and election timers, which must not stall while other machines' clocks advance.
 pub fn boot_nanos() -> u64 {
-    static STEADY: Steady = Steady::new();
-    match *HAS_COUNTER {
+    static STEADY: SteadyClock = SteadyClock::new();
+    match *HAS_STABLE_TSC {
         true => STEADY.now(machine_nanos, || cairn_store::ticks().unwrap_or_default()),
         false => machine_nanos(),
     }
 }
 
 /// Milliseconds since boot, without the TSC correction.
-pub fn up_ms() -> u64 {
+pub fn uptime_ms() -> u64 {
     machine_nanos() / 1_000_000
 }
 
 /// Whether the kernel offers the TSC as a clock source, meaning it has a constant rate and is
 /// synchronized across cores.
-static HAS_COUNTER: LazyLock<bool> = LazyLock::new(|| {
+static HAS_STABLE_TSC: LazyLock<bool> = LazyLock::new(|| {
     const TRUSTED: &str = "/sys/devices/system/clocksource/clocksource0/available_clocksource";
     let trusted = std::fs::read_to_string(TRUSTED).unwrap_or_default();
     cairn_store::ticks().is_some() && trusted.split_ascii_whitespace().any(|name| name == "tsc")
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machines_clock_goes_on_evenly() {
+    fn boot_clock_is_monotonic_and_does_not_drift() {
         let (start, steady) = (machine_nanos(), boot_nanos());
         let mut last = steady;
         while machine_nanos() - start < 150_000_000 {
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_clocks_agree_and_stand_after_2020() {
+    fn wall_clocks_agree_and_are_after_2020() {
         let (ms, us) = (wall_ms(), wall_us());
         assert!(ms > 1_577_836_800_000, "the machine's clock stands at {ms} ms");
         assert!((us / 1000).abs_diff(ms) < 10_000);

@@ -26,7 +26,7 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
 /// An I/O operation fails.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
-    let path = &behind_links(path);
+    let path = &resolve_symlinks(path);
     let beside = path.with_added_extension(format!("{:016x}", super::entropy::random_u64()));
     let swap = || {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&beside)?;
@@ -58,7 +58,7 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Resolves symlinks. The target need not exist.
-fn behind_links(path: &Path) -> PathBuf {
+fn resolve_symlinks(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| match fs::read_link(path) {
         Ok(to) => path.parent().unwrap_or(path).join(to),
         Err(_) => path.to_owned(),

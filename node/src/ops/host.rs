@@ -23,7 +23,7 @@ pub fn memory_bytes() -> Option<u64> {
 
 /// The capacity and free space of a file system.
 #[derive(Clone, Copy, Debug)]
-pub struct Room {
+pub struct DiskSpace {
     /// Bytes available to an unprivileged user.
     pub free_bytes: u64,
     /// Total capacity.
@@ -31,19 +31,19 @@ pub struct Room {
 }
 
 /// Returns the capacity and free space of the file system that holds `path`.
-pub fn room(path: &Path) -> io::Result<Room> {
+pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
     let stat = uninterrupted(|| Ok(rustix::fs::statvfs(path)?))?;
     let bytes = |blocks: u64| match stat.f_blocks {
         // Some in-memory file systems report zeros when they are unbounded.
         0 => u64::MAX,
         _ => blocks.saturating_mul(stat.f_frsize),
     };
-    Ok(Room { free_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) })
+    Ok(DiskSpace { free_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) })
 }
 
 /// Free bytes for an ordinary user on the file system that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    room(path).map(|room| room.free_bytes)
+    disk_space(path).map(|room| room.free_bytes)
 }
 
 /// Resident bytes of this process, 0 if unknown.
@@ -64,7 +64,7 @@ pub fn cpu_seconds() -> (f64, f64) {
 }
 
 /// Returns the calling thread's directory under `/proc`.
-pub fn this_thread() -> PathBuf {
+pub fn thread_proc_dir() -> PathBuf {
     let link = fs::read_link("/proc/thread-self").unwrap_or_default();
     Path::new("/proc").join(link)
 }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_tells_what_waits_for_a_peer() {
+    fn reports_the_send_queue_of_a_connection() {
         for ip in ["127.0.0.1", "::1"] {
             let Ok(listener) = TcpListener::bind((ip, 0)) else { continue };
             let peer =
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_answers() {
+    fn host_information_is_available() {
         assert!(resident_bytes() > 0);
         assert!(free_bytes(Path::new("/")).is_ok());
         assert!(free_bytes(Path::new("/no/such/folder")).is_err());

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use cairn_store::media::try_lock;
 
 /// How long to wait for a killed process to exit.
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The lock's file name inside `--dir`.
 pub const LOCK_FILE: &str = "cairn.lock";
@@ -83,7 +83,7 @@ impl LockFile {
                 // A script may kill and restart a node immediately, but the kernel releases the
                 // lock only after tearing down the process.
                 Err(TryLockError::WouldBlock)
-                    if is_ending(&holder(&path)) && start.elapsed() < ENDS_WITHIN =>
+                    if is_terminating(&holder(&path)) && start.elapsed() < EXIT_TIMEOUT =>
                 {
                     std::thread::sleep(Duration::from_millis(5));
                 }
@@ -100,7 +100,7 @@ impl LockFile {
     ///
     /// # Errors
     /// [`LockError::Held`] while a node runs there.
-    pub fn acquire_to_look(dir: &Path) -> Result<Option<LockFile>, LockError> {
+    pub fn acquire_read_only(dir: &Path) -> Result<Option<LockFile>, LockError> {
         let path = dir.join(LOCK_FILE);
         let file = match File::open(&path) {
             Ok(file) => file,
@@ -125,7 +125,7 @@ impl LockFile {
 }
 
 /// Whether a process is exiting or has SIGKILL pending.
-fn is_ending(pid: &str) -> bool {
+fn is_terminating(pid: &str) -> bool {
     const EXITING: u64 = 0x4;
     const KILLED: u64 = 1 << 8;
     let read = |name| std::fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_holder_is_refused_and_told_the_first_ones_pid() {
+    fn a_second_lock_fails_with_the_holders_pid() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let first = LockFile::acquire(dir.path()).expect("the directory is free");
         let refusal = LockFile::acquire(dir.path()).expect_err("the directory is held");
@@ -190,7 +190,7 @@ mod tests {
 
     /// For example, a host directory mounted into a container.
     #[test]
-    fn a_directory_of_another_user_is_told_with_both_users() {
+    fn ownership_error_names_both_users() {
         let source = io::Error::from(io::ErrorKind::PermissionDenied);
         // Without root privileges, use a directory that root owns.
         let (path, other) = match own_user() {

@@ -1,4 +1,4 @@
-//! Counters, each declared once. Each thread writes only its own [`Shard`], which avoids cache line
+//! Counters, each declared once. Each thread writes only its own [`ThreadMetrics`], which avoids cache line
 //! contention; readers sum over all threads.
 //!
 //! Command latency is measured per run, not per command (two clock reads cost more than a small
@@ -153,7 +153,7 @@ pub fn command_bucket_end(bucket: usize) -> Option<u64> {
 
 /// Which lock was held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
+pub enum LockKind {
     /// The shard's read lock, by a run of reads.
     Read,
     /// The shard's write lock, by a slice of an entry being applied.
@@ -172,7 +172,7 @@ struct PerCommand {
 
 /// One thread's metrics. Only that thread may update them.
 #[derive(Debug)]
-pub struct Shard {
+pub struct ThreadMetrics {
     counters: Counters,
     commands: Box<[PerCommand]>,
     read_holds: Histogram,
@@ -185,9 +185,9 @@ fn bump(cell: &AtomicU64, by: u64) {
     cell.store(cell.load(Ordering::Relaxed).wrapping_add(by), Ordering::Relaxed);
 }
 
-impl Shard {
-    fn new(commands: usize) -> Shard {
-        Shard {
+impl ThreadMetrics {
+    fn new(commands: usize) -> ThreadMetrics {
+        ThreadMetrics {
             counters: Counters::default(),
             commands: (0..commands).map(|_| PerCommand::default()).collect(),
             read_holds: Histogram::default(),
@@ -238,16 +238,16 @@ impl Shard {
     }
 
     /// Records how long the shard's lock was held.
-    pub fn hold(&self, which: Hold, nanos: u64) {
+    pub fn record_lock_hold(&self, which: LockKind, nanos: u64) {
         match which {
-            Hold::Read => self.read_holds.record(nanos),
-            Hold::Write => self.write_holds.record(nanos),
+            LockKind::Read => self.read_holds.record(nanos),
+            LockKind::Write => self.write_holds.record(nanos),
         }
     }
 
     /// Records how long a client's batch waited for its shard: for the log, for the other nodes, and to
     /// be executed.
-    pub fn wait(&self, nanos: u64) {
+    pub fn record_wait(&self, nanos: u64) {
         self.waits.record(nanos);
     }
 }
@@ -331,7 +331,7 @@ impl Totals {
 
 /// A subset of the totals since startup that is cheap enough to poll often.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pulse {
+pub struct ActivityTotals {
     /// Commands executed.
     pub commands: u64,
     /// Latency histogram of inline read runs, in power-of-two nanosecond buckets.
@@ -340,9 +340,9 @@ pub struct Pulse {
     pub waits: [u64; HISTOGRAM_BUCKETS],
 }
 
-impl Default for Pulse {
-    fn default() -> Pulse {
-        Pulse { commands: 0, reads: [0; HISTOGRAM_BUCKETS], waits: [0; HISTOGRAM_BUCKETS] }
+impl Default for ActivityTotals {
+    fn default() -> ActivityTotals {
+        ActivityTotals { commands: 0, reads: [0; HISTOGRAM_BUCKETS], waits: [0; HISTOGRAM_BUCKETS] }
     }
 }
 
@@ -376,7 +376,7 @@ pub struct Instantaneous {
 #[derive(Debug)]
 pub struct Metrics {
     commands: usize,
-    shards: Mutex<Vec<Arc<Shard>>>,
+    shards: Mutex<Vec<Arc<ThreadMetrics>>>,
     errors: Mutex<BTreeMap<String, u64>>,
     /// Totals at the last `CONFIG RESETSTAT`. Cells have a single writer, so they are never zeroed;
     /// this baseline is subtracted instead.
@@ -397,8 +397,8 @@ impl Metrics {
     }
 
     /// Registers and returns a new set of metrics for the calling thread.
-    pub fn shard(&self) -> Arc<Shard> {
-        let shard = Arc::new(Shard::new(self.commands));
+    pub fn register_thread(&self) -> Arc<ThreadMetrics> {
+        let shard = Arc::new(ThreadMetrics::new(self.commands));
         self.shards.lock().push(Arc::clone(&shard));
         shard
     }
@@ -447,8 +447,8 @@ impl Metrics {
     }
 
     /// Returns the command count and latency histograms since startup.
-    pub fn pulse(&self) -> Pulse {
-        let mut pulse = Pulse::default();
+    pub fn activity_totals(&self) -> ActivityTotals {
+        let mut pulse = ActivityTotals::default();
         let add = |buckets: &mut [u64; HISTOGRAM_BUCKETS], histogram: &Histogram| {
             let cells = histogram.buckets.iter().map(|cell| cell.load(Ordering::Relaxed));
             buckets.iter_mut().zip(cells).for_each(|(total, count)| *total += count);
@@ -513,13 +513,13 @@ impl Metrics {
             errors: self.errors.lock().clone(),
         };
         for shard in self.shards.lock().iter() {
-            add_shard(&mut totals, shard);
+            add_thread_metrics(&mut totals, shard);
         }
         totals
     }
 }
 
-fn add_shard(totals: &mut Totals, shard: &Shard) {
+fn add_thread_metrics(totals: &mut Totals, shard: &ThreadMetrics) {
     let read = |cell: &AtomicU64| cell.load(Ordering::Relaxed);
     for counter in Counter::ALL {
         totals.counters[*counter as usize] += read(shard.counters.cell(*counter));
@@ -556,9 +556,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_add_up_and_a_reset_starts_again() {
+    fn threads_are_summed_and_reset_clears_the_totals() {
         let metrics = Metrics::new(3);
-        let (a, b) = (metrics.shard(), metrics.shard());
+        let (a, b) = (metrics.register_thread(), metrics.register_thread());
         a.count(Counter::keyspace_hits, 2);
         b.count(Counter::keyspace_hits, 3);
         a.command(1, 500);
@@ -581,7 +581,7 @@ mod tests {
     #[test]
     fn calls_fall_into_buckets_by_four() {
         let metrics = Metrics::new(1);
-        let shard = metrics.shard();
+        let shard = metrics.register_thread();
         let mut ends = Vec::new();
         for bucket in 0..COMMAND_BUCKETS {
             let end = command_bucket_end(bucket);
@@ -601,7 +601,7 @@ mod tests {
     #[test]
     fn quantiles_lie_in_their_bucket() {
         let metrics = Metrics::new(1);
-        let shard = metrics.shard();
+        let shard = metrics.register_thread();
         assert_eq!(metrics.totals().commands[0].quantile_us(0.5), 0.0);
         (0..100).for_each(|_| shard.command(0, 5_000));
         let half = metrics.totals().commands[0].quantile_us(0.5);
@@ -614,7 +614,7 @@ mod tests {
     #[test]
     fn a_row_that_does_not_exist_is_not_counted() {
         let metrics = Metrics::new(1);
-        metrics.shard().command(1, 1);
+        metrics.register_thread().command(1, 1);
         assert_eq!(metrics.totals().commands, [CommandTotals::default()]);
     }
 
@@ -630,16 +630,16 @@ mod tests {
     #[test]
     fn holds_fall_into_powers_of_two() {
         let metrics = Metrics::new(0);
-        let shard = metrics.shard();
-        (0..99).for_each(|_| shard.hold(Hold::Read, 900));
-        shard.hold(Hold::Read, 70_000);
-        shard.hold(Hold::Read, u64::MAX);
+        let shard = metrics.register_thread();
+        (0..99).for_each(|_| shard.record_lock_hold(LockKind::Read, 900));
+        shard.record_lock_hold(LockKind::Read, 70_000);
+        shard.record_lock_hold(LockKind::Read, u64::MAX);
         let holds = metrics.totals().read_holds;
         assert_eq!(Totals::hold_quantile(&holds, 500), 1024);
         assert_eq!(Totals::hold_quantile(&holds, 990), 131_072);
         assert_eq!(metrics.totals().read_hold_max, u64::MAX);
         metrics.reset();
-        shard.hold(Hold::Read, 5);
+        shard.record_lock_hold(LockKind::Read, 5);
         assert_eq!(metrics.totals().read_hold_max, 5);
         assert_eq!(Totals::hold_quantile(&metrics.totals().write_holds, 990), 0);
     }
@@ -647,7 +647,7 @@ mod tests {
     #[test]
     fn rates_are_means_of_samples() {
         let metrics = Metrics::new(0);
-        let shard = metrics.shard();
+        let shard = metrics.register_thread();
         metrics.sample(0);
         for _ in 0..SAMPLES {
             shard.count(Counter::total_commands_processed, 50);
@@ -657,7 +657,7 @@ mod tests {
     }
 
     #[test]
-    fn every_counter_says_what_it_counts() {
+    fn every_counter_has_a_description() {
         for counter in Counter::ALL {
             assert!(counter.doc().ends_with('.'), "{}", counter.name());
         }

@@ -4,10 +4,9 @@
 //! only [`entropy`] draws randomness.
 
 pub mod cgroup;
-pub mod cleanup;
 pub mod clock;
 pub mod config;
-pub mod counted;
+pub mod count_guard;
 pub mod durable;
 pub mod entropy;
 pub mod host;
@@ -17,7 +16,8 @@ pub mod output;
 pub mod ownership;
 pub mod redis_files;
 pub mod signals;
-pub mod steady;
+pub mod steady_clock;
+pub mod systemd_cleanup;
 pub mod telemetry;
 pub mod temp_dir;
 pub mod text;

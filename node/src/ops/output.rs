@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-const WAITING_MAX: usize = 1 << 20;
+const MAX_BUFFERED_BYTES: usize = 1 << 20;
 /// Delay before retrying a write to a full non-blocking pipe.
-const TRY_AGAIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long to wait for the reader at process exit.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A buffered output stream that never blocks its callers.
 #[derive(Clone, Debug)]
@@ -20,12 +20,12 @@ pub struct Output(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<OutputBuffer>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct OutputBuffer {
     text: Vec<u8>,
     /// Lines dropped and not yet reported.
     lost: u64,
@@ -56,9 +56,9 @@ impl Output {
     }
 
     /// Queues `text`, which must be whole lines, without blocking.
-    pub fn say(&self, text: &[u8]) {
+    pub fn enqueue(&self, text: &[u8]) {
         let mut waiting = self.0.waiting.lock();
-        if waiting.text.len() + text.len() > WAITING_MAX {
+        if waiting.text.len() + text.len() > MAX_BUFFERED_BYTES {
             waiting.lost += lines(text);
             return;
         }
@@ -72,14 +72,14 @@ impl Output {
         self.0.changed.wait_while_for(
             &mut waiting,
             |waiting| waiting.writing || !waiting.text.is_empty(),
-            LAST_WORDS,
+            EXIT_FLUSH_TIMEOUT,
         );
     }
 }
 
 impl Write for &Output {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.say(text);
+        self.enqueue(text);
         Ok(text.len())
     }
 
@@ -101,7 +101,8 @@ impl Shared {
             waiting.writing = true;
             drop(waiting);
             if lost > 0 {
-                let note = format!("({lost} lines were lost here: the output was not being read)\n");
+                let note =
+                    format!("({lost} lines were lost here: the output was not being read)\n");
                 if write_some(&mut writer, note.as_bytes()) == note.len() {
                     lost = 0;
                 }
@@ -129,7 +130,7 @@ fn write_some(writer: &mut impl Write, text: &[u8]) -> usize {
             Ok(0) => break,
             Ok(taken) => written += taken,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(TRY_AGAIN),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(RETRY_DELAY),
             Err(_) => break,
         }
     }
@@ -172,13 +173,13 @@ mod tests {
             let (taken, failing) = (Arc::<Mutex<Vec<u8>>>::default(), Arc::new(Mutex::new(None)));
             let sink = Sink { taken: Arc::clone(&taken), failing: Arc::clone(&failing) };
             let output = Output::to("test", sink);
-            output.say(b"the first line\n");
+            output.enqueue(b"the first line\n");
             output.finish();
             *failing.lock() = Some(kind);
-            output.say(b"a second\nand a third\n");
+            output.enqueue(b"a second\nand a third\n");
             output.finish();
             *failing.lock() = None;
-            output.say(b"the last line\n");
+            output.enqueue(b"the last line\n");
             output.finish();
             let taken = String::from_utf8(taken.lock().clone()).expect("text");
             let note = "(2 lines were lost here: the output was not being read)";
@@ -188,32 +189,36 @@ mod tests {
 
     // Promise: failures.md#slow-disks-commands-and-networks
     #[test]
-    fn a_reader_that_does_not_read_holds_nobody_up() {
+    fn a_stalled_reader_does_not_block_writers() {
         let (reader, writer) = UnixStream::pair().expect("a pair");
         let output = Output::to("test", writer);
         let line = [b"x".repeat(99), b"\n".to_vec()].concat();
         let start = std::time::Instant::now();
         // Overfill the socket buffer so that the writer thread blocks.
-        output.say(&[b'x'; WAITING_MAX]);
+        output.enqueue(&[b'x'; MAX_BUFFERED_BYTES]);
         while !output.0.waiting.lock().writing {
             std::thread::yield_now();
         }
-        (0..50_000).for_each(|_| output.say(&line));
+        (0..50_000).for_each(|_| output.enqueue(&line));
         output.finish();
         assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
         let waiting = output.0.waiting.lock();
-        assert!(waiting.text.len() <= WAITING_MAX && waiting.lost > 10_000, "{}", waiting.lost);
+        assert!(
+            waiting.text.len() <= MAX_BUFFERED_BYTES && waiting.lost > 10_000,
+            "{}",
+            waiting.lost
+        );
         drop((waiting, reader));
     }
 
     #[test]
-    fn a_pipe_that_does_not_wait_is_tried_again() {
+    fn a_non_blocking_pipe_is_retried() {
         let (taken, failing) =
             (Arc::<Mutex<Vec<u8>>>::default(), Arc::new(Mutex::new(Some(ErrorKind::WouldBlock))));
         let sink = Sink { taken: Arc::clone(&taken), failing: Arc::clone(&failing) };
         let output = Output::to("test", sink);
-        output.say(b"patience\n");
-        std::thread::sleep(2 * TRY_AGAIN);
+        output.enqueue(b"patience\n");
+        std::thread::sleep(2 * RETRY_DELAY);
         *failing.lock() = None;
         output.finish();
         assert_eq!(*taken.lock(), b"patience\n");

@@ -30,11 +30,11 @@ impl Owner {
     ///
     /// # Errors
     /// An I/O operation fails.
-    pub fn take(self, dir: &Path) -> io::Result<()> {
+    pub fn chown_recursive(self, dir: &Path) -> io::Result<()> {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             match entry.file_type()?.is_dir() {
-                true => self.take(&entry.path())?,
+                true => self.chown_recursive(&entry.path())?,
                 false => lchown(entry.path(), Some(self.user), Some(self.group))?,
             }
         }
@@ -43,7 +43,7 @@ impl Owner {
 }
 
 /// Whether this process runs as root.
-pub fn is_root_here() -> bool {
+pub fn is_running_as_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_there_yet_is_to_belong_to_whoever_has_the_place() {
+    fn a_missing_path_has_its_nearest_ancestors_owner() {
         let dir = tempfile::tempdir().expect("a directory");
         let owner = Owner::of(dir.path()).expect("it is there");
         assert_eq!(Owner::of(&dir.path().join("new/deep")), Some(owner));

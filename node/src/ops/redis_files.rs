@@ -14,8 +14,8 @@ use super::config::RedisFiles;
 use super::durable;
 
 /// The subdirectory that keeps the files which Redis wrote.
-const ORIGINALS: &str = "redis-original";
-/// The name of the [`Record`].
+const ORIGINALS_DIR: &str = "redis-original";
+/// The name of the [`RdbRecord`].
 pub const RECORD_FILE: &str = "redis-files.json";
 /// The auxiliary field by which Cairn marks the RDB files that it writes.
 pub const CAIRN_FIELD: &str = "cairn-ver";
@@ -64,7 +64,7 @@ pub fn save_time(path: &Path) -> Option<u64> {
 
 /// The files of a directory that have the names which Redis would use.
 #[derive(Debug)]
-pub struct Present {
+pub struct DetectedFiles {
     /// The RDB file.
     pub rdb: Option<PathBuf>,
     /// The directory of a multi-part AOF.
@@ -82,15 +82,15 @@ pub struct Source {
     pub is_aof: bool,
 }
 
-impl Present {
+impl DetectedFiles {
     /// Finds the files in `dir`. An inaccessible file counts as present, so that loading it fails.
-    pub fn find(dir: &Path, names: &RedisFiles) -> Present {
+    pub fn find(dir: &Path, names: &RedisFiles) -> DetectedFiles {
         let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
         let existing = |name: &str| {
             Some(dir.join(name)).filter(|path| !path.symlink_metadata().is_err_and(is_missing))
         };
         let has_parts = |dir: &PathBuf| has_file(dir, &[MANIFEST_SUFFIX, ".aof", ".rdb"]);
-        Present {
+        DetectedFiles {
             rdb: existing(&names.dbfilename),
             aof_dir: existing(&names.appenddirname).filter(has_parts),
             aof_file: existing(&names.appendfilename),
@@ -129,7 +129,7 @@ impl Present {
             }
             (Some(rdb), None, _) | (Some(rdb), _, Some(false)) => (rdb, false),
             (Some(rdb), Some(aof), None) if !is_newer(aof, rdb) => (rdb, false),
-            (Some(rdb), Some(aof), None) if has_lost_its_time(rdb) => {
+            (Some(rdb), Some(aof), None) if is_copy_without_mtime(rdb) => {
                 return Err(format!(
                     "{} and {} were copied without their timestamps, so either may be stale: \
                      start with `--appendonly yes` for the first or `--appendonly no` for the \
@@ -170,7 +170,7 @@ fn is_newer(aof: &Path, rdb: &Path) -> bool {
 
 /// Whether an RDB file was copied without preserving its mtime. Redis creates the file before it
 /// records the save time.
-fn has_lost_its_time(rdb: &Path) -> bool {
+fn is_copy_without_mtime(rdb: &Path) -> bool {
     let look = || {
         let metadata = fs::metadata(rdb).ok()?;
         let (created, modified) = (metadata.created().ok()?, metadata.modified().ok()?);
@@ -202,12 +202,12 @@ pub fn writer_of(path: &Path) -> Option<u32> {
 /// A file cannot be moved.
 pub fn move_aside(dir: &Path, paths: &[&Path]) -> Result<PathBuf, String> {
     let place = |kept: &Path, path: &Path| kept.join(path.file_name().unwrap_or_default());
-    let mut kept = dir.join(ORIGINALS);
+    let mut kept = dir.join(ORIGINALS_DIR);
     for number in 2.. {
         if paths.iter().all(|path| place(&kept, path).symlink_metadata().is_err()) {
             break;
         }
-        kept = dir.join(format!("{ORIGINALS}-{number}"));
+        kept = dir.join(format!("{ORIGINALS_DIR}-{number}"));
     }
     for path in paths {
         let moved =
@@ -260,7 +260,7 @@ impl FileId {
 /// The state of a node that has loaded Redis's files or written an RDB file. From then on it keeps that file
 /// up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Record {
+pub struct RdbRecord {
     /// The data came from an AOF, so a Redis that takes over will look for one.
     pub had_aof: bool,
     /// The [`save_time`] of the last file that the node wrote; 0 before the first.
@@ -273,10 +273,10 @@ pub struct Record {
     pub next: Option<FileId>,
 }
 
-impl Record {
+impl RdbRecord {
     /// Whether the RDB file of `dir` is the one that the node left there. A copy that was put back is not, unless it
     /// has the node's data anyway.
-    pub fn knows(&self, rdb: &Path, dir: &Path) -> bool {
+    pub fn is_own_file(&self, rdb: &Path, dir: &Path) -> bool {
         let Some(found) = FileId::of(rdb, dir) else { return false };
         [self.saved, self.next].into_iter().flatten().any(|known| {
             known.content == found.content
@@ -288,7 +288,7 @@ impl Record {
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn read(dir: &Path) -> Result<Option<Record>, String> {
+    pub fn read(dir: &Path) -> Result<Option<RdbRecord>, String> {
         let path = dir.join(RECORD_FILE);
         let text = match fs::read(&path) {
             Ok(text) => text,
@@ -297,7 +297,7 @@ impl Record {
         };
         let parse = || {
             let fields: Value = serde_json::from_slice(&text).ok()?;
-            Some(Record {
+            Some(RdbRecord {
                 had_aof: fields["had_aof"].as_bool()?,
                 saved_at: fields["saved_at"].as_u64()?,
                 is_current: fields["is_current"].as_bool()?,
@@ -365,7 +365,7 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().expect("a directory");
             files.iter().for_each(|(name, seconds)| write(&dir.path().join(name), *seconds));
-            let chosen = Present::find(dir.path(), &RedisFiles::default()).choose(appendonly);
+            let chosen = DetectedFiles::find(dir.path(), &RedisFiles::default()).choose(appendonly);
             let chosen = chosen.ok().map(|source| source.expect("there is one").path);
             assert_eq!(
                 chosen,

@@ -11,7 +11,7 @@ pub struct Signals {
     hangup: Option<Signal>,
 }
 
-fn hear(kind: SignalKind) -> Result<Signal, String> {
+fn install(kind: SignalKind) -> Result<Signal, String> {
     signal(kind).map_err(|error| format!("cannot install signal handlers: {error}"))
 }
 
@@ -21,27 +21,27 @@ impl Signals {
     ///
     /// # Errors
     /// A handler cannot be installed.
-    pub fn hear() -> Result<Signals, String> {
+    pub fn install() -> Result<Signals, String> {
         let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
-        Ok(Signals { terminate: hear(terminate)?, interrupt: hear(interrupt)?, hangup: None })
+        Ok(Signals { terminate: install(terminate)?, interrupt: install(interrupt)?, hangup: None })
     }
 
-    /// Like [`Signals::hear`], but also handles SIGHUP (terminal closed) unless the process ignores
+    /// Like [`Signals::install`], but also handles SIGHUP (terminal closed) unless the process ignores
     /// it (`nohup`).
     ///
     /// # Errors
     /// A handler cannot be installed.
-    pub fn hear_with_hangup() -> Result<Signals, String> {
+    pub fn install_with_hangup() -> Result<Signals, String> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let hangup = match ignores_hangup(&status) {
             true => None,
-            false => Some(hear(SignalKind::hangup())?),
+            false => Some(install(SignalKind::hangup())?),
         };
-        Ok(Signals { hangup, ..Signals::hear()? })
+        Ok(Signals { hangup, ..Signals::install()? })
     }
 
     /// Waits for a signal and returns its name.
-    pub async fn asked(&mut self) -> &'static str {
+    pub async fn recv(&mut self) -> &'static str {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -61,13 +61,13 @@ impl Signals {
 ///
 /// # Errors
 /// A handler cannot be installed.
-pub fn outlive_terminal_and_limits() -> Result<(), String> {
+pub fn ignore_sighup_and_sigxfsz() -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
     let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
     let _within = runtime.enter();
     // tokio's handler stays installed after the listener is dropped.
-    drop(hear(SignalKind::hangup())?);
-    hear(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
+    drop(install(SignalKind::hangup())?);
+    install(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
 }
 
 /// Whether a process's status shows SIGHUP, the lowest bit of the signal mask, as ignored.
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_to_outlive_its_terminal_does() {
+    fn detects_an_ignored_sighup() {
         assert!(ignores_hangup("Name:\tcairn\nSigIgn:\t0000000000001001\n"));
         assert!(!ignores_hangup("SigBlk:\t0000000000000001\nSigIgn:\t0000000000001000\n"));
     }

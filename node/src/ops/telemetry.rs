@@ -98,7 +98,7 @@ pub fn start(level: LogLevel) -> LogControl {
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("<unnamed>");
-        Output::stderr().say(format!("thread '{name}' {panic}\n").as_bytes());
+        Output::stderr().enqueue(format!("thread '{name}' {panic}\n").as_bytes());
         // Symbolization is slow and this thread may hold an engine lock, so another thread does it.
         // Capture no other backtrace meanwhile, since that would block.
         static IS_BUSY: AtomicBool = AtomicBool::new(false);
@@ -107,7 +107,7 @@ pub fn start(level: LogLevel) -> LogControl {
         }
         let backtrace = Backtrace::force_capture();
         let tell = move || {
-            Output::stderr().say(backtrace.to_string().as_bytes());
+            Output::stderr().enqueue(backtrace.to_string().as_bytes());
             IS_BUSY.store(false, Ordering::Release);
         };
         // The main thread's panic ends the process.
@@ -125,9 +125,9 @@ pub fn start(level: LogLevel) -> LogControl {
 }
 
 /// Prints why the process is exiting and flushes stderr.
-pub fn last_words(why: &str) {
+pub fn print_exit_reason(why: &str) {
     let stderr = Output::stderr();
-    stderr.say(format!("cairn: {why}\n").as_bytes());
+    stderr.enqueue(format!("cairn: {why}\n").as_bytes());
     stderr.finish();
 }
 
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_libraries_tell_of_themselves_is_for_debug() {
+    fn library_logs_need_a_more_verbose_level() {
         let text = |level| filter(level).to_string();
         assert_eq!(text(LogLevel::Debug), "trace");
         let verbose = text(LogLevel::Verbose);

@@ -85,7 +85,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, usize> {
 }
 
 /// Returns a diagnostic if `text` contains non-ASCII whitespace or a zero-width character.
-pub fn foreign_blank(text: &str) -> Option<String> {
+pub fn diagnose_unicode_space(text: &str) -> Option<String> {
     let is_unseen = |letter| matches!(letter, '\u{200b}' | '\u{2060}' | '\u{feff}');
     let is_foreign =
         |letter: &char| !letter.is_ascii() && letter.is_whitespace() || is_unseen(*letter);
@@ -107,11 +107,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blanks_that_are_none_to_programs_are_named() {
-        let named = |text| foreign_blank(text).is_some_and(|why| why.contains("no-break"));
+    fn unicode_spaces_are_diagnosed() {
+        let named = |text| diagnose_unicode_space(text).is_some_and(|why| why.contains("no-break"));
         assert!(named("port\u{a0}= 1"));
-        assert!(foreign_blank("a\u{200b}b").is_some_and(|why| why.contains("U+200B")));
-        assert_eq!(foreign_blank("ümlaut = '\t日本'"), None);
+        assert!(diagnose_unicode_space("a\u{200b}b").is_some_and(|why| why.contains("U+200B")));
+        assert_eq!(diagnose_unicode_space("ümlaut = '\t日本'"), None);
     }
 
     #[test]
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ends_is_no_file_of_text() {
+    fn an_endless_file_is_rejected() {
         assert!(read(Path::new("/dev/zero")).expect_err("endless").contains("longer than"));
     }
 }

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prints_moments_of_the_calendar() {
+    fn formats_utc_timestamps() {
         for (seconds, text) in [
             (0, "1970-01-01 00:00:00 UTC"),
             (951_782_399, "2000-02-28 23:59:59 UTC"),

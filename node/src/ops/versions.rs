@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_two_builds_must_agree_on_is_told() {
+    fn lists_the_compatibility_versions() {
         let text = text();
         let protocol =
             format!("\nnode protocol {}, features {:#x}\n", envelope::VERSION, envelope::FEATURES);

@@ -5,7 +5,7 @@ use std::future::IntoFuture;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_protocol::checksum::Summed;
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::cluster::message::{self as m, Refused};
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
@@ -16,13 +16,13 @@ use openraft::raft::Precondition;
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, ChangeMembers, Config, RaftMetrics, ReadPolicy, SnapshotPolicy};
 
+use super::fast_append::{self, FastAppend};
 use super::log_store::LogStore;
 use super::messages;
 use super::network::{self, Network};
 use super::responder::ProposalResponder;
 use super::runtime::{Executor, Instant, Ref};
 use super::state_machine::{Applier, SnapshotData, StateMachine, meta_of};
-use super::steady::{self, Steady};
 use super::timeouts::Timeouts;
 use super::types::{Batch, Membership, Metrics, RaftLogId, TypeConfig, lasting_voters};
 
@@ -32,18 +32,18 @@ pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
 /// Minimum time after hearing from its leader during which a member grants no vote, regardless of
 /// the round-trip time.
-const FAITHFUL_MS: u64 = 310;
+const LEADER_STICKINESS_MS: u64 = 310;
 /// Lease duration, counted from the send time of a message that a majority acknowledged. A fifth is
 /// deducted for clock drift.
-pub const LEASE: Duration = Duration::from_millis(FAITHFUL_MS * 4 / 5);
+pub const LEASE: Duration = Duration::from_millis(LEADER_STICKINESS_MS * 4 / 5);
 /// How long a member grants no vote after it starts.
-pub const ABSTAIN: Duration = Duration::from_millis(FAITHFUL_MS * 6 / 5);
+pub const STARTUP_VOTE_DELAY: Duration = Duration::from_millis(LEADER_STICKINESS_MS * 6 / 5);
 /// Capacity of the apply queue. If it fills during a slow apply, openraft stalls and stops
 /// answering heartbeats. Items are small and not preallocated.
-const APPLIES_QUEUED: u64 = 1 << 20;
-const SNAPSHOT_MS: u64 = 24 * 3600 * 1000;
+const APPLY_QUEUE_CAPACITY: u64 = 1 << 20;
+const SNAPSHOT_TIMEOUT_MS: u64 = 24 * 3600 * 1000;
 /// How long to wait for a removed member to learn of its removal.
-const HEAR_WITHIN: Duration = Duration::from_millis(500);
+const REMOVAL_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn config(timeouts: Timeouts) -> Result<Arc<Config>, String> {
     let (election_timeout_min, election_timeout_max) = timeouts.election_ms();
@@ -63,8 +63,8 @@ fn config(timeouts: Timeouts) -> Result<Arc<Config>, String> {
         // A partitioned member rejoins without deposing the leader.
         enable_pre_vote: Some(true),
         // Snapshots can be any size; each chunk has its own timeout.
-        install_snapshot_timeout: SNAPSHOT_MS,
-        state_machine_channel_size: Some(APPLIES_QUEUED),
+        install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
+        state_machine_channel_size: Some(APPLY_QUEUE_CAPACITY),
         ..Config::default()
     };
     let config = config.validate().map_err(|error| format!("raft's configuration: {error}"))?;
@@ -76,13 +76,13 @@ fn config(timeouts: Timeouts) -> Result<Arc<Config>, String> {
 pub struct Consensus {
     raft: Raft,
     metrics: Metrics,
-    steady: Arc<Steady>,
+    steady: Arc<FastAppend>,
 }
 
 /// openraft's latest metrics: leadership, membership and replication progress.
-pub struct Look<'a>(Ref<'a, RaftMetrics<TypeConfig>>);
+pub struct RaftStatus<'a>(Ref<'a, RaftMetrics<TypeConfig>>);
 
-impl Look<'_> {
+impl RaftStatus<'_> {
     /// This node.
     pub fn node(&self) -> NodeId {
         self.0.id
@@ -148,7 +148,7 @@ impl Look<'_> {
     }
 
     /// Whether this node is the only voter.
-    pub fn votes_alone(&self) -> bool {
+    pub fn is_sole_voter(&self) -> bool {
         self.membership().voter_ids().eq([self.0.id])
     }
 
@@ -169,7 +169,7 @@ impl Look<'_> {
 
     /// Whether this node leads with a committed joint configuration, which needs two majorities
     /// until it is left.
-    pub fn has_half_a_change(&self) -> bool {
+    pub fn has_committed_joint_config(&self) -> bool {
         let members = &self.0.membership_config;
         self.leads()
             && members.membership().get_joint_config().len() > 1
@@ -215,17 +215,17 @@ impl Consensus {
         let known = Arc::clone(&steady);
         // No entry is ahead of openraft yet. A shutdown of openraft is detected elsewhere.
         let _ =
-            raft.with_raft_state(move |it| known.note_vote(messages::to_vote(it.vote_ref()))).await;
+            raft.with_raft_state(move |it| known.on_vote(messages::to_vote(it.vote_ref()))).await;
         Ok(Consensus { raft, metrics, steady })
     }
 
     /// Returns the latest metrics. Holding the result blocks their updates.
-    pub fn look(&self) -> Look<'_> {
-        Look(self.metrics.borrow_watched())
+    pub fn status(&self) -> RaftStatus<'_> {
+        RaftStatus(self.metrics.borrow_watched())
     }
 
     /// Returns why openraft has stopped, if it has. Any log or pool error stops it.
-    pub fn end(&self) -> Option<String> {
+    pub fn stop_reason(&self) -> Option<String> {
         match &self.metrics.borrow_watched().running_state {
             Err(why) => Some(why.to_string()),
             Ok(()) if self.metrics.is_orphaned() => {
@@ -240,7 +240,7 @@ impl Consensus {
     ///
     /// # Errors
     /// The log cannot be written.
-    pub async fn begin(&self, first: Vec<(NodeId, String)>) -> Result<(), String> {
+    pub async fn initialize(&self, first: Vec<(NodeId, String)>) -> Result<(), String> {
         let first: BTreeMap<_, _> =
             first.into_iter().map(|(node, address)| (node, BasicNode::new(address))).collect();
         let begun = self.raft.initialize(first).await;
@@ -248,7 +248,7 @@ impl Consensus {
     }
 
     /// Returns whether `node` is the only voter, and the only member, in the effective membership.
-    pub async fn is_by_itself(&self, node: NodeId) -> [bool; 2] {
+    pub async fn sole_voter_and_member(&self, node: NodeId) -> [bool; 2] {
         let is_so = self.raft.with_raft_state(move |state| {
             let membership = state.membership_state.effective().membership();
             let members = membership.nodes().map(|(id, _)| *id);
@@ -262,7 +262,7 @@ impl Consensus {
     /// They are rejected unless this node leads in `term`.
     pub fn propose(
         &self,
-        operations: Summed,
+        operations: ChecksummedBytes,
         term: Term,
         proposer: Weak<dyn Applier>,
         number: u64,
@@ -274,7 +274,7 @@ impl Consensus {
     }
 
     /// Tells openraft of a new checkpoint, so that it can purge the log.
-    pub fn note_committed(&self) {
+    pub fn on_checkpoint(&self) {
         // The channel should never be full, and the next checkpoint retries anyway.
         let _ = self.raft.trigger().snapshot().now_or_never();
     }
@@ -289,33 +289,33 @@ impl Consensus {
             _ => (self.steady.pause().await, None),
         };
         match (untold, &request) {
-            (Some(mut untold), Request::Append(next)) if steady::continues(&untold, next) => {
-                steady::extend(&mut untold, next);
-                return self.tell(untold).await.map(Reply::Append);
+            (Some(mut untold), Request::Append(next)) if fast_append::continues(&untold, next) => {
+                fast_append::extend(&mut untold, next);
+                return self.feed_logged_entries(untold).await.map(Reply::Append);
             }
-            (Some(untold), _) => drop(self.tell(untold).await?),
+            (Some(untold), _) => drop(self.feed_logged_entries(untold).await?),
             (None, _) => {}
         }
         network::answer(&self.raft, own, request).await
     }
 
-    /// Logs an append [without openraft](steady); false if it must be [answered](Self::answer). The caller then runs
+    /// Logs an append [without openraft](fast_append); false if it must be [answered](Self::answer). The caller then runs
     /// the executor's ready tasks.
     pub fn accept(&self, executor: &Arc<Executor>, append: &m::AppendEntries) -> bool {
         // A sole voter elects itself without any message that would pause the fast path.
-        if self.look().votes_alone() {
+        if self.status().is_sole_voter() {
             return false;
         }
         let Some(needs_tick) = self.steady.accept(append) else { return false };
         executor.cover("steady appends");
         if needs_tick {
             let tick_nanos =
-                executor.now().nanos().next_multiple_of(steady::TICK.as_nanos() as u64);
+                executor.now().nanos().next_multiple_of(fast_append::TICK.as_nanos() as u64);
             let tick = Arc::clone(executor).sleep_until(Instant::from_nanos(tick_nanos));
             let this = self.clone();
             let telling = async move {
                 tick.await;
-                Some(this.tell(this.steady.tick()?).await)
+                Some(this.feed_logged_entries(this.steady.tick()?).await)
             };
             drop(executor.within(|| executor.spawn(telling)));
         }
@@ -323,7 +323,10 @@ impl Consensus {
     }
 
     /// Passes already logged entries to openraft, which cannot reject them unless it has stopped.
-    async fn tell(&self, untold: m::AppendEntries) -> Result<m::AppendReply, Refused> {
+    async fn feed_logged_entries(
+        &self,
+        untold: m::AppendEntries,
+    ) -> Result<m::AppendReply, Refused> {
         let reply = network::append_entries(&self.raft, untold).await;
         if !matches!(reply, Ok(m::AppendReply::Success)) {
             if let Ok(refusal) = &reply {
@@ -356,17 +359,17 @@ impl Consensus {
     }
 
     /// Confirms leadership with a quorum and waits until the commit index is applied (ReadIndex).
-    pub async fn proves_to_lead(&self) -> bool {
+    pub async fn confirm_leadership(&self) -> bool {
         self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok()
     }
 
     /// Sends heartbeats if this node leads. Returns false once openraft has stopped.
-    pub async fn beat(&self) -> bool {
+    pub async fn heartbeat(&self) -> bool {
         self.raft.trigger().heartbeat().await.is_ok()
     }
 
     /// Enables or disables elections on timeout.
-    pub fn may_campaign(&self, may: bool) {
+    pub fn enable_elections(&self, may: bool) {
         self.raft.runtime_config().elect(may);
     }
 
@@ -378,7 +381,7 @@ impl Consensus {
     }
 
     /// Starts a leadership transfer to `next`. Returns false if it could not be requested.
-    pub async fn hand_to(&self, next: NodeId) -> bool {
+    pub async fn transfer_leadership(&self, next: NodeId) -> bool {
         self.raft.trigger().transfer_leader(next).await.is_ok()
     }
 
@@ -402,15 +405,15 @@ impl Consensus {
     ///
     /// # Errors
     /// This node does not lead, or another change is in progress.
-    pub async fn let_vote(&self, nodes: &[NodeId], gone: &BTreeSet<NodeId>) -> Result<(), String> {
-        let mut voters = self.look().voters();
+    pub async fn promote(&self, nodes: &[NodeId], gone: &BTreeSet<NodeId>) -> Result<(), String> {
+        let mut voters = self.status().voters();
         voters.retain(|voter| !gone.contains(voter));
         voters.extend(nodes);
         let changed = self.raft.change_membership(voters, false).await;
         changed.map_err(|error| error.to_string())?;
         // Learners in `gone` must be removed explicitly.
         for node in gone {
-            if self.look().has_member(*node) {
+            if self.status().has_member(*node) {
                 self.remove(*node).await?;
             }
         }
@@ -425,7 +428,7 @@ impl Consensus {
     /// This node does not lead, or the change was not committed.
     pub async fn remove(&self, node: NodeId) -> Result<(), String> {
         let (own, mut voters) = {
-            let look = self.look();
+            let look = self.status();
             (look.node(), look.voters())
         };
         if voters.remove(&node) {
@@ -434,7 +437,7 @@ impl Consensus {
             if node == own {
                 return Ok(());
             }
-            self.wait_to_hear(node, agreed.log_id.index).await;
+            self.wait_for_replication(node, agreed.log_id.index).await;
         }
         let gone = ChangeMembers::RemoveNodes(BTreeSet::from([node]));
         let changed = self.raft.change_membership(gone, false).await;
@@ -442,25 +445,28 @@ impl Consensus {
     }
 
     /// Waits briefly until `node` has replicated the entry `upto`.
-    async fn wait_to_hear(&self, node: NodeId, upto: u64) {
+    async fn wait_for_replication(&self, node: NodeId, upto: u64) {
         let has_it = |metrics: &RaftMetrics<TypeConfig>| {
             let matched = metrics.replication.as_ref().and_then(|at| at.get(&node));
             matched.is_none_or(|at| at.as_ref().is_some_and(|id| id.index >= upto))
         };
         // Allow a distant member two heartbeat timeouts.
         let answer = Duration::from_millis(self.raft.config().heartbeat_interval);
-        let within = HEAR_WITHIN.max(answer * 2);
+        let within = REMOVAL_NOTICE_TIMEOUT.max(answer * 2);
         // The member is removed even if this times out.
-        let _ =
-            self.raft.wait(Some(within)).metrics(has_it, "a member was notified of its removal").await;
+        let _ = self
+            .raft
+            .wait(Some(within))
+            .metrics(has_it, "a member was notified of its removal")
+            .await;
     }
 
     /// Leaves joint consensus by committing the new configuration.
     ///
     /// # Errors
     /// This node does not lead.
-    pub async fn end_change(&self) -> Result<(), String> {
-        let voters = self.look().membership().get_joint_config().last().cloned();
+    pub async fn leave_joint_config(&self) -> Result<(), String> {
+        let voters = self.status().membership().get_joint_config().last().cloned();
         let changed = self.raft.change_membership(voters.unwrap_or_default(), false).await;
         changed.map(drop).map_err(|error| error.to_string())
     }

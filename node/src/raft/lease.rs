@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use super::runtime::Instant;
 
 /// A follower that has heard nothing for this long is partitioned or has stalled.
-const SILENT: Duration = Duration::from_secs(1);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// For this long after a silence, the leader's messages may be old ones that queued up during it.
-const OLD_WORDS: Duration = Duration::from_millis(300);
+const BACKLOG_WINDOW: Duration = Duration::from_millis(300);
 /// Maximum that one gap between messages counts towards that window: a CPU-starved member reads its
 /// backlog slowly.
-const WORD_GAP_MAX: Duration = Duration::from_millis(100);
+const MAX_MESSAGE_GAP: Duration = Duration::from_millis(100);
 
 /// A leader's right to serve reads locally, valid for one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Lease {
 
 /// A follower's record of its leader's messages.
 #[derive(Debug, Default)]
-struct Told {
+struct LeaderContact {
     /// Time of the last message.
     last: Option<Instant>,
     /// Time of the latest message whose commit index is known to be applied.
@@ -39,14 +39,14 @@ struct Told {
     back: Option<Instant>,
 }
 
-impl Told {
+impl LeaderContact {
     /// Records the leader's commit index `agreed` at `now`, with the local index `applied`.
-    fn note(&mut self, now: Instant, agreed: u64, applied: u64) {
+    fn record(&mut self, now: Instant, agreed: u64, applied: u64) {
         self.apply(applied);
-        let heard = self.last.replace(now).filter(|last| now - *last <= SILENT);
+        let heard = self.last.replace(now).filter(|last| now - *last <= SILENCE_TIMEOUT);
         self.back = Some(match heard.zip(self.back) {
-            Some((last, back)) if last >= back + OLD_WORDS => back,
-            Some((last, back)) => back + (now - last).saturating_sub(WORD_GAP_MAX),
+            Some((last, back)) if last >= back + BACKLOG_WINDOW => back,
+            Some((last, back)) => back + (now - last).saturating_sub(MAX_MESSAGE_GAP),
             None => now,
         });
         self.agreed_max = self.agreed_max.max(agreed);
@@ -80,7 +80,7 @@ pub struct LeaderView {
     /// Nanoseconds of the executor's clock; 0: there is no lease.
     lease_until: AtomicU64,
     /// Contact with the current leader.
-    told: Mutex<Told>,
+    told: Mutex<LeaderContact>,
     /// When the group lost its leader, in executor nanoseconds; 0 if it has one.
     unled_since: AtomicU64,
     /// The term in which a leadership transfer started. That term has no lease any more.
@@ -89,18 +89,18 @@ pub struct LeaderView {
 
 impl LeaderView {
     /// Marks this node as the permanent leader of a standalone group.
-    pub fn lead_for_ever(&self) {
+    pub fn set_standalone(&self) {
         self.alone.store(true, Ordering::Release);
         self.leads.store(true, Ordering::Release);
     }
 
-    /// Enables or disables leases. Call before the first [`LeaderView::note`].
+    /// Enables or disables leases. Call before the first [`LeaderView::update`].
     pub fn allow_lease(&self, allowed: bool) {
         self.without_lease.store(!allowed, Ordering::Release);
     }
 
     /// Records the leader, the term and this node's lease expiry.
-    pub fn note(&self, leads: bool, leader: Option<NodeId>, term: u64, until: Option<Instant>) {
+    pub fn update(&self, leads: bool, leader: Option<NodeId>, term: u64, until: Option<Instant>) {
         let handed_over = self.handed_over.lock();
         let allowed = *handed_over != Some(term) && !self.without_lease.load(Ordering::Acquire);
         let until = until.filter(|_| allowed);
@@ -115,7 +115,7 @@ impl LeaderView {
     }
 
     /// Revokes the lease for the rest of this term.
-    pub fn hand_over(&self) {
+    pub fn revoke_lease(&self) {
         let mut handed_over = self.handed_over.lock();
         *handed_over = Some(self.term.load(Ordering::SeqCst));
         self.lease_until.store(0, Ordering::SeqCst);
@@ -123,7 +123,7 @@ impl LeaderView {
 
     /// Whether the group is standalone.
     #[inline]
-    pub fn is_alone(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         self.alone.load(Ordering::Acquire)
     }
 
@@ -146,19 +146,19 @@ impl LeaderView {
     /// Records a message from the leader with commit index `agreed`. `is_whole` means that this
     /// index is in the leader's own term, and so covers all earlier commits. `applied` is the local
     /// applied index.
-    pub fn hear(&self, now: Instant, agreed: u64, is_whole: bool, applied: u64) {
+    pub fn on_leader_message(&self, now: Instant, agreed: u64, is_whole: bool, applied: u64) {
         let mut told = self.told.lock();
-        told.note(now, agreed, applied);
+        told.record(now, agreed, applied);
         if !self.has_caught_up() {
             told.whole = told.whole.or(is_whole.then_some(agreed));
             if told.whole.is_some_and(|whole| whole <= applied) {
-                self.note_caught_up();
+                self.mark_caught_up();
             }
         }
     }
 
     /// Records that this node has applied all entries committed before some point since its start.
-    pub fn note_caught_up(&self) {
+    pub fn mark_caught_up(&self) {
         self.caught_up.store(true, Ordering::Release);
     }
 
@@ -176,7 +176,7 @@ impl LeaderView {
     }
 
     /// Records whether this node leads at `now`.
-    pub fn note_leading(&self, leads: bool, now: impl FnOnce() -> Instant) {
+    pub fn set_leading(&self, leads: bool, now: impl FnOnce() -> Instant) {
         match (leads, self.leads_since.load(Ordering::Relaxed)) {
             (true, 0) => self.leads_since.store(now().nanos(), Ordering::Relaxed),
             (false, 1..) => self.leads_since.store(0, Ordering::Relaxed),
@@ -198,15 +198,15 @@ impl LeaderView {
     }
 
     /// Whether the state at `applied` recently matched the leader's commit index.
-    pub fn is_in_step(&self, now: Instant, applied: u64) -> bool {
+    pub fn is_in_sync(&self, now: Instant, applied: u64) -> bool {
         let mut told = self.told.lock();
         told.apply(applied);
         let Some((fresh, back)) = told.fresh.zip(told.back) else { return false };
-        now - fresh <= SILENT && fresh >= back + OLD_WORDS
+        now - fresh <= SILENCE_TIMEOUT && fresh >= back + BACKLOG_WINDOW
     }
 
     /// Records whether the group has a leader with a quorum at `now`.
-    pub fn note_led(&self, is_led: bool, now: Instant) {
+    pub fn set_has_leader(&self, is_led: bool, now: Instant) {
         let since = self.unled_since.load(Ordering::Relaxed);
         let since = match (is_led, since) {
             (true, _) => 0,
@@ -217,7 +217,7 @@ impl LeaderView {
     }
 
     /// Returns how long the group has had no leader.
-    pub fn unled_for(&self, now: Instant) -> Duration {
+    pub fn leaderless_for(&self, now: Instant) -> Duration {
         match self.unled_since.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             since => now - Instant::from_nanos(since),
@@ -233,7 +233,7 @@ impl LeaderView {
     /// The lease, if there is one at the moment `now` gives.
     #[inline]
     pub fn lease(&self, now: impl FnOnce() -> Instant) -> Option<Lease> {
-        if self.is_alone() {
+        if self.is_standalone() {
             return Some(Lease { term: 0 });
         }
         let term = self.term.load(Ordering::SeqCst);
@@ -250,9 +250,9 @@ mod tests {
 
     #[test]
     fn a_message_that_comes_late_does_not_make_a_follower_fresh() {
-        let mut told = Told::default();
+        let mut told = LeaderContact::default();
         for (at, agreed, applied) in [(1, 5, 0), (2, 9, 0), (3, 6, 7)] {
-            told.note(Instant::from_nanos(at), agreed, applied);
+            told.record(Instant::from_nanos(at), agreed, applied);
         }
         assert_eq!(told.fresh, Some(Instant::from_nanos(1)));
     }
@@ -266,75 +266,75 @@ mod tests {
     fn a_lease_ends_by_time_term_and_handing_over() {
         let view = LeaderView::default();
         assert_eq!(view.lease(at(1)), None);
-        view.note(true, Some(NodeId(3)), 7, Some(Instant::from_nanos(100)));
+        view.update(true, Some(NodeId(3)), 7, Some(Instant::from_nanos(100)));
         let lease = view.lease(at(99)).expect("a lease");
         assert_eq!(view.lease(at(100)), None);
-        view.note(true, Some(NodeId(3)), 8, Some(Instant::from_nanos(200)));
+        view.update(true, Some(NodeId(3)), 8, Some(Instant::from_nanos(200)));
         assert_ne!(view.lease(at(99)), Some(lease), "another term's");
-        view.hand_over();
+        view.revoke_lease();
         assert_eq!(view.lease(at(99)), None);
-        view.note(true, Some(NodeId(3)), 8, Some(Instant::from_nanos(300)));
+        view.update(true, Some(NodeId(3)), 8, Some(Instant::from_nanos(300)));
         assert_eq!(view.lease(at(99)), None, "never again in that term");
-        view.note(true, Some(NodeId(3)), 9, Some(Instant::from_nanos(400)));
+        view.update(true, Some(NodeId(3)), 9, Some(Instant::from_nanos(400)));
         assert!(view.lease(at(99)).is_some());
-        view.note(false, None, 9, None);
+        view.update(false, None, 9, None);
         assert_eq!((view.lease(at(99)), view.leader(), view.leads()), (None, None, false));
     }
 
     #[test]
-    fn what_is_applied_is_as_old_as_the_word_that_it_is_all() {
+    fn staleness_dates_from_the_last_applied_commit_index() {
         let view = LeaderView::default();
         let at = Instant::from_nanos;
         let ago = |nanos| Some(Duration::from_nanos(nanos));
         assert_eq!(view.silence(at(5), 9), (None, None));
-        view.hear(at(10), 7, false, 7);
+        view.on_leader_message(at(10), 7, false, 7);
         assert_eq!(view.silence(at(15), 7), (ago(5), ago(5)));
-        view.hear(at(20), 9, false, 7);
-        view.hear(at(30), 10, true, 8);
+        view.on_leader_message(at(20), 9, false, 7);
+        view.on_leader_message(at(30), 10, true, 8);
         assert!(!view.has_caught_up());
         assert_eq!(view.silence(at(40), 8), (ago(10), ago(30)), "two of three are not applied");
         assert_eq!(view.silence(at(40), 9), (ago(10), ago(20)));
-        view.hear(at(50), 10, false, 10);
+        view.on_leader_message(at(50), 10, false, 10);
         assert!(view.has_caught_up());
         assert_eq!(view.silence(at(60), 10), (ago(10), ago(10)));
     }
 
     #[test]
-    fn who_was_cut_off_is_in_step_once_it_has_what_was_agreed_since() {
+    fn a_partitioned_follower_is_in_sync_after_applying_recent_commits() {
         let (view, at) = (LeaderView::default(), |ms: u64| Instant::from_nanos(ms * 1_000_000));
-        view.hear(at(100), 7, true, 7);
-        assert!(!view.is_in_step(at(100), 7), "it may have been on its way for long");
-        [200, 300, 400].into_iter().for_each(|ms| view.hear(at(ms), 7, true, 7));
-        assert!(view.is_in_step(at(400), 7) && view.is_in_step(at(1400), 7));
-        assert!(!view.is_in_step(at(1401), 7), "nothing is heard");
-        view.hear(at(9000), 8, true, 8);
-        assert!(!view.is_in_step(at(9000), 8), "an old word");
-        view.hear(at(9400), 8, true, 8);
-        assert!(!view.is_in_step(at(9400), 8), "another, which a starved member reads late");
-        view.hear(at(9450), 50, true, 8);
-        view.hear(at(9500), 60, true, 8);
-        assert!(!view.is_in_step(at(9600), 49));
-        assert!(!view.is_in_step(at(9600), 50), "that was agreed soon after it came back");
-        view.hear(at(9700), 60, true, 60);
-        assert!(view.is_in_step(at(9700), 60));
+        view.on_leader_message(at(100), 7, true, 7);
+        assert!(!view.is_in_sync(at(100), 7), "it may have been on its way for long");
+        [200, 300, 400].into_iter().for_each(|ms| view.on_leader_message(at(ms), 7, true, 7));
+        assert!(view.is_in_sync(at(400), 7) && view.is_in_sync(at(1400), 7));
+        assert!(!view.is_in_sync(at(1401), 7), "nothing is heard");
+        view.on_leader_message(at(9000), 8, true, 8);
+        assert!(!view.is_in_sync(at(9000), 8), "an old word");
+        view.on_leader_message(at(9400), 8, true, 8);
+        assert!(!view.is_in_sync(at(9400), 8), "another, which a starved member reads late");
+        view.on_leader_message(at(9450), 50, true, 8);
+        view.on_leader_message(at(9500), 60, true, 8);
+        assert!(!view.is_in_sync(at(9600), 49));
+        assert!(!view.is_in_sync(at(9600), 50), "that was agreed soon after it came back");
+        view.on_leader_message(at(9700), 60, true, 60);
+        assert!(view.is_in_sync(at(9700), 60));
     }
 
     #[test]
-    fn nobody_has_led_since_that_was_first_seen() {
+    fn leaderless_time_counts_from_first_detection() {
         let (view, at) = (LeaderView::default(), Instant::from_nanos);
-        assert_eq!(view.unled_for(at(50)), Duration::ZERO);
-        view.note_led(false, at(10));
-        view.note_led(false, at(20));
-        assert_eq!(view.unled_for(at(50)), Duration::from_nanos(40));
-        view.note_led(true, at(30));
-        assert_eq!(view.unled_for(at(50)), Duration::ZERO);
+        assert_eq!(view.leaderless_for(at(50)), Duration::ZERO);
+        view.set_has_leader(false, at(10));
+        view.set_has_leader(false, at(20));
+        assert_eq!(view.leaderless_for(at(50)), Duration::from_nanos(40));
+        view.set_has_leader(true, at(30));
+        assert_eq!(view.leaderless_for(at(50)), Duration::ZERO);
     }
 
     #[test]
-    fn who_may_not_use_leases_has_none() {
+    fn no_lease_is_granted_when_leases_are_disabled() {
         let view = LeaderView::default();
         view.allow_lease(false);
-        view.note(true, Some(NodeId(3)), 7, Some(Instant::from_nanos(100)));
+        view.update(true, Some(NodeId(3)), 7, Some(Instant::from_nanos(100)));
         assert_eq!((view.lease(at(1)), view.leads()), (None, true));
     }
 }

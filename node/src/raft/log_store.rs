@@ -10,7 +10,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_protocol::checksum::Summed;
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::cluster::message;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::log::{self, EntryKind, Log, LogError, OwnedEntry};
@@ -19,10 +19,10 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
+use super::fast_append::FastAppend;
 use super::messages;
-use super::recent::Recent;
+use super::recent::EntryCache;
 use super::runtime::Instant;
-use super::steady::Steady;
 use super::types::{Batch, Entry, Payload, RaftLogId, RaftVote, TypeConfig, raft_id, store_id};
 use super::vote::Vote;
 use crate::raft::types;
@@ -53,9 +53,9 @@ pub struct LogStore {
     shard: ShardId,
     /// Stored with every vote, so that a member can detect a reboot.
     boot_id: [u8; 16],
-    recent: Arc<Mutex<Recent>>,
+    recent: Arc<Mutex<EntryCache>>,
     on_error: OnError,
-    steady: Arc<Steady>,
+    steady: Arc<FastAppend>,
     /// Where the last read of this reader's follower ended in the log, and when. Each follower has its own reader.
     last_read: Option<(u64, Instant)>,
 }
@@ -63,17 +63,17 @@ pub struct LogStore {
 impl LogStore {
     /// Creates the store for `shard`. `boot_id` is the machine's boot id, or zeros.
     pub fn new(log: Arc<Log>, shard: ShardId, boot_id: [u8; 16], on_error: OnError) -> LogStore {
-        let steady = Arc::new(Steady::new(Arc::clone(&log), shard));
+        let steady = Arc::new(FastAppend::new(Arc::clone(&log), shard));
         LogStore { log, shard, boot_id, recent: Arc::default(), on_error, steady, last_read: None }
     }
 
     /// Returns the fast path's state: the entries logged ahead of openraft.
-    pub(crate) fn steady(&self) -> Arc<Steady> {
+    pub(crate) fn steady(&self) -> Arc<FastAppend> {
         Arc::clone(&self.steady)
     }
 
     /// Clamps `range` to the entries in the log. openraft allows it to exceed them at either end.
-    fn held(&self, range: &impl RangeBounds<u64>) -> Range<LogIndex> {
+    fn clamp_range(&self, range: &impl RangeBounds<u64>) -> Range<LogIndex> {
         let state = self.log.shard(self.shard);
         let (Some(first), Some(last)) = (state.first, state.last) else {
             return LogIndex(0)..LogIndex(0);
@@ -99,7 +99,7 @@ impl LogStore {
     }
 
     /// Reports an error to `on_error` and converts the result for openraft.
-    fn told<T>(&self, what: &str, outcome: log::Result<T>) -> io::Result<T> {
+    fn report_error<T>(&self, what: &str, outcome: log::Result<T>) -> io::Result<T> {
         outcome.map_err(|error| {
             (self.on_error)(what, &error);
             failed(error)
@@ -144,7 +144,7 @@ impl LogStore {
     /// Purges the log up to `upto`.
     pub(super) fn purge_upto(&self, upto: log::LogId) {
         // `told` has reported the error.
-        let _ = self.told(NOT_PURGED, self.log.purge(self.shard, upto));
+        let _ = self.report_error(NOT_PURGED, self.log.purge(self.shard, upto));
     }
 
     /// The last entry, purged or held.
@@ -182,7 +182,7 @@ fn raft_entry(entry: OwnedEntry) -> io::Result<Entry> {
         EntryKind::Normal => message::EntryKind::Operations,
         EntryKind::Membership => message::EntryKind::Membership,
     };
-    let payload = payload_of(kind, Summed::new(entry.payload)).ok_or_else(|| {
+    let payload = payload_of(kind, ChecksummedBytes::new(entry.payload)).ok_or_else(|| {
         let what = format!(
             "entry {} of shard {} is a membership that this build cannot read: start a newer node",
             entry.index, entry.shard
@@ -194,7 +194,7 @@ fn raft_entry(entry: OwnedEntry) -> io::Result<Entry> {
 
 /// Decodes an entry's payload, which is the same in the log and on the wire. Returns `None` for a
 /// membership that this build cannot read.
-pub(crate) fn payload_of(kind: message::EntryKind, bytes: Summed) -> Option<Payload> {
+pub(crate) fn payload_of(kind: message::EntryKind, bytes: ChecksummedBytes) -> Option<Payload> {
     Some(match kind {
         message::EntryKind::Blank => EntryPayload::Blank,
         message::EntryKind::Operations => EntryPayload::Normal(Batch(bytes)),
@@ -205,13 +205,14 @@ pub(crate) fn payload_of(kind: message::EntryKind, bytes: Summed) -> Option<Payl
 }
 
 /// An entry's kind and bytes.
-pub(crate) fn record_of(payload: &Payload) -> (message::EntryKind, Summed) {
+pub(crate) fn record_of(payload: &Payload) -> (message::EntryKind, ChecksummedBytes) {
     match payload {
-        EntryPayload::Blank => (message::EntryKind::Blank, Summed::default()),
+        EntryPayload::Blank => (message::EntryKind::Blank, ChecksummedBytes::default()),
         EntryPayload::Normal(Batch(bytes)) => (message::EntryKind::Operations, bytes.clone()),
-        EntryPayload::Membership(membership) => {
-            (message::EntryKind::Membership, Summed::new(types::encode_membership(membership)))
-        }
+        EntryPayload::Membership(membership) => (
+            message::EntryKind::Membership,
+            ChecksummedBytes::new(types::encode_membership(membership)),
+        ),
     }
 }
 
@@ -242,7 +243,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         loop {
-            let held = self.held(&range);
+            let held = self.clamp_range(&range);
             // openraft calls this for the entries that it applies.
             if let Some(entries) = self.recent.lock().take_to_apply(&held) {
                 return Ok(entries);
@@ -250,7 +251,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             match self.read(held, usize::MAX) {
                 // Purged or truncated since the lookup: retry with the current range.
                 Err(LogError::NotHeld { .. }) => {}
-                entries => return raft_entries(self.told(UNREADABLE, entries)?),
+                entries => return raft_entries(self.report_error(UNREADABLE, entries)?),
             }
         }
     }
@@ -278,7 +279,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             self.last_read.is_some_and(|(end, at)| end == start && now - at < CATCH_UP_WITHIN);
         let max_bytes = if is_quick { CATCH_UP_BYTES } else { READ_BYTES };
         // The whole range is required here, so a missing entry is an error.
-        let entries = self.told(UNREADABLE, self.read(range, max_bytes))?;
+        let entries = self.report_error(UNREADABLE, self.read(range, max_bytes))?;
         self.last_read = Some((start + entries.len() as u64, now));
         raft_entries(entries)
     }
@@ -300,7 +301,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
-        self.steady.note_vote(messages::to_vote(vote))?;
+        self.steady.on_vote(messages::to_vote(vote))?;
         let vote = Vote {
             term: Term(vote.leader_id.term),
             node: vote.leader_id.voted_for,
@@ -308,7 +309,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             boot_id: self.boot_id,
         };
         let saved = durable(|done| self.log.save_vote(self.shard, &vote.encode(), done)).await;
-        self.told("a vote could not be made durable", saved)
+        self.report_error("a vote could not be made durable", saved)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -318,7 +319,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let last = entries.last().map(|entry| messages::to_id(entry.log_id));
-        let logged = self.steady.note_append(entries.len(), last);
+        let logged = self.steady.on_append(entries.len(), last);
         let records: Vec<_> = entries[logged..]
             .iter()
             .map(|entry| (store_id(entry.log_id), record_of(&entry.payload)))
@@ -358,15 +359,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
-        self.steady.note_break()?;
+        self.steady.reset()?;
         self.recent.lock().truncate_after(last.map(|last| last.index));
         let keep = last.map(store_id);
         let cut = durable(|done| self.log.truncate_after(self.shard, keep, done)).await;
-        self.told("the log could not be truncated", cut)
+        self.report_error("the log could not be truncated", cut)
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> io::Result<()> {
-        self.told(NOT_PURGED, self.log.purge(self.shard, store_id(upto)))
+        self.report_error(NOT_PURGED, self.log.purge(self.shard, store_id(upto)))
     }
 }
 
@@ -497,7 +498,7 @@ mod tests {
             let payloads = [
                 EntryPayload::Membership(membership.expect("sound")),
                 EntryPayload::Blank,
-                EntryPayload::Normal(Batch(Summed::new("SET a 1"))),
+                EntryPayload::Normal(Batch(ChecksummedBytes::new("SET a 1"))),
             ];
             let entries: Vec<Entry> = (0..)
                 .zip(payloads)
@@ -523,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_the_log_refuses_is_told() {
+    fn every_log_error_is_reported() {
         let dir = tempfile::tempdir().expect("a directory");
         let (log, _) = Log::open(&LogOptions::new(dir.path(), LogKind::File)).expect("opens");
         let told = Arc::<Mutex<usize>>::default();

@@ -4,13 +4,13 @@
 //! log, [`state_machine`] the engine, and [`network`] and [`messages`] the transport. [`runtime`]
 //! runs its tasks. [`lease`] caches leadership for reads, [`quorum_check`] detects a leader without
 //! a quorum, [`clock_sync`] provides the group's wall time, and [`timeouts`] scales with the round
-//! trip. [`pacing`] delays appends, and [`steady`] accepts them without openraft. [`alone`] commits
+//! trip. [`pacing`] delays appends, and [`fast_append`] accepts them without openraft. [`standalone`] commits
 //! the entries of a standalone node. [`snapshot`] sends a whole pool to a member that is too far
 //! behind.
 
-pub(crate) mod alone;
 pub(crate) mod clock_sync;
 pub(crate) mod consensus;
+pub(crate) mod fast_append;
 pub(crate) mod lease;
 pub mod log_store;
 pub(crate) mod messages;
@@ -22,8 +22,8 @@ mod recent;
 pub(crate) mod responder;
 pub mod runtime;
 pub(crate) mod snapshot;
+pub(crate) mod standalone;
 pub mod state_machine;
-pub(crate) mod steady;
 pub mod timeouts;
 pub mod types;
 pub mod vote;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_protocol::cluster::message::{
-    AppendEntries, AppendReply, Beat, BeatAnswer, Heartbeat, HeartbeatReply, Refused, RefusedCode,
+    AppendEntries, AppendReply, GroupHeartbeat, GroupHeartbeatReply, Heartbeat, HeartbeatReply,
+    Refused, RefusedCode,
 };
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -27,13 +28,13 @@ use openraft::{BasicNode, OptionalSend};
 use parking_lot::Mutex;
 
 use super::consensus::Raft;
+use super::fast_append::FastAppend;
 use super::messages::Unreadable;
-use super::pacing::{self, Pace, Pacing};
-use super::positions::Positions;
+use super::pacing::{self, FollowerPace, Pacing};
+use super::positions::FollowerPositions;
 use super::quorum_check::QuorumCheck;
 use super::snapshot::send;
 use super::state_machine::{GroupSnapshot, SnapshotData};
-use super::steady::Steady;
 use super::timeouts::Timeouts;
 use super::types::{RaftVote, TypeConfig};
 use crate::raft::messages;
@@ -45,10 +46,10 @@ use crate::transport::{Call, CallError, Class, SharedTransport, refused};
 const BACKOFF_MS: [u64; 4] = [20, 50, 100, 200];
 
 /// The lowest supported bandwidth, in bytes per microsecond. Extends the timeout of large appends.
-const SLOWEST_LINK: u64 = 1;
+const MIN_BYTES_PER_US: u64 = 1;
 
 /// The reply stream of a stream of appends.
-type Answers<'s> = Result<
+type AppendReplies<'s> = Result<
     BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
     RPCError<TypeConfig>,
 >;
@@ -59,8 +60,8 @@ pub struct Network {
     transport: SharedTransport,
     quorum: Arc<QuorumCheck>,
     pacing: Arc<Pacing>,
-    positions: Arc<Positions>,
-    steady: Arc<Steady>,
+    positions: Arc<FollowerPositions>,
+    steady: Arc<FastAppend>,
     timeouts: Timeouts,
 }
 
@@ -71,8 +72,8 @@ impl Network {
         transport: SharedTransport,
         quorum: Arc<QuorumCheck>,
         pacing: Arc<Pacing>,
-        positions: Arc<Positions>,
-        steady: Arc<Steady>,
+        positions: Arc<FollowerPositions>,
+        steady: Arc<FastAppend>,
         timeouts: Timeouts,
     ) -> Network {
         Network { shard, transport, quorum, pacing, positions, steady, timeouts }
@@ -122,8 +123,8 @@ pub struct Peer {
     class: Class,
     quorum: Arc<QuorumCheck>,
     pacing: Arc<Pacing>,
-    positions: Arc<Positions>,
-    steady: Arc<Steady>,
+    positions: Arc<FollowerPositions>,
+    steady: Arc<FastAppend>,
     /// Heartbeats sent.
     beats: u64,
     /// Minimum and maximum append timeout.
@@ -133,7 +134,7 @@ pub struct Peer {
     /// The member was unreachable at the last attempt.
     is_away: bool,
     /// Shared with the stream of its appends.
-    pace: Arc<Mutex<Pace>>,
+    pace: Arc<Mutex<FollowerPace>>,
 }
 
 impl Drop for Peer {
@@ -156,8 +157,12 @@ impl Peer {
     }
 
     /// Sends a leader's request, unless the leader has lost its quorum.
-    async fn lead(&self, request: Request, deadline: Duration) -> Result<Reply, CallError> {
-        if !self.quorum.may_speak(runtime::current().now()) {
+    async fn ask_as_leader(
+        &self,
+        request: Request,
+        deadline: Duration,
+    ) -> Result<Reply, CallError> {
+        if !self.quorum.may_send(runtime::current().now()) {
             let why = "this leader has lost its quorum: it has stopped sending, so that another \
                        can be elected";
             return Err(CallError::Unreachable { to: self.to, why: why.to_owned() });
@@ -172,13 +177,13 @@ impl Peer {
         let len_bytes: usize = append.entries.iter().map(|entry| entry.payload.len()).sum();
         let deadline = match self.is_away {
             true => self.limits.0,
-            false => self.patience + Duration::from_micros(len_bytes as u64 / SLOWEST_LINK),
+            false => self.patience + Duration::from_micros(len_bytes as u64 / MIN_BYTES_PER_US),
         };
         let (last, is_full) =
             (append.entries.last().map(|entry| entry.id), pacing::is_full(&append));
         let (reached, start) = (last.or(append.prev), executor.now());
         // Clients wait for the reply that completes a majority; a later one need not wake a thread.
-        let reply = runtime::without_hurry(self.lead(Request::Append(append), deadline));
+        let reply = runtime::low_priority(self.ask_as_leader(Request::Append(append), deadline));
         // The thread that runs the call and its timeout may be blocked by a client.
         let late = CallError::Timeout { to: self.to, after: deadline };
         let reply = runtime::within(2 * deadline, reply).await.unwrap_or(Err(late));
@@ -186,7 +191,7 @@ impl Peer {
         self.is_away = matches!(reply, Err(CallError::Unreachable { .. }));
         let has_succeeded = matches!(reply, Ok(Reply::Append(AppendReply::Success)));
         match reached.filter(|_| has_succeeded) {
-            Some(reached) if self.positions.note_reached(self.to, reached.index) => {}
+            Some(reached) if self.positions.record_match(self.to, reached.index) => {}
             Some(_) => {
                 let why = "it is too far behind for the log, and needs a full sync".to_owned();
                 return Err(failed(CallError::Unreachable { to: self.to, why }));
@@ -195,8 +200,8 @@ impl Peer {
         }
         let acknowledged = last.filter(|_| has_succeeded);
         let is_spare =
-            acknowledged.is_some_and(|last| self.pacing.note_acknowledged(self.to, last, start));
-        *self.pace.lock() = Pace { round_trip: took, is_spare: is_spare && !is_full };
+            acknowledged.is_some_and(|last| self.pacing.record_ack(self.to, last, start));
+        *self.pace.lock() = FollowerPace { round_trip: took, is_spare: is_spare && !is_full };
         match &reply {
             Ok(_) => self.patience = (took * 4).clamp(self.limits.0, self.limits.1),
             Err(CallError::Timeout { .. }) => {
@@ -223,32 +228,33 @@ impl Peer {
     }
 
     /// Sends an empty append as a heartbeat, which also exchanges wall times.
-    async fn beat(
+    async fn send_heartbeat(
         &mut self,
         append: AppendEntries,
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let AppendEntries { vote, prev, commit, .. } = append;
-        let beat = Beat { shard: self.shard, vote, prev, commit };
+        let beat = GroupHeartbeat { shard: self.shard, vote, prev, commit };
         let executor = runtime::current();
         let now_ms = executor.wall_ms();
         self.beats += 1;
         let heartbeat = Heartbeat { sequence: self.beats, now_ms, groups: vec![beat] };
         let deadline = option.hard_ttl() * 19 / 20;
-        let reply = self.lead(Request::Heartbeat(heartbeat), deadline).await.map_err(failed)?;
+        let reply =
+            self.ask_as_leader(Request::Heartbeat(heartbeat), deadline).await.map_err(failed)?;
         let Reply::Heartbeat(HeartbeatReply { now_ms, groups, .. }) = reply else {
-            return Err(self.wrong(&reply));
+            return Err(self.unexpected_reply(&reply));
         };
         let outcome = groups.into_iter().find(|answer| answer.shard == self.shard);
         let Some(reply) = outcome.and_then(|answer| answer.outcome) else {
             let why = "it has no member of the group".to_owned();
             return Err(failed(CallError::Unreachable { to: self.to, why }));
         };
-        executor.clocks().hear(self.to, now_ms, executor.own_wall_ms(), executor.now());
+        executor.clocks().record_peer(self.to, now_ms, executor.own_wall_ms(), executor.now());
         Ok(messages::from_append_reply(reply))
     }
 
-    fn wrong(&self, reply: &Reply) -> RPCError<TypeConfig> {
+    fn unexpected_reply(&self, reply: &Reply) -> RPCError<TypeConfig> {
         let why = format!("{:?} came back", reply.kind());
         failed(CallError::BadReply { to: self.to, why })
     }
@@ -268,7 +274,7 @@ fn failed(error: CallError) -> RPCError<TypeConfig> {
 /// so it waits a tick to piggyback on new entries.
 async fn worth_sending(
     input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
-    pace: Pace,
+    pace: FollowerPace,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
     let next_tick = || runtime::current().sleep_until(pace.tick_after(runtime::now()));
     let mut patience = pace.is_spare.then(next_tick);
@@ -289,7 +295,11 @@ async fn worth_sending(
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = SnapshotData;
 
-    fn stream_append<'s, S>(&'s mut self, input: S, option: RPCOption) -> BoxFuture<'s, Answers<'s>>
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, AppendReplies<'s>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -309,11 +319,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         if self.class == Class::Heartbeat && request.entries.is_empty() {
-            return self.beat(messages::to_append(request), &option).await;
+            return self.send_heartbeat(messages::to_append(request), &option).await;
         }
         match self.append(messages::to_append(request)).await? {
             Reply::Append(reply) => Ok(messages::from_append_reply(reply)),
-            other => Err(self.wrong(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
@@ -330,7 +340,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.call(Request::Vote(messages::to_vote_request(&request)), &option).await? {
             Reply::Vote(reply) => Ok(messages::from_vote_reply(reply)),
-            other => Err(self.wrong(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
@@ -341,7 +351,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.call(Request::PreVote(messages::to_vote_request(&request)), &option).await? {
             Reply::PreVote(reply) => Ok(messages::from_vote_reply(reply)),
-            other => Err(self.wrong(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
@@ -352,7 +362,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.call(Request::TransferLeader(messages::to_transfer(&request)), &option).await? {
             Reply::TransferLeader(reply) => Ok(messages::from_transfer_reply(reply)),
-            other => Err(self.wrong(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
@@ -391,16 +401,16 @@ pub async fn answer(raft: &Raft, own: ShardId, request: Request) -> Result<Reply
             let Heartbeat { sequence, now_ms, groups } = heartbeat;
             let executor = runtime::current();
             let mut answers = Vec::with_capacity(groups.len());
-            for Beat { shard, vote, prev, commit } in groups {
+            for GroupHeartbeat { shard, vote, prev, commit } in groups {
                 let append = AppendEntries { vote, prev, commit, entries: Vec::new() };
                 let outcome = match shard == own {
-                    true => Some(follow(raft, append).await?),
+                    true => Some(answer_heartbeat(raft, append).await?),
                     false => None,
                 };
                 if outcome == Some(AppendReply::Success) {
                     executor.clocks().follow(now_ms, executor.now());
                 }
-                answers.push(BeatAnswer { shard, outcome });
+                answers.push(GroupHeartbeatReply { shard, outcome });
             }
             let now_ms = executor.own_wall_ms();
             Ok(Reply::Heartbeat(HeartbeatReply { sequence, now_ms, groups: answers }))
@@ -430,7 +440,7 @@ pub async fn answer(raft: &Raft, own: ShardId, request: Request) -> Result<Reply
 /// so a slow disk would expire leases and trigger elections. The reply only promises to follow this
 /// leader, which needs no persistence: a restarted member waits out any such promise. Only a term's
 /// first heartbeat waits, for the vote to be saved.
-async fn follow(raft: &Raft, append: AppendEntries) -> Result<AppendReply, Refused> {
+async fn answer_heartbeat(raft: &Raft, append: AppendEntries) -> Result<AppendReply, Refused> {
     let leader = messages::from_vote(append.vote);
     let answer = pin!(append_entries(raft, append));
     // openraft runs this right after the heartbeat, so a rejection has been sent by then.
@@ -466,7 +476,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use cairn_protocol::checksum::Summed;
+    use cairn_protocol::checksum::ChecksummedBytes;
     use openraft::EntryPayload;
     use tokio::sync::mpsc;
 
@@ -479,7 +489,7 @@ mod tests {
         let id = |index| RaftLogId::new_term_index(1, index);
         let entry = |index| openraft::Entry {
             log_id: id(index),
-            payload: EntryPayload::Normal(Batch(Summed::default())),
+            payload: EntryPayload::Normal(Batch(ChecksummedBytes::default())),
         };
         AppendEntriesRequest {
             vote: RaftVote::new_committed(1, NodeId(1)),
@@ -490,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_agreed_travels_with_the_next_entry_or_after_a_moment() {
+    fn the_commit_index_is_piggybacked_or_sent_at_the_next_tick() {
         let clock = Arc::<AtomicU64>::default();
         let executor = Executor::simulated(Arc::clone(&clock), 1);
         let (sender, mut receiver) = mpsc::unbounded_channel();
@@ -499,7 +509,7 @@ mod tests {
         executor.spawn(async move {
             let mut input =
                 Box::pin(futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx)).fuse());
-            while let Some(request) = worth_sending(&mut input, Pace::default()).await {
+            while let Some(request) = worth_sending(&mut input, FollowerPace::default()).await {
                 let commit = request.leader_commit.expect("given").index;
                 notes.lock().push((commit, request.entries.len()));
             }
@@ -517,7 +527,7 @@ mod tests {
             assert_eq!(*sent.lock(), wanted);
         }
         clock.fetch_add(3_000_000, Ordering::Relaxed);
-        executor.fire();
+        executor.fire_timers();
         executor.run();
         assert_eq!(sent.lock()[2..], [(4, 0)], "nobody came");
         sender.send(append(5, 0)).expect("it is taken");

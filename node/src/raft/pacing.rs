@@ -22,7 +22,7 @@ const TICK_MS_MIN: u64 = 2;
 const TICK_MS_MAX: u64 = 8;
 
 /// How long batching stays off after a client has waited for a follower.
-const HURRIED_FOR: Duration = Duration::from_secs(2);
+const BATCHING_PAUSE: Duration = Duration::from_secs(2);
 
 /// An append of this many entries or bytes counts as full: its follower may have a backlog.
 const FULL_ENTRIES: usize = 128;
@@ -30,13 +30,13 @@ const FULL_BYTES: usize = 128 << 10;
 
 /// The outcome of a follower's last append.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct FollowerPace {
     pub round_trip: Duration,
     /// No client waited for its answer, so new entries wait for a tick too.
     pub is_spare: bool,
 }
 
-impl Pace {
+impl FollowerPace {
     /// The first tick that is at least half a tick away.
     pub fn tick_after(self, now: Instant) -> Instant {
         let wanted_ms = (4 * self.round_trip.as_micros() as u64).div_ceil(1000);
@@ -74,12 +74,12 @@ impl Pacing {
     }
 
     /// Turns batching off for a while.
-    pub fn hurry(&self, now: Instant) {
-        self.hurried_until.fetch_max((now + HURRIED_FOR).nanos(), Ordering::Relaxed);
+    pub fn pause_batching(&self, now: Instant) {
+        self.hurried_until.fetch_max((now + BATCHING_PAUSE).nanos(), Ordering::Relaxed);
     }
 
     /// Notes that `node` has the entries up to `last`. Returns whether no client waited for that.
-    pub(super) fn note_acknowledged(&self, node: NodeId, last: LogId, now: Instant) -> bool {
+    pub(super) fn record_ack(&self, node: NodeId, last: LogId, now: Instant) -> bool {
         let (mut voters, last) = (self.voters.lock(), Some((last.term, last.index)));
         let quicker = voters.iter().filter(|(other, has)| **other != node && **has >= last).count();
         voters.entry(node).and_modify(|has| *has = last);
@@ -98,14 +98,14 @@ mod tests {
         // Node 1 leads, and node 9 has no vote.
         let spare = |index, order: [u64; 5], now| {
             let last = LogId { term: Term(1), index: LogIndex(index) };
-            let is_spare = |node: &u64| pacing.note_acknowledged(NodeId(*node), last, now);
+            let is_spare = |node: &u64| pacing.record_ack(NodeId(*node), last, now);
             order.into_iter().filter(is_spare).collect::<Vec<_>>()
         };
         assert_eq!(spare(1, [9, 2, 3, 4, 5], start), [4, 5]);
         assert_eq!(spare(2, [5, 2, 9, 4, 3], start), [9, 4, 3]);
-        pacing.hurry(start);
+        pacing.pause_batching(start);
         assert!(spare(3, [2, 3, 4, 5, 9], start).is_empty());
-        assert_eq!(spare(4, [2, 3, 4, 5, 9], start + HURRIED_FOR), [4, 5, 9]);
+        assert_eq!(spare(4, [2, 3, 4, 5, 9], start + BATCHING_PAUSE), [4, 5, 9]);
     }
 
     #[test]
@@ -113,7 +113,8 @@ mod tests {
         for (round_trip_us, now_us, tick_us) in
             [(100, 1001, 4000), (400, 3000, 4000), (700, 1000, 4000), (90_000, 4001, 16_000)]
         {
-            let pace = Pace { round_trip: Duration::from_micros(round_trip_us), is_spare: true };
+            let pace =
+                FollowerPace { round_trip: Duration::from_micros(round_trip_us), is_spare: true };
             assert_eq!(pace.tick_after(Instant::from_nanos(now_us * 1000)).nanos(), tick_us * 1000);
         }
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 /// The positions of one group's followers.
 #[derive(Debug, Default)]
-pub struct Positions(Mutex<State>);
+pub struct FollowerPositions(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -21,10 +21,10 @@ struct State {
     purged: LogIndex,
 }
 
-impl Positions {
+impl FollowerPositions {
     /// Records a successful append. Returns false if it should count as failed. That never happens
     /// twice in a row, so a follower progresses even if openraft has not seen the purge.
-    pub(super) fn note_reached(&self, node: NodeId, last: LogIndex) -> bool {
+    pub(super) fn record_match(&self, node: NodeId, last: LogIndex) -> bool {
         let mut state = self.0.lock();
         let is_left_behind = state.reached.insert(node, last).is_some() && last < state.purged;
         if is_left_behind {
@@ -45,7 +45,7 @@ impl Positions {
     }
 
     /// Records the purge point. Followers before it are left behind.
-    pub fn note_purged(&self, upto: LogIndex) {
+    pub fn set_purged(&self, upto: LogIndex) {
         self.0.lock().purged = upto;
     }
 }

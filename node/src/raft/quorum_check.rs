@@ -32,7 +32,7 @@ impl QuorumCheck {
 
     /// Records whether this node leads, and the send time of the latest quorum-acknowledged
     /// message.
-    pub fn note(&self, leads: bool, acked: Option<Instant>, now: impl FnOnce() -> Instant) {
+    pub fn update(&self, leads: bool, acked: Option<Instant>, now: impl FnOnce() -> Instant) {
         let was = self.at.load(Ordering::Relaxed);
         let at = match (leads, was) {
             (false, _) => 0,
@@ -44,19 +44,19 @@ impl QuorumCheck {
 
     /// Returns the time since the last quorum, if this node leads and that is at least two election
     /// timeouts.
-    pub fn missed_for(&self, now: Instant) -> Option<Duration> {
+    pub fn quorum_lost_for(&self, now: Instant) -> Option<Duration> {
         let at = self.at.load(Ordering::Relaxed);
         let unheard = now - Instant::from_nanos(at);
         (at != 0 && unheard >= self.speak).then_some(unheard)
     }
 
     /// Whether this node leads but has lost its quorum.
-    pub fn is_missed(&self, now: Instant) -> bool {
-        self.missed_for(now).is_some()
+    pub fn has_lost_quorum(&self, now: Instant) -> bool {
+        self.quorum_lost_for(now).is_some()
     }
 
     /// Whether leader messages may be sent at `now`.
-    pub fn may_speak(&self, now: Instant) -> bool {
+    pub fn may_send(&self, now: Instant) -> bool {
         let at = self.at.load(Ordering::Relaxed);
         let unheard = now.nanos().saturating_sub(at);
         let [speak, keep_still] = [self.speak, self.keep_still].map(|part| part.as_nanos() as u64);
@@ -73,33 +73,33 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_answered_speaks_and_keeps_still_by_turns() {
+    fn a_leader_without_quorum_alternates_sending_and_silence() {
         let heard = QuorumCheck::new(Timeouts::default());
-        assert!(heard.may_speak(at(5000)), "no leader: nothing is held back");
-        heard.note(true, None, || at(10_000));
+        assert!(heard.may_send(at(5000)), "no leader: nothing is held back");
+        heard.update(true, None, || at(10_000));
         let [speak, keep_still] =
             [heard.speak, heard.keep_still].map(|part| part.as_millis() as u64);
         let mut turn = 10_000;
         for _ in 0..3 {
-            assert!(heard.may_speak(at(turn)) && heard.may_speak(at(turn + speak - 1)));
+            assert!(heard.may_send(at(turn)) && heard.may_send(at(turn + speak - 1)));
             turn += speak;
-            assert!(!heard.may_speak(at(turn)) && !heard.may_speak(at(turn + keep_still - 1)));
-            assert!(heard.is_missed(at(turn)));
+            assert!(!heard.may_send(at(turn)) && !heard.may_send(at(turn + keep_still - 1)));
+            assert!(heard.has_lost_quorum(at(turn)));
             turn += keep_still;
         }
-        heard.note(true, Some(at(turn)), || at(turn + 50));
-        assert!(heard.may_speak(at(turn + speak - 1)) && !heard.may_speak(at(turn + speak)));
-        assert!(!heard.is_missed(at(turn + speak - 1)));
-        heard.note(false, Some(at(turn)), || at(turn + speak));
-        assert!(heard.may_speak(at(turn + speak)));
+        heard.update(true, Some(at(turn)), || at(turn + 50));
+        assert!(heard.may_send(at(turn + speak - 1)) && !heard.may_send(at(turn + speak)));
+        assert!(!heard.has_lost_quorum(at(turn + speak - 1)));
+        heard.update(false, Some(at(turn)), || at(turn + speak));
+        assert!(heard.may_send(at(turn + speak)));
     }
 
     #[test]
-    fn answers_of_an_earlier_term_do_not_make_a_new_leader_unheard() {
+    fn acks_from_an_earlier_term_do_not_silence_a_new_leader() {
         let heard = QuorumCheck::new(Timeouts::default());
-        heard.note(true, Some(at(1)), || at(9000));
-        assert!(heard.may_speak(at(9001)));
-        heard.note(true, Some(at(1)), || at(9100));
-        assert!(heard.may_speak(at(9101)));
+        heard.update(true, Some(at(1)), || at(9000));
+        assert!(heard.may_send(at(9001)));
+        heard.update(true, Some(at(1)), || at(9100));
+        assert!(heard.may_send(at(9101)));
     }
 }

@@ -18,12 +18,12 @@ const ENTRIES_MAX: usize = 512;
 
 /// The newest entries, without a gap.
 #[derive(Default)]
-pub(super) struct Recent {
+pub(super) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
 }
 
-impl Recent {
+impl EntryCache {
     pub(super) fn extend(&mut self, entries: Vec<Entry>) {
         entries.into_iter().for_each(|entry| self.push(entry));
     }
@@ -93,19 +93,20 @@ fn payload_bytes(entry: &Entry) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use cairn_protocol::checksum::Summed;
+    use cairn_protocol::checksum::ChecksummedBytes;
 
     use super::*;
     use crate::raft::types::RaftLogId;
 
     #[test]
     fn long_entries_stay_until_they_are_applied_and_within_bounds() {
-        let (mut recent, long) = (Recent::default(), Summed::on_demand(vec![0; APPLIED_BYTES]));
+        let (mut recent, long) =
+            (EntryCache::default(), ChecksummedBytes::on_demand(vec![0; APPLIED_BYTES]));
         for index in 1..=10 {
             let payload = EntryPayload::Normal(Batch(long.clone()));
             recent.push(Entry { log_id: RaftLogId::new_term_index(1, index), payload });
         }
-        let first = |recent: &Recent| recent.entries[0].log_id.index;
+        let first = |recent: &EntryCache| recent.entries[0].log_id.index;
         assert_eq!(first(&recent), 3);
         for (from, until) in [(3, 6), (6, 11)] {
             let taken = recent.take_to_apply(&(LogIndex(from)..LogIndex(until))).expect("kept");

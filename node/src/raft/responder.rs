@@ -17,7 +17,7 @@ use super::types::TypeConfig;
 
 /// The outcome of a proposal that was not applied here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ProposalFailure {
     /// It will never be applied anywhere, so it can be retried.
     NotExecuted,
     /// It was truncated from the local log, but a new leader may still commit it.
@@ -41,10 +41,10 @@ impl<T> ProposalResponder<T> {
         ProposalResponder { group, proposal, done: false, result: PhantomData }
     }
 
-    fn give_up(&mut self, end: End) {
+    fn report_failure(&mut self, end: ProposalFailure) {
         self.done = true;
         if let Some(group) = self.group.upgrade() {
-            group.give_up(self.proposal, end);
+            group.fail_proposal(self.proposal, end);
         }
     }
 }
@@ -53,9 +53,13 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T
     fn on_complete(mut self, result: T) {
         match (&result as &dyn Any).downcast_ref::<ClientWriteResult<TypeConfig>>() {
             // It was never appended.
-            Some(Err(ClientWriteError::ForwardToLeader(_))) => self.give_up(End::NotExecuted),
-            Some(Err(ClientWriteError::LogEntryDiscarded(_))) => self.give_up(End::Discarded),
-            Some(Err(_)) => self.give_up(End::Unknown),
+            Some(Err(ClientWriteError::ForwardToLeader(_))) => {
+                self.report_failure(ProposalFailure::NotExecuted)
+            }
+            Some(Err(ClientWriteError::LogEntryDiscarded(_))) => {
+                self.report_failure(ProposalFailure::Discarded)
+            }
+            Some(Err(_)) => self.report_failure(ProposalFailure::Unknown),
             _ => self.done = true,
         }
     }
@@ -64,7 +68,7 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T
 impl<T> Drop for ProposalResponder<T> {
     fn drop(&mut self) {
         if !self.done {
-            self.give_up(End::Unknown);
+            self.report_failure(ProposalFailure::Unknown);
         }
     }
 }

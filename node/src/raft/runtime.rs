@@ -6,11 +6,11 @@
 //! calls a hook, through which the replica schedules a driver.
 //!
 //! The executor also supplies time and randomness, either real or simulated from a seed.
-//! [`outside`] offers them to code outside its tasks.
+//! [`environment`] offers them to code outside its tasks.
 
 mod alarm;
+mod environment;
 mod mpsc;
-mod outside;
 mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -37,12 +37,12 @@ use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
 
 pub use self::alarm::Alarm;
-pub use self::outside::{Machine, PausePoint};
+pub use self::environment::{Machine, PausePoint};
 pub(super) use self::watch::Ref;
 use super::clock_sync::ClockSync;
 use crate::ops::clock;
 use crate::ops::entropy::Seeds;
-use crate::ops::steady::Steady;
+use crate::ops::steady_clock::SteadyClock;
 
 /// Monotonic time: nanoseconds since boot, or since the simulation started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,7 +118,7 @@ pub enum Clock {
         /// The CPU counter in nanoseconds, which keeps running if the clock stalls.
         ticks: Arc<AtomicU64>,
         /// Corrects the clock with the counter.
-        steady: Arc<Steady>,
+        steady: Arc<SteadyClock>,
     },
 }
 
@@ -135,7 +135,7 @@ impl Clock {
 }
 
 /// Maximum delay of a low-priority wake-up.
-const PATIENCE: Duration = Duration::from_millis(2);
+const LAZY_WAKE_DELAY: Duration = Duration::from_millis(2);
 
 thread_local! {
     /// The executor whose tasks this thread is running.
@@ -171,20 +171,20 @@ pub async fn within<T>(duration: Duration, future: impl Future<Output = T>) -> O
 }
 
 /// Awaits `future` with low-priority wake-ups: unless a client is waiting, it is polled by the next
-/// driver or after [`PATIENCE`]. For a group's tasks only.
-pub async fn without_hurry<T>(future: impl Future<Output = T>) -> T {
+/// driver or after [`LAZY_WAKE_DELAY`]. For a group's tasks only.
+pub async fn low_priority<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     std::future::poll_fn(|cx| {
-        let waker = Waker::from(Arc::new(Patient(cx.waker().clone())));
+        let waker = Waker::from(Arc::new(LazyWaker(cx.waker().clone())));
         future.as_mut().poll(&mut Context::from_waker(&waker))
     })
     .await
 }
 
 /// A waker that marks its wake-up as low priority.
-struct Patient(Waker);
+struct LazyWaker(Waker);
 
-impl Wake for Patient {
+impl Wake for LazyWaker {
     fn wake(self: Arc<Self>) {
         IS_PATIENT.set(true);
         self.0.wake_by_ref();
@@ -193,9 +193,9 @@ impl Wake for Patient {
 }
 
 /// A guard that makes the executor current on this thread.
-struct Inside(Option<Arc<Executor>>);
+struct EnterGuard(Option<Arc<Executor>>);
 
-impl Drop for Inside {
+impl Drop for EnterGuard {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
@@ -293,7 +293,7 @@ impl Executor {
 
     /// Sets the hook that is called when a task is woken from outside the executor. Set it once. It
     /// must not run tasks, since the waker may hold locks.
-    pub fn set_bell(&self, bell: Box<dyn Fn() + Send + Sync>) {
+    pub fn set_wake_hook(&self, bell: Box<dyn Fn() + Send + Sync>) {
         // A second call would be a wiring bug; the first hook stays.
         let _ = self.bell.set(bell);
     }
@@ -353,14 +353,14 @@ impl Executor {
                     return done;
                 }
             } else {
-                self.doze(&unblock);
+                self.park(&unblock);
             }
-            self.fire();
+            self.fire_timers();
         }
     }
 
     /// Waits for something to do: at most until the next timer is due.
-    fn doze(&self, unblock: &Unblock) {
+    fn park(&self, unblock: &Unblock) {
         const LONGEST: Duration = Duration::from_millis(100);
         if self.work_machine() {
             return;
@@ -389,13 +389,13 @@ impl Executor {
             queued: AtomicBool::new(true),
             future: Mutex::new(Some(future)),
         });
-        self.keep_in_mind(&task);
+        self.register_task(&task);
         self.push(task);
         JoinHandle(receiver)
     }
 
     /// Fires all due timers.
-    pub fn fire(&self) {
+    pub fn fire_timers(&self) {
         let now = self.now();
         loop {
             let mut timers = self.timers.lock();
@@ -427,21 +427,21 @@ impl Executor {
     }
 
     /// Wakes the timer thread, or cancels its next wait.
-    pub fn hurry(&self) {
+    pub fn wake_timer_thread(&self) {
         self.alarm.ring();
     }
 
-    /// Wakes the timer thread for a task that no client awaits. A [low-priority](without_hurry)
+    /// Wakes the timer thread for a task that no client awaits. A [low-priority](low_priority)
     /// wake-up may be deferred briefly.
-    pub fn nudge(&self) {
+    pub fn wake_timer_thread_lazily(&self) {
         match IS_PATIENT.get() {
-            true => self.alarm.ring_by(self.now() + PATIENCE),
+            true => self.alarm.ring_by(self.now() + LAZY_WAKE_DELAY),
             false => self.alarm.ring(),
         }
     }
 
-    fn enter(self: &Arc<Self>) -> Inside {
-        Inside(CURRENT.replace(Some(Arc::clone(self))))
+    fn enter(self: &Arc<Self>) -> EnterGuard {
+        EnterGuard(CURRENT.replace(Some(Arc::clone(self))))
     }
 
     fn is_current(&self) -> bool {
@@ -605,7 +605,7 @@ impl Future for Sleep {
         });
         timers.sleepers.insert((this.deadline, id), cx.waker().clone());
         drop(timers);
-        this.executor.alarm.note_timer(this.deadline);
+        this.executor.alarm.on_timer_set(this.deadline);
         Poll::Pending
     }
 }
@@ -725,7 +725,7 @@ mod tests {
 
     /// openraft's own tests of a runtime.
     #[test]
-    fn it_is_what_openraft_asks_for() {
+    fn passes_openrafts_runtime_suite() {
         openraft::testing::runtime::Suite::<GroupRuntime>::test_all();
     }
 
@@ -752,7 +752,7 @@ mod tests {
         executor.run();
         while let Some(at) = executor.next_timer() {
             clock.store(at.nanos(), Ordering::Relaxed);
-            executor.fire();
+            executor.fire_timers();
             executor.run();
         }
         assert_eq!(*notes.lock(), [10, 20, 30]);
@@ -776,11 +776,11 @@ mod tests {
     }
 
     #[test]
-    fn the_bell_rings_for_what_comes_from_outside_only() {
+    fn the_wake_hook_runs_only_for_external_wakeups() {
         let executor = Executor::new();
         let rung = Arc::<AtomicU64>::default();
         let count = Arc::clone(&rung);
-        executor.set_bell(Box::new(move || {
+        executor.set_wake_hook(Box::new(move || {
             count.fetch_add(1, Ordering::Relaxed);
         }));
         let (sender, receiver) = oneshot::channel::<()>();

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_engine::Engine;
-use cairn_protocol::checksum::Summed;
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log::LogId;
 use cairn_store::{Head, Imported, StoreError};
@@ -19,7 +19,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{BasicNode, EntryPayload, OptionalSend};
 use parking_lot::RwLockReadGuard;
 
-use super::responder::End;
+use super::responder::ProposalFailure;
 use super::snapshot::offer::Offer;
 use super::types::{
     Batch, Leader, RaftLogId, StoredMembership, TypeConfig, decode_applied_membership,
@@ -57,24 +57,24 @@ pub enum SnapshotData {
 }
 
 /// The completion of a slow apply that was offloaded to another thread.
-pub type Aside = Pin<Box<dyn Future<Output = Result<(), GroupError>> + Send>>;
+pub type OffloadedApply = Pin<Box<dyn Future<Output = Result<(), GroupError>> + Send>>;
 
 /// Poll interval while an apply is offloaded.
-const STAND_BY: Duration = Duration::from_millis(2);
+const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Waits while an apply is offloaded, or applying is not yet allowed. openraft's tasks must not
 /// block on the engine, which would stall all of them. No new apply starts until the calling task
 /// next yields.
-pub async fn stand_by(group: &dyn Applier) {
-    while group.is_set_aside() {
-        TypeConfig::sleep(STAND_BY).await;
+pub async fn wait_for_engine(group: &dyn Applier) {
+    while group.is_offloaded() {
+        TypeConfig::sleep(APPLY_POLL_INTERVAL).await;
     }
 }
 
 /// The payload of a committed entry.
-pub enum Agreed {
+pub enum CommittedEntry {
     /// Operations, encoded (`cairn_protocol::op`).
-    Operations(Summed),
+    Operations(ChecksummedBytes),
     /// A membership, encoded as the pool stores it.
     Members(Vec<u8>),
     /// A new leader's blank entry.
@@ -90,11 +90,12 @@ pub trait Applier: Send + Sync {
     ///
     /// # Errors
     /// The entry cannot be applied, and no later one may be.
-    fn apply(&self, id: LogId, entry: Agreed) -> Result<Option<Aside>, GroupError>;
+    fn apply(&self, id: LogId, entry: CommittedEntry)
+    -> Result<Option<OffloadedApply>, GroupError>;
     /// Whether this node leads, as far as it knows.
     fn leads(&self) -> bool;
     /// Whether an apply is offloaded, so that locking the engine would block.
-    fn is_set_aside(&self) -> bool;
+    fn is_offloaded(&self) -> bool;
     /// Returns the last entry that may be purged.
     fn purge_upto(&self) -> Option<LogId>;
     /// Returns the snapshot to send: the previous one, if its transfer can be resumed.
@@ -107,7 +108,7 @@ pub trait Applier: Send + Sync {
     /// A message with the problem, its location and the remedy.
     fn install(&self, imported: Imported) -> Result<(), String>;
     /// Reports that a proposal will not be answered by being applied here.
-    fn give_up(&self, proposal: u64, end: End);
+    fn fail_proposal(&self, proposal: u64, end: ProposalFailure);
 }
 
 /// A group's engine, for openraft.
@@ -153,7 +154,7 @@ fn applied(group: &dyn Applier) -> Option<RaftLogId> {
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Committed;
+    type SnapshotBuilder = CheckpointSnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<RaftLogId>, StoredMembership)> {
         let group = self.group()?;
@@ -166,16 +167,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let group = self.group()?;
         // Right after a start the pool may not be changed yet.
-        stand_by(&*group).await;
+        wait_for_engine(&*group).await;
         while let Some((entry, responder)) = entries.try_next().await? {
             let failed = |error: GroupError| io::Error::other(error.reason);
             let id = store_id(entry.log_id);
             let agreed = match entry.payload {
-                EntryPayload::Normal(Batch(operations)) => Agreed::Operations(operations),
+                EntryPayload::Normal(Batch(operations)) => CommittedEntry::Operations(operations),
                 EntryPayload::Membership(members) => {
-                    Agreed::Members(encode_applied_membership(id, &members))
+                    CommittedEntry::Members(encode_applied_membership(id, &members))
                 }
-                EntryPayload::Blank => Agreed::Nothing,
+                EntryPayload::Blank => CommittedEntry::Nothing,
             };
             if let Some(aside) = group.apply(id, agreed).map_err(failed)? {
                 aside.await.map_err(failed)?;
@@ -187,14 +188,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Committed {
-        Committed { group: self.group.clone() }
+    async fn get_snapshot_builder(&mut self) -> CheckpointSnapshotBuilder {
+        CheckpointSnapshotBuilder { group: self.group.clone() }
     }
 
     async fn install_snapshot(&mut self, _: &Meta, data: SnapshotData) -> io::Result<()> {
         match data {
             SnapshotData::Arrived(imported) => {
-                stand_by(&*self.group()?).await;
+                wait_for_engine(&*self.group()?).await;
                 self.group()?.install(*imported).map_err(io::Error::other)
             }
             _ => Err(io::Error::other("the snapshot to install was not received from a peer")),
@@ -217,16 +218,17 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 /// A snapshot builder that only reports the existing checkpoint.
-pub struct Committed {
+pub struct CheckpointSnapshotBuilder {
     group: Weak<dyn Applier>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Committed {
+impl RaftSnapshotBuilder<TypeConfig> for CheckpointSnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<GroupSnapshot> {
-        let group = self.group.upgrade().ok_or_else(|| io::Error::other("the Raft group is gone"))?;
-        stand_by(&*group).await;
+        let group =
+            self.group.upgrade().ok_or_else(|| io::Error::other("the Raft group is gone"))?;
+        wait_for_engine(&*group).await;
         snapshot(&*group)?.ok_or_else(|| io::Error::other("nothing has been committed yet"))
     }
 }

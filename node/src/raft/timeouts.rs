@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 /// Round trips up to this use the base timeouts.
-const NEAR: Duration = Duration::from_millis(100);
+const BASE_RTT: Duration = Duration::from_millis(100);
 
 /// The longest round trip between two members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub struct Timeouts(Duration);
 
 impl Default for Timeouts {
     fn default() -> Timeouts {
-        Timeouts(NEAR)
+        Timeouts(BASE_RTT)
     }
 }
 
@@ -26,22 +26,22 @@ impl Timeouts {
     }
 
     /// Returns the round-trip time in excess of the base.
-    fn more(self) -> Duration {
-        self.0.saturating_sub(NEAR)
+    fn extra_rtt(self) -> Duration {
+        self.0.saturating_sub(BASE_RTT)
     }
 
     /// Scales the base timeout `near` of an operation that takes `round_trips` round trips.
-    pub fn allow(self, near: Duration, round_trips: u32) -> Duration {
-        near + self.more() * round_trips
+    pub fn scale(self, near: Duration, round_trips: u32) -> Duration {
+        near + self.extra_rtt() * round_trips
     }
 
-    fn more_ms(self) -> u64 {
-        self.more().as_millis() as u64
+    fn extra_rtt_ms(self) -> u64 {
+        self.extra_rtt().as_millis() as u64
     }
 
     /// Returns the heartbeat timeout.
     pub(crate) fn heartbeat_limit_ms(self) -> u64 {
-        160 + self.more_ms()
+        160 + self.extra_rtt_ms()
     }
 
     /// Returns the minimum and maximum election timeout. After hearing from its leader, a follower
@@ -49,7 +49,7 @@ impl Timeouts {
     /// leader is detected within 620 ms. Candidates that start within half a round trip split the
     /// vote, so the range spans several round trips.
     pub(crate) fn election_ms(self) -> (u64, u64) {
-        (220 + 3 * self.more_ms(), 310 + 6 * self.more_ms())
+        (220 + 3 * self.extra_rtt_ms(), 310 + 6 * self.extra_rtt_ms())
     }
 
     /// Returns the maximum election timeout.
@@ -61,7 +61,10 @@ impl Timeouts {
     /// dead member block purging; a short one never reaches a distant member.
     pub(crate) fn append(self) -> (Duration, Duration) {
         // The first attempt must last long enough for a reply.
-        (Duration::from_millis(75) + self.more() * 3 / 2, self.allow(Duration::from_millis(600), 2))
+        (
+            Duration::from_millis(75) + self.extra_rtt() * 3 / 2,
+            self.scale(Duration::from_millis(600), 2),
+        )
     }
 }
 
@@ -70,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn candidates_seldom_meet_however_far_apart_they_are() {
+    fn split_votes_stay_unlikely_at_any_round_trip() {
         assert_eq!(Timeouts::default().election_ms(), (220, 310));
         for ms in [0, 1, 100, 110, 150, 400, 2000, 5000] {
             let timeouts = Timeouts::of(Duration::from_millis(ms));

@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use cairn_protocol::checksum::Summed;
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log;
 use openraft::impls::leader_id_std::LeaderId;
@@ -34,7 +34,7 @@ pub struct TypeConfig;
 
 /// An entry's payload: an encoded batch of operations (`cairn_protocol::op`).
 #[derive(Clone, PartialEq, Eq)]
-pub struct Batch(pub Summed);
+pub struct Batch(pub ChecksummedBytes);
 
 impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_or_goes_is_no_lasting_voter() {
+    fn joining_and_leaving_voters_are_not_lasting() {
         let ids = |ids: &[u64]| ids.iter().map(|id| NodeId(*id)).collect::<BTreeSet<_>>();
         let node = |id: u64| (NodeId(id), BasicNode::new("host:16379"));
         let nodes: BTreeMap<_, _> = [node(1), node(2), node(3)].into();

@@ -64,7 +64,7 @@ impl Vote {
 ///
 /// # Errors
 /// A message with the loss and the remedy.
-pub fn check_kept(
+pub fn check_no_data_loss(
     is_empty: bool,
     vote: Option<Vote>,
     boot_id: [u8; 16],
@@ -94,7 +94,7 @@ pub fn check_kept(
 ///
 /// # Errors
 /// A lazily synced log could not be flushed.
-pub fn cast_again(log: &Log, shard: ShardId, boot_id: [u8; 16]) -> Result<(), String> {
+pub fn update_boot_id(log: &Log, shard: ShardId, boot_id: [u8; 16]) -> Result<(), String> {
     let vote = log.vote(shard).as_deref().and_then(Vote::decode);
     let Some(vote) = vote.filter(|vote| vote.boot_id != boot_id) else { return Ok(()) };
     // Any later durable write also covers this one.
@@ -125,10 +125,10 @@ mod tests {
     }
 
     #[test]
-    fn who_has_lost_what_it_promised_does_not_come_back() {
+    fn a_member_that_lost_acknowledged_state_cannot_rejoin() {
         let vote = |boot| Vote { term: Term(7), node: NodeId(1), committed: true, boot_id: boot };
-        let kept = |vote, boot, is_lazy| check_kept(false, vote, boot, is_lazy);
-        assert!(check_kept(true, None, [1; 16], false).is_err());
+        let kept = |vote, boot, is_lazy| check_no_data_loss(false, vote, boot, is_lazy);
+        assert!(check_no_data_loss(true, None, [1; 16], false).is_err());
         let reason = kept(Some(vote([2; 16])), [1; 16], true).expect_err("rebooted");
         assert!(reason.contains("--durability always"), "{reason}");
         for (vote, boot, is_lazy) in [

@@ -10,38 +10,38 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::deliveries::{Found, Page, PlaceInLine};
-use cairn_protocol::cluster::envelope::KEEPS_DELIVERIES;
-use cairn_protocol::cluster::forward::{Ask, DELIVERIES, ENQUEUE};
+use cairn_protocol::cluster::deliveries::{DeliveryPage, DeliveryResult, QueuePosition};
+use cairn_protocol::cluster::envelope::FEATURE_DELIVERIES;
+use cairn_protocol::cluster::forward::{DELIVERIES, ENQUEUE, PeerRequest};
 use cairn_protocol::cluster::message::Forwarded;
-use cairn_protocol::command::blocking::is_nothing;
+use cairn_protocol::command::blocking::is_null_reply;
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Proto;
 
-use super::line::{Again, LEADER_BUSY, why_failed};
+use super::forwarder::{AttemptError, LEADER_BUSY, classify_error};
 use super::remote::RemoteShard;
-use super::remote_waits::{Begun, Heard};
-use super::router::{Lost, Router, TAKEN_OUT};
-use super::serve_waits::HOLD;
-use crate::ops::metrics::Shard as Stats;
-use crate::shard::batch::replies::Sent;
+use super::remote_waits::{RemoteWaitResult, WaitGuard};
+use super::router::{NODE_REMOVED, Router, UnknownOutcome};
+use super::serve_waits::LONG_POLL_TIMEOUT;
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::shard::batch::replies::SentCommand;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Role;
-use crate::shard::waiters::hand_over::Addressee;
+use crate::shard::waiters::delivery_attempt::Recipient;
 use crate::shard::waiters::{WaitEnd, Waiter};
 use crate::transport::{CallError, Class};
 
 /// Initial and maximum delay between searches for a leader. All blocked clients search at the same
 /// time.
-const PAUSE: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Maximum timeout of a request for deliveries.
-const LONGEST: Duration = Duration::from_secs(5);
+const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client of a blocking command.
-pub struct Asked<'a> {
+pub struct BlockingCaller<'a> {
     /// Its connection.
     pub session: u64,
     /// Its RESP version.
@@ -54,7 +54,7 @@ pub struct Asked<'a> {
 
 /// How a wait ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Waited {
+pub enum WaitOutcome {
     /// With the reply to the client's operation.
     Served(Bytes),
     /// Cancelled before anything was delivered.
@@ -66,11 +66,11 @@ pub enum Waited {
 }
 
 /// The outcome of waiting at one leader.
-enum Tried {
+enum WaitAttempt {
     /// The wait is over.
-    Over(Waited),
+    Over(WaitOutcome),
     /// A delivery arrived.
-    Found(Found),
+    Found(DeliveryResult),
     /// The client left this leader's queue without a delivery, as after a leader change.
     Dismissed,
     /// The node was unreachable or rejected the request.
@@ -84,209 +84,222 @@ impl RemoteShard {
     /// the client is queued.
     ///
     /// # Errors
-    /// [`Lost`]: a delivery may have been made, but its outcome is unknown.
+    /// [`UnknownOutcome`]: a delivery may have been made, but its outcome is unknown.
     pub async fn wait_for_key(
         &self,
         mut op: Vec<u8>,
-        asked: &Asked<'_>,
+        asked: &BlockingCaller<'_>,
         on_wait: impl Fn(),
-    ) -> Result<Waited, Lost> {
-        let (line, mut pause) = (self.line(), PAUSE);
-        let mut patience = line.search();
+    ) -> Result<WaitOutcome, UnknownOutcome> {
+        let (line, mut pause) = (self.forwarder(), MIN_BACKOFF);
+        let mut patience = line.search_deadline();
         while !asked.leaves.load(Ordering::Relaxed) {
-            let here = self.here();
+            let here = self.local();
             let wait = self.waits.begin(asked.session, self.applied_here());
             let tried = match &here {
-                Some(here) if here.replica().is_taken_out() => {
-                    return Ok(Waited::Refused(format!("CLUSTERDOWN {TAKEN_OUT}")));
+                Some(here) if here.replica().is_removed() => {
+                    return Ok(WaitOutcome::Refused(format!("CLUSTERDOWN {NODE_REMOVED}")));
                 }
                 Some(here) => match (here.replica().role(), here.replica().stop_reason()) {
                     (Role::Leader, Some(stopped)) | (Role::Follower(None), Some(stopped)) => {
-                        return Ok(Waited::Refused(format!("MISCONF {stopped}")));
+                        return Ok(WaitOutcome::Refused(format!("MISCONF {stopped}")));
                     }
-                    (Role::Leader, _) if here.replica().is_alone() || here.has_majority().await => {
-                        self.wait_here(here, &wait, &op, asked, &on_wait).await?
+                    (Role::Leader, _)
+                        if here.replica().is_standalone() || here.has_majority().await =>
+                    {
+                        self.wait_local(here, &wait, &op, asked, &on_wait).await?
                     }
                     (Role::Follower(Some(leader)), _) => {
-                        self.wait_there(leader, &wait, &op, asked, &on_wait).await?
+                        self.wait_remote(leader, &wait, &op, asked, &on_wait).await?
                     }
-                    _ => Tried::NotTaken,
+                    _ => WaitAttempt::NotTaken,
                 },
-                None => self.wait_there(self.leader(), &wait, &op, asked, &on_wait).await?,
+                None => self.wait_remote(self.leader(), &wait, &op, asked, &on_wait).await?,
             };
             op = wait.take_op().unwrap_or(op);
             drop(wait);
-            let is_unled = || here.as_ref().is_some_and(|here| here.is_long_unled());
+            let is_unled = || here.as_ref().is_some_and(|here| here.is_long_leaderless());
             match tried {
-                Tried::Over(waited) => return Ok(waited),
-                Tried::Found(Found::Reply(reply)) => return Ok(Waited::Served(reply)),
-                Tried::Found(Found::Elsewhere) => return Ok(Waited::Elsewhere(op)),
-                Tried::Dismissed if !asked.leaves.load(Ordering::Relaxed) => {
+                WaitAttempt::Over(waited) => return Ok(waited),
+                WaitAttempt::Found(DeliveryResult::Reply(reply)) => {
+                    return Ok(WaitOutcome::Served(reply));
+                }
+                WaitAttempt::Found(DeliveryResult::Elsewhere) => {
+                    return Ok(WaitOutcome::Elsewhere(op));
+                }
+                WaitAttempt::Dismissed if !asked.leaves.load(Ordering::Relaxed) => {
                     // A leader in a leadership transfer dismisses immediately, so avoid spinning on
                     // its thread.
-                    line.rest(PAUSE).await;
-                    (patience, pause) = (line.search(), PAUSE);
+                    line.sleep(MIN_BACKOFF).await;
+                    (patience, pause) = (line.search_deadline(), MIN_BACKOFF);
                 }
-                Tried::Found(Found::Ids(_)) | Tried::Dismissed => {
-                    (patience, pause) = (line.search(), PAUSE);
+                WaitAttempt::Found(DeliveryResult::Ids(_)) | WaitAttempt::Dismissed => {
+                    (patience, pause) = (line.search_deadline(), MIN_BACKOFF);
                 }
-                Tried::NotTaken if patience.is_over(line.now()) || is_unled() => {
+                WaitAttempt::NotTaken if patience.has_expired(line.now()) || is_unled() => {
                     let text = "CLUSTERDOWN no leader is known for this shard: a majority of its \
                                 nodes cannot be reached";
-                    return Ok(Waited::Refused(text.to_owned()));
+                    return Ok(WaitOutcome::Refused(text.to_owned()));
                 }
-                Tried::Busy if patience.is_over(line.now()) => {
-                    return Ok(Waited::Refused(LEADER_BUSY.to_owned()));
+                WaitAttempt::Busy if patience.has_expired(line.now()) => {
+                    return Ok(WaitOutcome::Refused(LEADER_BUSY.to_owned()));
                 }
-                Tried::NotTaken | Tried::Busy => {
-                    line.rest(pause).await;
-                    pause = PAUSE_MAX.min(pause * 2);
+                WaitAttempt::NotTaken | WaitAttempt::Busy => {
+                    line.sleep(pause).await;
+                    pause = MAX_BACKOFF.min(pause * 2);
                 }
             }
         }
-        Ok(Waited::Left)
+        Ok(WaitOutcome::Left)
     }
 
     /// Returns the local replica's applied index, or 0. Any delivery to a new client comes after
     /// it.
     fn applied_here(&self) -> LogIndex {
-        self.here().map_or(LogIndex(0), |here| here.replica().applied())
+        self.local().map_or(LogIndex(0), |here| here.replica().applied())
     }
 
     /// Waits at the local leader.
-    async fn wait_here(
+    async fn wait_local(
         &self,
         here: &Arc<Router>,
-        wait: &Begun<'_>,
+        wait: &WaitGuard<'_>,
         op: &[u8],
-        asked: &Asked<'_>,
+        asked: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
-    ) -> Result<Tried, Lost> {
+    ) -> Result<WaitAttempt, UnknownOutcome> {
         let replica = here.replica();
-        let who = Addressee { node: replica.waiters.node, wait: wait.number() };
+        let who = Recipient { node: replica.waiters.node, wait: wait.number() };
         let waiter = replica.waiters.add(who, op.to_vec(), asked.proto);
-        let end = here.stand_in_line(&waiter, asked, on_wait).await;
+        let end = here.wait_in_queue(&waiter, asked, on_wait).await;
         replica.waiters.forget(&waiter);
-        if let Some(op) = waiter.settled_op() {
-            wait.hear(Found::Ids(op.clone().into()));
+        if let Some(op) = waiter.resolved_op() {
+            wait.deliver(DeliveryResult::Ids(op.clone().into()));
         }
         Ok(match end? {
-            WaitEnd::Found(found) => Tried::Found(found),
-            WaitEnd::Left => Tried::Over(Waited::Left),
-            WaitEnd::Failed(why) => Tried::Over(Waited::Refused(why)),
-            WaitEnd::Dismissed => Tried::Dismissed,
+            WaitEnd::Found(found) => WaitAttempt::Found(found),
+            WaitEnd::Left => WaitAttempt::Over(WaitOutcome::Left),
+            WaitEnd::Failed(why) => WaitAttempt::Over(WaitOutcome::Refused(why)),
+            WaitEnd::Dismissed => WaitAttempt::Dismissed,
             WaitEnd::Doubted => {
-                self.waits.ask(wait);
-                self.learn(wait).await?
+                self.waits.mark_requested(wait);
+                self.withdraw_and_resolve(wait).await?
             }
         })
     }
 
     /// Waits at a remote leader.
-    async fn wait_there(
+    async fn wait_remote(
         &self,
         leader: NodeId,
-        wait: &Begun<'_>,
+        wait: &WaitGuard<'_>,
         op: &[u8],
-        asked: &Asked<'_>,
+        asked: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
-    ) -> Result<Tried, Lost> {
+    ) -> Result<WaitAttempt, UnknownOutcome> {
         match self.keeps_deliveries(leader).await {
             Some(true) => {}
-            Some(false) => return self.try_again(op, asked, on_wait).await,
+            Some(false) => return self.poll_old_leader(op, asked, on_wait).await,
             None => {
-                self.pass_over(leader, None);
-                return Ok(Tried::NotTaken);
+                self.skip_node(leader, None);
+                return Ok(WaitAttempt::NotTaken);
             }
         }
         let mut batch = Batch::default();
         batch.set_proto(asked.proto);
-        let tried = OpRef::decode(op).map_err(|_| Lost)?.command.spec();
+        let tried = OpRef::decode(op).map_err(|_| UnknownOutcome)?.command.spec();
         batch.push_encoded(tried, |out| out.extend_from_slice(op));
-        let ask = Ask::Enqueue(batch.pack(wait.number()), self.waits.received());
-        self.waits.ask(wait);
+        let ask = PeerRequest::Enqueue(batch.pack(wait.number()), self.waits.received());
+        self.waits.mark_requested(wait);
         let place = match self.ask(leader, Class::Replication, ask).await {
             Ok(Forwarded::Done { flags, count, payload }) if flags & ENQUEUE != 0 => {
-                match (self.line().whole(leader, flags, payload).await, count) {
-                    (Ok(payload), 0) => PlaceInLine::decode(payload).ok_or(Lost)?,
+                match (self.forwarder().fetch_whole(leader, flags, payload).await, count) {
+                    (Ok(payload), 0) => QueuePosition::decode(payload).ok_or(UnknownOutcome)?,
                     (Ok(payload), _) => {
-                        return Found::decode(payload).map(Tried::Found).ok_or(Lost);
+                        return DeliveryResult::decode(payload)
+                            .map(WaitAttempt::Found)
+                            .ok_or(UnknownOutcome);
                     }
-                    (Err(_), _) => return self.learn(wait).await,
+                    (Err(_), _) => return self.withdraw_and_resolve(wait).await,
                 }
             }
-            Ok(Forwarded::Done { .. }) => return Err(Lost),
+            Ok(Forwarded::Done { .. }) => return Err(UnknownOutcome),
             Ok(Forwarded::NotLeader { leader: known }) => {
-                self.pass_over(leader, known);
-                return Ok(Tried::NotTaken);
+                self.skip_node(leader, known);
+                return Ok(WaitAttempt::NotTaken);
             }
-            Err(error) => match why_failed(&error, false) {
-                Again::Never(why) => return Ok(Tried::Over(Waited::Refused(why))),
-                Again::Full => return Ok(Tried::Busy),
-                Again::Soon => {
-                    self.pass_over(leader, None);
-                    return Ok(Tried::NotTaken);
+            Err(error) => match classify_error(&error, false) {
+                AttemptError::Never(why) => {
+                    return Ok(WaitAttempt::Over(WaitOutcome::Refused(why)));
                 }
-                Again::Unknown => return self.learn(wait).await,
+                AttemptError::Full => return Ok(WaitAttempt::Busy),
+                AttemptError::Soon => {
+                    self.skip_node(leader, None);
+                    return Ok(WaitAttempt::NotTaken);
+                }
+                AttemptError::Unknown => return self.withdraw_and_resolve(wait).await,
             },
         };
-        self.waits.place(wait, place);
+        self.waits.mark_queued(wait, place);
         on_wait();
         match wait.wait(asked.leaves).await {
-            Some(Heard::Found(found)) => Ok(Tried::Found(found)),
-            Some(Heard::Dismissed) => Ok(Tried::Dismissed),
-            Some(Heard::Lost) => Err(Lost),
-            None => self.learn(wait).await,
+            Some(RemoteWaitResult::Found(found)) => Ok(WaitAttempt::Found(found)),
+            Some(RemoteWaitResult::Dismissed) => Ok(WaitAttempt::Dismissed),
+            Some(RemoteWaitResult::Lost) => Err(UnknownOutcome),
+            None => self.withdraw_and_resolve(wait).await,
         }
     }
 
     /// Withdraws a client from the queue, and asks the current leader whether anything was
     /// delivered.
-    async fn learn(&self, wait: &Begun<'_>) -> Result<Tried, Lost> {
-        let (line, mut pause) = (self.line(), PAUSE);
-        let (start, mut longest) = (line.now(), HOLD + line.farewell());
+    async fn withdraw_and_resolve(
+        &self,
+        wait: &WaitGuard<'_>,
+    ) -> Result<WaitAttempt, UnknownOutcome> {
+        let (line, mut pause) = (self.forwarder(), MIN_BACKOFF);
+        let (start, mut longest) = (line.now(), LONG_POLL_TIMEOUT + line.probe_timeout());
         loop {
             let leader = self.likely_leader();
-            let ask = Ask::Withdraw { wait: wait.number(), since: self.waits.since(wait) };
+            let ask = PeerRequest::Withdraw { wait: wait.number(), since: self.waits.since(wait) };
             let said = self.ask_for_waits(leader, ask, longest).await;
             // A slow leader may be busy or waiting for entries in flight.
-            longest = LONGEST.min(longest * 2);
+            longest = MAX_POLL_TIMEOUT.min(longest * 2);
             // A result received meanwhile takes precedence: the replicas no longer keep it.
             match (wait.take_end(), said) {
-                (Some(Heard::Found(found)), _) => return Ok(Tried::Found(found)),
-                (Some(Heard::Dismissed), _) => return Ok(Tried::Dismissed),
-                (Some(Heard::Lost), _) => return Err(Lost),
+                (Some(RemoteWaitResult::Found(found)), _) => return Ok(WaitAttempt::Found(found)),
+                (Some(RemoteWaitResult::Dismissed), _) => return Ok(WaitAttempt::Dismissed),
+                (Some(RemoteWaitResult::Lost), _) => return Err(UnknownOutcome),
                 (None, Ok(Forwarded::Done { flags, count, payload })) if flags & ENQUEUE != 0 => {
-                    match (self.line().whole(leader, flags, payload).await, count) {
-                        (_, 0) => return Ok(Tried::Dismissed),
+                    match (self.forwarder().fetch_whole(leader, flags, payload).await, count) {
+                        (_, 0) => return Ok(WaitAttempt::Dismissed),
                         (Ok(payload), 1) => {
-                            let found = Found::decode(payload).ok_or(Lost)?;
-                            if matches!(found, Found::Ids(_)) {
-                                wait.hear(found);
-                                return Ok(Tried::Dismissed);
+                            let found = DeliveryResult::decode(payload).ok_or(UnknownOutcome)?;
+                            if matches!(found, DeliveryResult::Ids(_)) {
+                                wait.deliver(found);
+                                return Ok(WaitAttempt::Dismissed);
                             }
-                            return Ok(Tried::Found(found));
+                            return Ok(WaitAttempt::Found(found));
                         }
                         // Retry.
                         (Err(_), 1) => {}
-                        _ => return Err(Lost),
+                        _ => return Err(UnknownOutcome),
                     }
                 }
-                (None, Ok(Forwarded::NotLeader { leader: known })) => self.pass_over(leader, known),
+                (None, Ok(Forwarded::NotLeader { leader: known })) => self.skip_node(leader, known),
                 // An older build keeps no deliveries. Another node may have them.
-                (None, _) => self.pass_over(leader, None),
+                (None, _) => self.skip_node(leader, None),
             }
-            if line.now() - start > line.patience() {
-                return Err(Lost);
+            if line.now() - start > line.request_timeout() {
+                return Err(UnknownOutcome);
             }
-            line.rest(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            line.sleep(pause).await;
+            pause = MAX_BACKOFF.min(pause * 2);
         }
     }
 
     /// Returns the presumed leader.
     fn likely_leader(&self) -> NodeId {
-        let here = self.here();
+        let here = self.local();
         match here.as_ref().map(|here| here.replica().role()) {
             Some(Role::Leader) => self.near.transport().map_or(NodeId(0), |own| own.node()),
             Some(Role::Follower(Some(leader))) => leader,
@@ -298,19 +311,19 @@ impl RemoteShard {
     async fn ask_for_waits(
         &self,
         node: NodeId,
-        ask: Ask,
+        ask: PeerRequest,
         longest: Duration,
     ) -> Result<Forwarded, CallError> {
         let is_own = self.near.transport().is_some_and(|own| own.node() == node);
-        if let Some(here) = self.here().filter(|_| is_own) {
+        if let Some(here) = self.local().filter(|_| is_own) {
             let answered = here.serve_waits(node, ask).await;
             return answered.map_err(|refused| CallError::Refused { to: node, refused });
         }
-        let line = self.line();
+        let line = self.forwarder();
         tokio::select! {
             biased;
             said = line.send(node, Class::Messages, ask) => said,
-            () = line.rest(longest) => Err(CallError::Timeout { to: node, after: longest }),
+            () = line.sleep(longest) => Err(CallError::Timeout { to: node, after: longest }),
         }
     }
 
@@ -321,12 +334,12 @@ impl RemoteShard {
         }
         let transport = self.near.transport()?;
         for is_asked in [false, true] {
-            if is_asked && !self.line().still_answers(node).await {
+            if is_asked && !self.forwarder().is_alive(node).await {
                 return None;
             }
             let peer = transport.peers().into_iter().find(|peer| peer.node == node);
             if let Some(hello) = peer.and_then(|peer| peer.hello) {
-                let keeps = hello.features & KEEPS_DELIVERIES != 0;
+                let keeps = hello.features & FEATURE_DELIVERIES != 0;
                 if keeps {
                     self.known.store(node.0, Ordering::Relaxed);
                 }
@@ -337,75 +350,76 @@ impl RemoteShard {
     }
 
     /// Polls a leader whose build cannot queue remote clients.
-    async fn try_again(
+    async fn poll_old_leader(
         &self,
         op: &[u8],
-        asked: &Asked<'_>,
+        asked: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
-    ) -> Result<Tried, Lost> {
+    ) -> Result<WaitAttempt, UnknownOutcome> {
         let mut submission = Submission::new();
         {
             let mut batch = submission.batch();
             batch.set_proto(asked.proto);
-            batch.push_again(&Sent { op: op.to_vec(), writes: true });
+            batch.push_again(&SentCommand { op: op.to_vec(), writes: true });
         }
         self.run(&mut submission, asked.session, asked.stats).await?;
-        let (mut reply, is_elsewhere) = (Vec::new(), submission.batch().is_elsewhere());
+        let (mut reply, is_elsewhere) = (Vec::new(), submission.batch().is_misrouted());
         submission.batch().take_replies(&mut reply);
         if is_elsewhere {
-            return Ok(Tried::Found(Found::Elsewhere));
+            return Ok(WaitAttempt::Found(DeliveryResult::Elsewhere));
         }
-        if !is_nothing(&reply) {
-            return Ok(Tried::Found(Found::Reply(reply.into())));
+        if !is_null_reply(&reply) {
+            return Ok(WaitAttempt::Found(DeliveryResult::Reply(reply.into())));
         }
         on_wait();
-        let end = self.line().now() + PAUSE_MAX / 2;
-        while self.line().now() < end && !asked.leaves.load(Ordering::Relaxed) {
-            self.line().rest(PAUSE).await;
+        let end = self.forwarder().now() + MAX_BACKOFF / 2;
+        while self.forwarder().now() < end && !asked.leaves.load(Ordering::Relaxed) {
+            self.forwarder().sleep(MIN_BACKOFF).await;
         }
-        Ok(Tried::Dismissed)
+        Ok(WaitAttempt::Dismissed)
     }
 
     /// Long-polls forever for deliveries to local clients that are queued at another node.
-    pub async fn hear_of_waits(self: Arc<Self>) {
-        let (mut pause, shortest) = (PAUSE, HOLD + self.line().farewell());
+    pub async fn poll_deliveries(self: Arc<Self>) {
+        let (mut pause, shortest) =
+            (MIN_BACKOFF, LONG_POLL_TIMEOUT + self.forwarder().probe_timeout());
         // The timeout grows after each expiry, since the leader may be busy.
         let mut longest = shortest;
         loop {
-            let (wait, received, line) = self.waits.standing().await;
+            let (wait, received, line) = self.waits.next_poll().await;
             let leader = self.likely_leader();
-            let ask = Ask::Deliveries { wait, received, line };
+            let ask = PeerRequest::Deliveries { wait, received, line };
             let said = self.ask_for_waits(leader, ask, longest).await;
             longest = match &said {
-                Err(CallError::Timeout { .. }) => LONGEST.min(longest * 2),
+                Err(CallError::Timeout { .. }) => MAX_POLL_TIMEOUT.min(longest * 2),
                 _ => shortest,
             };
             let page = match said {
                 Ok(Forwarded::Done { flags, payload, .. }) if flags & DELIVERIES != 0 => {
-                    let whole = self.line().whole(leader, flags, payload).await.ok();
-                    whole.and_then(Page::decode)
+                    let whole = self.forwarder().fetch_whole(leader, flags, payload).await.ok();
+                    whole.and_then(DeliveryPage::decode)
                 }
                 Ok(Forwarded::NotLeader { leader: known }) => {
-                    self.pass_over(leader, known);
+                    self.skip_node(leader, known);
                     None
                 }
                 _ => {
-                    self.pass_over(leader, None);
+                    self.skip_node(leader, None);
                     None
                 }
             };
             let leads = page.as_ref().is_some_and(|page| page.line.number > 0);
             if let Some(page) = page {
                 if !leads {
-                    self.pass_over(leader, page.leader);
+                    self.skip_node(leader, page.leader);
                 }
-                self.waits.take(page);
+                self.waits.apply_page(page);
             }
             if leads {
-                pause = PAUSE;
+                pause = MIN_BACKOFF;
             } else {
-                self.line().rest(pause).await;
-                pause = PAUSE_MAX.min(pause * 2);
+                self.forwarder().sleep(pause).await;
+                pause = MAX_BACKOFF.min(pause * 2);
             }
         }
     }
@@ -413,16 +427,16 @@ impl RemoteShard {
 
 impl Router {
     /// Queues a local client until it is served or cancels.
-    async fn stand_in_line(
+    async fn wait_in_queue(
         &self,
         waiter: &Arc<Waiter>,
-        asked: &Asked<'_>,
+        asked: &BlockingCaller<'_>,
         on_wait: &impl Fn(),
-    ) -> Result<WaitEnd, Lost> {
-        let first = self.replica.waiters.first(waiter);
+    ) -> Result<WaitEnd, UnknownOutcome> {
+        let first = self.replica.waiters.first_attempt(waiter);
         self.replica.submit(&first);
         if !first.is_done() {
-            self.in_time(first.wait(&self.replica)).await?;
+            self.with_timeout(first.wait(&self.replica)).await?;
         }
         if !waiter.has_ended() {
             on_wait();
@@ -432,6 +446,6 @@ impl Router {
         }
         self.replica.waiters.leave(waiter);
         // A delivery may be in flight, and the client must still get it.
-        self.in_time(waiter.end()).await
+        self.with_timeout(waiter.end()).await
     }
 }

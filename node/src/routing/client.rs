@@ -8,23 +8,23 @@ use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_store::Db;
 use parking_lot::MutexGuard;
 
-use super::router::{Lost, Router};
-use super::shards::Way;
-use crate::ops::metrics::Shard as Stats;
+use super::router::{Router, UnknownOutcome};
+use super::shards::ShardRoute;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::staged::stage_id;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 
 /// The target shard.
-enum To<'a> {
+enum Destination<'a> {
     /// A shard with a local replica.
     Here(&'a Arc<Router>),
-    Any(&'a Way),
+    Any(&'a ShardRoute),
 }
 
 /// A reusable submission and the route to its shard's leader.
 pub struct ShardClient<'a> {
-    to: To<'a>,
+    to: Destination<'a>,
     /// The client's connection.
     session: u64,
     /// The calling thread's counters.
@@ -41,24 +41,24 @@ impl<'a> ShardClient<'a> {
         stats: &'a Stats,
         submission: &'a mut Arc<Submission>,
     ) -> ShardClient<'a> {
-        ShardClient { to: To::Here(router), session, stats, submission, lost: false }
+        ShardClient { to: Destination::Here(router), session, stats, submission, lost: false }
     }
 
     /// Creates a client of a local or remote shard.
     pub fn to(
-        way: &'a Way,
+        way: &'a ShardRoute,
         session: u64,
         stats: &'a Stats,
         submission: &'a mut Arc<Submission>,
     ) -> ShardClient<'a> {
-        ShardClient { to: To::Any(way), session, stats, submission, lost: false }
+        ShardClient { to: Destination::Any(way), session, stats, submission, lost: false }
     }
 
     /// This node's own replica of the shard, if it has one.
     pub fn local(&self) -> Option<&'a Arc<Replica>> {
         match self.to {
-            To::Here(router) => Some(router.replica()),
-            To::Any(way) => way.replica(),
+            Destination::Here(router) => Some(router.replica()),
+            Destination::Any(way) => way.replica(),
         }
     }
 
@@ -73,19 +73,21 @@ impl<'a> ShardClient<'a> {
     }
 
     /// Assigns dedup ids to a batch before it is staged, after which it cannot change.
-    pub(super) fn name(&self, batch: &mut Batch) {
-        self.near().name(batch, true);
+    pub(super) fn assign_dedup_ids(&self, batch: &mut Batch) {
+        self.any_local_replica().assign_dedup_ids(batch, true);
     }
 
     pub(super) fn new_stage_id(&self) -> u64 {
-        stage_id(|| self.near().executor().seed())
+        stage_id(|| self.any_local_replica().executor().seed())
     }
 
     /// This node's replica of the shard, or else of another.
-    fn near(&self) -> &'a Arc<Replica> {
+    fn any_local_replica(&self) -> &'a Arc<Replica> {
         match self.to {
-            To::Here(router) | To::Any(Way::Here(router)) => router.replica(),
-            To::Any(Way::There(remote)) => &remote.near,
+            Destination::Here(router) | Destination::Any(ShardRoute::Here(router)) => {
+                router.replica()
+            }
+            Destination::Any(ShardRoute::There(remote)) => &remote.near,
         }
     }
 
@@ -96,9 +98,11 @@ impl<'a> ShardClient<'a> {
             *self.submission = Submission::new();
             return;
         }
-        let ran: Result<(), Lost> = match self.to {
-            To::Here(router) => router.run(self.submission, self.session, self.stats).await,
-            To::Any(way) => way.run(self.submission, self.session, self.stats).await,
+        let ran: Result<(), UnknownOutcome> = match self.to {
+            Destination::Here(router) => {
+                router.run(self.submission, self.session, self.stats).await
+            }
+            Destination::Any(way) => way.run(self.submission, self.session, self.stats).await,
         };
         self.lost = ran.is_err();
     }

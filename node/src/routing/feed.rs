@@ -5,28 +5,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_engine::{EventClasses, Noted};
-use cairn_protocol::cluster::feed::Page;
-use cairn_protocol::cluster::forward::{Ask, FEED};
+use cairn_engine::{EventClasses, EventRecord};
+use cairn_protocol::cluster::feed::FeedPage;
+use cairn_protocol::cluster::forward::{FEED, PeerRequest};
 use cairn_protocol::cluster::message::{Forwarded, Refused};
 use cairn_protocol::ids::{LogIndex, NodeId};
 use futures_util::future::join_all;
 
-use super::line::{Again, why_failed};
+use super::forwarder::{AttemptError, classify_error};
 use super::remote::RemoteShard;
 use super::router::Router;
 use crate::shard::batch::answer::{Answer, Part};
-use crate::shard::replica::{Reading, decode_happening};
+use crate::shard::replica::{ReaderStatus, decode_happening};
 use crate::transport::Class;
 
 /// How long a long poll is held without events. Shorter than the caller's liveness check.
-const HOLD: Duration = Duration::from_millis(150);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(150);
 /// Interval between leadership checks during a long poll.
-const LOOK: Duration = Duration::from_millis(50);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A page of a shard's key events.
 #[derive(Debug)]
-pub struct Heard {
+pub struct FeedUpdate {
     /// The feed restarted, and does not continue from earlier pages.
     pub is_new: bool,
     /// The page has all events after this entry.
@@ -34,12 +34,12 @@ pub struct Heard {
     /// The last entry covered.
     pub upto: LogIndex,
     /// The events, in order.
-    pub happenings: Vec<Noted>,
+    pub happenings: Vec<EventRecord>,
 }
 
 /// Why a poll of the feed failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unheard {
+pub enum FeedError {
     /// Transient: retry at this or another node.
     Soon,
     /// The leader's build has no feed.
@@ -48,35 +48,35 @@ pub enum Unheard {
 
 impl Router {
     /// Serves a long poll for events. A follower only records which events to retain.
-    pub(super) async fn tell_happenings(
+    pub(super) async fn serve_feed(
         &self,
         from: NodeId,
         classes: EventClasses,
         upto: Option<LogIndex>,
     ) -> Result<Forwarded, Refused> {
         let replica = &self.replica;
-        replica.stand_by().await;
-        let reading = replica.note_reader(from, classes, upto);
+        replica.wait_for_engine().await;
+        let reading = replica.register_feed_reader(from, classes, upto);
         // An index that is known from before a crash may since have been given to another entry.
-        let upto = upto.filter(|_| reading != Reading::New);
+        let upto = upto.filter(|_| reading != ReaderStatus::New);
         // A new reader is answered immediately, because its clients wait for the first page.
-        let mut is_due = reading != Reading::Same || upto.is_none();
-        let until = self.now() + HOLD;
+        let mut is_due = reading != ReaderStatus::Same || upto.is_none();
+        let until = self.now() + LONG_POLL_TIMEOUT;
         loop {
-            if !replica.leads() || replica.is_missed() {
-                return Ok(self.nobody());
+            if !replica.leads() || replica.has_lost_quorum() {
+                return Ok(self.not_leader());
             }
-            let news = replica.news();
+            let news = replica.feed_changed();
             is_due |= self.now() >= until;
-            if is_due || upto.is_some_and(|upto| replica.has_news(classes, upto)) {
+            if is_due || upto.is_some_and(|upto| replica.has_feed_events(classes, upto)) {
                 let page = Part::Ready(replica.feed_page(classes, upto).into());
                 let count = upto.is_none().into();
                 let answer = Answer { count, flags: FEED, parts: [page].into() };
-                return self.pending.cut(from, answer, self.now());
+                return self.pending.first_chunk(from, answer, self.now());
             }
             tokio::select! {
                 () = news => {}
-                () = self.rest(LOOK) => {}
+                () = self.sleep(LEADER_CHECK_INTERVAL) => {}
             }
         }
     }
@@ -86,45 +86,50 @@ impl RemoteShard {
     /// Long-polls for events of `classes` after the entry `upto`, or from now on if that is `None`.
     ///
     /// # Errors
-    /// [`Unheard`].
-    pub async fn hear(
+    /// [`FeedError`].
+    pub async fn poll_feed(
         &self,
         classes: EventClasses,
         upto: Option<LogIndex>,
-    ) -> Result<Heard, Unheard> {
+    ) -> Result<FeedUpdate, FeedError> {
         let leader = self.leader();
-        let ask = Ask::Feed { classes: classes.bits(), upto };
+        let ask = PeerRequest::Feed { classes: classes.bits(), upto };
         let heard = match self.ask(leader, Class::Messages, ask).await {
-            Ok(Forwarded::Done { flags, .. }) if flags & FEED == 0 => return Err(Unheard::Older),
+            Ok(Forwarded::Done { flags, .. }) if flags & FEED == 0 => return Err(FeedError::Older),
             Ok(Forwarded::Done { count, flags, payload }) => {
-                let whole = self.line().whole(leader, flags, payload).await.ok();
+                let whole = self.forwarder().fetch_whole(leader, flags, payload).await.ok();
                 whole.and_then(|payload| read(&payload, count > 0))
             }
             Ok(Forwarded::NotLeader { leader: known }) => {
-                self.pass_over(leader, known);
+                self.skip_node(leader, known);
                 None
             }
             Err(error) => {
-                if !matches!(why_failed(&error, true), Again::Full) {
-                    self.pass_over(leader, None);
+                if !matches!(classify_error(&error, true), AttemptError::Full) {
+                    self.skip_node(leader, None);
                 }
                 None
             }
         };
-        heard.ok_or(Unheard::Soon)
+        heard.ok_or(FeedError::Soon)
     }
 
     /// Asks the followers to retain the same events, in case of a failover.
-    pub async fn have_kept(self: Arc<Self>, classes: EventClasses, upto: LogIndex) {
-        let (leader, line) = (self.leader(), self.line());
+    pub async fn request_feed_retention(self: Arc<Self>, classes: EventClasses, upto: LogIndex) {
+        let (leader, line) = (self.leader(), self.forwarder());
         let others = self.nodes().into_iter().filter(|node| *node != leader);
-        let ask = || Ask::Feed { classes: classes.bits(), upto: Some(upto) };
+        let ask = || PeerRequest::Feed { classes: classes.bits(), upto: Some(upto) };
         // If this fails, a later gap in the feed is detected.
         join_all(others.map(|node| line.send(node, Class::Messages, ask()))).await;
     }
 }
 
-fn read(payload: &Bytes, is_new: bool) -> Option<Heard> {
-    let Page { since, upto, items } = Page::decode(payload)?;
-    Some(Heard { is_new, since, upto, happenings: items.iter().map(decode_happening).collect() })
+fn read(payload: &Bytes, is_new: bool) -> Option<FeedUpdate> {
+    let FeedPage { since, upto, items } = FeedPage::decode(payload)?;
+    Some(FeedUpdate {
+        is_new,
+        since,
+        upto,
+        happenings: items.iter().map(decode_happening).collect(),
+    })
 }

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use cairn_engine::Touch;
-use cairn_protocol::cluster::envelope::TELLS_READ_INDEX;
-use cairn_protocol::cluster::forward::{Ask, READ_INDEX};
+use cairn_protocol::cluster::envelope::FEATURE_READ_INDEX;
+use cairn_protocol::cluster::forward::{PeerRequest, READ_INDEX};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::read_index::{ReadIndex, decode_answers, encode_answers};
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -18,23 +18,23 @@ use futures_util::future::{Shared, join_all};
 use parking_lot::Mutex;
 
 use super::Shards;
-use super::line::Line;
+use super::forwarder::Forwarder;
 use super::router::Router;
-use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::raft::runtime::PausePoint;
 use crate::shard::batch::Submission;
-use crate::shard::replica::{Asking, Replica};
-use crate::shard::turn::let_others_go_first;
+use crate::shard::group_commit::yield_to_ready_tasks;
+use crate::shard::replica::{ReadIndexGuard, Replica};
 use crate::transport::{BoxFuture, Class};
 
 /// How long a shard without a lease may delay the reply for the other shards.
-const TOLD_WITHIN: Duration = Duration::from_millis(20);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The answer for each replica; None where its reads are to be forwarded.
-type Answers = Arc<[(Asking, Option<ReadIndex>)]>;
+type Answers = Arc<[(ReadIndexGuard, Option<ReadIndex>)]>;
 
 #[derive(Debug)]
-struct Question {
+struct ReadIndexRequest {
     /// The requesting node. In a simulation, one thread runs many.
     from: NodeId,
     to: NodeId,
@@ -44,18 +44,18 @@ struct Question {
 
 thread_local! {
     /// The requests of this turn.
-    static OPEN: RefCell<Vec<Weak<Question>>> = RefCell::default();
+    static OPEN: RefCell<Vec<Weak<ReadIndexRequest>>> = RefCell::default();
 }
 
-impl Question {
+impl ReadIndexRequest {
     /// Returns this thread's unsent request to `to`, creating it if needed.
-    fn open(from: NodeId, to: NodeId) -> Arc<Question> {
+    fn open(from: NodeId, to: NodeId) -> Arc<ReadIndexRequest> {
         OPEN.with_borrow_mut(|open| {
             open.retain(|it| it.upgrade().is_some_and(|it| it.sent.get().is_none()));
             let mut all = open.iter().filter_map(Weak::upgrade);
             all.find(|it| (it.from, it.to) == (from, to)).unwrap_or_else(|| {
                 let (replicas, sent) = Default::default();
-                let question = Arc::new(Question { from, to, replicas, sent });
+                let question = Arc::new(ReadIndexRequest { from, to, replicas, sent });
                 open.push(Arc::downgrade(&question));
                 question
             })
@@ -71,15 +71,16 @@ impl Question {
 /// Requests the read indexes for these replicas, and waits briefly until they are applied.
 async fn ask(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answers {
     let Some(near) = replicas.first().cloned() else { return Arc::new([]) };
-    let line = Line { near: &near, shard: ShardId::FIRST };
-    let ask = Ask::ReadIndex(replicas.iter().map(|replica| replica.shard()).collect());
-    let (start, asking) = (line.now(), Vec::from_iter(replicas.into_iter().map(Asking::begin)));
-    let said = match line.has_feature(leader, TELLS_READ_INDEX) {
+    let line = Forwarder { near: &near, shard: ShardId::FIRST };
+    let ask = PeerRequest::ReadIndex(replicas.iter().map(|replica| replica.shard()).collect());
+    let (start, asking) =
+        (line.now(), Vec::from_iter(replicas.into_iter().map(ReadIndexGuard::begin)));
+    let said = match line.has_feature(leader, FEATURE_READ_INDEX) {
         false => None,
         true => tokio::select! {
             biased;
             said = line.send(leader, Class::Replication, ask) => said.ok(),
-            () = line.rest(line.farewell()) => None,
+            () = line.sleep(line.probe_timeout()) => None,
         },
     };
     let mut answers = decode_answers(match &said {
@@ -87,17 +88,19 @@ async fn ask(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answers {
         _ => &[],
     });
     let round_trip = line.now() - start;
-    let each = asking.into_iter().map(|it| reach(it, leader, answers.next().flatten(), round_trip));
+    let each = asking
+        .into_iter()
+        .map(|it| await_read_index(it, leader, answers.next().flatten(), round_trip));
     join_all(each).await.into()
 }
 
 /// Waits until a replica has applied its read index, but no longer than forwarding would take.
-async fn reach(
-    asking: Asking,
+async fn await_read_index(
+    asking: ReadIndexGuard,
     leader: NodeId,
     answer: Option<ReadIndex>,
     round_trip: Duration,
-) -> (Asking, Option<ReadIndex>) {
+) -> (ReadIndexGuard, Option<ReadIndex>) {
     let (replica, mut waited) = (asking.replica(), Duration::ZERO);
     if let Some(ReadIndex { applied, .. }) = answer {
         replica.follow_read_index(leader, applied);
@@ -111,9 +114,9 @@ async fn reach(
         replica.applied() >= answer.applied.index && replica.is_covered_by_leader()
     });
     match answer {
-        None => replica.note_read_missed(round_trip + waited),
-        Some(_) if waited > round_trip / 2 => replica.note_read_missed(waited),
-        Some(_) => replica.note_read_in_time(),
+        None => replica.record_read_miss(round_trip + waited),
+        Some(_) if waited > round_trip / 2 => replica.record_read_miss(waited),
+        Some(_) => replica.record_read_hit(),
     }
     (asking, answer)
 }
@@ -121,14 +124,14 @@ async fn reach(
 /// The read index requests for one client's pending reads. Their replicas defer commits until this
 /// is cleared.
 #[derive(Debug, Default)]
-pub struct ReadIndexes(Vec<Arc<Question>>);
+pub struct ReadIndexes(Vec<Arc<ReadIndexRequest>>);
 
 impl ReadIndexes {
     /// Adds a replica's shard to the request to `leader`.
     pub fn add(&mut self, replica: &Arc<Replica>, leader: NodeId) {
         let Some(transport) = replica.transport() else { return };
         let at = self.0.iter().position(|question| question.to == leader).unwrap_or_else(|| {
-            self.0.push(Question::open(transport.node(), leader));
+            self.0.push(ReadIndexRequest::open(transport.node(), leader));
             self.0.len() - 1
         });
         let mut replicas = self.0[at].replicas.lock();
@@ -144,7 +147,7 @@ impl ReadIndexes {
 
     /// Sends the requests at the end of this turn and awaits the replies.
     pub async fn ask(&self) {
-        let_others_go_first().await;
+        yield_to_ready_tasks().await;
         match &self.0[..] {
             [only] => drop(only.send().await),
             all => drop(join_all(all.iter().map(|question| question.send())).await),
@@ -171,7 +174,7 @@ impl ReadIndexes {
 pub fn is_confirmed(replica: &Replica) -> bool {
     let is_covered = replica.is_covered_by_leader();
     if !is_covered {
-        replica.note_read_missed(Duration::ZERO);
+        replica.record_read_miss(Duration::ZERO);
     }
     is_covered
 }
@@ -183,7 +186,7 @@ pub fn reported(touch: Touch) -> Touch {
 
 /// Whether a read of these databases is left to the leader, which logs their use.
 pub fn is_use_due(replica: &Replica, read: &[Db], now_ms: u64) -> bool {
-    read.iter().any(|db| replica.read_data().is_use_due(*db, now_ms))
+    read.iter().any(|db| replica.read_data().should_log_access(*db, now_ms))
 }
 
 impl Router {
@@ -212,7 +215,7 @@ impl Router {
         // streams them.
         let is_too_long = submission.batch().deferred_count() > 1;
         if !is_read || is_too_long || !is_confirmed(replica) {
-            submission.batch().unanswer();
+            submission.batch().discard_replies();
             return false;
         }
         submission.batch().set_apply_nanos((self.now() - start).as_nanos() as u64);
@@ -223,15 +226,15 @@ impl Router {
 }
 
 impl Shards {
-    /// The answer to [`Ask::ReadIndex`].
-    pub async fn tell_read_indexes(&self, from: NodeId, shards: &[ShardId]) -> Forwarded {
+    /// The answer to [`PeerRequest::ReadIndex`].
+    pub async fn serve_read_indexes(&self, from: NodeId, shards: &[ShardId]) -> Forwarded {
         let each = shards.iter().map(|shard| async move {
             let router = self.by_id(*shard).filter(|router| router.replica.has_member(from))?;
-            let within = router.replica.timeouts().allow(TOLD_WITHIN, 1);
+            let within = router.replica.timeouts().scale(READ_INDEX_TIMEOUT, 1);
             tokio::select! {
                 biased;
                 index = router.replica.read_index() => index,
-                () = router.rest(within), if shards.len() > 1 => None,
+                () = router.sleep(within), if shards.len() > 1 => None,
             }
         });
         let payload = encode_answers(&join_all(each).await);

@@ -2,40 +2,40 @@
 //!
 //! [`Shards`] has the route to each shard and the key ownership. A [`client::ShardClient`] passes
 //! batches to a [`router::Router`], which executes them at the leader; [`blocking`] blocks clients
-//! there. [`repeat`] retries batches whose outcome is unknown. [`follower_reads`] serves
-//! linearizable reads locally. [`together`] coalesces the small batches of several clients.
+//! there. [`retry`] retries batches whose outcome is unknown. [`follower_reads`] serves
+//! linearizable reads locally. [`coalesce`] coalesces the small batches of several clients.
 //!
 //! For other nodes, [`serve`] executes forwarded requests, [`serve_waits`] blocks their clients,
 //! [`feed`] streams key events, [`remote_watch`] tracks WATCHed keys and [`reply_parts`] holds
 //! replies too large for one message.
 //!
-//! [`several`] fans a command out to several shards and merges the replies. [`uses`] logs a
+//! [`multi_shard`] fans a command out to several shards and merges the replies. [`database_access`] logs a
 //! database's access before it is read. [`voters`] asks a leader for its voters.
 
 pub mod blocking;
 pub mod client;
+mod coalesce;
+mod database_access;
 pub mod feed;
 pub mod follower_reads;
-mod line;
+mod forwarder;
+pub mod multi_shard;
 pub mod names;
 mod recency;
 pub mod remote;
 mod remote_waits;
 mod remote_watch;
-mod repeat;
 mod reply_parts;
+mod retry;
 pub mod router;
 mod serve;
 mod serve_waits;
-pub mod several;
 mod shards;
 pub mod staging;
 pub mod target;
 #[cfg(test)]
 mod tests;
-mod together;
-mod uses;
 mod voters;
 
 pub use remote_watch::session_of;
-pub use shards::{Shards, Table, Way};
+pub use shards::{RoutingTable, ShardRoute, Shards};

@@ -3,61 +3,62 @@
 use std::sync::Arc;
 
 use cairn_engine::Recency;
-use cairn_protocol::cluster::envelope::TELLS_READ_INDEX;
-use cairn_protocol::cluster::forward::{Ask, RECENCY};
+use cairn_protocol::cluster::envelope::FEATURE_READ_INDEX;
+use cairn_protocol::cluster::forward::{PeerRequest, RECENCY};
 use cairn_protocol::cluster::message::Forwarded;
 
 use super::router::Router;
 use crate::shard::replica::Role;
 
 /// Maximum clock skew between two members.
-const CLOCKS_MS: u64 = 2000;
+const MAX_SKEW_MS: u64 = 2000;
 /// Accesses per report. The leader processes them in a fraction of a millisecond.
-const USES_AT_ONCE: usize = 8192;
+const ACCESSES_PER_REPORT: usize = 8192;
 
 impl Router {
     pub(super) async fn recency(&self) -> Arc<Recency> {
-        self.replica.stand_by().await;
+        self.replica.wait_for_engine().await;
         Arc::clone(self.replica.read().recency())
     }
 
     /// Reports the keys of follower reads to the leader. Failures are not retried.
-    pub async fn report_uses(&self) {
+    pub async fn report_accesses(&self) {
         let _alone = self.reporting.lock().await;
         let uses = self.recency().await.take_unreported();
         let Role::Follower(Some(leader)) = self.replica.role() else { return };
-        for some in uses.chunks(USES_AT_ONCE) {
-            let ask = Ask::Uses(some.concat().into());
-            let knows = self.line().has_feature(leader, TELLS_READ_INDEX);
+        for some in uses.chunks(ACCESSES_PER_REPORT) {
+            let ask = PeerRequest::Uses(some.concat().into());
+            let knows = self.forwarder().has_feature(leader, FEATURE_READ_INDEX);
             if !knows || self.ask_leader(leader, ask).await.is_err() {
                 return;
             }
         }
     }
 
-    /// The leader's answer to [`Ask::Recency`].
-    pub(super) fn tell_recency(&self, since_ms: u64, from: u64) -> Forwarded {
+    /// The leader's answer to [`PeerRequest::Recency`].
+    pub(super) fn serve_recency(&self, since_ms: u64, from: u64) -> Forwarded {
         let (recency, now_ms) = (Arc::clone(self.replica.read().recency()), self.replica.wall_ms());
         let mut payload = [now_ms.to_le_bytes(), [0; 8]].concat();
-        let next = recency.tell(since_ms, from, now_ms, &mut payload);
+        let next = recency.export_chunk(since_ms, from, now_ms, &mut payload);
         payload[8..16].copy_from_slice(&next.to_le_bytes());
         Forwarded::Done { count: 0, flags: RECENCY, payload: payload.into() }
     }
 
     /// Fetches the accesses since `since_ms`, and returns the leader's time up to which they are
     /// complete. `None` if this replica is no follower or the request fails.
-    pub async fn learn_recency(&self, since_ms: u64) -> Option<u64> {
+    pub async fn sync_recency(&self, since_ms: u64) -> Option<u64> {
         let Role::Follower(Some(leader)) = self.replica.role() else { return None };
         // A time in the future is from a clock that was set back since.
-        let since_ms = if since_ms > self.replica.wall_ms() + CLOCKS_MS { 0 } else { since_ms };
+        let since_ms = if since_ms > self.replica.wall_ms() + MAX_SKEW_MS { 0 } else { since_ms };
         let (mut from, mut began_ms) = (0, None);
         loop {
-            let said = self.ask_leader(leader, Ask::Recency { since_ms, from }).await.ok()?;
+            let said =
+                self.ask_leader(leader, PeerRequest::Recency { since_ms, from }).await.ok()?;
             let Forwarded::Done { flags: RECENCY, payload, .. } = said else { return None };
             let (now_ms, rest) = payload.split_first_chunk()?;
             let (next, told) = rest.split_first_chunk()?;
             let began_ms = *began_ms.get_or_insert(u64::from_le_bytes(*now_ms));
-            self.recency().await.hear(told, self.replica.wall_ms());
+            self.recency().await.import_chunk(told, self.replica.wall_ms());
             match u64::from_le_bytes(*next) {
                 next if next > from => from = next,
                 _ => return Some(began_ms),

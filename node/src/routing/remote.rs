@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_protocol::cluster::forward::Ask;
+use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{NodeId, ShardId};
@@ -15,20 +15,20 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use parking_lot::RwLock;
 
-use super::line::{Again, LEADER_BUSY, Line, why_failed};
+use super::forwarder::{AttemptError, Forwarder, LEADER_BUSY, classify_error};
 use super::remote_waits::RemoteWaits;
-use super::repeat::To;
-use super::router::{ForwardLimit, Lost, Router};
-use crate::ops::metrics::Shard as Stats;
+use super::retry::RetryTarget;
+use super::router::{ForwardLimit, Router, UnknownOutcome};
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Submission, Ticket};
 use crate::shard::replica::Replica;
 use crate::transport::{CallError, Class};
 
 /// Initial and maximum retry delay.
-const PAUSE: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const MIN_BACKOFF: Duration = Duration::from_millis(2);
+const MAX_BACKOFF: Duration = Duration::from_millis(100);
 /// Interval between liveness checks while a reply is pending.
-const LOOK: Duration = Duration::from_millis(200);
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The route to a shard without a local replica.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct RemoteShard {
     shard: ShardId,
     /// This node's replica of the first shard, which all nodes have.
     pub(super) near: Arc<Replica>,
-    places: RwLock<Places>,
+    places: RwLock<ReplicaLocations>,
     /// The presumed leader, which is asked first.
     asked: AtomicU64,
     limit: ForwardLimit,
@@ -48,7 +48,7 @@ pub struct RemoteShard {
 
 /// Where its replicas are.
 #[derive(Debug, Default)]
-struct Places {
+struct ReplicaLocations {
     /// The nodes that have one, or are to have one.
     nodes: Vec<NodeId>,
     /// The router of the local replica, once there is one.
@@ -56,7 +56,7 @@ struct Places {
 }
 
 impl RemoteShard {
-    /// Creates the route. It sends nothing before [`RemoteShard::place`] is called.
+    /// Creates the route. It sends nothing before [`RemoteShard::set_replicas`] is called.
     pub fn new(shard: ShardId, near: Arc<Replica>) -> RemoteShard {
         let (places, asked, limit, waits, known) = Default::default();
         RemoteShard { shard, near, places, asked, limit, waits, known }
@@ -64,18 +64,18 @@ impl RemoteShard {
 
     /// Updates the replica locations. The previous leader is still asked first, since it knows its
     /// successor.
-    pub fn place(&self, nodes: &[NodeId], here: Option<&Arc<Router>>) {
+    pub fn set_replicas(&self, nodes: &[NodeId], here: Option<&Arc<Router>>) {
         if self.leader().0 == 0 {
-            self.note_leader(nodes.first().copied().unwrap_or(NodeId(0)));
+            self.set_leader(nodes.first().copied().unwrap_or(NodeId(0)));
         }
         let here = here.map(Arc::downgrade).unwrap_or_default();
-        *self.places.write() = Places { nodes: nodes.to_vec(), here };
+        *self.places.write() = ReplicaLocations { nodes: nodes.to_vec(), here };
     }
 
     /// Returns the router of the local replica, if that is usable.
-    pub(super) fn here(&self) -> Option<Arc<Router>> {
+    pub(super) fn local(&self) -> Option<Arc<Router>> {
         let here = self.places.read().here.upgrade()?;
-        here.left_to_others().is_none().then_some(here)
+        here.fallback().is_none().then_some(here)
     }
 
     /// The shard's number.
@@ -89,7 +89,7 @@ impl RemoteShard {
     }
 
     /// Sets the presumed leader.
-    pub fn note_leader(&self, leader: NodeId) {
+    pub fn set_leader(&self, leader: NodeId) {
         self.asked.store(leader.0, Ordering::Relaxed);
     }
 
@@ -102,39 +102,41 @@ impl RemoteShard {
     }
 
     /// Whether the shard's events come from a local replica that is to stay.
-    pub fn is_heard_here(&self) -> bool {
+    pub fn has_local_feed(&self) -> bool {
         let Some(transport) = self.near.transport() else { return true };
         self.places.read().nodes.contains(&transport.node())
-            && self.here().is_some_and(|here| here.replica().is_in_touch())
+            && self.local().is_some_and(|here| here.replica().is_caught_up_member())
     }
 
-    pub(super) fn line(&self) -> Line<'_> {
-        Line { near: &self.near, shard: self.shard }
+    pub(super) fn forwarder(&self) -> Forwarder<'_> {
+        Forwarder { near: &self.near, shard: self.shard }
     }
 
     /// Moves on from `node`, which does not lead, to the hinted `leader` or the next replica.
-    pub(super) fn pass_over(&self, node: NodeId, leader: Option<NodeId>) {
+    pub(super) fn skip_node(&self, node: NodeId, leader: Option<NodeId>) {
         let nodes = self.nodes();
         let at = nodes.iter().position(|other| *other == node).map_or(0, |at| at + 1);
         let next = nodes.get(at).or(nodes.first()).copied();
         if let Some(next) = leader.filter(|leader| *leader != node).or(next) {
-            self.note_leader(next);
+            self.set_leader(next);
         }
     }
 
     /// Executes a submission at the shard's leader, leaving the replies in its batch.
     ///
     /// # Errors
-    /// [`Lost`]; the submission is replaced by an empty one.
+    /// [`UnknownOutcome`]; the submission is replaced by an empty one.
     pub async fn run(
         &self,
         submission: &mut Arc<Submission>,
         session: u64,
         stats: &Stats,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), UnknownOutcome> {
         match self.deliver(submission, session, stats).await {
             Ok(()) => Ok(()),
-            Err(Lost) => Box::pin(To::There(self).repeat(submission, session, stats)).await,
+            Err(UnknownOutcome) => {
+                Box::pin(RetryTarget::There(self).retry(submission, session, stats)).await
+            }
         }
     }
 
@@ -144,11 +146,11 @@ impl RemoteShard {
         submission: &Arc<Submission>,
         session: u64,
         stats: &Stats,
-    ) -> Result<(), Lost> {
-        let line = self.line();
-        let (mut patience, mut pause) = (line.search(), PAUSE);
+    ) -> Result<(), UnknownOutcome> {
+        let line = self.forwarder();
+        let (mut patience, mut pause) = (line.search_deadline(), MIN_BACKOFF);
         loop {
-            if let Some(here) = self.here() {
+            if let Some(here) = self.local() {
                 return Box::pin(here.deliver(submission, session, stats)).await;
             }
             let again = match self.try_once(submission, session).await {
@@ -156,16 +158,16 @@ impl RemoteShard {
                 Err(again) => again,
             };
             match again {
-                Again::Unknown => return Err(Lost),
-                Again::Never(why) => {
+                AttemptError::Unknown => return Err(UnknownOutcome),
+                AttemptError::Never(why) => {
                     submission.batch().fail(&why);
                     return Ok(());
                 }
-                Again::Full if patience.is_over(line.now()) => {
+                AttemptError::Full if patience.has_expired(line.now()) => {
                     submission.batch().fail(LEADER_BUSY);
                     return Ok(());
                 }
-                Again::Soon if patience.is_over(line.now()) => {
+                AttemptError::Soon if patience.has_expired(line.now()) => {
                     submission.batch().fail(&format!(
                         "CLUSTERDOWN shard {} has no leader: a majority of its nodes cannot be \
                          reached",
@@ -173,21 +175,25 @@ impl RemoteShard {
                     ));
                     return Ok(());
                 }
-                Again::Soon | Again::Full => {
-                    line.rest(pause).await;
-                    pause = PAUSE_MAX.min(pause * 2);
+                AttemptError::Soon | AttemptError::Full => {
+                    line.sleep(pause).await;
+                    pause = MAX_BACKOFF.min(pause * 2);
                 }
             }
         }
     }
 
-    async fn try_once(&self, submission: &Arc<Submission>, session: u64) -> Result<(), Again> {
-        let line = self.line();
+    async fn try_once(
+        &self,
+        submission: &Arc<Submission>,
+        session: u64,
+    ) -> Result<(), AttemptError> {
+        let line = self.forwarder();
         let len_bytes = submission.batch().held_bytes();
         let place = tokio::select! {
             biased;
             place = self.limit.take(len_bytes) => place,
-            () = line.rest(line.patience()) => return Err(Again::Full),
+            () = line.sleep(line.request_timeout()) => return Err(AttemptError::Full),
         };
         let (ask, kind) = line.pack(submission, session);
         let leader = self.leader();
@@ -197,18 +203,18 @@ impl RemoteShard {
         drop(place);
         match said {
             Ok(Forwarded::NotLeader { leader: known }) => {
-                self.pass_over(leader, known);
-                Err(Again::Soon)
+                self.skip_node(leader, known);
+                Err(AttemptError::Soon)
             }
             Ok(forwarded) => {
-                line.take(leader, submission, kind, forwarded).await?;
-                submission.batch().note_round_trip(took.as_nanos() as u64);
+                line.store_reply(leader, submission, kind, forwarded).await?;
+                submission.batch().record_round_trip(took.as_nanos() as u64);
                 Ok(())
             }
             Err(error) => {
-                let again = why_failed(&error, kind.0);
-                if !matches!(again, Again::Full) {
-                    self.pass_over(leader, None);
+                let again = classify_error(&error, kind.0);
+                if !matches!(again, AttemptError::Full) {
+                    self.skip_node(leader, None);
                 }
                 Err(again)
             }
@@ -220,14 +226,14 @@ impl RemoteShard {
         &self,
         node: NodeId,
         class: Class,
-        ask: Ask,
+        ask: PeerRequest,
     ) -> Result<Forwarded, CallError> {
-        let line = self.line();
+        let line = self.forwarder();
         let is_gone = async {
             loop {
-                line.rest(LOOK).await;
+                line.sleep(LIVENESS_INTERVAL).await;
                 // Probe twice, since a busy node may miss one.
-                if !line.still_answers(node).await && !line.still_answers(node).await {
+                if !line.is_alive(node).await && !line.is_alive(node).await {
                     return;
                 }
             }
@@ -235,7 +241,7 @@ impl RemoteShard {
         tokio::select! {
             biased;
             said = line.send(node, class, ask) => said,
-            () = is_gone => Err(CallError::Timeout { to: node, after: line.farewell() }),
+            () = is_gone => Err(CallError::Timeout { to: node, after: line.probe_timeout() }),
         }
     }
 
@@ -244,30 +250,30 @@ impl RemoteShard {
     pub async fn watch(&self, session: u64, db: u64, argv: Argv<'_>, is_first: bool) -> bool {
         let mut keys = Vec::new();
         encode_op(&mut keys, CommandId::Watch, db, argv);
-        let line = self.line();
+        let line = self.forwarder();
         let start = line.now();
-        while line.now() - start < line.patience() {
+        while line.now() - start < line.request_timeout() {
             let leader = self.leader();
-            let ask = Ask::Watch { session, keys: keys.clone().into(), is_first };
+            let ask = PeerRequest::Watch { session, keys: keys.clone().into(), is_first };
             match self.ask(leader, Class::Replication, ask).await {
                 Ok(Forwarded::Done { .. }) => return true,
-                Ok(Forwarded::NotLeader { leader: known }) => self.pass_over(leader, known),
-                Err(error) => match why_failed(&error, false) {
+                Ok(Forwarded::NotLeader { leader: known }) => self.skip_node(leader, known),
+                Err(error) => match classify_error(&error, false) {
                     // No retry: a delayed duplicate could restart the watch after a change.
-                    Again::Never(_) | Again::Unknown => return false,
-                    Again::Soon => self.pass_over(leader, None),
-                    Again::Full => {}
+                    AttemptError::Never(_) | AttemptError::Unknown => return false,
+                    AttemptError::Soon => self.skip_node(leader, None),
+                    AttemptError::Full => {}
                 },
             }
-            line.rest(PAUSE).await;
+            line.sleep(MIN_BACKOFF).await;
         }
         false
     }
 
     /// Clears `session`'s WATCH at the leader.
-    pub async fn forget(&self, session: u64) {
+    pub async fn unwatch(&self, session: u64) {
         // A new leader does not know the session anyway.
-        let _ = self.ask(self.leader(), Class::Replication, Ask::Forget { session }).await;
+        let _ = self.ask(self.leader(), Class::Replication, PeerRequest::Forget { session }).await;
     }
 
     /// Fetches a reply's next chunk, and the ticket for the rest.
@@ -278,11 +284,11 @@ impl RemoteShard {
         &self,
         from: Ticket,
     ) -> Result<(bytes::Bytes, Option<Ticket>), CallError> {
-        self.line().fetch_rest(from).await
+        self.forwarder().fetch_rest(from).await
     }
 
     /// Sleeps, then sends a keepalive for the rest of a reply.
-    pub async fn keep_wanting(&self, rest: Ticket) {
-        self.line().keep_wanting(rest).await;
+    pub async fn keep_reply_alive(&self, rest: Ticket) {
+        self.forwarder().keep_reply_alive(rest).await;
     }
 }

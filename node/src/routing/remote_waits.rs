@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
-use cairn_protocol::cluster::deliveries::{Found, LineId, Page, PlaceInLine, Received};
+use cairn_protocol::cluster::deliveries::{
+    DeliveryAck, DeliveryPage, DeliveryResult, QueuePosition, WaitQueueId,
+};
 use cairn_protocol::ids::LogIndex;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::shard::waiters::LIFE_SHIFT;
+use crate::shard::waiters::INCARNATION_SHIFT;
 
 /// This node's blocked clients of one shard.
 #[derive(Debug, Default)]
@@ -33,17 +35,17 @@ struct State {
     /// Waits that no other node has confirmed as queued.
     unplaced: BTreeSet<u64>,
     /// Confirmed waits, each with its queue's id.
-    placed: BTreeMap<u64, LineId>,
+    placed: BTreeMap<u64, WaitQueueId>,
     /// The newest known queue.
-    line: LineId,
+    line: WaitQueueId,
     /// All deliveries to queued clients up to this entry have been received.
     heard: LogIndex,
 }
 
 impl State {
-    fn received(&self) -> Received {
+    fn received(&self) -> DeliveryAck {
         let upto = if self.placed.is_empty() { LogIndex(u64::MAX) } else { self.heard };
-        Received { upto, below: self.unplaced.first().copied().unwrap_or(self.last + 1) }
+        DeliveryAck { upto, below: self.unplaced.first().copied().unwrap_or(self.last + 1) }
     }
 }
 
@@ -60,15 +62,15 @@ pub struct Wait {
 struct WaitState {
     /// Its operation, with ids in the place of each `$`.
     op: Option<Vec<u8>>,
-    end: Option<Heard>,
+    end: Option<RemoteWaitResult>,
     waker: Option<Waker>,
 }
 
 /// The result of a wait, as reported by another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum RemoteWaitResult {
     /// A delivery arrived.
-    Found(Found),
+    Found(DeliveryResult),
     /// Its queue was dissolved without a delivery.
     Dismissed,
     /// A delivery may have been made, but its record is gone.
@@ -87,26 +89,26 @@ impl Wait {
     }
 
     /// Takes the result, if the wait has ended.
-    pub fn take_end(&self) -> Option<Heard> {
+    pub fn take_end(&self) -> Option<RemoteWaitResult> {
         self.state.lock().end.take()
     }
 
     /// Records a delivery.
-    pub fn hear(&self, found: Found) {
+    pub fn deliver(&self, found: DeliveryResult) {
         let end = match found {
-            Found::Ids(op) => {
+            DeliveryResult::Ids(op) => {
                 self.state.lock().op = Some(op.to_vec());
                 return;
             }
-            found => Heard::Found(found),
+            found => RemoteWaitResult::Found(found),
         };
         self.end(end);
     }
 
     /// Sets the result. A delivery is never overwritten.
-    fn end(&self, end: Heard) {
+    fn end(&self, end: RemoteWaitResult) {
         let mut state = self.state.lock();
-        if !matches!(state.end, Some(Heard::Found(_))) {
+        if !matches!(state.end, Some(RemoteWaitResult::Found(_))) {
             state.end = Some(end);
         }
         let waker = state.waker.take();
@@ -116,7 +118,7 @@ impl Wait {
 
     /// Waits for the result, or returns `None` once `leaves` is set. The setter must poll this
     /// future.
-    pub async fn wait(&self, leaves: &AtomicBool) -> Option<Heard> {
+    pub async fn wait(&self, leaves: &AtomicBool) -> Option<RemoteWaitResult> {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
             if let Some(end) = state.end.take() {
@@ -138,25 +140,25 @@ impl Wait {
 impl RemoteWaits {
     /// Starts a wait for `session`, which has no delivery up to the entry `since`. Dropping the
     /// guard ends it.
-    pub fn begin(&self, session: u64, since: LogIndex) -> Begun<'_> {
+    pub fn begin(&self, session: u64, since: LogIndex) -> WaitGuard<'_> {
         let mut state = self.state.lock();
         // The high bits identify the node's incarnation.
-        let below_life = (1 << LIFE_SHIFT) - 1;
+        let below_life = (1 << INCARNATION_SHIFT) - 1;
         state.last = session & !below_life | (state.last + 1) & below_life;
         let wait = Wait { number: state.last, since, state: Mutex::default() };
         state.unplaced.insert(wait.number);
-        Begun { waits: self, wait: Arc::new(wait) }
+        WaitGuard { waits: self, wait: Arc::new(wait) }
     }
 
     /// Registers a wait before it is sent to another node.
-    pub fn ask(&self, begun: &Begun<'_>) {
+    pub fn mark_requested(&self, begun: &WaitGuard<'_>) {
         self.state.lock().asking.insert(begun.number, Arc::clone(&begun.wait));
     }
 
     /// Records that the wait is queued.
-    pub fn place(&self, wait: &Wait, place: PlaceInLine) {
+    pub fn mark_queued(&self, wait: &Wait, place: QueuePosition) {
         if !place.op.is_empty() {
-            wait.hear(Found::Ids(place.op));
+            wait.deliver(DeliveryResult::Ids(place.op));
         }
         let mut state = self.state.lock();
         if state.placed.is_empty() {
@@ -168,7 +170,7 @@ impl RemoteWaits {
         drop(state);
         if is_gone {
             // The end of this queue, and all its deliveries, were already reported.
-            wait.end(Heard::Dismissed);
+            wait.end(RemoteWaitResult::Dismissed);
         }
         self.stands.notify_one();
     }
@@ -180,14 +182,14 @@ impl RemoteWaits {
     }
 
     /// Returns the acknowledgement of received deliveries, which the replicas can then drop.
-    pub fn received(&self) -> Received {
+    pub fn received(&self) -> DeliveryAck {
         self.state.lock().received()
     }
 
     /// Waits until a client is queued remotely. Returns its id, the acknowledgement and the newest
     /// queue, read atomically: if the last client were served in between, the acknowledgement would
     /// cover all future deliveries, and the next client would never get its own.
-    pub async fn standing(&self) -> (u64, Received, LineId) {
+    pub async fn next_poll(&self) -> (u64, DeliveryAck, WaitQueueId) {
         loop {
             let stands = self.stands.notified();
             {
@@ -201,18 +203,19 @@ impl RemoteWaits {
     }
 
     /// Applies a page of deliveries from another node.
-    pub fn take(&self, page: Page) {
+    pub fn apply_page(&self, page: DeliveryPage) {
         let mut state = self.state.lock();
         for (number, found) in page.deliveries {
             if let Some(wait) = state.asking.get(&number) {
-                wait.hear(found);
+                wait.deliver(found);
             }
         }
         let is_lost = page.since > state.heard;
         if is_lost || page.line > state.line {
             for (number, _) in state.placed.iter().filter(|(_, line)| is_lost || **line < page.line)
             {
-                let end = if is_lost { Heard::Lost } else { Heard::Dismissed };
+                let end =
+                    if is_lost { RemoteWaitResult::Lost } else { RemoteWaitResult::Dismissed };
                 state.asking.get(number).into_iter().for_each(|wait| wait.end(end.clone()));
             }
         }
@@ -222,12 +225,12 @@ impl RemoteWaits {
 
 /// A guard for a registered wait.
 #[derive(Debug)]
-pub struct Begun<'a> {
+pub struct WaitGuard<'a> {
     waits: &'a RemoteWaits,
     wait: Arc<Wait>,
 }
 
-impl std::ops::Deref for Begun<'_> {
+impl std::ops::Deref for WaitGuard<'_> {
     type Target = Wait;
 
     fn deref(&self) -> &Wait {
@@ -235,7 +238,7 @@ impl std::ops::Deref for Begun<'_> {
     }
 }
 
-impl Drop for Begun<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let (mut state, number) = (self.waits.state.lock(), self.wait.number);
         state.asking.remove(&number);
@@ -254,72 +257,94 @@ mod tests {
 
     use super::*;
 
-    const LIFE: u64 = 7 << LIFE_SHIFT;
+    const LIFE: u64 = 7 << INCARNATION_SHIFT;
 
-    fn line(term: u64, number: u64) -> LineId {
-        LineId { term: Term(term), number }
+    fn line(term: u64, number: u64) -> WaitQueueId {
+        WaitQueueId { term: Term(term), number }
     }
 
-    fn placed<'a>(waits: &'a RemoteWaits, line: LineId, since: u64) -> Begun<'a> {
+    fn placed<'a>(waits: &'a RemoteWaits, line: WaitQueueId, since: u64) -> WaitGuard<'a> {
         let begun = waits.begin(LIFE + 99, LogIndex(0));
-        waits.ask(&begun);
-        waits.place(&begun, PlaceInLine { line, since: LogIndex(since), op: Bytes::new() });
+        waits.mark_requested(&begun);
+        waits.mark_queued(&begun, QueuePosition { line, since: LogIndex(since), op: Bytes::new() });
         begun
     }
 
-    fn page(line: LineId, since: u64, upto: u64, deliveries: &[(u64, Found)]) -> Page {
+    fn page(
+        line: WaitQueueId,
+        since: u64,
+        upto: u64,
+        deliveries: &[(u64, DeliveryResult)],
+    ) -> DeliveryPage {
         let (since, upto) = (LogIndex(since), LogIndex(upto));
-        Page { line, leader: None, since, upto, deliveries: deliveries.to_vec() }
+        DeliveryPage { line, leader: None, since, upto, deliveries: deliveries.to_vec() }
     }
 
-    fn reply() -> Found {
-        Found::Reply(Bytes::from_static(b"+x"))
+    fn reply() -> DeliveryResult {
+        DeliveryResult::Reply(Bytes::from_static(b"+x"))
     }
 
     #[test]
-    fn who_stood_in_an_earlier_line_was_given_what_is_told_and_nothing_else() {
+    fn clients_of_an_old_queue_are_served_or_dismissed() {
         let waits = RemoteWaits::default();
         let [first, second] = [3, 4].map(|since| placed(&waits, line(1, 1), since));
-        waits.take(page(line(1, 1), 0, 6, &[(first.number(), reply())]));
-        assert_eq!((first.take_end(), second.take_end()), (Some(Heard::Found(reply())), None));
+        waits.apply_page(page(line(1, 1), 0, 6, &[(first.number(), reply())]));
+        assert_eq!(
+            (first.take_end(), second.take_end()),
+            (Some(RemoteWaitResult::Found(reply())), None)
+        );
         // The leader changes.
         let third = placed(&waits, line(2, 1), 8);
-        waits.take(page(line(2, 1), 0, 9, &[(second.number(), reply())]));
-        assert_eq!((second.take_end(), third.take_end()), (Some(Heard::Found(reply())), None));
-        waits.take(page(line(2, 2), 0, 9, &[]));
-        assert_eq!(third.take_end(), Some(Heard::Dismissed), "the leader had forgotten this node");
+        waits.apply_page(page(line(2, 1), 0, 9, &[(second.number(), reply())]));
+        assert_eq!(
+            (second.take_end(), third.take_end()),
+            (Some(RemoteWaitResult::Found(reply())), None)
+        );
+        waits.apply_page(page(line(2, 2), 0, 9, &[]));
+        assert_eq!(
+            third.take_end(),
+            Some(RemoteWaitResult::Dismissed),
+            "the leader had forgotten this node"
+        );
         let late = placed(&waits, line(2, 1), 9);
-        assert_eq!(late.take_end(), Some(Heard::Dismissed));
+        assert_eq!(late.take_end(), Some(RemoteWaitResult::Dismissed));
     }
 
     #[test]
-    fn what_nobody_knows_any_more_may_have_been_for_anybody() {
+    fn a_gap_in_deliveries_makes_waits_lost() {
         let waits = RemoteWaits::default();
         let first = placed(&waits, line(1, 1), 5);
-        waits.take(page(line(2, 1), 5, 7, &[]));
-        assert_eq!(first.take_end(), Some(Heard::Dismissed), "all behind the fifth is known");
+        waits.apply_page(page(line(2, 1), 5, 7, &[]));
+        assert_eq!(
+            first.take_end(),
+            Some(RemoteWaitResult::Dismissed),
+            "all behind the fifth is known"
+        );
         let second = placed(&waits, line(2, 1), 7);
-        waits.take(page(line(3, 1), 8, 9, &[]));
-        assert_eq!(second.take_end(), Some(Heard::Lost));
+        waits.apply_page(page(line(3, 1), 8, 9, &[]));
+        assert_eq!(second.take_end(), Some(RemoteWaitResult::Lost));
     }
 
     #[test]
-    fn others_keep_what_may_be_on_its_way_to_whoever_has_no_answer_yet() {
+    fn unconfirmed_waits_are_not_acknowledged() {
         let waits = RemoteWaits::default();
         let all = LogIndex(u64::MAX);
         assert_eq!(waits.received().upto, all);
         let asking = waits.begin(LIFE + 3, LogIndex(0));
-        assert_eq!(waits.received(), Received { upto: all, below: asking.number() });
+        assert_eq!(waits.received(), DeliveryAck { upto: all, below: asking.number() });
         let standing = placed(&waits, line(1, 1), 5);
-        let received = Received { upto: LogIndex(5), below: asking.number() };
+        let received = DeliveryAck { upto: LogIndex(5), below: asking.number() };
         assert_eq!(waits.received(), received);
         let asked = |waits: &RemoteWaits| {
-            pin!(waits.standing()).poll(&mut Context::from_waker(Waker::noop()))
+            pin!(waits.next_poll()).poll(&mut Context::from_waker(Waker::noop()))
         };
-        assert_eq!(asked(&waits), Poll::Ready((standing.number(), received, LineId::default())));
+        assert_eq!(
+            asked(&waits),
+            Poll::Ready((standing.number(), received, WaitQueueId::default()))
+        );
         drop(asking);
         assert_eq!(waits.received().below, standing.number() + 1);
-        assert_eq!(standing.number() >> LIFE_SHIFT, 7);
+        assert_eq!(standing.number() >> INCARNATION_SHIFT, 7);
         drop(standing);
         assert_eq!(asked(&waits), Poll::Pending, "nobody asks as one that knows all");
     }

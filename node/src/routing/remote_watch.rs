@@ -10,9 +10,9 @@ use cairn_protocol::op::operations;
 use cairn_store::Db;
 use parking_lot::Mutex;
 
-use crate::shard::batch::Guard;
+use crate::shard::batch::WatchGuard;
 use crate::shard::replica::Replica;
-use crate::shard::waiters::LIFE_SHIFT;
+use crate::shard::waiters::INCARNATION_SHIFT;
 use crate::transport::refused;
 
 /// Maximum number of remote sessions with a WATCH.
@@ -33,7 +33,7 @@ struct Watchers {
 
 /// Returns a session id that is unique across the incarnations of a node.
 pub fn session_of(life: u32, client: u64) -> u64 {
-    u64::from(life) << LIFE_SHIFT | client & ((1 << LIFE_SHIFT) - 1)
+    u64::from(life) << INCARNATION_SHIFT | client & ((1 << INCARNATION_SHIFT) - 1)
 }
 
 impl Watchers {
@@ -42,14 +42,15 @@ impl Watchers {
     ///
     /// # Errors
     /// There are too many sessions.
-    fn make_place(&mut self, (node, number): (NodeId, u64), term: Term) -> Result<(), Refused> {
+    fn admit_session(&mut self, (node, number): (NodeId, u64), term: Term) -> Result<(), Refused> {
         if self.term != term {
             self.term = term;
             self.sessions.clear();
         }
-        let life = number >> LIFE_SHIFT;
+        let life = number >> INCARNATION_SHIFT;
         if self.lives.insert(node, life) != Some(life) {
-            self.sessions.retain(|(of, number), _| *of != node || number >> LIFE_SHIFT == life);
+            self.sessions
+                .retain(|(of, number), _| *of != node || number >> INCARNATION_SHIFT == life);
         }
         if self.sessions.len() < SESSIONS_MAX || self.sessions.contains_key(&(node, number)) {
             return Ok(());
@@ -63,7 +64,7 @@ impl Watchers {
 pub struct Session {
     watches: Arc<Watches>,
     /// The precondition for proposing its transaction.
-    pub guard: Guard,
+    pub guard: WatchGuard,
 }
 
 impl Drop for Session {
@@ -98,14 +99,15 @@ impl RemoteWatches {
         let mut watchers = self.0.lock();
         let engine = replica.read();
         let term = replica.term();
-        watchers.make_place(client, term)?;
+        watchers.admit_session(client, term)?;
         if is_first {
             let watches = Arc::clone(engine.watches());
-            let guard = Guard { watch: Arc::<Watch>::default(), term };
+            let guard = WatchGuard { watch: Arc::<Watch>::default(), term };
             watchers.sessions.insert(client, Session { watches, guard });
         }
         // Keys watched under another leader may have changed unnoticed.
-        let not_known = || refused(RefusedCode::Malformed, "its watched keys are unknown on this node");
+        let not_known =
+            || refused(RefusedCode::Malformed, "its watched keys are unknown on this node");
         let session = watchers.sessions.get(&client).ok_or_else(not_known)?;
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
         for op in operations(ops) {
@@ -125,16 +127,16 @@ mod tests {
 
     fn watches(watchers: &mut Watchers, node: u64, session: u64, term: u64) -> bool {
         let place = (NodeId(node), session);
-        let is_placed = watchers.make_place(place, Term(term)).is_ok();
+        let is_placed = watchers.admit_session(place, Term(term)).is_ok();
         if is_placed {
-            let guard = Guard { watch: Arc::default(), term: Term(term) };
+            let guard = WatchGuard { watch: Arc::default(), term: Term(term) };
             watchers.sessions.insert(place, Session { watches: Arc::default(), guard });
         }
         is_placed
     }
 
     #[test]
-    fn sessions_go_with_their_nodes_life_and_with_the_term() {
+    fn sessions_end_with_their_nodes_incarnation_and_the_term() {
         let mut watchers = Watchers::default();
         let session = session_of;
         assert!(watches(&mut watchers, 1, session(7, 1), 3));
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn who_watches_already_may_watch_more_when_there_is_no_place_for_another() {
+    fn an_existing_session_can_extend_its_watch_at_the_limit() {
         let mut watchers = Watchers::default();
         for client in 0..SESSIONS_MAX as u64 {
             assert!(watches(&mut watchers, 1, session_of(5, client), 1));

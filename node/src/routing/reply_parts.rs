@@ -16,34 +16,34 @@ use parking_lot::Mutex;
 
 use crate::raft::runtime::Instant;
 use crate::shard::batch::answer::{Answer, Part, is_ready, ready_bytes, split_ready};
-use crate::shard::pinned_read::{HOLD, PinnedRead};
+use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
 use crate::transport::refused;
 
 /// Size of the first chunk.
-const FIRST_BYTES: usize = 1 << 20;
+const FIRST_CHUNK_BYTES: usize = 1 << 20;
 /// Size of later chunks.
-pub const PIECE_BYTES: usize = 8 << 20;
+pub const REPLY_CHUNK_BYTES: usize = 8 << 20;
 /// Limit on the bytes held for all nodes together.
 const HELD_BYTES_MAX: usize = 1 << 30;
 /// A reply is dropped after this long without a request.
-const KEPT: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of the ticket that prefixes every chunk but the last.
 const TICKET_BYTES: usize = 8;
 
 /// The unfetched remainders of large replies.
 #[derive(Debug, Default)]
-pub struct PendingReplies(Mutex<Held>);
+pub struct PendingReplies(Mutex<PendingState>);
 
 #[derive(Debug, Default)]
-struct Held {
+struct PendingState {
     /// The last ticket.
     last: u64,
     bytes: usize,
-    rests: BTreeMap<(NodeId, u64), Rest>,
+    rests: BTreeMap<(NodeId, u64), Remainder>,
 }
 
 #[derive(Debug)]
-struct Rest {
+struct Remainder {
     parts: VecDeque<Part>,
     asked: Instant,
 }
@@ -53,10 +53,15 @@ impl PendingReplies {
     ///
     /// # Errors
     /// The limit is exceeded. The answer is dropped, although its commands were executed.
-    pub fn cut(&self, to: NodeId, answer: Answer, now: Instant) -> Result<Forwarded, Refused> {
+    pub fn first_chunk(
+        &self,
+        to: NodeId,
+        answer: Answer,
+        now: Instant,
+    ) -> Result<Forwarded, Refused> {
         let Answer { count, flags, mut parts } = answer;
-        let is_whole = is_ready(&parts) && ready_bytes(&parts) <= FIRST_BYTES;
-        let piece = split_ready(&mut parts, FIRST_BYTES);
+        let is_whole = is_ready(&parts) && ready_bytes(&parts) <= FIRST_CHUNK_BYTES;
+        let piece = split_ready(&mut parts, FIRST_CHUNK_BYTES);
         if is_whole {
             return Ok(Forwarded::Done { count, flags, payload: piece });
         }
@@ -69,7 +74,7 @@ impl PendingReplies {
     }
 
     /// Whether any reply is still to be fetched.
-    pub fn holds_some(&self, now: Instant) -> bool {
+    pub fn has_pending(&self, now: Instant) -> bool {
         self.forget_old(now);
         !self.0.lock().rests.is_empty()
     }
@@ -82,7 +87,7 @@ impl PendingReplies {
     }
 
     /// Renews a reply's idle timeout.
-    pub fn keep_on(&self, place: (NodeId, u64), now: Instant) {
+    pub fn keep_alive(&self, place: (NodeId, u64), now: Instant) {
         if let Some(rest) = self.0.lock().rests.get_mut(&place) {
             rest.asked = now;
         }
@@ -93,16 +98,16 @@ impl PendingReplies {
         let held = self.0.lock();
         let mut parts = held.rests.values().flat_map(|rest| &rest.parts);
         parts.find_map(|part| match part {
-            Part::Read(read, since) if now - *since >= HOLD => Some(Arc::clone(read)),
+            Part::Read(read, since) if now - *since >= MAX_PIN_TIME => Some(Arc::clone(read)),
             _ => None,
         })
     }
 
     /// Replaces a deferred read with `part`, unless it was fetched meanwhile. Drops the rest of the
     /// reply if `part` is `None` or exceeds the limit.
-    pub fn exchange(&self, read: &Arc<PinnedRead>, part: Option<Part>) {
+    pub fn replace_read(&self, read: &Arc<PinnedRead>, part: Option<Part>) {
         let mut held = self.0.lock();
-        let holds = |rest: &Rest| rest.parts.iter().any(|part| part.is(read));
+        let holds = |rest: &Remainder| rest.parts.iter().any(|part| part.is(read));
         let Some(place) = held.rests.iter().find(|(_, rest)| holds(rest)).map(|at| *at.0) else {
             return;
         };
@@ -142,7 +147,7 @@ impl PendingReplies {
     ///
     /// # Errors
     /// The limit is exceeded.
-    pub fn give(
+    pub fn next_chunk(
         &self,
         (to, ticket): (NodeId, u64),
         piece: Bytes,
@@ -157,7 +162,7 @@ impl PendingReplies {
     }
 }
 
-impl Held {
+impl PendingState {
     /// Stores the remaining `parts`, and returns `piece` prefixed with the ticket.
     fn keep(
         &mut self,
@@ -171,7 +176,7 @@ impl Held {
             return Err(refused(RefusedCode::Failed, "too many large replies are in flight"));
         }
         self.bytes += bytes;
-        self.rests.insert(place, Rest { parts, asked: now });
+        self.rests.insert(place, Remainder { parts, asked: now });
         Ok(Bytes::from([&place.1.to_le_bytes()[..], piece].concat()))
     }
 
@@ -181,9 +186,12 @@ impl Held {
         Some(rest.parts)
     }
 
-    fn take_old(&mut self, now: Instant) -> Vec<Rest> {
-        let old: Vec<_> =
-            self.rests.extract_if(.., |_, rest| now - rest.asked >= KEPT).map(|at| at.1).collect();
+    fn take_old(&mut self, now: Instant) -> Vec<Remainder> {
+        let old: Vec<_> = self
+            .rests
+            .extract_if(.., |_, rest| now - rest.asked >= IDLE_TIMEOUT)
+            .map(|at| at.1)
+            .collect();
         self.bytes -= old.iter().map(|rest| ready_bytes(&rest.parts)).sum::<usize>();
         old
     }
@@ -220,8 +228,8 @@ mod tests {
         now: Instant,
     ) -> Result<Forwarded, Refused> {
         let mut left = rests.take(to, ticket)?;
-        let piece = split_ready(&mut left, PIECE_BYTES);
-        rests.give((to, ticket), piece, left, now)
+        let piece = split_ready(&mut left, REPLY_CHUNK_BYTES);
+        rests.next_chunk((to, ticket), piece, left, now)
     }
 
     /// Fetches and concatenates all chunks of an answer.
@@ -241,13 +249,20 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn a_long_reply_comes_in_pieces_and_leaves_nothing_behind() {
+    fn a_large_reply_is_chunked_and_then_freed() {
         let rests = PendingReplies::default();
-        for len in [0, 1, FIRST_BYTES, FIRST_BYTES + 1, FIRST_BYTES + PIECE_BYTES, 20 << 20] {
-            let first = rests.cut(TO, answer(len), start()).expect("cut");
+        for len in [
+            0,
+            1,
+            FIRST_CHUNK_BYTES,
+            FIRST_CHUNK_BYTES + 1,
+            FIRST_CHUNK_BYTES + REPLY_CHUNK_BYTES,
+            20 << 20,
+        ] {
+            let first = rests.first_chunk(TO, answer(len), start()).expect("cut");
             let Forwarded::Done { count: 9, flags, payload } = &first else { panic!("{first:?}") };
-            assert!(payload.len() <= FIRST_BYTES + TICKET_BYTES);
-            assert_eq!((flags & 1, flags & MORE != 0), (1, len > FIRST_BYTES));
+            assert!(payload.len() <= FIRST_CHUNK_BYTES + TICKET_BYTES);
+            assert_eq!((flags & 1, flags & MORE != 0), (1, len > FIRST_CHUNK_BYTES));
             assert_eq!(fetched(&rests, first), bytes(len), "{len}");
         }
         let held = rests.0.lock();
@@ -259,13 +274,13 @@ mod tests {
         let rests = PendingReplies::default();
         let parts = [3, 2 << 20, 0, 5].map(|len| Part::Ready(bytes(len)));
         let answer = Answer { count: 9, flags: 1, parts: parts.into() };
-        let first = rests.cut(TO, answer, start()).expect("cut");
+        let first = rests.first_chunk(TO, answer, start()).expect("cut");
         let whole = [3, 2 << 20, 0, 5].map(bytes).concat();
         assert_eq!(fetched(&rests, first), whole);
         let parts = [3, 4].map(|len| Part::Ready(bytes(len)));
         let answer = Answer { count: 9, flags: 1, parts: parts.into() };
         let Forwarded::Done { flags: 1, payload, .. } =
-            rests.cut(TO, answer, start()).expect("cut")
+            rests.first_chunk(TO, answer, start()).expect("cut")
         else {
             panic!("it is short enough");
         };
@@ -273,28 +288,28 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_for_one_node_once_and_not_for_ever() {
+    fn a_ticket_is_per_node_single_use_and_expires() {
         let rests = PendingReplies::default();
         let start = start();
-        let first = rests.cut(TO, answer(2 << 20), start).expect("cut");
+        let first = rests.first_chunk(TO, answer(2 << 20), start).expect("cut");
         let Forwarded::Done { payload, .. } = first else { panic!("done") };
         let (ticket, _) = split_ticket(&payload).expect("a ticket");
         assert!(next(&rests, NodeId(4), ticket, start).is_err(), "another node's");
         assert!(next(&rests, TO, ticket, start).is_ok());
         assert!(next(&rests, TO, ticket, start).is_err(), "a second time");
-        rests.cut(TO, answer(2 << 20), start).expect("cut");
-        rests.cut(TO, answer(2 << 20), start + KEPT).expect("cut");
+        rests.first_chunk(TO, answer(2 << 20), start).expect("cut");
+        rests.first_chunk(TO, answer(2 << 20), start + IDLE_TIMEOUT).expect("cut");
         assert_eq!(rests.0.lock().rests.len(), 1, "the old one is forgotten");
     }
 
     #[test]
-    fn what_is_kept_has_a_bound() {
+    fn pending_replies_are_bounded() {
         let rests = PendingReplies::default();
         let payload = Bytes::from(vec![0; 64 << 20]);
         let cut = |_| {
             let parts = [Part::Ready(payload.clone())].into();
             let answer = Answer { count: 1, flags: 0, parts };
-            rests.cut(TO, answer, start()).is_ok()
+            rests.first_chunk(TO, answer, start()).is_ok()
         };
         let kept = (0..40).filter(|at| cut(*at)).count();
         assert!(kept < 40 && rests.0.lock().bytes <= HELD_BYTES_MAX, "{kept}");

@@ -5,63 +5,63 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_engine::{At, EventClasses, Fatal, LOST_STAGE, Staged};
-use cairn_protocol::cluster::envelope::KEEPS_DELIVERIES;
+use cairn_engine::{EventClasses, Fatal, LOST_STAGE, OpEnv, StagedOps};
+use cairn_protocol::cluster::envelope::FEATURE_DELIVERIES;
 use cairn_protocol::cluster::forward::{
-    Ask, BACKUP, BROKEN, Commands, REMOVE, SEVERAL, TIMED, encode_in_step,
+    BACKUP, ForwardedCommands, PeerRequest, REMOVE, SEVERAL, TIMED, WATCH_ABORTED, encode_in_step,
 };
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
-use cairn_protocol::cluster::several;
+use cairn_protocol::cluster::multi_batch;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
 use cairn_store::Db;
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 
-use super::line::Again;
-use super::reply_parts::PIECE_BYTES;
-use super::router::{Router, TAKEN_OUT};
-use crate::ops::counted::Counted;
+use super::forwarder::AttemptError;
+use super::reply_parts::REPLY_CHUNK_BYTES;
+use super::router::{NODE_REMOVED, Router};
+use crate::ops::count_guard::CountGuard;
 use crate::ops::entropy;
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::answer::{Answer, Part, ready_bytes, split_ready};
-use crate::shard::batch::codec::Upto;
-use crate::shard::batch::replies::Sent;
+use crate::shard::batch::codec::ReadProgress;
+use crate::shard::batch::replies::SentCommand;
 use crate::shard::batch::staged::{staged_in, with_staged};
-use crate::shard::batch::{Batch, Guard, Submission};
-use crate::shard::paging::Wanted;
+use crate::shard::batch::{Batch, Submission, WatchGuard};
+use crate::shard::paging::Prefetch;
 use crate::shard::pinned_read::PinnedRead;
 use crate::shard::replica::{Replica, Role};
 use crate::transport::refused;
 
 /// Interval between sweeps of pending replies.
-const LOOK_AT_PENDING: Duration = Duration::from_millis(250);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Router {
     /// Whether any forwarded request or reply remainder is pending.
     pub fn is_serving(&self) -> bool {
-        self.serving.load(Ordering::SeqCst) > 0 || self.pending.holds_some(self.now())
+        self.serving.load(Ordering::SeqCst) > 0 || self.pending.has_pending(self.now())
     }
 
     /// Sweeps pending replies forever: drops idle ones and releases old pins on the pool.
-    pub async fn keep_pending(&self, stats: &Stats) {
+    pub async fn sweep_pending(&self, stats: &Stats) {
         loop {
-            self.rest(LOOK_AT_PENDING).await;
+            self.sleep(SWEEP_INTERVAL).await;
             let now = self.now();
             self.pending.forget_old(now);
             while let Some(read) = self.pending.held_too_long(now) {
-                let part = self.let_go(&read, stats).await;
-                self.pending.exchange(&read, part);
+                let part = self.unpin_read(&read, stats).await;
+                self.pending.replace_read(&read, part);
             }
         }
     }
 
     /// Releases a deferred read's root, by re-pinning or materializing it. Returns the replacement.
-    async fn let_go(&self, read: &Arc<PinnedRead>, stats: &Stats) -> Option<Part> {
+    async fn unpin_read(&self, read: &Arc<PinnedRead>, stats: &Stats) -> Option<Part> {
         if read.silent {
             return Some(Part::Ready(Bytes::new()));
         }
         let (old, pinned) = (Arc::clone(read), self.replica.pin(stats));
-        let fresh = self.replica.executor().aside(move || old.let_go(pinned)).await?;
+        let fresh = self.replica.executor().offload(move || old.repin_or_copy(pinned)).await?;
         Some(match fresh {
             Ok(fresh) => Part::Read(Arc::new(fresh), self.now()),
             Err(whole) => Part::Ready(whole.into()),
@@ -69,7 +69,7 @@ impl Router {
     }
 
     /// How many clients of other nodes watch keys here.
-    pub fn watched_from_elsewhere(&self) -> usize {
+    pub fn remote_watch_count(&self) -> usize {
         self.watches.len()
     }
 
@@ -80,79 +80,93 @@ impl Router {
     pub async fn serve(
         self: Arc<Self>,
         from: NodeId,
-        ask: Ask,
+        ask: PeerRequest,
         stats: Arc<Stats>,
     ) -> Result<Forwarded, Refused> {
-        if let Ask::Feed { classes, upto } = ask {
+        if let PeerRequest::Feed { classes, upto } = ask {
             // A long poll, which shutdown does not wait for.
-            return self.tell_happenings(from, EventClasses::from_bits(classes), upto).await;
+            return self.serve_feed(from, EventClasses::from_bits(classes), upto).await;
         }
-        if let Ask::Deliveries { .. } | Ask::Withdraw { .. } = ask {
+        if let PeerRequest::Deliveries { .. } | PeerRequest::Withdraw { .. } = ask {
             // A former leader may have deliveries too.
             return self.serve_waits(from, ask).await;
         }
-        let _served = Counted::begin(&self.serving);
-        let nobody = || self.nobody();
+        let _served = CountGuard::begin(&self.serving);
+        let nobody = || self.not_leader();
         match ask {
-            Ask::NextPiece { ticket } => self.next_piece((from, ticket)).await,
-            Ask::KeepPiece { ticket } => {
-                self.pending.keep_on((from, ticket), self.now());
+            PeerRequest::NextPiece { ticket } => self.next_chunk((from, ticket)).await,
+            PeerRequest::KeepPiece { ticket } => {
+                self.pending.keep_alive((from, ticket), self.now());
                 Ok(done())
             }
-            Ask::Backup { id, step } => {
-                let piece = self.replica.lend_backup(from, id, step).await;
+            PeerRequest::Backup { id, step } => {
+                let piece = self.replica.serve_backup(from, id, step).await;
                 let piece = piece.map_err(|why| refused(RefusedCode::Failed, why))?;
                 let (count, payload) = (piece.is_some().into(), piece.unwrap_or_default().into());
                 Ok(Forwarded::Done { count, flags: BACKUP, payload })
             }
-            Ask::Stuck(at) => Ok(self.replica.failures.tell_of_stuck(&self.replica, &at)),
+            PeerRequest::Stuck(at) => {
+                Ok(self.replica.failures.answer_stuck_query(&self.replica, &at))
+            }
             _ if !self.replica.leads() => Ok(nobody()),
             // The sender was removed while it was down, and has no other way to find out. Other
             // shards also serve non-members.
             _ if self.replica.shard() == ShardId::FIRST && !self.replica.has_member(from) => {
-                Err(refused(RefusedCode::Malformed, TAKEN_OUT))
+                Err(refused(RefusedCode::Malformed, NODE_REMOVED))
             }
-            Ask::Recency { since_ms, from } => {
-                self.replica.stand_by().await;
-                Ok(self.tell_recency(since_ms, from))
+            PeerRequest::Recency { since_ms, from } => {
+                self.replica.wait_for_engine().await;
+                Ok(self.serve_recency(since_ms, from))
             }
-            Ask::Uses(uses) => {
+            PeerRequest::Uses(uses) => {
                 self.recency().await.count_reported(&uses, self.replica.wall_ms());
                 Ok(done())
             }
-            Ask::Remove { node } => {
+            PeerRequest::Remove { node } => {
                 let why_not = self.replica.remove(node).await.err().unwrap_or_default();
                 Ok(Forwarded::Done { count: 0, flags: REMOVE, payload: why_not.into() })
             }
-            Ask::InStep { is_proven: true, .. } if !self.replica.confirm().await => Ok(nobody()),
-            Ask::InStep { upto, is_proven } => Ok(self.count_in_step(upto, is_proven)),
-            Ask::Forget { session } => {
+            PeerRequest::InStep { is_proven: true, .. }
+                if !self.replica.confirm_leadership().await =>
+            {
+                Ok(nobody())
+            }
+            PeerRequest::InStep { upto, is_proven } => Ok(self.count_replica_acks(upto, is_proven)),
+            PeerRequest::Forget { session } => {
                 self.watches.take((from, session));
                 Ok(done())
             }
-            Ask::Watch { session, keys, is_first } => {
+            PeerRequest::Watch { session, keys, is_first } => {
                 if is_first {
                     self.watches.take((from, session));
                 }
-                self.replica.stand_by().await;
+                self.replica.wait_for_engine().await;
                 let client = (from, session);
                 self.watches.watch(&self.replica, client, &keys, is_first).map(|()| done())
             }
-            Ask::StillWait { .. } | Ask::Leave { .. } => self.serve_waits(from, ask).await,
-            Ask::Enqueue(..) | Ask::Wait(_) if !self.has_majority().await => Ok(nobody()),
-            Ask::Enqueue(..) | Ask::Wait(_) => self.serve_waits(from, ask).await,
-            // These are handled by a higher layer, or above. Here they are empty batches.
-            Ask::Report | Ask::Standing | Ask::Order(_) | Ask::Artifacts(_) | Ask::Feed { .. } => {
-                Ok(done())
+            PeerRequest::StillWait { .. } | PeerRequest::Leave { .. } => {
+                self.serve_waits(from, ask).await
             }
-            Ask::Deliveries { .. } | Ask::Withdraw { .. } | Ask::ReadIndex(_) => Ok(done()),
-            Ask::Users { .. } => Ok(done()),
-            Ask::Commands(commands) => self.serve_commands(from, commands, &stats).await,
-            Ask::Several(all) => {
+            PeerRequest::Enqueue(..) | PeerRequest::Wait(_) if !self.has_majority().await => {
+                Ok(nobody())
+            }
+            PeerRequest::Enqueue(..) | PeerRequest::Wait(_) => self.serve_waits(from, ask).await,
+            // These are handled by a higher layer, or above. Here they are empty batches.
+            PeerRequest::Report
+            | PeerRequest::Standing
+            | PeerRequest::Order(_)
+            | PeerRequest::Artifacts(_)
+            | PeerRequest::Feed { .. } => Ok(done()),
+            PeerRequest::Deliveries { .. }
+            | PeerRequest::Withdraw { .. }
+            | PeerRequest::ReadIndex(_) => Ok(done()),
+            PeerRequest::Users { .. } => Ok(done()),
+            PeerRequest::Commands(commands) => self.serve_commands(from, commands, &stats).await,
+            PeerRequest::Several(all) => {
                 let each = all.into_iter();
                 let each = each.map(|commands| self.serve_commands(from, commands, &stats));
                 let outcomes = join_all(each).await;
-                let (count, payload) = (0, several::encode_outcomes(&outcomes));
+                let (count, payload) = (0, multi_batch::encode_outcomes(&outcomes));
                 Ok(Forwarded::Done { count, flags: SEVERAL, payload })
             }
         }
@@ -161,25 +175,27 @@ impl Router {
     async fn serve_commands(
         &self,
         from: NodeId,
-        commands: Commands,
+        commands: ForwardedCommands,
         stats: &Stats,
     ) -> Result<Forwarded, Refused> {
         // Check before the transaction's watch is consumed, since it will be retried.
         if !self.has_majority().await {
-            return Ok(self.nobody());
+            return Ok(self.not_leader());
         }
         match self.execute(from, &commands, stats).await {
-            Err(Again::Soon | Again::Full) => Ok(self.nobody()),
-            Err(Again::Never(why)) => Err(refused(RefusedCode::Malformed, why)),
-            Err(Again::Unknown) => {
+            Err(AttemptError::Soon | AttemptError::Full) => Ok(self.not_leader()),
+            Err(AttemptError::Never(why)) => Err(refused(RefusedCode::Malformed, why)),
+            Err(AttemptError::Unknown) => {
                 Err(refused(RefusedCode::Failed, "the outcome is unknown"))
             }
-            Ok(None) => Ok(Forwarded::Done { count: 0, flags: BROKEN, payload: Bytes::new() }),
+            Ok(None) => {
+                Ok(Forwarded::Done { count: 0, flags: WATCH_ABORTED, payload: Bytes::new() })
+            }
             Ok(Some(mut answer)) => {
                 if answer.flags & TIMED != 0 {
                     Box::pin(self.read_ahead(&mut answer)).await;
                 }
-                self.pending.cut(from, answer, self.now())
+                self.pending.first_chunk(from, answer, self.now())
             }
         }
     }
@@ -190,11 +206,14 @@ impl Router {
         let mut bytes = ready_bytes(&answer.parts);
         for part in &mut answer.parts {
             let read = match part {
-                Part::Read(read, _) if !read.is_brief() && bytes < PIECE_BYTES => Arc::clone(read),
+                Part::Read(read, _) if !read.is_brief() && bytes < REPLY_CHUNK_BYTES => {
+                    Arc::clone(read)
+                }
                 _ => continue,
             };
             let (_turn, start, silent) = (read.turn().await, self.now(), read.silent);
-            let Some(reply) = self.replica.executor().aside(move || read.run_whole()).await else {
+            let Some(reply) = self.replica.executor().offload(move || read.run_whole()).await
+            else {
                 return;
             };
             answer.count = answer.count.saturating_add((self.now() - start).as_micros() as u32);
@@ -204,7 +223,7 @@ impl Router {
     }
 
     /// Returns a `NotLeader` reply with a leader hint.
-    pub(super) fn nobody(&self) -> Forwarded {
+    pub(super) fn not_leader(&self) -> Forwarded {
         let leader = match self.replica.role() {
             Role::Leader => None,
             Role::Follower(leader) => leader,
@@ -217,9 +236,9 @@ impl Router {
     async fn execute(
         &self,
         from: NodeId,
-        commands: &Commands,
+        commands: &ForwardedCommands,
         stats: &Stats,
-    ) -> Result<Option<Answer>, Again> {
+    ) -> Result<Option<Answer>, AttemptError> {
         // Any transaction ends the watch. It is dropped after execution.
         let watched = match commands.is_alone {
             true => self.watches.take((from, commands.session)),
@@ -235,32 +254,31 @@ impl Router {
         match staged_in(commands) {
             None => {
                 let unpacked = submission.batch().unpack(commands, guard);
-                unpacked.map_err(|error| Again::Never(error.0))?;
+                unpacked.map_err(|error| AttemptError::Never(error.0))?;
             }
             Some(staged) => {
                 let (replica, to) = (Arc::clone(&self.replica), Arc::clone(&submission));
                 let commands = commands.clone();
                 // Offloaded, because this may be the replication thread.
-                let opening = move || open(&replica, &commands, staged, guard, &mut to.batch());
-                let opened = self.replica.executor().aside(opening).await;
-                opened.unwrap_or(Err(Again::Unknown))?;
+                let opening =
+                    move || unpack_staged(&replica, &commands, staged, guard, &mut to.batch());
+                let opened = self.replica.executor().offload(opening).await;
+                opened.unwrap_or(Err(AttemptError::Unknown))?;
             }
         }
         let needed = submission.batch().engine_version();
-        if !self.replica.takes_version(needed) {
+        if !self.replica.accepts_version(needed) {
             // A new shard or leader switches to the engine version shortly.
-            return Err(
-                match self.replica.all_have_fourth_engine() || !self.replica.is_in_term() {
-                    true => Again::Soon,
-                    false => Again::Never("another node has not been upgraded yet".to_owned()),
-                },
-            );
+            return Err(match self.replica.all_support_engine_v4() || !self.replica.is_in_term() {
+                true => AttemptError::Soon,
+                false => AttemptError::Never("another node has not been upgraded yet".to_owned()),
+            });
         }
         if self.replica.paging.is_on() && submission.batch().is_read_only() {
             Box::pin(self.fetch_pages(&submission)).await;
         }
-        self.run_here(&submission, stats).await?;
-        let may_number = || self.line().has_feature(from, KEEPS_DELIVERIES);
+        self.run_local(&submission, stats).await?;
+        let may_number = || self.forwarder().has_feature(from, FEATURE_DELIVERIES);
         let answer = submission.batch().answer(commands.is_alone, may_number, self.now());
         Ok(Some(answer))
     }
@@ -268,8 +286,8 @@ impl Router {
     /// Prefetches the pages that forwarded reads need.
     async fn fetch_pages(&self, submission: &Submission) {
         let sent = submission.batch().sent();
-        let mut wanted = Wanted::of(&self.replica);
-        for op in sent.iter().flatten().map(Sent::operation) {
+        let mut wanted = Prefetch::of(&self.replica);
+        for op in sent.iter().flatten().map(SentCommand::operation) {
             wanted.add(op.command.spec(), Db(op.db), op.argv());
         }
         wanted.fetch().await;
@@ -305,10 +323,10 @@ impl Router {
         now_ms: Option<u64>,
         stats: &Stats,
     ) -> Result<(), Fatal> {
-        submission.batch().unanswer();
-        let mut upto = Upto::default();
+        submission.batch().discard_replies();
+        let mut upto = ReadProgress::default();
         loop {
-            self.replica.stand_by_for_data().await;
+            self.replica.wait_for_data().await;
             let now_ms = now_ms.unwrap_or_else(|| self.replica.wall_ms());
             if self.answer_some(&mut submission.batch(), now_ms, &mut upto)? {
                 break;
@@ -321,40 +339,46 @@ impl Router {
         Ok(())
     }
 
-    fn answer_some(&self, batch: &mut Batch, now_ms: u64, upto: &mut Upto) -> Result<bool, Fatal> {
+    fn answer_some(
+        &self,
+        batch: &mut Batch,
+        now_ms: u64,
+        upto: &mut ReadProgress,
+    ) -> Result<bool, Fatal> {
         let engine = self.replica.read_data();
         let now_ms = now_ms.max(engine.store().clock_ms());
         // Reads are never replayed, so the seed can be random.
-        let at = At { now_ms, seed: entropy::random_u64() };
+        let at = OpEnv { now_ms, seed: entropy::random_u64() };
         batch.answer_reads(&engine, &at, upto)
     }
 
     /// Returns the next chunk of a large reply, running any deferred reads in it.
-    async fn next_piece(&self, place: (NodeId, u64)) -> Result<Forwarded, Refused> {
+    async fn next_chunk(&self, place: (NodeId, u64)) -> Result<Forwarded, Refused> {
         let mut left = self.pending.take(place.0, place.1)?;
         let mut piece = Vec::new();
         loop {
-            let more = split_ready(&mut left, PIECE_BYTES - piece.len());
+            let more = split_ready(&mut left, REPLY_CHUNK_BYTES - piece.len());
             piece.extend_from_slice(&more);
-            if piece.len() >= PIECE_BYTES {
+            if piece.len() >= REPLY_CHUNK_BYTES {
                 break;
             }
             let Some(Part::Read(read, _)) = left.pop_front() else { break };
             let (silent, _turn) = (read.silent, read.turn().await);
-            let reply = self.replica.executor().aside(move || read.run_whole()).await;
-            let reply =
-                reply.ok_or_else(|| refused(RefusedCode::Failed, "a read failed with an internal error"))?;
+            let reply = self.replica.executor().offload(move || read.run_whole()).await;
+            let reply = reply.ok_or_else(|| {
+                refused(RefusedCode::Failed, "a read failed with an internal error")
+            })?;
             if !silent {
                 left.push_front(Part::Ready(reply.into()));
             }
         }
-        self.pending.give(place, piece.into(), left, self.now())
+        self.pending.next_chunk(place, piece.into(), left, self.now())
     }
 
     /// How many other members have the entry `upto`, or the last that may have been acknowledged.
-    fn count_in_step(&self, upto: Option<LogIndex>, is_proven: bool) -> Forwarded {
+    fn count_replica_acks(&self, upto: Option<LogIndex>, is_proven: bool) -> Forwarded {
         let voters = if is_proven { self.replica.newest_voters() } else { Vec::new() };
-        upto.inspect(|_| self.replica.hurry_followers());
+        upto.inspect(|_| self.replica.pause_append_batching());
         let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
         Forwarded::Done {
             count: u32::try_from(self.replica.replicas_with(upto)).unwrap_or(u32::MAX),
@@ -369,18 +393,18 @@ fn done() -> Forwarded {
 }
 
 /// Fills a batch with commands that were staged because they exceed a message.
-fn open(
+fn unpack_staged(
     replica: &Replica,
-    commands: &Commands,
-    staged: Staged,
-    guard: Option<Guard>,
+    commands: &ForwardedCommands,
+    staged: StagedOps,
+    guard: Option<WatchGuard>,
     batch: &mut Batch,
-) -> Result<(), Again> {
+) -> Result<(), AttemptError> {
     let ops = replica.read_data().staged_operations(staged);
-    let ops = ops.map_err(|damage| Again::Never(format!("CORRUPT {damage}")))?;
-    let ops = ops.ok_or_else(|| Again::Never(LOST_STAGE.to_owned()))?;
+    let ops = ops.map_err(|damage| AttemptError::Never(format!("CORRUPT {damage}")))?;
+    let ops = ops.ok_or_else(|| AttemptError::Never(LOST_STAGE.to_owned()))?;
     let unpacked = batch.unpack(&with_staged(commands, &ops), guard);
-    unpacked.map_err(|error| Again::Never(error.0))?;
+    unpacked.map_err(|error| AttemptError::Never(error.0))?;
     batch.set_staged(staged.id);
     Ok(())
 }

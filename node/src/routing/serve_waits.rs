@@ -5,31 +5,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::deliveries::{Found, LineId, Page, PlaceInLine, Received};
-use cairn_protocol::cluster::forward::{Ask, Commands, DELIVERIES, ENQUEUE, LEAVE, WAIT};
+use cairn_protocol::cluster::deliveries::{
+    DeliveryAck, DeliveryPage, DeliveryResult, QueuePosition, WaitQueueId,
+};
+use cairn_protocol::cluster::forward::{
+    DELIVERIES, ENQUEUE, ForwardedCommands, LEAVE, PeerRequest, WAIT,
+};
 use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_protocol::op::OpRef;
 
-use super::router::{Lost, Router};
+use super::router::{Router, UnknownOutcome};
 use crate::shard::batch::answer::{Answer, Part};
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Role;
-use crate::shard::waiters::hand_over::Addressee;
+use crate::shard::waiters::delivery_attempt::Recipient;
 use crate::shard::waiters::{WaitEnd, Waiter};
 use crate::transport::refused;
 
 /// How long a poll for deliveries is held without any.
-pub(super) const HOLD: Duration = Duration::from_millis(500);
+pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node's clients get no more deliveries after this much silence from it.
-const SILENCE: Duration = Duration::from_secs(1);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks for silent nodes.
-const LOOK: Duration = Duration::from_millis(250);
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Results of [`Ask::Withdraw`]: no delivery, a delivery, or unknown.
-const NOTHING: u32 = 0;
-const SOMETHING: u32 = 1;
+/// Results of [`PeerRequest::Withdraw`]: no delivery, a delivery, or unknown.
+const NOT_DELIVERED: u32 = 0;
+const DELIVERED: u32 = 1;
 const UNKNOWN: u32 = 2;
 
 fn unknown() -> Refused {
@@ -48,54 +52,60 @@ impl Router {
             return Ok(Forwarded::Done { count, flags, payload });
         }
         let answer = Answer { count, flags, parts: [Part::Ready(payload)].into() };
-        self.pending.cut(to, answer, self.now())
+        self.pending.first_chunk(to, answer, self.now())
     }
 
-    fn answer_found(&self, to: NodeId, found: &Found) -> Result<Forwarded, Refused> {
+    fn answer_delivery(&self, to: NodeId, found: &DeliveryResult) -> Result<Forwarded, Refused> {
         let mut payload = Vec::with_capacity(1 + found.len_bytes());
         found.encode(&mut payload);
-        self.answer_waits(to, (SOMETHING, ENQUEUE), payload.into())
+        self.answer_waits(to, (DELIVERED, ENQUEUE), payload.into())
     }
 
     fn is_own(&self, node: NodeId) -> bool {
         self.replica.transport().is_none_or(|transport| transport.node() == node)
     }
 
-    /// Answers [`Ask::Enqueue`], [`Ask::Withdraw`] and [`Ask::Deliveries`], and the same of older builds.
-    pub(super) async fn serve_waits(&self, from: NodeId, ask: Ask) -> Result<Forwarded, Refused> {
+    /// Answers [`PeerRequest::Enqueue`], [`PeerRequest::Withdraw`] and [`PeerRequest::Deliveries`], and the same of older builds.
+    pub(super) async fn serve_waits(
+        &self,
+        from: NodeId,
+        ask: PeerRequest,
+    ) -> Result<Forwarded, Refused> {
         match ask {
-            Ask::Enqueue(commands, received) => self.enqueue(from, commands, received).await,
-            Ask::Withdraw { wait, since } => {
-                self.withdraw(Addressee { node: from, wait }, since).await
+            PeerRequest::Enqueue(commands, received) => {
+                self.enqueue(from, commands, received).await
             }
-            Ask::Deliveries { wait, received, line } => {
-                self.tell_found(from, wait, received, line).await
+            PeerRequest::Withdraw { wait, since } => {
+                self.withdraw(Recipient { node: from, wait }, since).await
             }
-            Ask::Wait(commands) => self.enqueue_older(from, &commands).await,
-            Ask::StillWait { session } => Ok(match self.line_of(from, session).await {
+            PeerRequest::Deliveries { wait, received, line } => {
+                self.serve_deliveries(from, wait, received, line).await
+            }
+            PeerRequest::Wait(commands) => self.enqueue_older(from, &commands).await,
+            PeerRequest::StillWait { session } => Ok(match self.queue_of(from, session).await {
                 Some(line) => {
                     let count = u32::try_from(line.number).unwrap_or(u32::MAX);
                     Forwarded::Done { count, flags: WAIT, payload: Default::default() }
                 }
-                None => self.nobody(),
+                None => self.not_leader(),
             }),
-            Ask::Leave { session } => Ok(self.leave_older(from, session).await),
+            PeerRequest::Leave { session } => Ok(self.leave_older(from, session).await),
             _ => Err(refused(RefusedCode::Malformed, "no such blocked client")),
         }
     }
 
     /// Returns the wait queue for the node that owns `wait`, or `None` if this node does not lead.
-    async fn line_of(&self, from: NodeId, wait: u64) -> Option<LineId> {
+    async fn queue_of(&self, from: NodeId, wait: u64) -> Option<WaitQueueId> {
         let (replica, start) = (&self.replica, self.now());
         loop {
             let term = replica.view().term();
-            if !replica.leads() || self.now() - start > self.patience() {
+            if !replica.leads() || self.now() - start > self.request_timeout() {
                 return None;
             }
-            if let Some(line) = replica.waiters.hear_from(from, wait, term, self.now()) {
+            if let Some(line) = replica.waiters.touch_node(from, wait, term, self.now()) {
                 return Some(line);
             }
-            self.rest(PAUSE).await;
+            self.sleep(PAUSE).await;
         }
     }
 
@@ -103,15 +113,15 @@ impl Router {
     async fn enqueue(
         &self,
         from: NodeId,
-        commands: Commands,
-        received: Received,
+        commands: ForwardedCommands,
+        received: DeliveryAck,
     ) -> Result<Forwarded, Refused> {
         let waiters = &self.replica.waiters;
-        let who = Addressee { node: from, wait: commands.session };
+        let who = Recipient { node: from, wait: commands.session };
         let (op, batch) = unpack(&commands)?;
-        waiters.deliveries().note_received(from, who.wait, received);
-        let Some(line) = self.line_of(from, who.wait).await else { return Ok(self.nobody()) };
-        if waiters.has_ended_unheard(who) {
+        waiters.deliveries().acknowledge(from, who.wait, received);
+        let Some(line) = self.queue_of(from, who.wait).await else { return Ok(self.not_leader()) };
+        if waiters.was_withdrawn_early(who) {
             return Err(refused(RefusedCode::Malformed, "this wait has ended"));
         }
         let since = self.replica.applied();
@@ -119,84 +129,85 @@ impl Router {
         self.try_first(&waiter).await?;
         match waiter.take_end() {
             None => {
-                let op = waiter.settled_op().map(|op| op.clone().into()).unwrap_or_default();
-                let line = LineId { term: waiter.term(), ..line };
+                let op = waiter.resolved_op().map(|op| op.clone().into()).unwrap_or_default();
+                let line = WaitQueueId { term: waiter.term(), ..line };
                 self.answer_waits(
                     from,
-                    (NOTHING, ENQUEUE),
-                    PlaceInLine { line, since, op }.encode(),
+                    (NOT_DELIVERED, ENQUEUE),
+                    QueuePosition { line, since, op }.encode(),
                 )
             }
             Some(WaitEnd::Found(what)) => {
-                waiters.deliveries().note_answered(who);
-                self.answer_found(from, &what)
+                waiters.deliveries().mark_answered(who);
+                self.answer_delivery(from, &what)
             }
             Some(WaitEnd::Failed(why)) => Err(refused(RefusedCode::Malformed, why)),
             Some(WaitEnd::Doubted) => Err(unknown()),
-            Some(WaitEnd::Left | WaitEnd::Dismissed) => Ok(self.nobody()),
+            Some(WaitEnd::Left | WaitEnd::Dismissed) => Ok(self.not_leader()),
         }
     }
 
     async fn try_first(&self, waiter: &Arc<Waiter>) -> Result<(), Refused> {
-        let first: Arc<Submission> = self.replica.waiters.first(waiter);
+        let first: Arc<Submission> = self.replica.waiters.first_attempt(waiter);
         self.replica.submit(&first);
-        if !first.is_done() && self.in_time(first.wait(&self.replica)).await.is_err() {
+        if !first.is_done() && self.with_timeout(first.wait(&self.replica)).await.is_err() {
             return Err(unknown());
         }
         Ok(())
     }
 
     /// Removes a client from the queue and reports any delivery after the entry `since`.
-    async fn withdraw(&self, who: Addressee, since: LogIndex) -> Result<Forwarded, Refused> {
+    async fn withdraw(&self, who: Recipient, since: LogIndex) -> Result<Forwarded, Refused> {
         let waiters = &self.replica.waiters;
         let known = waiters.client(who);
         if let Some(waiter) = &known {
             waiters.leave(waiter);
-            match self.in_time(waiter.end()).await {
+            match self.with_timeout(waiter.end()).await {
                 Ok(WaitEnd::Left) => {}
-                Ok(WaitEnd::Found(what)) => return self.answer_found(who.node, &what),
-                _ => return Ok(self.nobody()),
+                Ok(WaitEnd::Found(what)) => return self.answer_delivery(who.node, &what),
+                _ => return Ok(self.not_leader()),
             }
         } else {
             // Its enqueue request may still arrive.
-            waiters.end_unheard(who);
+            waiters.withdraw_early(who);
             // The client may be queued at a newer leader.
             let leads = self.replica.leads() && self.replica.is_in_term();
-            if !leads || self.replica.lease().is_none() && !self.replica.confirm().await {
-                return Ok(self.nobody());
+            if !leads || self.replica.lease().is_none() && !self.replica.confirm_leadership().await
+            {
+                return Ok(self.not_leader());
             }
         }
         let (what, kept_since) = {
             let deliveries = waiters.deliveries();
-            (deliveries.of(who), deliveries.since(who.node))
+            (deliveries.latest_for(who), deliveries.since(who.node))
         };
         let is_unknown = known.is_none() && kept_since > since;
         match what {
-            Some(what) => self.answer_found(who.node, &what),
+            Some(what) => self.answer_delivery(who.node, &what),
             None => {
-                let count = if is_unknown { UNKNOWN } else { NOTHING };
+                let count = if is_unknown { UNKNOWN } else { NOT_DELIVERED };
                 self.answer_waits(who.node, (count, ENQUEUE), Bytes::new())
             }
         }
     }
 
     /// Serves a long poll for the deliveries to the node that owns `wait`.
-    async fn tell_found(
+    async fn serve_deliveries(
         &self,
         from: NodeId,
         wait: u64,
-        received: Received,
-        known: LineId,
+        received: DeliveryAck,
+        known: WaitQueueId,
     ) -> Result<Forwarded, Refused> {
         let (replica, waiters) = (&self.replica, &self.replica.waiters);
-        waiters.deliveries().note_received(from, wait, received);
-        let until = self.now() + HOLD;
+        waiters.deliveries().acknowledge(from, wait, received);
+        let until = self.now() + LONG_POLL_TIMEOUT;
         loop {
-            let news = waiters.news();
+            let news = waiters.changed();
             let line = match replica.leads() && !self.is_own(from) {
                 // Its term's first entry has yet to be applied.
-                true => waiters.hear_from(from, wait, replica.view().term(), self.now()),
-                false => Some(waiters.no_line()),
+                true => waiters.touch_node(from, wait, replica.view().term(), self.now()),
+                false => Some(waiters.follower_queue_id()),
             };
             let applied = replica.applied();
             if let Some(line) = line {
@@ -212,51 +223,55 @@ impl Router {
                     };
                     // Report the end of an older queue only together with its last deliveries.
                     let line = match upto < applied {
-                        true => LineId { number: known.number.max(1), ..known },
+                        true => WaitQueueId { number: known.number.max(1), ..known },
                         false => line,
                     };
-                    let page = Page { line, leader, since, upto, deliveries: found };
+                    let page = DeliveryPage { line, leader, since, upto, deliveries: found };
                     return self.answer_waits(from, (0, DELIVERIES), page.encode());
                 }
             } else if self.now() >= until {
-                return Ok(self.nobody());
+                return Ok(self.not_leader());
             }
             let pause = if line.is_some() { until - self.now() } else { PAUSE };
             tokio::select! {
                 biased;
                 () = news => {}
-                () = self.rest(pause) => {}
+                () = self.sleep(pause) => {}
             }
         }
     }
 
     /// Drops the blocked clients of silent nodes. Never returns.
-    pub async fn keep_line(&self) {
+    pub async fn expire_silent_waiters(&self) {
         loop {
-            self.rest(LOOK).await;
+            self.sleep(SILENCE_CHECK_INTERVAL).await;
             if self.replica.leads() {
-                self.replica.waiters.forget_silent(self.now(), SILENCE);
+                self.replica.waiters.forget_silent(self.now(), SILENCE_TIMEOUT);
             }
         }
     }
 
     /// [`Router::enqueue`] for older builds, which read deliveries from their own replica.
-    async fn enqueue_older(&self, from: NodeId, commands: &Commands) -> Result<Forwarded, Refused> {
+    async fn enqueue_older(
+        &self,
+        from: NodeId,
+        commands: &ForwardedCommands,
+    ) -> Result<Forwarded, Refused> {
         let waiters = &self.replica.waiters;
         let stands = Forwarded::Done { count: 0, flags: WAIT, payload: Default::default() };
-        let who = Addressee { node: from, wait: commands.session };
+        let who = Recipient { node: from, wait: commands.session };
         let (op, batch) = unpack(commands)?;
         if waiters.client(who).is_some() {
             return Ok(stands);
         }
-        if self.line_of(from, who.wait).await.is_none() {
-            return Ok(self.nobody());
+        if self.queue_of(from, who.wait).await.is_none() {
+            return Ok(self.not_leader());
         }
         let waiter = waiters.add_as(who, op, batch.proto(), true);
         self.try_first(&waiter).await?;
         match waiter.take_end() {
             None => Ok(stands),
-            Some(WaitEnd::Found(Found::Reply(reply))) => {
+            Some(WaitEnd::Found(DeliveryResult::Reply(reply))) => {
                 Ok(Forwarded::Done { count: 1, flags: WAIT, payload: reply })
             }
             Some(WaitEnd::Failed(why)) => Err(refused(RefusedCode::Malformed, why)),
@@ -268,27 +283,30 @@ impl Router {
     /// index.
     async fn leave_older(&self, node: NodeId, session: u64) -> Forwarded {
         let waiters = &self.replica.waiters;
-        if let Some(waiter) = waiters.client(Addressee { node, wait: session }) {
+        if let Some(waiter) = waiters.client(Recipient { node, wait: session }) {
             waiters.leave(&waiter);
             // If this never resolves, the caller times out.
-            let _ = self.in_time(waiter.end()).await;
+            let _ = self.with_timeout(waiter.end()).await;
         }
         let last = self.replica.status().last.unwrap_or_default();
         Forwarded::Done { count: 1, flags: LEAVE, payload: last.0.to_le_bytes().to_vec().into() }
     }
 
     /// Awaits `done` for at most the request timeout.
-    pub(super) async fn in_time<T>(&self, done: impl Future<Output = T>) -> Result<T, Lost> {
+    pub(super) async fn with_timeout<T>(
+        &self,
+        done: impl Future<Output = T>,
+    ) -> Result<T, UnknownOutcome> {
         tokio::select! {
             biased;
             done = done => Ok(done),
-            () = self.rest(self.patience()) => Err(Lost),
+            () = self.sleep(self.request_timeout()) => Err(UnknownOutcome),
         }
     }
 }
 
 /// The operation that a client waits for, and the batch it came in.
-fn unpack(commands: &Commands) -> Result<(Vec<u8>, Batch), Refused> {
+fn unpack(commands: &ForwardedCommands) -> Result<(Vec<u8>, Batch), Refused> {
     let mut batch = Batch::default();
     let unpacked = batch.unpack(commands, None);
     unpacked.map_err(|error| refused(RefusedCode::Malformed, error.0))?;

@@ -14,28 +14,28 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::remote::RemoteShard;
-use super::router::{Lost, Router};
-use crate::ops::metrics::Shard as Stats;
+use super::router::{Router, UnknownOutcome};
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::shard::batch::{Submission, Ticket};
-use crate::shard::recovery::LONE_NODE;
+use crate::shard::recovery::STANDALONE_NODE;
 use crate::shard::replica::{Replica, Role};
 use crate::transport::CallError;
 
 /// The route to a shard.
 #[derive(Clone, Debug)]
-pub enum Way {
+pub enum ShardRoute {
     /// This node has a replica of it.
     Here(Arc<Router>),
     /// Only other nodes have replicas.
     There(Arc<RemoteShard>),
 }
 
-impl Way {
+impl ShardRoute {
     /// The shard's number.
     pub fn shard(&self) -> ShardId {
         match self {
-            Way::Here(router) => router.replica().shard(),
-            Way::There(remote) => remote.shard(),
+            ShardRoute::Here(router) => router.replica().shard(),
+            ShardRoute::There(remote) => remote.shard(),
         }
     }
 
@@ -43,43 +43,43 @@ impl Way {
     #[inline]
     pub fn replica(&self) -> Option<&Arc<Replica>> {
         match self {
-            Way::Here(router) => Some(router.replica()),
-            Way::There(_) => None,
+            ShardRoute::Here(router) => Some(router.replica()),
+            ShardRoute::There(_) => None,
         }
     }
 
     /// Returns the presumed leader.
     pub fn leader(&self) -> Option<NodeId> {
         match self {
-            Way::Here(router) => match router.replica().role() {
+            ShardRoute::Here(router) => match router.replica().role() {
                 Role::Leader => Some(router.replica().status().node),
                 Role::Follower(leader) => leader,
             },
-            Way::There(remote) => Some(remote.leader()).filter(|leader| leader.0 != 0),
+            ShardRoute::There(remote) => Some(remote.leader()).filter(|leader| leader.0 != 0),
         }
     }
 
     /// As [`Router::run`].
     ///
     /// # Errors
-    /// [`Lost`]; an empty submission takes its place.
+    /// [`UnknownOutcome`]; an empty submission takes its place.
     pub async fn run(
         &self,
         submission: &mut Arc<Submission>,
         session: u64,
         stats: &Stats,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), UnknownOutcome> {
         match self {
-            Way::Here(router) => router.run(submission, session, stats).await,
-            Way::There(remote) => remote.run(submission, session, stats).await,
+            ShardRoute::Here(router) => router.run(submission, session, stats).await,
+            ShardRoute::There(remote) => remote.run(submission, session, stats).await,
         }
     }
 
     /// Answers reads from the local replica, however stale. Returns false if there is no usable
     /// one.
     pub async fn read_stale(&self, submission: &Submission, stats: &Stats) -> bool {
-        let Way::Here(router) = self else { return false };
-        let may = router.replica().is_filled() && submission.batch().is_read_only();
+        let ShardRoute::Here(router) = self else { return false };
+        let may = router.replica().is_populated() && submission.batch().is_read_only();
         if may {
             router.answer_reads(submission, stats).await;
         }
@@ -92,15 +92,15 @@ impl Way {
     /// The rest is unavailable. The commands were still executed.
     pub async fn fetch_rest(&self, from: Ticket) -> Result<(Bytes, Option<Ticket>), CallError> {
         match self {
-            Way::Here(router) => router.fetch_rest(from).await,
-            Way::There(remote) => remote.fetch_rest(from).await,
+            ShardRoute::Here(router) => router.fetch_rest(from).await,
+            ShardRoute::There(remote) => remote.fetch_rest(from).await,
         }
     }
 
     /// Appends all that another node keeps of a reply.
     ///
     /// # Errors
-    /// As [`Way::fetch_rest`].
+    /// As [`ShardRoute::fetch_rest`].
     pub async fn fetch_all(
         &self,
         mut rest: Option<Ticket>,
@@ -114,23 +114,23 @@ impl Way {
         Ok(())
     }
 
-    /// As [`Router::keep_wanting`].
-    pub async fn keep_wanting(&self, rest: Ticket) {
+    /// As [`Router::keep_reply_alive`].
+    pub async fn keep_reply_alive(&self, rest: Ticket) {
         match self {
-            Way::Here(router) => router.keep_wanting(rest).await,
-            Way::There(remote) => remote.keep_wanting(rest).await,
+            ShardRoute::Here(router) => router.keep_reply_alive(rest).await,
+            ShardRoute::There(remote) => remote.keep_reply_alive(rest).await,
         }
     }
 }
 
 /// Which shard has which keys, as far as this node knows.
 #[derive(Debug)]
-pub struct Table {
+pub struct RoutingTable {
     /// The committed shard map.
     pub map: ShardMap,
     /// Whether a migration is in progress.
     pub is_moving: bool,
-    ways: BTreeMap<ShardId, Way>,
+    ways: BTreeMap<ShardId, ShardRoute>,
     /// Each shard's remote route, shared by all versions of the table.
     remotes: BTreeMap<ShardId, Arc<RemoteShard>>,
     /// The last known owner of each unit.
@@ -138,10 +138,10 @@ pub struct Table {
 }
 
 /// The preferred and the remote routes of all shards.
-type Ways = (BTreeMap<ShardId, Way>, BTreeMap<ShardId, Arc<RemoteShard>>);
+type Routes = (BTreeMap<ShardId, ShardRoute>, BTreeMap<ShardId, Arc<RemoteShard>>);
 
-impl Table {
-    fn new(map: ShardMap, (ways, remotes): Ways, before: Option<&Table>) -> Table {
+impl RoutingTable {
+    fn new(map: ShardMap, (ways, remotes): Routes, before: Option<&RoutingTable>) -> RoutingTable {
         let holder = |unit: Unit| {
             let owned = map.owner(unit);
             let known = before.map(|before| before.holder(unit));
@@ -150,7 +150,7 @@ impl Table {
             AtomicU32::new(holder.unwrap_or(owned.before).0)
         };
         let holders = (0..Unit::COUNT).filter_map(Unit::new).map(holder).collect();
-        Table { is_moving: map.is_moving(), map, ways, remotes, holders }
+        RoutingTable { is_moving: map.is_migrating(), map, ways, remotes, holders }
     }
 
     /// The shard that has a unit, or had it a moment ago.
@@ -161,12 +161,12 @@ impl Table {
     }
 
     /// Returns the route to a shard.
-    pub fn way(&self, shard: ShardId) -> Option<&Way> {
+    pub fn route(&self, shard: ShardId) -> Option<&ShardRoute> {
         self.ways.get(&shard)
     }
 
     /// Returns the routes to all shards that hold data.
-    pub fn ways(&self) -> impl Iterator<Item = &Way> {
+    pub fn routes(&self) -> impl Iterator<Item = &ShardRoute> {
         self.ways.values()
     }
 
@@ -176,12 +176,12 @@ impl Table {
     }
 
     /// Returns the routes to the shards that hold keys of `db`.
-    pub fn ways_of(&self, db: u64) -> impl Iterator<Item = &Way> {
+    pub fn routes_of(&self, db: u64) -> impl Iterator<Item = &ShardRoute> {
         self.map.shards_of(db).into_iter().filter_map(|shard| self.ways.get(&shard))
     }
 
     /// Records that `shard` does not own `unit`, so that the other candidate is tried next.
-    pub fn note_elsewhere(&self, unit: Unit, shard: ShardId) {
+    pub fn record_misroute(&self, unit: Unit, shard: ShardId) {
         let owned = self.map.owner(unit);
         let other = if owned.shard == shard { owned.before } else { owned.shard };
         if let Some(holder) = self.holders.get(usize::from(unit.get())) {
@@ -192,10 +192,10 @@ impl Table {
 
 /// A shared handle to all shards of the cluster.
 #[derive(Clone, Debug)]
-pub struct Shards(Arc<Known>);
+pub struct Shards(Arc<ShardsInner>);
 
 #[derive(Debug)]
-struct Known {
+struct ShardsInner {
     first: Arc<Router>,
     /// The first shard's remote route.
     first_remote: Arc<RemoteShard>,
@@ -203,7 +203,7 @@ struct Known {
     others: RwLock<BTreeMap<ShardId, Arc<Router>>>,
     /// The data is sharded according to `table`.
     is_spread: AtomicBool,
-    table: RwLock<Arc<Table>>,
+    table: RwLock<Arc<RoutingTable>>,
     /// Incremented when the table is replaced.
     version: AtomicU64,
     /// Notifies blocked clients of a new table.
@@ -213,16 +213,16 @@ struct Known {
 impl Shards {
     /// This node.
     pub fn node(&self) -> NodeId {
-        self.first().replica().transport().map_or(LONE_NODE, |transport| transport.node())
+        self.first().replica().transport().map_or(STANDALONE_NODE, |transport| transport.node())
     }
 
     /// One shard, which has all keys.
     pub fn one(replica: Arc<Replica>) -> Shards {
-        let table = Table::new(ShardMap::unspread(0), Ways::default(), None);
+        let table = RoutingTable::new(ShardMap::unsharded(0), Routes::default(), None);
         let first_remote = RemoteShard::new(replica.shard(), Arc::clone(&replica));
         let first = Router::new(replica);
-        first_remote.place(&[], Some(&first));
-        Shards(Arc::new(Known {
+        first_remote.set_replicas(&[], Some(&first));
+        Shards(Arc::new(ShardsInner {
             first,
             first_remote: Arc::new(first_remote),
             others: RwLock::default(),
@@ -242,7 +242,7 @@ impl Shards {
 
     /// Whether the data is sharded.
     #[inline]
-    pub fn is_spread(&self) -> bool {
+    pub fn is_sharded(&self) -> bool {
         self.0.is_spread.load(Ordering::Acquire)
     }
 
@@ -253,9 +253,9 @@ impl Shards {
     }
 
     /// Returns once the data is sharded.
-    pub async fn are_spread(&self) {
+    pub async fn wait_until_sharded(&self) {
         let mut changes = self.changes();
-        while !self.is_spread() {
+        while !self.is_sharded() {
             // The sender lives as long as `self`.
             let _ = changes.changed().await;
         }
@@ -267,7 +267,7 @@ impl Shards {
     }
 
     /// Returns the routing table.
-    pub fn table(&self) -> Arc<Table> {
+    pub fn table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.0.table.read())
     }
 
@@ -294,7 +294,7 @@ impl Shards {
     }
 
     /// Returns the routers of all local replicas.
-    pub fn here(&self) -> Vec<Arc<Router>> {
+    pub fn local(&self) -> Vec<Arc<Router>> {
         let others = self.0.others.read();
         [&self.0.first].into_iter().chain(others.values()).cloned().collect()
     }
@@ -302,8 +302,8 @@ impl Shards {
     /// Returns the local replicas that hold data. The first shard counts only while unsharded or
     /// during a migration.
     pub fn with_data(&self) -> Vec<Arc<Router>> {
-        let mut here = self.here();
-        if self.is_spread() && !self.table().map.is_moving() {
+        let mut here = self.local();
+        if self.is_sharded() && !self.table().map.is_migrating() {
             here.remove(0);
         }
         here
@@ -319,26 +319,26 @@ impl Shards {
     /// Undoes [`remove`](Self::remove).
     pub fn put_back(&self, router: Arc<Router>) {
         self.0.others.write().insert(router.replica().shard(), router);
-        self.exchange(None);
+        self.rebuild_table(None);
     }
 
     /// Unregisters a local replica.
     pub fn remove(&self, shard: ShardId) {
         self.0.others.write().remove(&shard);
-        self.exchange(None);
+        self.rebuild_table(None);
     }
 
     /// Whether this node has a replica of every shard.
-    pub fn are_all_here(&self) -> bool {
-        !self.is_spread() || self.table().ways().all(|way| way.replica().is_some())
+    pub fn are_all_local(&self) -> bool {
+        !self.is_sharded() || self.table().routes().all(|way| way.replica().is_some())
     }
 
     /// Adopts a committed shard map.
-    pub fn follow(&self, map: ShardMap) {
-        self.exchange(Some(map));
+    pub fn set_map(&self, map: ShardMap) {
+        self.rebuild_table(Some(map));
     }
 
-    fn exchange(&self, map: Option<ShardMap>) {
+    fn rebuild_table(&self, map: Option<ShardMap>) {
         let mut table = self.0.table.write();
         if map.as_ref().is_some_and(|map| map.revision < table.map.revision) {
             // A concurrent reader has installed a newer map.
@@ -348,23 +348,23 @@ impl Shards {
         let (near, others) = (self.0.first.replica(), self.0.others.read());
         let (mut ways, mut remotes) = (BTreeMap::new(), BTreeMap::new());
         // Keys that have not migrated yet are still in the first shard.
-        ways.insert(near.shard(), Way::Here(Arc::clone(&self.0.first)));
+        ways.insert(near.shard(), ShardRoute::Here(Arc::clone(&self.0.first)));
         for (shard, placed) in &map.shards {
             let new = || Arc::new(RemoteShard::new(*shard, Arc::clone(near)));
             let remote = table.remotes.get(shard).cloned().unwrap_or_else(new);
-            remote.place(&placed.nodes, others.get(shard));
+            remote.set_replicas(&placed.nodes, others.get(shard));
             remotes.insert(*shard, Arc::clone(&remote));
             let way = match others.get(shard) {
                 Some(here) => {
-                    here.set_others(remote);
-                    Way::Here(Arc::clone(here))
+                    here.set_fallback(remote);
+                    ShardRoute::Here(Arc::clone(here))
                 }
-                None => Way::There(remote),
+                None => ShardRoute::There(remote),
             };
             ways.insert(*shard, way);
         }
         let is_spread = !map.shards.is_empty();
-        *table = Arc::new(Table::new(map, (ways, remotes), Some(&table)));
+        *table = Arc::new(RoutingTable::new(map, (ways, remotes), Some(&table)));
         let version = self.0.version.fetch_add(1, Ordering::AcqRel) + 1;
         self.0.is_spread.store(is_spread, Ordering::Release);
         self.0.changes.send_replace(version);

@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{LONG_OPERATIONS, Piece, encode_drop_stages, encode_stage};
+use cairn_engine::{ENGINE_VERSION_LARGE_OPS, StageChunk, encode_drop_stages, encode_stage};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
-use cairn_protocol::once::Once;
+use cairn_protocol::once::DedupId;
 use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::layout::pool::CHUNK_BYTES;
@@ -21,22 +21,22 @@ use tokio::task::yield_now;
 
 use super::client::ShardClient;
 use crate::shard::batch::Batch;
+use crate::shard::capacity::{RECORD_BYTES, STAGE_CHUNK_BYTES};
 use crate::shard::replica::Replica;
-use crate::shard::room::{PIECE_BYTES, RECORD_BYTES};
 
 /// Total argument size at which staging starts.
 const STAGE_FROM_BYTES: usize = 1 << 20;
 /// Chunks per proposal.
-const PIECES_AT_ONCE: usize = 4;
+const CHUNKS_PER_PROPOSAL: usize = 4;
 /// Chunk size on an in-memory standalone node, which does all the work on the client's thread.
 /// Other clients wait for one chunk, and it stays in the CPU cache between its two copies.
-const PIECE_BYTES_IN_PLACE: usize = 15 * CHUNK_BYTES;
+const INLINE_CHUNK_BYTES: usize = 15 * CHUNK_BYTES;
 /// Maximum overhead of a chunk's operation.
 const HEAD_BYTES: usize = 64;
 /// Maximum size of the command's own operation after staging.
 pub const OPERATION_BYTES: usize = RECORD_BYTES;
 /// Size thresholds for staging an argument, tried in order until the operation fits.
-const LENGTHS: [usize; 4] = [1 << 20, 64 << 10, 4 << 10, 256];
+const THRESHOLD_BYTES: [usize; 4] = [1 << 20, 64 << 10, 4 << 10, 256];
 
 /// A write that is too large for one operation.
 #[derive(Clone, Copy)]
@@ -56,7 +56,7 @@ pub struct Write<'a> {
     /// Its reply is dropped.
     pub silent: bool,
     /// The client's dedup id.
-    pub once: Option<Once>,
+    pub once: Option<DedupId>,
 }
 
 /// Whether a write must be staged.
@@ -89,7 +89,7 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
                 }
                 None => batch.push_write(write.spec, write.db, write.argv, write.silent),
             }
-            batch.name_last(write.once);
+            batch.set_last_dedup_id(write.once);
         }
         return run_staged(way).await;
     };
@@ -106,7 +106,7 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
         batch.set_proto(write.proto);
         batch.set_origin(write.session);
         batch.push_write_staged(write.spec, write.db, write.argv, &staged, write.silent);
-        batch.name_last(write.once);
+        batch.set_last_dedup_id(write.once);
     }
     way.run().await;
     Ok(())
@@ -117,7 +117,7 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
 /// # Errors
 /// As [`propose`].
 pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
-    if way.local().is_some_and(|replica| !replica.takes_version(LONG_OPERATIONS)) {
+    if way.local().is_some_and(|replica| !replica.accepts_version(ENGINE_VERSION_LARGE_OPS)) {
         way.batch().take_replies(&mut Vec::new());
         return Err(WireError::Static(
             "ERR a command this large can be used once all nodes of the cluster run this version",
@@ -126,7 +126,7 @@ pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
     let id = way.new_stage_id();
     // The chunks reuse the client's batch, so set the operation aside.
     let mut whole = std::mem::take(&mut *way.batch());
-    way.name(&mut whole);
+    way.assign_dedup_ids(&mut whole);
     if let Err(error) = stage(way, id, whole.writes()).await {
         drop_stages(way, &[(0, id)]).await;
         return Err(error);
@@ -201,7 +201,7 @@ fn check_fits(
 /// Chooses the arguments to stage for each command, largest first. Keys and the arguments of reads
 /// must stay inline. Returns `None` if the rest is still too large.
 fn positions(commands: &[(&'static Spec, Argv<'_>)]) -> Option<Vec<Vec<usize>>> {
-    LENGTHS.iter().find_map(|&least| {
+    THRESHOLD_BYTES.iter().find_map(|&least| {
         let chosen: Vec<Vec<usize>> =
             commands.iter().map(|(spec, argv)| longest(spec, *argv, least)).collect();
         let kept = |((_, argv), chosen): (&(_, Argv<'_>), &Vec<usize>)| {
@@ -225,16 +225,20 @@ fn longest(spec: &'static Spec, argv: Argv<'_>, least: usize) -> Vec<usize> {
 }
 
 async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), WireError> {
-    let in_place = way.local().filter(|replica| replica.is_alone() && replica.log().is_immediate());
-    let bytes_at_once =
-        if in_place.is_some() { PIECE_BYTES_IN_PLACE } else { PIECE_BYTES * PIECES_AT_ONCE };
+    let in_place =
+        way.local().filter(|replica| replica.is_standalone() && replica.log().is_immediate());
+    let bytes_at_once = if in_place.is_some() {
+        INLINE_CHUNK_BYTES
+    } else {
+        STAGE_CHUNK_BYTES * CHUNKS_PER_PROPOSAL
+    };
     let mut replies = Vec::new();
     for (bytes, offset) in arg.chunks(bytes_at_once).zip((0..).step_by(bytes_at_once)) {
-        let piece = Piece { id, offset, bytes };
+        let piece = StageChunk { id, offset, bytes };
         replies.clear();
         let mut w = Writer::new(&mut replies, Proto::Resp2);
-        if !in_place.is_some_and(|replica| replica.stage_at_once(piece, &mut w)) {
-            push_pieces(&mut way.batch(), piece);
+        if !in_place.is_some_and(|replica| replica.try_stage_directly(piece, &mut w)) {
+            push_chunks(&mut way.batch(), piece);
             way.run().await;
             if way.is_lost() {
                 // The caller reports the unknown outcome. Further chunks would be discarded.
@@ -252,11 +256,13 @@ async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), Wir
 }
 
 /// Adds the operations that stage these bytes to an empty batch.
-fn push_pieces(batch: &mut Batch, Piece { id, offset, bytes }: Piece<'_>) {
-    for (piece, offset) in bytes.chunks(PIECE_BYTES).zip((offset..).step_by(PIECE_BYTES)) {
+fn push_chunks(batch: &mut Batch, StageChunk { id, offset, bytes }: StageChunk<'_>) {
+    for (piece, offset) in
+        bytes.chunks(STAGE_CHUNK_BYTES).zip((offset..).step_by(STAGE_CHUNK_BYTES))
+    {
         batch.push_encoded(CommandId::InternalStage.spec(), |out| {
             // Reserve space for all chunks, to avoid reallocation.
-            out.reserve((bytes.len() + PIECES_AT_ONCE * HEAD_BYTES).saturating_sub(out.len()));
+            out.reserve((bytes.len() + CHUNKS_PER_PROPOSAL * HEAD_BYTES).saturating_sub(out.len()));
             encode_stage(out, id, offset, piece);
         });
     }

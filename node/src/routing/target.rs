@@ -1,6 +1,6 @@
 //! Determines which shards execute a command when the data is sharded.
 
-use cairn_engine::{is_about_own_scripts, reaches_beyond};
+use cairn_engine::{cross_shard_error, is_tenant_scripting};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::{keys_of, only_key};
 use cairn_protocol::command::spec::{AnsweredBy, Merge, Shards, Space};
@@ -42,7 +42,7 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
     };
     match spec.shards {
         Shards::Node => Ok(Target::Node),
-        _ if is_about_own_scripts(spec, db) => Ok(Target::Unit(first)),
+        _ if is_tenant_scripting(spec, db) => Ok(Target::Unit(first)),
         _ if spec.answered_by == AnsweredBy::Script && spec.keys.is_empty() => {
             Ok(Target::All(Merge::First))
         }
@@ -50,7 +50,7 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
             Ok(Target::All(Merge::First))
         }
         Shards::One => {
-            if let Some(refusal) = reaches_beyond(spec, db, argv) {
+            if let Some(refusal) = cross_shard_error(spec, db, argv) {
                 return Err(refusal);
             }
             if is_one { Ok(Target::Unit(first)) } else { Err(WireError::CrossSlot) }
@@ -64,11 +64,11 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
         Shards::All(_) if db > 0 => Ok(Target::Unit(first)),
         Shards::All(merge) => Ok(Target::Database(merge)),
         Shards::Together => Ok(Target::Together),
-        Shards::Refused => Err(across(spec)),
+        Shards::Refused => Err(spans_shards_error(spec)),
     }
 }
 
-fn across(spec: &Spec) -> WireError {
+fn spans_shards_error(spec: &Spec) -> WireError {
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     WireError::Custom(format!(
         "ERR {name} is not possible where the data are spread over several shards, each of which has its own moment"
@@ -88,7 +88,7 @@ pub fn of_transaction(ops: &[u8]) -> Result<Option<Unit>, WireError> {
             Target::Unit(_) => return Err(WireError::CrossSlot),
             Target::Keys(_) => return Err(WireError::CrossSlot),
             Target::Database(_) | Target::All(_) | Target::Together => {
-                return Err(across(op.command.spec()));
+                return Err(spans_shards_error(op.command.spec()));
             }
         }
     }

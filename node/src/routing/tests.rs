@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_engine::Watch;
-use cairn_protocol::checksum::Summed;
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4, ENGINE_5};
-use cairn_protocol::cluster::forward::Ask;
+use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::{
-    AppendEntries, AppendReply, Beat, BeatAnswer, Entry, EntryKind, Heartbeat, HeartbeatReply,
-    Hello, LogId as WireId, RefusedCode, SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotId,
-    TransferReply, Vote as WireVote, VoteReply, VoteRequest,
+    AppendEntries, AppendReply, Entry, EntryKind, GroupHeartbeat, GroupHeartbeatReply, Heartbeat,
+    HeartbeatReply, Hello, LogId as WireId, RefusedCode, SnapshotBegin, SnapshotChunk, SnapshotEnd,
+    SnapshotId, TransferReply, Vote as WireVote, VoteReply, VoteRequest,
 };
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::command::CommandId;
@@ -33,17 +33,17 @@ use super::remote::RemoteShard;
 use super::router::Router;
 use crate::ops::config::{Durability, Reads};
 use crate::ops::metrics::Metrics as Counts;
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::Executor;
 use crate::raft::timeouts::Timeouts;
 use crate::raft::types;
 use crate::raft::vote::Vote;
-use crate::shard::batch::Guard;
 use crate::shard::batch::Submission;
+use crate::shard::batch::WatchGuard;
 use crate::shard::recovery;
 use crate::shard::recovery::Options;
-use crate::shard::replica::proposing::switches::{ASKED, UNHEARD};
-use crate::shard::replica::tests::begun_entry;
+use crate::shard::replica::proposing::switches::{SILENT_MEMBER_TIMEOUT, UPGRADE_CHECK_INTERVAL};
+use crate::shard::replica::tests::entry_with_header;
 use crate::shard::replica::{Replica, ReplicaConfig, Unready};
 use crate::shard::start;
 use crate::transport::SharedTransport;
@@ -57,10 +57,10 @@ const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 /// The mock peers. No reply arrives before the first tick, or a fast disk could let the member win
 /// an election before the test gives it a leader.
 #[derive(Debug, Default)]
-struct Others(Mutex<Manners>, Arc<SetOnce<()>>);
+struct MockPeers(Mutex<PeerBehaviour>, Arc<SetOnce<()>>);
 
 #[derive(Debug, Default)]
-struct Manners {
+struct PeerBehaviour {
     /// Unreachable peers.
     gone: BTreeSet<NodeId>,
     /// Peers without space for entries or a snapshot.
@@ -73,7 +73,7 @@ struct Manners {
     features: BTreeMap<NodeId, u64>,
 }
 
-impl Manners {
+impl PeerBehaviour {
     fn answer(&mut self, to: NodeId, request: Request) -> Result<Reply, CallError> {
         if self.gone.contains(&to) {
             return Err(CallError::Unreachable { to, why: "it is gone".into() });
@@ -84,7 +84,8 @@ impl Manners {
             Request::PreVote(asked) => Ok(Reply::PreVote(granted(asked))),
             Request::Vote(asked) => Ok(Reply::Vote(granted(asked))),
             Request::Heartbeat(heartbeat) => {
-                let followed = |shard| BeatAnswer { shard, outcome: Some(AppendReply::Success) };
+                let followed =
+                    |shard| GroupHeartbeatReply { shard, outcome: Some(AppendReply::Success) };
                 let groups = heartbeat.groups.iter().map(|beat| followed(beat.shard)).collect();
                 let (sequence, now_ms) = (heartbeat.sequence, heartbeat.now_ms);
                 Ok(Reply::Heartbeat(HeartbeatReply { sequence, now_ms, groups }))
@@ -104,7 +105,7 @@ impl Manners {
     }
 }
 
-impl Transport for Others {
+impl Transport for MockPeers {
     fn node(&self) -> NodeId {
         SELF
     }
@@ -118,7 +119,7 @@ impl Transport for Others {
         })
     }
 
-    fn ask_address(
+    fn call_address(
         &self,
         _: &str,
         _: Request,
@@ -161,24 +162,27 @@ impl Transport for Others {
 }
 
 /// The member under test and its environment.
-struct Scene {
+struct Scenario {
     replica: Arc<Replica>,
     router: Arc<Router>,
-    others: Arc<Others>,
+    others: Arc<MockPeers>,
     clock: Arc<AtomicU64>,
     stats: Arc<Stats>,
     _dir: tempfile::TempDir,
 }
 
 /// Returns a member's recovered state and configuration.
-fn recovered(dir: &std::path::Path, others: &Arc<Others>) -> (recovery::Recovery, ReplicaConfig) {
+fn recovered(
+    dir: &std::path::Path,
+    others: &Arc<MockPeers>,
+) -> (recovery::Recovery, ReplicaConfig) {
     recovered_of(ShardId::FIRST, dir, others)
 }
 
 fn recovered_of(
     shard: ShardId,
     dir: &std::path::Path,
-    others: &Arc<Others>,
+    others: &Arc<MockPeers>,
 ) -> (recovery::Recovery, ReplicaConfig) {
     let capacity_bytes = 64 << 20;
     let member = Some(recovery::Member { node: SELF, hash_key: [3, 5] });
@@ -195,24 +199,24 @@ fn recovered_of(
     (recovery::recover(options).expect("recovers"), config)
 }
 
-impl Scene {
-    fn new() -> Scene {
-        Scene::with(|log| log)
+impl Scenario {
+    fn new() -> Scenario {
+        Scenario::with(|log| log)
     }
 
     /// Creates a scenario with a substituted log.
-    fn with(log: impl FnOnce(Arc<Log>) -> Arc<Log>) -> Scene {
-        Scene::of(ShardId::FIRST, true, log)
+    fn with(log: impl FnOnce(Arc<Log>) -> Arc<Log>) -> Scenario {
+        Scenario::of(ShardId::FIRST, true, log)
     }
 
     /// Creates a member that has not joined its group yet.
-    fn new_joining() -> Scene {
-        Scene::of(ShardId::FIRST, false, |log| log)
+    fn new_joining() -> Scenario {
+        Scenario::of(ShardId::FIRST, false, |log| log)
     }
 
-    fn of(shard: ShardId, is_founder: bool, log: impl FnOnce(Arc<Log>) -> Arc<Log>) -> Scene {
+    fn of(shard: ShardId, is_founder: bool, log: impl FnOnce(Arc<Log>) -> Arc<Log>) -> Scenario {
         let dir = tempfile::tempdir().expect("a directory");
-        let (others, clock) = (Arc::<Others>::default(), Arc::<AtomicU64>::default());
+        let (others, clock) = (Arc::<MockPeers>::default(), Arc::<AtomicU64>::default());
         clock.store(1_000_000_000, Ordering::Relaxed);
         let (mut recovery, mut config) = recovered_of(shard, dir.path(), &others);
         if let ReplicaConfig::Member { first, .. } = &mut config {
@@ -220,16 +224,16 @@ impl Scene {
         }
         recovery.log = log(recovery.log);
         let counts = Counts::new(0);
-        let stats = [counts.shard(), counts.shard()];
+        let stats = [counts.register_thread(), counts.register_thread()];
         let (executor, on_stop) =
             (Executor::simulated(Arc::clone(&clock), 7), Box::new(|_: &_| ()));
         let started = start::start(recovery, executor, config, 64 << 20, stats, on_stop);
         let replica = started.expect("starts").0;
         let router = Router::new(Arc::clone(&replica));
-        Scene { replica, router, others, clock, stats: counts.shard(), _dir: dir }
+        Scenario { replica, router, others, clock, stats: counts.register_thread(), _dir: dir }
     }
 
-    fn manners(&self) -> parking_lot::MutexGuard<'_, Manners> {
+    fn peer_behaviour(&self) -> parking_lot::MutexGuard<'_, PeerBehaviour> {
         self.others.0.lock()
     }
 
@@ -237,7 +241,7 @@ impl Scene {
     fn tick(&self) {
         let _ = self.others.1.set(());
         self.clock.fetch_add(2_000_000, Ordering::Relaxed);
-        self.replica.attend();
+        self.replica.run_due_work();
         // The log thread runs in real time, and a busy disk must not cause an election. A failed
         // log reports itself.
         let _ = self.replica.log().flush();
@@ -245,7 +249,7 @@ impl Scene {
     }
 
     /// Ticks until `is_so` holds, for at most `longest`. Returns whether it does.
-    fn comes_to(&self, longest: Duration, is_so: impl Fn() -> bool) -> bool {
+    fn eventually(&self, longest: Duration, is_so: impl Fn() -> bool) -> bool {
         let until = self.replica.executor().now() + longest;
         while !is_so() && self.replica.executor().now() < until {
             self.tick();
@@ -254,17 +258,17 @@ impl Scene {
     }
 
     fn pass(&self, duration: Duration) {
-        self.comes_to(duration, || false);
+        self.eventually(duration, || false);
     }
 
     /// Polls `future` with the clock frozen, except for openraft's occasional microsecond sleeps.
-    fn at_once<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+    fn poll_frozen<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         const MOMENT: Duration = Duration::from_micros(1);
         let (mut future, executor) = (pin!(future), self.replica.executor());
         (0..10_000).find_map(|round| {
             let soon = executor.next_timer().filter(|at| *at <= executor.now() + MOMENT);
             soon.inspect(|at| self.clock.store(at.nanos(), Ordering::Relaxed));
-            self.replica.attend();
+            self.replica.run_due_work();
             match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(done) => Some(done),
                 Poll::Pending => {
@@ -292,11 +296,11 @@ impl Scene {
     }
 
     fn lead(&self) {
-        assert!(self.comes_to(SOON, || self.replica.leads()), "nobody else campaigns");
+        assert!(self.eventually(SOON, || self.replica.leads()), "nobody else campaigns");
     }
 
     /// Whether the member leads and has applied all entries of earlier terms.
-    fn is_in_office(&self) -> bool {
+    fn is_established_leader(&self) -> bool {
         self.replica.leads() && self.replica.term() == self.replica.status().term
     }
 
@@ -307,7 +311,7 @@ impl Scene {
         let append = Request::Append(AppendEntries { vote, prev, commit, entries });
         let mut answer = self.replica.answer(append);
         // Keep the clock frozen however slow the disk is, or the member would campaign.
-        let reply = (0..30).find_map(|_| self.at_once(&mut answer)).expect("answered");
+        let reply = (0..30).find_map(|_| self.poll_frozen(&mut answer)).expect("answered");
         assert_eq!(reply.expect("taken"), Reply::Append(AppendReply::Success));
     }
 
@@ -345,35 +349,39 @@ fn set(term: u64, index: u64, value: &str) -> Entry {
 
 /// Builds a SET entry with the timestamp `now_ms`.
 fn set_at(now_ms: u64, term: u64, index: u64, value: &str) -> Entry {
-    let mut payload = begun_entry(1, now_ms);
+    let mut payload = entry_with_header(1, now_ms);
     let argv = [&b"SET"[..], b"k", value.as_bytes()];
     encode_op(&mut payload, CommandId::Set, 0, Argv::from(&argv));
-    Entry { id: id(term, index), kind: EntryKind::Operations, payload: Summed::new(payload) }
+    Entry {
+        id: id(term, index),
+        kind: EntryKind::Operations,
+        payload: ChecksummedBytes::new(payload),
+    }
 }
 
 fn blank(term: u64, index: u64) -> Entry {
-    Entry { id: id(term, index), kind: EntryKind::Blank, payload: Summed::default() }
+    Entry { id: id(term, index), kind: EntryKind::Blank, payload: ChecksummedBytes::default() }
 }
 
 /// The old leader acknowledged a write but died before sending the commit index. At its successor,
 /// a transaction that watched the key must abort.
 #[test]
-fn a_transaction_waits_for_what_an_earlier_leader_left() {
-    let scene = Scene::new();
+fn a_transaction_waits_for_entries_of_earlier_terms() {
+    let scene = Scenario::new();
     let (replica, born) = (&scene.replica, id(0, 0));
     scene.follow(5, Some(born), 2, vec![blank(5, 1), set(5, 2, "old")]);
-    assert!(scene.comes_to(SOON, || replica.applied() == LogIndex(2)));
+    assert!(scene.eventually(SOON, || replica.applied() == LogIndex(2)));
     let watch = Arc::<Watch>::default();
     let engine = replica.read();
     let now_ms = engine.store().clock_ms();
     engine.watch(&watch, Db(0), b"k", now_ms).expect("watched");
     drop(engine);
-    let guard = Guard { watch, term: replica.term() };
+    let guard = WatchGuard { watch, term: replica.term() };
     scene.follow(5, Some(id(5, 2)), 2, vec![set(5, 3, "acknowledged")]);
-    scene.manners().full = BTreeSet::from(OTHERS);
+    scene.peer_behaviour().full = BTreeSet::from(OTHERS);
     scene.lead();
     assert_eq!((replica.applied(), replica.term()), (LogIndex(2), Term(5)));
-    let (_, upto) = scene.wait(SOON, scene.router.in_step(None)).flatten().expect("it leads");
+    let (_, upto) = scene.wait(SOON, scene.router.replica_acks(None)).flatten().expect("it leads");
     assert!(upto >= LogIndex(3), "WAIT counts who has the entry {upto}, another was acknowledged");
     let mut submission = Submission::new();
     let mut body = Vec::new();
@@ -381,7 +389,7 @@ fn a_transaction_waits_for_what_an_earlier_leader_left() {
     submission.batch().push_exec_alone(&body, &[CommandId::Set.spec()], Some(guard));
     let mut run = Box::pin(scene.router.run(&mut submission, 0, &scene.stats));
     let ran = scene.wait(Duration::from_millis(100), &mut run);
-    scene.manners().full.clear();
+    scene.peer_behaviour().full.clear();
     ran.or_else(|| scene.wait(SOON, &mut run)).expect("it ends").expect("and is not lost");
     drop(run);
     assert_eq!(submission.batch().take_parts(), None, "it was proposed");
@@ -389,15 +397,15 @@ fn a_transaction_waits_for_what_an_earlier_leader_left() {
 }
 
 /// Creates a new leader with a correct clock, in a shard whose previous leader was an hour ahead.
-fn ahead() -> Scene {
-    let (scene, ahead_ms) = (Scene::new(), 1_700_003_600_000);
+fn ahead() -> Scenario {
+    let (scene, ahead_ms) = (Scenario::new(), 1_700_003_600_000);
     scene.follow(5, Some(id(0, 0)), 2, vec![blank(5, 1), set_at(ahead_ms, 5, 2, "old")]);
-    assert!(scene.comes_to(SOON, || scene.replica.applied() == LogIndex(2)));
+    assert!(scene.eventually(SOON, || scene.replica.applied() == LogIndex(2)));
     scene.lead();
     scene
 }
 
-impl Scene {
+impl Scenario {
     /// Whether the shard's clock is ahead after a write.
     fn is_ahead(&self) -> bool {
         let submission = Submission::new();
@@ -412,7 +420,7 @@ impl Scene {
 #[test]
 fn a_clock_that_was_ahead_is_set_back_with_the_next_write() {
     let scene = ahead();
-    scene.manners().features = OTHERS.map(|node| (node, ENGINE_2)).into();
+    scene.peer_behaviour().features = OTHERS.map(|node| (node, ENGINE_2)).into();
     assert!(!scene.is_ahead());
     assert_eq!(scene.value("k"), b"$1\r\nv\r\n");
     scene.pass(Duration::from_millis(1100));
@@ -426,12 +434,12 @@ fn a_clock_that_was_ahead_is_set_back_with_the_next_write() {
 fn a_clock_is_not_set_back_before_every_member_knows_how() {
     let scene = ahead();
     let [one, other] = OTHERS;
-    scene.manners().features.insert(one, ENGINE_2);
+    scene.peer_behaviour().features.insert(one, ENGINE_2);
     assert!(scene.is_ahead(), "the other may be of an older build");
-    scene.manners().features.insert(other, 0);
-    scene.pass(UNHEARD);
+    scene.peer_behaviour().features.insert(other, 0);
+    scene.pass(SILENT_MEMBER_TIMEOUT);
     assert!(scene.is_ahead(), "it is");
-    scene.manners().features.remove(&other);
+    scene.peer_behaviour().features.remove(&other);
     assert!(!scene.is_ahead(), "nothing was heard of it for a minute");
 }
 
@@ -439,10 +447,10 @@ fn a_clock_is_not_set_back_before_every_member_knows_how() {
 #[test]
 fn a_rollback_leaves_users_as_they_are_once_every_member_knows_how() {
     for (known, wanted) in [(ENGINE_2, "old"), (ENGINE_2 | ENGINE_3, "new")] {
-        let scene = Scene::new();
+        let scene = Scenario::new();
         let features = OTHERS.map(|node| (node, ENGINE_2 | ENGINE_3));
-        scene.manners().features = features.into();
-        scene.manners().features.insert(OTHERS[1], known);
+        scene.peer_behaviour().features = features.into();
+        scene.peer_behaviour().features.insert(OTHERS[1], known);
         scene.lead();
         for (command, words) in [
             (CommandId::Set, "SET {acl}user:u old"),
@@ -473,82 +481,92 @@ fn a_rollback_leaves_users_as_they_are_once_every_member_knows_how() {
 #[test]
 #[ignore = "slow"]
 fn the_limit_is_filled_once_every_member_knows_how() {
-    let scene = Scene::new();
+    let scene = Scenario::new();
     scene.lead();
     let fills = || {
-        scene.pass(ASKED);
+        scene.pass(UPGRADE_CHECK_INTERVAL);
         let submission = Submission::new();
         let argv = [&b"SET"[..], b"k", b"v"];
         submission.batch().push_write(CommandId::Set.spec(), 0, Argv::from(&argv), false);
         assert_eq!(scene.reply_to(submission), b"+OK\r\n");
-        scene.replica.read().store().fills_limit()
+        scene.replica.read().store().uses_full_limit()
     };
     let [one, other] = OTHERS;
-    scene.manners().features.insert(one, ENGINE_2);
-    scene.pass(UNHEARD);
+    scene.peer_behaviour().features.insert(one, ENGINE_2);
+    scene.pass(SILENT_MEMBER_TIMEOUT);
     assert!(!fills(), "nobody knows what the other knows");
-    scene.manners().features.insert(other, 0);
+    scene.peer_behaviour().features.insert(other, 0);
     assert!(!fills(), "it is of an older build");
-    scene.manners().features.insert(other, ENGINE_2);
+    scene.peer_behaviour().features.insert(other, ENGINE_2);
     assert!(fills(), "it was upgraded");
 }
 
 // Promise: failures.md#builds-of-different-versions
 #[test]
 fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
-    let scene = Scene::new();
+    let scene = Scenario::new();
     let ([one, other], newest) = (OTHERS, ENGINE_2 | ENGINE_3 | ENGINE_4);
-    let switches = || scene.comes_to(5 * ASKED, || scene.replica.switched_version().is_some());
-    scene.manners().features.insert(one, newest);
+    let switches = || {
+        scene.eventually(5 * UPGRADE_CHECK_INTERVAL, || scene.replica.switched_version().is_some())
+    };
+    scene.peer_behaviour().features.insert(one, newest);
     scene.lead();
     assert!(!switches(), "nobody knows what the other knows");
-    scene.manners().features.insert(other, ENGINE_2 | ENGINE_3);
+    scene.peer_behaviour().features.insert(other, ENGINE_2 | ENGINE_3);
     assert!(!switches(), "it is of an older build");
-    scene.manners().features.insert(other, newest);
+    scene.peer_behaviour().features.insert(other, newest);
     assert!(
-        scene.comes_to(SOON, || scene.replica.switched_version() == Some(4)),
+        scene.eventually(SOON, || scene.replica.switched_version() == Some(4)),
         "it was upgraded"
     );
-    scene.manners().features.clear();
-    assert!(scene.replica.takes_version(4), "nobody needs to say it again");
+    scene.peer_behaviour().features.clear();
+    assert!(scene.replica.accepts_version(4), "nobody needs to say it again");
     let has_fifth = || scene.replica.switched_version() == Some(5);
-    scene.manners().features = [(one, newest | ENGINE_5), (other, newest)].into();
-    assert!(!scene.comes_to(5 * ASKED, has_fifth) && !scene.replica.takes_version(5));
-    scene.manners().features.insert(other, newest | ENGINE_5);
-    assert!(scene.comes_to(SOON, has_fifth) && scene.replica.takes_version(5));
+    scene.peer_behaviour().features = [(one, newest | ENGINE_5), (other, newest)].into();
+    assert!(
+        !scene.eventually(5 * UPGRADE_CHECK_INTERVAL, has_fifth)
+            && !scene.replica.accepts_version(5)
+    );
+    scene.peer_behaviour().features.insert(other, newest | ENGINE_5);
+    assert!(scene.eventually(SOON, has_fifth) && scene.replica.accepts_version(5));
 }
 
 /// Any node of the cluster may come to have a replica of another shard, and a member may be down when it is made.
 #[test]
 fn other_shards_switch_after_the_first_whatever_their_members_say() {
-    let scene = Scene::of(ShardId(1), true, |log| log);
-    scene.manners().features = OTHERS.map(|node| (node, ENGINE_2 | ENGINE_3 | ENGINE_4)).into();
+    let scene = Scenario::of(ShardId(1), true, |log| log);
+    scene.peer_behaviour().features =
+        OTHERS.map(|node| (node, ENGINE_2 | ENGINE_3 | ENGINE_4)).into();
     scene.lead();
-    assert!(!scene.comes_to(5 * ASKED, || scene.replica.switched_version().is_some()));
-    scene.manners().features.clear();
-    scene.manners().gone.insert(OTHERS[1]);
+    assert!(
+        !scene
+            .eventually(5 * UPGRADE_CHECK_INTERVAL, || scene.replica.switched_version().is_some())
+    );
+    scene.peer_behaviour().features.clear();
+    scene.peer_behaviour().gone.insert(OTHERS[1]);
     for version in [4, 5] {
-        scene.replica.note_cluster_version(version);
-        assert!(scene.comes_to(SOON, || scene.replica.switched_version() == Some(version)));
+        scene.replica.record_cluster_version(version);
+        assert!(scene.eventually(SOON, || scene.replica.switched_version() == Some(version)));
     }
 }
 
 /// The leader that has proposed a joining node's vote dies, and the next one drops that entry.
 #[test]
-fn a_node_that_joins_never_says_that_it_was_taken_out() {
-    let scene = Scene::new_joining();
-    let being_filled = Some(Unready::Other("it is not a voter yet: it is still syncing".to_owned()));
+fn a_joining_node_never_reports_itself_removed() {
+    let scene = Scenario::new_joining();
+    let being_filled =
+        Some(Unready::Other("it is not a voter yet: it is still syncing".to_owned()));
     assert_eq!(scene.replica.unready(), being_filled);
     let members = |term, index, voters: &[NodeId]| {
         let members = types::voters(voters.iter().map(|node| (*node, format!("peer:{node}"))));
-        let payload = Summed::new(types::encode_membership(&members));
+        let payload = ChecksummedBytes::new(types::encode_membership(&members));
         Entry { id: id(term, index), kind: EntryKind::Membership, payload }
     };
     scene.follow(5, None, 1, vec![members(0, 0, &OTHERS), blank(5, 1)]);
     assert_eq!(scene.replica.unready(), being_filled);
     scene.follow(5, Some(id(5, 1)), 1, vec![members(5, 2, &[SELF, OTHERS[0], OTHERS[1]])]);
     scene.follow(6, Some(id(5, 1)), 2, vec![blank(6, 2)]);
-    assert!(scene.comes_to(SOON, || scene.replica.applied() == LogIndex(2)));
+    assert!(scene.eventually(SOON, || scene.replica.applied() == LogIndex(2)));
     assert_eq!(scene.replica.unready(), being_filled);
 }
 
@@ -556,19 +574,19 @@ fn a_node_that_joins_never_says_that_it_was_taken_out() {
 /// replies.
 // Promise: consistency.md#reads
 #[test]
-fn old_reads_wait_until_a_member_that_was_started_anew_has_caught_up() {
-    let scene = Scene::new();
+fn stale_reads_wait_until_a_restarted_member_has_caught_up() {
+    let scene = Scenario::new();
     let replica = &scene.replica;
     replica.set_has_voted();
-    assert!(!replica.is_filled());
+    assert!(!replica.is_populated());
     // A new leader, which does not know the commit index yet.
     scene.follow(5, Some(id(0, 0)), 0, vec![set(4, 1, "v")]);
     scene.follow(5, Some(id(4, 1)), 0, vec![blank(5, 2)]);
-    assert!(!replica.is_filled());
+    assert!(!replica.is_populated());
     scene.follow(5, Some(id(5, 2)), 2, Vec::new());
-    assert!(scene.comes_to(SOON, || replica.applied() == LogIndex(2)));
+    assert!(scene.eventually(SOON, || replica.applied() == LogIndex(2)));
     scene.follow(5, Some(id(5, 2)), 2, Vec::new());
-    assert!(replica.is_filled());
+    assert!(replica.is_populated());
 }
 
 /// During an offloaded apply, any number of commits can queue up while heartbeats and appends are
@@ -576,8 +594,8 @@ fn old_reads_wait_until_a_member_that_was_started_anew_has_caught_up() {
 // Promise: failures.md#slow-disks-commands-and-networks
 #[test]
 #[ignore = "slow"]
-fn a_member_that_applies_for_long_goes_on_answering() {
-    let scene = Scene::new();
+fn a_member_keeps_answering_during_a_slow_apply() {
+    let scene = Scenario::new();
     scene.follow(5, Some(id(0, 0)), 0, vec![blank(5, 1)]);
     for index in 2..1500 {
         let vote = WireVote { term: Term(5), node: Some(OTHERS[0]), committed: true };
@@ -585,7 +603,7 @@ fn a_member_that_applies_for_long_goes_on_answering() {
         let entries = vec![set(5, index, "v")];
         let append = Request::Append(AppendEntries { vote, prev, commit, entries });
         // The clock is frozen, so an offloaded apply never finishes.
-        let reply = scene.at_once(scene.replica.answer(append));
+        let reply = scene.poll_frozen(scene.replica.answer(append));
         assert_eq!(reply, Some(Ok(Reply::Append(AppendReply::Success))), "entry {index}");
     }
     assert!(scene.replica.applied() < LogIndex(1400), "none was set aside: this shows nothing");
@@ -597,16 +615,16 @@ fn a_member_that_applies_for_long_goes_on_answering() {
 #[cairn_needs::needs(disk)]
 #[test]
 fn heartbeats_do_not_wait_for_the_disk() {
-    let scene = Scene::new();
+    let scene = Scenario::new();
     assert!(!scene.replica.log().is_immediate(), "temporary files lie in memory");
     scene.follow(5, Some(id(0, 0)), 0, vec![blank(5, 1)]);
     let vote = WireVote { term: Term(5), node: Some(OTHERS[0]), committed: true };
     let (entries, prev) = (vec![set(5, 2, &"v".repeat(4 << 20))], Some(id(5, 1)));
     let append = Request::Append(AppendEntries { vote, prev, commit: None, entries });
     let mut appended = scene.replica.answer(append);
-    let replica = Beat { shard: ShardId(0), vote, prev, commit: None };
+    let replica = GroupHeartbeat { shard: ShardId(0), vote, prev, commit: None };
     let beat = Heartbeat { sequence: 1, now_ms: 1_700_000_000_000, groups: vec![replica] };
-    let beaten = scene.at_once(scene.replica.answer(Request::Heartbeat(beat)));
+    let beaten = scene.poll_frozen(scene.replica.answer(Request::Heartbeat(beat)));
     let Some(Ok(Reply::Heartbeat(reply))) = beaten else { panic!("{beaten:?}") };
     assert_eq!(reply.groups[0].outcome, Some(AppendReply::Success));
     let polled = appended.as_mut().poll(&mut Context::from_waker(Waker::noop()));
@@ -617,7 +635,7 @@ fn heartbeats_do_not_wait_for_the_disk() {
 /// Returns the disk of a killed member, with a vote and two entries.
 fn left_by_a_kill() -> CrashDisk {
     let disk = CrashDisk::new(None, Unit::Sector);
-    let log = by_hand(&disk);
+    let log = manual_log(&disk);
     let vote = Vote { term: Term(5), node: OTHERS[0], committed: true, boot_id: [0; 16] };
     log.save_vote(ShardId(0), &vote.encode(), Box::new(drop));
     let members = types::voters([SELF].into_iter().chain(OTHERS).map(|node| (node, String::new())));
@@ -631,38 +649,39 @@ fn left_by_a_kill() -> CrashDisk {
     entry(0, 0, log::EntryKind::Membership, &[&types::encode_membership(&members)[..]]);
     entry(5, 1, log::EntryKind::Blank, &[]);
     while log.write_next() {}
-    disk.stash_now().whole()
+    disk.snapshot_now().after_kill()
 }
 
-fn by_hand(disk: &CrashDisk) -> Arc<Log> {
+fn manual_log(disk: &CrashDisk) -> Arc<Log> {
     let mut options = log::LogOptions::new("a disk", log::LogKind::File);
     options.segment_bytes = 64 << 10;
-    Arc::new(Log::open_by_hand(disk.medium(options.kind), &options).expect("opens").0)
+    Arc::new(Log::open_without_threads(disk.medium(options.kind), &options).expect("opens").0)
 }
 
 /// The member has the entry, but possibly only in the page cache, so it must not acknowledge it
 /// yet.
 #[test]
 #[ignore = "slow"]
-fn a_member_answers_for_its_log_once_that_is_durable() {
-    let scene = Scene::with(|_| by_hand(&left_by_a_kill()));
+fn a_member_acknowledges_only_durable_entries() {
+    let scene = Scenario::with(|_| manual_log(&left_by_a_kill()));
     let vote = WireVote { term: Term(5), node: Some(OTHERS[0]), committed: true };
     let (prev, entries) = (Some(id(0, 0)), vec![blank(5, 1)]);
     let append = Request::Append(AppendEntries { vote, prev, commit: None, entries });
     let mut answer = scene.replica.answer(append);
-    assert_eq!(scene.at_once(answer.as_mut()), None, "nothing was synced");
+    assert_eq!(scene.poll_frozen(answer.as_mut()), None, "nothing was synced");
     while scene.replica.log().write_next() {}
-    assert_eq!(scene.at_once(answer), Some(Ok(Reply::Append(AppendReply::Success))));
+    assert_eq!(scene.poll_frozen(answer), Some(Ok(Reply::Append(AppendReply::Success))));
 }
 
 /// The member was restored from an old copy, and the leader knows that it had more.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
 fn a_member_that_was_put_back_to_an_earlier_state_stops() {
-    let scene = Scene::new();
+    let scene = Scenario::new();
     let beat = |index| {
         let vote = WireVote { term: Term(5), node: Some(OTHERS[0]), committed: true };
-        let replica = Beat { shard: ShardId(0), vote, prev: Some(id(5, index)), commit: None };
+        let replica =
+            GroupHeartbeat { shard: ShardId(0), vote, prev: Some(id(5, index)), commit: None };
         let beat = Heartbeat { sequence: 1, now_ms: 1_700_000_000_000, groups: vec![replica] };
         let reply = scene.wait(SOON, scene.replica.answer(Request::Heartbeat(beat)));
         reply.expect("answered").expect("taken")
@@ -687,7 +706,7 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
     };
     let recovery = recovery::recover(options).expect("recovers");
     let counts = Counts::new(0);
-    let stats = [counts.shard(), counts.shard()];
+    let stats = [counts.register_thread(), counts.register_thread()];
     let (executor, on_stop) = (Executor::new(), Box::new(|_: &_| ()));
     let (peer, mut committer, _) =
         start::start(recovery, executor, ReplicaConfig::Alone, 64 << 20, stats, on_stop)
@@ -699,7 +718,7 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
         peer.submit(&submission);
         start::block_on(submission.wait(&peer));
     }
-    let published = committer.commit(peer.seal().expect("new")).expect("commits");
+    let published = committer.checkpoint(peer.seal().expect("new")).expect("commits");
     assert!(peer.release(published));
     let engine = peer.read();
     let export = engine.store().export();
@@ -725,8 +744,8 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
 /// not be told that it is installed.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
-fn a_pool_that_was_not_installed_is_not_said_to_be() {
-    let scene = Scene::new();
+fn an_ignored_snapshot_is_not_reported_installed() {
+    let scene = Scenario::new();
     let ask = |request| scene.wait(SOON, scene.replica.answer(request)).expect("answered");
     let (begin, chunks) = pool_of_a_peer();
     let vote = |term| WireVote { term: Term(term), node: Some(OTHERS[0]), committed: true };
@@ -755,7 +774,7 @@ fn a_pool_that_was_not_installed_is_not_said_to_be() {
 /// A founding member that crashed before its first vote has the initial entry, and can restart.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
-fn a_member_that_died_while_being_born_starts() {
+fn a_member_that_crashed_during_bootstrap_starts() {
     let dir = tempfile::tempdir().expect("a directory");
     let (recovery, config) = recovered(dir.path(), &Arc::default());
     let nodes = [SELF].into_iter().chain(OTHERS);
@@ -770,7 +789,7 @@ fn a_member_that_died_while_being_born_starts() {
     };
     recovery.log.append(&[entry], Box::new(|appended| appended.expect("durable")));
     let counts = Counts::new(0);
-    let stats = [counts.shard(), counts.shard()];
+    let stats = [counts.register_thread(), counts.register_thread()];
     let clock = Arc::new(AtomicU64::new(1_000_000_000));
     let (executor, on_stop) = (Executor::simulated(clock, 7), Box::new(|_: &_| ()));
     let started = start::start(recovery, executor, config, 64 << 20, stats, on_stop);
@@ -780,21 +799,21 @@ fn a_member_that_died_while_being_born_starts() {
 /// A new leader does not know the client's earlier watched keys, so it must not accept additional
 /// ones.
 #[test]
-fn another_leader_does_not_watch_the_rest_of_the_keys_alone() {
-    let scene = Scene::new();
+fn a_new_leader_rejects_extending_an_unknown_watch() {
+    let scene = Scenario::new();
     scene.lead();
-    assert!(scene.comes_to(SOON, || scene.is_in_office()));
+    assert!(scene.eventually(SOON, || scene.is_established_leader()));
     let mut payload = Vec::new();
     encode_op(&mut payload, CommandId::Watch, 0, Argv::from(&[&b"WATCH"[..], b"b"]));
     let watch = |is_first| {
-        let ask = Ask::Watch { session: 17, keys: payload.clone().into(), is_first };
+        let ask = PeerRequest::Watch { session: 17, keys: payload.clone().into(), is_first };
         let router = Arc::clone(&scene.router);
         let told = router.serve(OTHERS[1], ask, Arc::clone(&scene.stats));
         scene.wait(SOON, told).expect("it ends")
     };
     let more = watch(false);
     assert!(more.is_err(), "of what came before nothing is known: {more:?}");
-    assert_eq!(scene.router.watched_from_elsewhere(), 0);
+    assert_eq!(scene.router.remote_watch_count(), 0);
     watch(true).expect("the first keys");
     watch(false).expect("and more");
 }
@@ -802,34 +821,34 @@ fn another_leader_does_not_watch_the_rest_of_the_keys_alone() {
 /// Otherwise a WATCH at a node without a known leader would abort its transaction needlessly.
 #[test]
 fn watch_looks_for_a_leader() {
-    let scene = Scene::new();
+    let scene = Scenario::new();
     let argv = [&b"WATCH"[..], b"k"];
-    let told = scene.router.watch_there(17, 0, Argv::from(&argv), true);
+    let told = scene.router.watch_at_leader(17, 0, Argv::from(&argv), true);
     assert_eq!(scene.wait(SOON, told), Some(true));
 }
 
 /// A leader whose followers are alive but accept no entries cannot establish its commit index.
 #[test]
 #[ignore = "slow"]
-fn reads_of_a_leader_that_cannot_agree_end() {
-    let scene = Scene::new();
-    scene.manners().full = BTreeSet::from(OTHERS);
+fn reads_time_out_at_a_leader_that_cannot_commit() {
+    let scene = Scenario::new();
+    scene.peer_behaviour().full = BTreeSet::from(OTHERS);
     scene.lead();
     let start = scene.replica.executor().now();
     let reply = scene.value("k");
     assert!(reply.starts_with(b"-CLUSTERDOWN"), "{}", reply.escape_ascii());
     let took = scene.replica.executor().now() - start;
     assert!(took < Duration::from_secs(12), "{took:?}");
-    scene.manners().full.clear();
+    scene.peer_behaviour().full.clear();
     assert_eq!(scene.value("k"), b"$-1\r\n");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_node_without_a_replica_tells_a_busy_leader_from_none() {
-    let scene = Scene::new();
+    let scene = Scenario::new();
     let remote = RemoteShard::new(ShardId(3), Arc::clone(&scene.replica));
-    remote.place(&OTHERS, None);
+    remote.set_replicas(&OTHERS, None);
     let write = || {
         let (mut submission, argv) = (Submission::new(), [&b"SET"[..], b"k", b"v"]);
         submission.batch().push_write(CommandId::Set.spec(), 0, Argv::from(&argv), false);
@@ -839,10 +858,10 @@ fn a_node_without_a_replica_tells_a_busy_leader_from_none() {
         submission.batch().take_replies(&mut reply);
         String::from_utf8(reply).expect("text")
     };
-    scene.manners().busy.extend(OTHERS);
+    scene.peer_behaviour().busy.extend(OTHERS);
     let reply = write();
     assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
-    scene.manners().gone.extend(OTHERS);
+    scene.peer_behaviour().gone.extend(OTHERS);
     let reply = write();
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
 }
@@ -851,11 +870,11 @@ fn a_node_without_a_replica_tells_a_busy_leader_from_none() {
 /// clients fail fast.
 #[test]
 #[ignore = "slow"]
-fn a_leader_that_nobody_answers_begins_nothing() {
-    let scene = Scene::new();
+fn a_leader_without_quorum_proposes_nothing() {
+    let scene = Scenario::new();
     scene.lead();
-    assert!(scene.comes_to(SOON, || scene.is_in_office()));
-    scene.manners().gone.extend(OTHERS);
+    assert!(scene.eventually(SOON, || scene.is_established_leader()));
+    scene.peer_behaviour().gone.extend(OTHERS);
     scene.pass(Duration::from_secs(1));
     let last = scene.replica.status().last;
     let write = || {
@@ -872,23 +891,23 @@ fn a_leader_that_nobody_answers_begins_nothing() {
         assert!(took < limit, "{took:?}");
     }
     assert_eq!(scene.replica.status().last, last);
-    scene.manners().gone.clear();
-    assert!(scene.comes_to(SOON, || scene.replica.status().stale_ms == Some(0)));
+    scene.peer_behaviour().gone.clear();
+    assert!(scene.eventually(SOON, || scene.replica.status().stale_ms == Some(0)));
     assert_eq!(write(), b"+OK\r\n");
 }
 
 /// A node without space for the snapshot does not block other joins.
 #[test]
 #[ignore = "slow"]
-fn a_newcomer_that_takes_nothing_is_given_up() {
-    let scene = Scene::new();
+fn a_stalled_learner_is_abandoned() {
+    let scene = Scenario::new();
     scene.lead();
-    assert!(scene.comes_to(SOON, || scene.is_in_office()));
+    assert!(scene.eventually(SOON, || scene.is_established_leader()));
     let is_voter =
         |node| scene.replica.members().iter().any(|m| m.node == NodeId(node) && m.is_voter);
-    scene.manners().full.insert(NodeId(4));
+    scene.peer_behaviour().full.insert(NodeId(4));
     scene.replica.admit(NodeId(4), "peer:4");
-    assert!(scene.comes_to(SOON, || scene.replica.members().len() == 4));
+    assert!(scene.eventually(SOON, || scene.replica.members().len() == 4));
     // Both keep asking, as joining nodes do.
     let long = Duration::from_millis(500);
     for _ in 0..100 {
@@ -904,16 +923,16 @@ fn a_newcomer_that_takes_nothing_is_given_up() {
 
 /// On an idle cluster all have the same log, also those that have died since.
 #[test]
-fn leadership_is_handed_to_one_that_is_there() {
+fn leadership_is_transferred_to_a_live_member() {
     for gone in OTHERS {
-        let scene = Scene::new();
+        let scene = Scenario::new();
         scene.lead();
-        assert!(scene.comes_to(SOON, || scene.replica.replicas_in_step() == 2));
-        scene.manners().gone.insert(gone);
+        assert!(scene.eventually(SOON, || scene.replica.replicas_in_sync() == 2));
+        scene.peer_behaviour().gone.insert(gone);
         scene.pass(Duration::from_secs(2));
         assert!(scene.replica.leads());
-        scene.wait(SOON, scene.replica.hand_over(None)).expect("it ends");
-        let told = &scene.manners().told_to_lead;
+        scene.wait(SOON, scene.replica.transfer_leadership(None)).expect("it ends");
+        let told = &scene.peer_behaviour().told_to_lead;
         assert!(!told.is_empty() && !told.contains(&gone), "{told:?}, gone is {gone}");
     }
 }
@@ -922,32 +941,33 @@ fn leadership_is_handed_to_one_that_is_there() {
 /// snapshot, endlessly if it is the preferred leader.
 #[test]
 #[ignore = "slow"]
-fn leadership_is_handed_to_none_that_lacks_much() {
-    let scene = Scene::new();
+fn leadership_is_not_transferred_to_a_lagging_member() {
+    let scene = Scenario::new();
     scene.lead();
     let [behind, _] = OTHERS;
-    let is_in_step = || scene.replica.replicas_in_step() == 2;
-    assert!(scene.comes_to(SOON, is_in_step));
-    scene.manners().full.insert(behind);
+    let is_in_step = || scene.replica.replicas_in_sync() == 2;
+    assert!(scene.eventually(SOON, is_in_step));
+    scene.peer_behaviour().full.insert(behind);
     (0..300).for_each(|_| assert!(!scene.is_ahead()));
-    let hand_over = || scene.wait(SOON, scene.replica.hand_over(Some(behind))).expect("it ends");
+    let hand_over =
+        || scene.wait(SOON, scene.replica.transfer_leadership(Some(behind))).expect("it ends");
     assert!(!hand_over() && scene.replica.leads());
-    assert_eq!(scene.manners().told_to_lead, []);
-    scene.manners().full.clear();
-    assert!(scene.comes_to(SOON, is_in_step));
+    assert_eq!(scene.peer_behaviour().told_to_lead, []);
+    scene.peer_behaviour().full.clear();
+    assert!(scene.eventually(SOON, is_in_step));
     hand_over();
-    assert!(scene.manners().told_to_lead.contains(&behind));
+    assert!(scene.peer_behaviour().told_to_lead.contains(&behind));
 }
 
 /// A standalone node serves what it can of a corrupt pool. A member would serve stale data, and has
 /// healthy peers.
 #[test]
-fn a_member_does_not_serve_what_may_only_be_read() {
+fn a_member_does_not_start_on_a_read_only_pool() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut recovery, config) = recovered(dir.path(), &Arc::default());
     recovery.found.halted = Some("the catalogue of snapshots is damaged".into());
     let counts = Counts::new(0);
-    let stats = [counts.shard(), counts.shard()];
+    let stats = [counts.register_thread(), counts.register_thread()];
     let on_stop = Box::new(|_: &_| ());
     let started = start::start(recovery, Executor::new(), config, 64 << 20, stats, on_stop);
     let refusal = started.err().expect("it does not start");
@@ -957,11 +977,11 @@ fn a_member_does_not_serve_what_may_only_be_read() {
 
 /// If openraft stops, the replica must stop too, or it would silently commit nothing.
 #[test]
-fn the_end_of_its_consensus_is_the_end_of_the_replica() {
-    let scene = Scene::new();
+fn the_replica_stops_when_raft_stops() {
+    let scene = Scenario::new();
     scene.lead();
     scene.wait(SOON, scene.replica.end_consensus()).expect("it ends");
-    assert!(scene.comes_to(SOON, || scene.replica.stop_reason().is_some()));
+    assert!(scene.eventually(SOON, || scene.replica.stop_reason().is_some()));
     let stopped = scene.replica.stop_reason().expect("it has stopped");
     assert!(stopped.reason.contains("restart the node"), "{stopped}");
 }

@@ -5,41 +5,41 @@
 
 use std::time::Duration;
 
-use cairn_protocol::cluster::forward::{Ask, decode_voters, index_of};
+use cairn_protocol::cluster::forward::{PeerRequest, decode_voters, index_of};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::ids::{LogIndex, NodeId};
 
-use super::Way;
+use super::ShardRoute;
 use super::remote::RemoteShard;
 use super::router::Router;
 use crate::shard::replica::Role;
 use crate::transport::Class;
 
 const PAUSE: Duration = Duration::from_millis(20);
-const QUESTION: Ask = Ask::InStep { upto: None, is_proven: true };
+const REQUEST: PeerRequest = PeerRequest::InStep { upto: None, is_proven: true };
 
-impl Way {
+impl ShardRoute {
     /// Returns the current voters, or `None` if no leader is found in time.
     pub async fn voters(&self) -> Option<Vec<NodeId>> {
         let line = match self {
-            Way::Here(router) => router.line(),
-            Way::There(remote) => remote.line(),
+            ShardRoute::Here(router) => router.forwarder(),
+            ShardRoute::There(remote) => remote.forwarder(),
         };
-        let (mut patience, mut upto) = (line.search(), None);
-        while !patience.is_over(line.now()) {
+        let (mut patience, mut upto) = (line.search_deadline(), None);
+        while !patience.has_expired(line.now()) {
             // This node's replica may come or go meanwhile.
             let other = match self {
-                Way::Here(router) => router.left_to_others().map(Way::There),
-                Way::There(remote) => remote.here().map(Way::Here),
+                ShardRoute::Here(router) => router.fallback().map(ShardRoute::There),
+                ShardRoute::There(remote) => remote.local().map(ShardRoute::Here),
             };
             let voters = match other.as_ref().unwrap_or(self) {
-                Way::Here(router) => ask_from_replica(router, &mut upto).await,
-                Way::There(remote) => ask_others(remote).await,
+                ShardRoute::Here(router) => ask_from_replica(router, &mut upto).await,
+                ShardRoute::There(remote) => ask_others(remote).await,
             };
             if voters.as_ref().is_some_and(|voters| !voters.is_empty()) {
                 return voters;
             }
-            line.rest(PAUSE).await;
+            line.sleep(PAUSE).await;
         }
         None
     }
@@ -48,9 +48,10 @@ impl Way {
 async fn ask_from_replica(router: &Router, upto: &mut Option<LogIndex>) -> Option<Vec<NodeId>> {
     let replica = router.replica();
     let Role::Follower(leader) = replica.role() else {
-        return (replica.is_alone() || replica.confirm().await).then(|| replica.newest_voters());
+        return (replica.is_standalone() || replica.confirm_leadership().await)
+            .then(|| replica.newest_voters());
     };
-    let said = router.ask_leader(leader?, QUESTION).await.ok()?;
+    let said = router.ask_leader(leader?, REQUEST).await.ok()?;
     let Forwarded::Done { payload, .. } = said else { return None };
     decode_voters(&payload).or_else(|| {
         // Released builds return only an index, so use the local membership once the log reaches
@@ -62,12 +63,12 @@ async fn ask_from_replica(router: &Router, upto: &mut Option<LogIndex>) -> Optio
 
 async fn ask_others(remote: &RemoteShard) -> Option<Vec<NodeId>> {
     let asked = remote.leader();
-    match remote.ask(asked, Class::Replication, QUESTION).await {
+    match remote.ask(asked, Class::Replication, REQUEST).await {
         Ok(Forwarded::Done { payload, .. }) => {
             return decode_voters(&payload).or_else(|| Some(remote.nodes()));
         }
-        Ok(Forwarded::NotLeader { leader }) => remote.pass_over(asked, leader),
-        Err(_) => remote.pass_over(asked, None),
+        Ok(Forwarded::NotLeader { leader }) => remote.skip_node(asked, leader),
+        Err(_) => remote.skip_node(asked, None),
     }
     None
 }

@@ -5,39 +5,39 @@
 //! into one submission, and all replies are sent in one write.
 //!
 //! [`socket`] does the I/O. [`classify`] decides how to handle a request. [`advance`] executes
-//! requests until it would have to wait, and tells the loop here what to await: [`settle`] for
-//! writes, [`awaited`] for asynchronous server commands, [`long`] and [`lent`] for large reads.
-//! Beforehand, [`cold`] prefetches pages if the pool is larger than memory.
+//! requests until it would have to wait, and tells the loop here what to await: [`submit`] for
+//! writes, [`async_commands`] for asynchronous server commands, [`large_reads`] and [`zero_copy`] for large reads.
+//! Beforehand, [`page_prefetch`] prefetches pages if the pool is larger than memory.
 
 mod advance;
-mod ahead;
-mod at_once;
-mod attention;
-mod awaited;
+mod async_commands;
 mod blocking;
+mod blocking_fast_path;
 mod classify;
-mod cold;
+mod command_hooks;
+mod command_stats;
+mod db_access;
 mod direct;
 mod fan_out;
 mod follower_reads;
-mod lent;
-mod long;
+mod input_backlog;
+mod large_reads;
 pub(crate) mod many_deletes;
-mod moved;
 mod names;
-mod newer;
 mod once;
 mod other_database;
-mod run;
+mod page_prefetch;
+mod read_run;
+mod restore_compat;
 mod search;
-mod settle;
+mod shard_routing;
 mod socket;
-mod spread;
-mod tally;
+mod submit;
+mod tenant_limits;
 pub mod thread;
+mod thread_handoff;
 mod transaction;
-mod turns;
-mod uses;
+mod zero_copy;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -64,17 +64,17 @@ use super::net::stream::Stream;
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::client::ShardClient;
-use crate::routing::{Table, Way, session_of};
-use crate::server::connection::classify::Next;
+use crate::routing::{RoutingTable, ShardRoute, session_of};
+use crate::server::connection::classify::NextStep;
 use crate::shard::batch::Submission;
+use crate::shard::group_commit::yield_to_ready_tasks;
 use crate::shard::replica::Replica;
-use crate::shard::turn::let_others_go_first;
-pub use ahead::SentAhead;
 use blocking::{Blocked, attempt_of};
-pub use lent::CopiedOut;
-pub use moved::Moved;
-pub(super) use run::Answered;
+pub use input_backlog::TotalBacklogBytes;
+pub(super) use read_run::CompletedRead;
 use socket::Socket;
+pub use thread_handoff::DetachedConnection;
+pub use zero_copy::CopyBudget;
 
 /// Buffer size for one socket read.
 pub(super) const READ_BYTES: usize = 32 << 10;
@@ -88,16 +88,16 @@ const BATCH_REQUESTS: usize = 512;
 const FLUSH_BYTES: usize = 1 << 20;
 
 /// The connection is closed; nothing more can be sent.
-struct Gone;
+struct Disconnected;
 
 /// Cancels `work` once the client can get no more replies. A partitioned node could otherwise hold
 /// its commands for a long time.
 fn unless_hung_up(
     client: &Client,
-    mut work: Pin<&mut impl Future<Output = Result<(), Gone>>>,
-) -> impl Future<Output = Result<(), Gone>> {
+    mut work: Pin<&mut impl Future<Output = Result<(), Disconnected>>>,
+) -> impl Future<Output = Result<(), Disconnected>> {
     std::future::poll_fn(move |cx| match work.as_mut().poll(cx) {
-        Poll::Pending if client.is_hung_up() => Poll::Ready(Err(Gone)),
+        Poll::Pending if client.is_hung_up() => Poll::Ready(Err(Disconnected)),
         polled => polled,
     })
 }
@@ -125,19 +125,19 @@ impl<'a> Requests<'a> {
     }
 
     /// Whether the command has a CAIRN.ONCE prefix, the only one with an odd number of arguments.
-    fn is_named(self, at: usize) -> bool {
+    fn has_once_prefix(self, at: usize) -> bool {
         self.frames.hidden(at) % 2 == 1
     }
 
     /// Returns the request starting at its CAIRN.IN prefix, if it has one.
     fn in_database(self, at: usize) -> Option<Argv<'a>> {
-        let from = if self.is_named(at) { PREFIX_WORDS } else { 0 };
-        (self.frames.hidden(at) > from).then(|| self.whole(at).slice_from(from))
+        let from = if self.has_once_prefix(at) { PREFIX_WORDS } else { 0 };
+        (self.frames.hidden(at) > from).then(|| self.with_prefixes(at).slice_from(from))
     }
 
     /// Returns the request including its prefixes.
-    fn whole(self, at: usize) -> Argv<'a> {
-        self.frames.whole(at, self.input)
+    fn with_prefixes(self, at: usize) -> Argv<'a> {
+        self.frames.full_argv(at, self.input)
     }
 }
 
@@ -149,7 +149,7 @@ pub(super) struct Connection {
     session: Session,
     decoder: RequestDecoder,
     last_command: CommandId,
-    spent: turns::Spent,
+    spent: tenant_limits::CpuUsage,
     /// The blocking command that must finish before later requests are served.
     blocked: Option<Blocked>,
     /// The blocking command as sent, and its database.
@@ -162,13 +162,13 @@ pub(super) struct Connection {
     forgetting: Option<JoinHandle<()>>,
     /// The cached routing table and its [`Shards::version`](crate::routing::Shards::version);
     /// `None` with a single shard.
-    table: Option<(u64, Arc<Table>)>,
+    table: Option<(u64, Arc<RoutingTable>)>,
     /// The route of the current commands; `None` with a single shard.
-    current: Option<Way>,
+    current: Option<ShardRoute>,
     /// During a migration, the shard to which each unit's pending requests were routed.
     taken_ways: BTreeMap<Unit, ShardId>,
     /// The shard of the watched keys.
-    watched: Option<Way>,
+    watched: Option<ShardRoute>,
     /// The [`Shards::version`](crate::routing::Shards::version) at the time of the WATCH.
     watched_version: u64,
     /// The connection has awaited writes since it last sent replies.
@@ -199,7 +199,7 @@ impl Connection {
             client,
             session,
             last_command: CommandId::Command,
-            spent: turns::Spent::default(),
+            spent: tenant_limits::CpuUsage::default(),
             blocked: None,
             waits_for: Vec::new(),
             waits_in: 0,
@@ -215,12 +215,12 @@ impl Connection {
             has_waited_for_uses: false,
             placed_version,
         };
-        connection.follow_limits();
+        connection.apply_session_limits();
         connection
     }
 
     /// Applies the session's request limits to the socket and decoder.
-    fn follow_limits(&mut self) {
+    fn apply_session_limits(&mut self) {
         let limits = self.session.limits(&self.thread.settings());
         self.socket.set_limits(&limits);
         self.socket.account = self.session.account().cloned();
@@ -239,14 +239,14 @@ impl Connection {
         while let Some(mut scratch) = self.socket.receive(&self.decoder).await {
             // A full buffer means that more input is probably waiting.
             let is_full = scratch.input.len() == scratch.input.capacity();
-            self.client.set_answered(true);
+            self.client.set_serving(true);
             let is_told = match self.session.tracked.is_some() {
                 // Boxed to keep every connection's future small.
-                true => Box::pin(self.hear_of_changes()).await,
+                true => Box::pin(self.flush_invalidations()).await,
                 false => Ok(()),
             };
             if let Some(departure) = self.thread.shared.departure.get() {
-                departure.tell(&self.thread.shared, &self.client);
+                departure.notify(&self.thread.shared, &self.client);
                 self.client.outbox.move_to(&mut scratch.out);
             }
             let outcome = match is_told {
@@ -262,11 +262,11 @@ impl Connection {
             if self.wait_if_blocked().await.is_err() {
                 break;
             }
-            self.client.set_answered(false);
+            self.client.set_serving(false);
             if self.session.watching.is_none() {
-                self.forget();
+                self.unwatch_remote();
             }
-            match self.take_place() {
+            match self.rebalance() {
                 Some(stays) => self = stays,
                 None => return,
             }
@@ -275,7 +275,7 @@ impl Connection {
                 yield_now().await;
             }
         }
-        self.forget();
+        self.unwatch_remote();
         self.socket.stream.close();
         self.client.clear_task();
         self.thread.shared.clients.remove(self.client.id);
@@ -286,20 +286,20 @@ impl Connection {
     }
 
     /// Answers all complete requests of the input.
-    async fn answer(&mut self, scratch: &mut Scratch) -> Result<(), Gone> {
+    async fn answer(&mut self, scratch: &mut Scratch) -> Result<(), Disconnected> {
         let now = clock::now();
         let input = std::mem::take(&mut scratch.input);
         let outcome = self.answer_input(scratch, &input).await;
         scratch.input = input;
         let consumed = outcome?;
         let left = scratch.input.len() - consumed;
-        self.client.note_query(left + self.socket.ahead_bytes());
+        self.client.note_query(left + self.socket.backlog_bytes());
         self.note_activity(now);
         let queued = self.session.queue.as_ref().map_or(0, |queue| queue.bytes());
         if (left + queued) as u64 > self.thread.settings().query_buffer_limit {
             self.thread.stats.count(Counter::client_query_buffer_limit_disconnections, 1);
             tracing::warn!("closing client {}: its query buffer is full", self.client.address);
-            return Err(Gone);
+            return Err(Disconnected);
         }
         self.socket.keep_partial(&mut scratch.input, consumed);
         Ok(())
@@ -310,7 +310,7 @@ impl Connection {
     }
 
     fn note_activity_of(&self, last: CommandId, now: Instant) {
-        self.note_kept();
+        self.update_retained_bytes();
         let Session { db, proto, queue, watching, .. } = &self.session;
         self.client.note(
             now,
@@ -325,7 +325,11 @@ impl Connection {
     }
 
     /// Returns how many bytes of `input` were answered.
-    async fn answer_input(&mut self, scratch: &mut Scratch, input: &[u8]) -> Result<usize, Gone> {
+    async fn answer_input(
+        &mut self,
+        scratch: &mut Scratch,
+        input: &[u8],
+    ) -> Result<usize, Disconnected> {
         let mut frames = std::mem::take(&mut scratch.frames);
         let outcome = self.answer_frames(scratch, &mut frames, input).await;
         scratch.frames = frames;
@@ -337,13 +341,13 @@ impl Connection {
         scratch: &mut Scratch,
         frames: &mut Frames,
         input: &[u8],
-    ) -> Result<usize, Gone> {
+    ) -> Result<usize, Disconnected> {
         let mut consumed = 0;
         let larger_than = self.thread.settings().request_larger_than;
         loop {
             // Before authentication, each request may change the limits for the next.
             let most = match &self.session.seat {
-                Some(_) => turns::TURN_REQUESTS,
+                Some(_) => tenant_limits::SLICE_REQUESTS,
                 None if self.session.authenticated => BATCH_REQUESTS,
                 None => 1,
             };
@@ -360,7 +364,7 @@ impl Connection {
                     None => self.run_requests(scratch, requests).await?,
                     Some(account) => {
                         let bytes = *decoded.as_ref().unwrap_or(&0);
-                        self.run_in_turn(account, scratch, (requests, bytes)).await?;
+                        self.run_rate_limited(account, scratch, (requests, bytes)).await?;
                     }
                 }
                 // Usually the whole batch is below the command log's threshold.
@@ -378,26 +382,28 @@ impl Connection {
                     if error == ProtocolError::Tls {
                         // A TLS client will not display the error reply, so log it.
                         let address = self.client.address;
-                        tracing::info!("closing client {address}: it speaks TLS to a plaintext port");
+                        tracing::info!(
+                            "closing client {address}: it speaks TLS to a plaintext port"
+                        );
                     }
                     Writer::new(&mut scratch.out, self.session.proto)
                         .error_text(&error.to_string());
                     self.thread.shared.metrics.error("ERR");
                     self.socket.flush(&mut scratch.out).await?;
-                    return Err(Gone);
+                    return Err(Disconnected);
                 }
             }
         }
         let has_waited = std::mem::take(&mut self.has_settled);
         if !has_waited && !scratch.out.is_empty() && self.thread.has_scratches_to_spare() {
             // Sending replies back to back lets one client wakeup handle many of them.
-            let_others_go_first().await;
+            yield_to_ready_tasks().await;
         }
         if has_waited && let Some(tracked) = &self.session.tracked {
             // Send invalidations caused by the client's own writes with the reply, so that its next
             // read stays cached.
             let shared = &self.thread.shared;
-            Box::pin(shared.tracking.settle(shared, &tracked.tracker)).await;
+            Box::pin(shared.tracking.wait_for_invalidations(shared, &tracked.tracker)).await;
             self.client.outbox.move_to(&mut scratch.out);
         }
         self.socket.flush(&mut scratch.out).await?;
@@ -409,107 +415,107 @@ impl Connection {
         &mut self,
         scratch: &mut Scratch,
         requests: Requests<'_>,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let mut at = 0;
         let mut may_ask = true;
         loop {
-            if self.has_used_turn()
+            if self.has_used_time_slice()
                 && let Some(account) = self.session.account()
                 && (1..requests.len()).contains(&at)
                 && !scratch.is_busy()
             {
-                self.await_turn(account, scratch, 0, 0).await?;
+                self.await_rate_limit(account, scratch, 0, 0).await?;
             }
             if may_ask && self.needs_read_indexes(scratch, requests, at) {
-                self.ask_read_indexes(scratch).await;
+                self.fetch_read_indexes(scratch).await;
             }
             let next = self.advance(scratch, requests, &mut at);
             // Reads after a large reply need new read indexes, since the client may be slow to
             // receive it.
             may_ask = !scratch.read_indexes.is_empty()
-                && matches!(next, Next::Flush | Next::PinnedRead(_));
-            if scratch.is_busy() || !matches!(next, Next::PinnedRead(_)) {
+                && matches!(next, NextStep::Flush | NextStep::PinnedRead(_));
+            if scratch.is_busy() || !matches!(next, NextStep::PinnedRead(_)) {
                 scratch.read_indexes.clear();
             }
             match next {
-                Next::Done => {
-                    self.settle(scratch).await?;
+                NextStep::Done => {
+                    self.submit_pending(scratch).await?;
                     return Ok(());
                 }
-                Next::Submit => self.settle(scratch).await?,
-                Next::FanOut(spec, target) => {
-                    self.settle(scratch).await?;
-                    self.show(spec, requests.argv(at));
+                NextStep::Submit => self.submit_pending(scratch).await?,
+                NextStep::FanOut(spec, target) => {
+                    self.submit_pending(scratch).await?;
+                    self.feed_monitors(spec, requests.argv(at));
                     self.fan_out(scratch, requests.argv(at), spec, target).await?;
                     self.session.end_command();
                     at += 1;
                 }
-                Next::Flush => self.socket.flush(&mut scratch.out).await?,
-                Next::LogUses => Box::pin(self.log_uses(requests, at)).await,
-                Next::Newer => {
-                    self.settle(scratch).await?;
-                    return self.run_in_known_form(scratch, requests, at).await;
+                NextStep::Flush => self.socket.flush(&mut scratch.out).await?,
+                NextStep::LogUses => Box::pin(self.log_db_access(requests, at)).await,
+                NextStep::Newer => {
+                    self.submit_pending(scratch).await?;
+                    return self.run_with_converted_payloads(scratch, requests, at).await;
                 }
-                Next::RefreshMap(spec) => {
-                    self.settle(scratch).await?;
+                NextStep::RefreshMap(spec) => {
+                    self.submit_pending(scratch).await?;
                     if !Box::pin(self.refresh_map(scratch, spec)).await {
                         self.session.end_command();
                         at += 1;
                     }
                 }
-                Next::Find(sought) => {
-                    self.settle(scratch).await?;
+                NextStep::Find(sought) => {
+                    self.submit_pending(scratch).await?;
                     let is_answered =
                         Box::pin(self.find_names(scratch, sought, (requests, at))).await?;
                     at += usize::from(is_answered);
                 }
-                Next::Claim(spec) => {
-                    self.settle(scratch).await?;
+                NextStep::Claim(spec) => {
+                    self.submit_pending(scratch).await?;
                     if !Box::pin(self.claim(scratch, spec, requests.argv(at))).await? {
                         self.session.end_command();
                         at += 1;
                     }
                 }
-                Next::Instead(words) => {
+                NextStep::Instead(words) => {
                     self.run_instead(scratch, &words).await?;
                     at += 1;
                 }
-                Next::Http => {
+                NextStep::Http => {
                     // Earlier requests were accepted; finish them without replying.
-                    self.settle(scratch).await?;
+                    self.submit_pending(scratch).await?;
                     self.warn_of_http();
-                    return Err(Gone);
+                    return Err(Disconnected);
                 }
-                Next::Pause(spec) => {
-                    self.settle(scratch).await?;
+                NextStep::Pause(spec) => {
+                    self.submit_pending(scratch).await?;
                     self.socket.flush(&mut scratch.out).await?;
                     self.wait_for_pause(spec, requests.argv(at)).await?;
                 }
-                Next::Server(spec) => {
-                    self.settle(scratch).await?;
+                NextStep::Server(spec) => {
+                    self.submit_pending(scratch).await?;
                     if spec.id == CommandId::Exec {
-                        self.attend_queue();
+                        self.run_transaction_hooks();
                     }
                     if let Some(replica) = self.replica().filter(|_| spec.id == CommandId::Watch) {
                         replica.await_entry().await;
                     }
                     self.run_server_command(scratch, requests, spec, at).await?;
-                    self.show(spec, requests.argv(at));
+                    self.feed_monitors(spec, requests.argv(at));
                     self.session.end_command();
                     at += 1;
                 }
-                Next::Block(spec) => {
-                    self.settle(scratch).await?;
-                    self.show(spec, requests.argv(at));
+                NextStep::Block(spec) => {
+                    self.submit_pending(scratch).await?;
+                    self.feed_monitors(spec, requests.argv(at));
                     let attempt = attempt_of(spec, self.session.db, requests.argv(at));
                     let answered = match &attempt {
                         Ok(found) => {
-                            self.answer_at_once(scratch, requests, spec, at, found).await?
+                            self.serve_without_blocking(scratch, requests, spec, at, found).await?
                         }
                         Err(_) => 0,
                     };
                     if answered > 0 {
-                        (1..answered).for_each(|_| self.show(spec, requests.argv(at)));
+                        (1..answered).for_each(|_| self.feed_monitors(spec, requests.argv(at)));
                         self.last_command = spec.id;
                         self.session.end_command();
                         at += answered;
@@ -519,23 +525,23 @@ impl Connection {
                     self.session.end_command();
                     at += 1;
                 }
-                Next::PinnedRead(spec) => {
-                    self.settle(scratch).await?;
-                    self.show(spec, requests.argv(at));
-                    self.read_long(scratch, requests, spec, at).await?;
+                NextStep::PinnedRead(spec) => {
+                    self.submit_pending(scratch).await?;
+                    self.feed_monitors(spec, requests.argv(at));
+                    self.read_on_pinned_root(scratch, requests, spec, at).await?;
                     self.session.end_command();
                     at += 1;
                 }
-                Next::Part(spec) => {
-                    self.settle(scratch).await?;
-                    self.show(spec, requests.argv(at));
+                NextStep::Part(spec) => {
+                    self.submit_pending(scratch).await?;
+                    self.feed_monitors(spec, requests.argv(at));
                     self.delete_in_parts(scratch, requests, spec, at).await?;
                     self.session.end_command();
                     at += 1;
                 }
-                Next::Stage(spec) => {
-                    self.settle(scratch).await?;
-                    self.show(spec, requests.argv(at));
+                NextStep::Stage(spec) => {
+                    self.submit_pending(scratch).await?;
+                    self.feed_monitors(spec, requests.argv(at));
                     self.stage(scratch, requests, spec, at).await?;
                     self.session.end_command();
                     at += 1;
@@ -545,23 +551,23 @@ impl Connection {
     }
 
     /// Returns a client for the first shard, which stores keyless state such as users.
-    fn way_to_first<'a>(&'a self, submission: &'a mut Arc<Submission>) -> ShardClient<'a> {
+    fn first_shard_client<'a>(&'a self, submission: &'a mut Arc<Submission>) -> ShardClient<'a> {
         let first = self.thread.shared.shards.first();
-        ShardClient::new(first, self.number(), &self.thread.stats, submission)
+        ShardClient::new(first, self.session_id(), &self.thread.stats, submission)
     }
 
-    fn way<'a>(&'a self, submission: &'a mut Arc<Submission>) -> ShardClient<'a> {
+    fn shard_client<'a>(&'a self, submission: &'a mut Arc<Submission>) -> ShardClient<'a> {
         match &self.current {
-            None => self.way_to_first(submission),
+            None => self.first_shard_client(submission),
             Some(current) => {
-                ShardClient::to(current, self.number(), &self.thread.stats, submission)
+                ShardClient::to(current, self.session_id(), &self.thread.stats, submission)
             }
         }
     }
 
     /// Returns the route to the shard of the most recent commands.
-    fn current(&self) -> Way {
-        let first = || Way::Here(Arc::clone(self.thread.shared.shards.first()));
+    fn current_route(&self) -> ShardRoute {
+        let first = || ShardRoute::Here(Arc::clone(self.thread.shared.shards.first()));
         self.current.clone().unwrap_or_else(first)
     }
 
@@ -574,8 +580,8 @@ impl Connection {
     }
 
     /// Returns the session id, which is unique across nodes and restarts.
-    fn number(&self) -> u64 {
-        session_of(self.thread.shared.clients.life(), self.client.id)
+    fn session_id(&self) -> u64 {
+        session_of(self.thread.shared.clients.incarnation(), self.client.id)
     }
 
     fn context<'a>(&'a mut self, thread: &'a Thread) -> Context<'a> {

@@ -32,7 +32,7 @@ use cairn_store::media::Dax;
 use parking_lot::Mutex;
 
 use crate::artifacts::Artifacts;
-use crate::cluster::shards::Keeper;
+use crate::cluster::shards::ShardManager;
 use crate::ops::config::Config;
 use crate::ops::metrics::Metrics;
 use crate::ops::telemetry::LogControl;
@@ -52,8 +52,8 @@ use crate::server::stats::hot_keys::HotKeys;
 use crate::server::stats::latency::LatencyMonitor;
 use crate::server::stats::slot_stats::SlotStats;
 use crate::server::tasks::io_threads::IoThreads;
-use crate::shard::commits::AllCommits;
-use crate::shard::recovery::Found;
+use crate::shard::checkpoints::NodeCheckpointStats;
+use crate::shard::recovery::RecoverySummary;
 use crate::shard::replica::Replica;
 use crate::shard::threads::scrubber::ScrubStats;
 use crate::transport::SharedTransport;
@@ -90,7 +90,7 @@ pub struct Identity {
     /// The node's directory.
     pub dir: PathBuf,
     /// The result of recovery.
-    pub found: Found,
+    pub found: RecoverySummary,
     /// Microseconds from the start of `main` until the listeners were bound.
     pub ready_us: u64,
 }
@@ -105,23 +105,23 @@ pub struct Shared {
     /// Recent metric samples.
     pub history: http::history::History,
     /// The memory usage breakdown, computed on demand.
-    pub holders: http::holders::Holders,
+    pub holders: http::memory_breakdown::MemoryBreakdown,
     /// The shards and the routes to them.
     pub shards: Shards,
     /// Manages this node's replicas and tracks those of other nodes.
-    pub keeper: Arc<Keeper>,
+    pub keeper: Arc<ShardManager>,
     /// The transport to other nodes; `None` on a standalone node.
     pub peers: Option<SharedTransport>,
     /// Checkpoint statistics.
-    pub commits: Arc<AllCommits>,
+    pub commits: Arc<NodeCheckpointStats>,
     /// How long writes have been stalled.
-    pub waits: stats::readiness::Waits,
+    pub waits: stats::readiness::WriteStalls,
     /// Scrubbing progress.
     pub scrubbing: Arc<ScrubStats>,
     /// Replies that are copied out of the pool.
-    pub copied_out: connection::CopiedOut,
+    pub copied_out: connection::CopyBudget,
     /// Bytes of requests buffered while their clients are not reading replies.
-    pub sent_ahead: connection::SentAhead,
+    pub sent_ahead: connection::TotalBacklogBytes,
     /// The TLS server certificate; `None` if TLS is disabled.
     pub certificate: Option<Arc<Certificate>>,
     /// The threads that serve connections.

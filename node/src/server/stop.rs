@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 /// The reason for a shutdown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum StopReason {
     /// The named signal was received.
     Signal(&'static str),
     /// A client sent SHUTDOWN.
@@ -19,14 +19,14 @@ pub enum Why {
 /// A one-shot, thread-safe shutdown signal.
 #[derive(Debug, Default)]
 pub struct Stop {
-    why: OnceLock<Why>,
+    why: OnceLock<StopReason>,
     asked: Notify,
     begun: AtomicBool,
 }
 
 impl Stop {
     /// Requests a shutdown. The first reason wins.
-    pub fn ask(&self, why: Why) {
+    pub fn request(&self, why: StopReason) {
         if self.why.set(why).is_ok() {
             self.asked.notify_one();
         }
@@ -34,17 +34,17 @@ impl Stop {
 
     /// Starts draining: each connection closes after answering what it has received. Call this
     /// after transferring leadership, so that reconnecting clients find a leader.
-    pub fn begin(&self) {
+    pub fn begin_draining(&self) {
         self.begun.store(true, Ordering::Release);
     }
 
     /// Whether connections are draining.
-    pub fn has_begun(&self) -> bool {
+    pub fn is_draining(&self) -> bool {
         self.begun.load(Ordering::Acquire)
     }
 
     /// Waits for a shutdown request.
-    pub async fn wait(&self) -> Why {
+    pub async fn wait(&self) -> StopReason {
         loop {
             if let Some(why) = self.why.get() {
                 return why.clone();
@@ -61,11 +61,11 @@ mod tests {
     #[tokio::test]
     async fn connections_end_only_once_the_stop_has_begun() {
         let stop = Stop::default();
-        stop.ask(Why::Command);
-        stop.ask(Why::Signal("SIGTERM"));
-        assert_eq!(stop.wait().await, Why::Command);
-        assert!(!stop.has_begun(), "leadership is still to be handed over");
-        stop.begin();
-        assert!(stop.has_begun());
+        stop.request(StopReason::Command);
+        stop.request(StopReason::Signal("SIGTERM"));
+        assert_eq!(stop.wait().await, StopReason::Command);
+        assert!(!stop.is_draining(), "leadership is still to be handed over");
+        stop.begin_draining();
+        assert!(stop.is_draining());
     }
 }

@@ -4,7 +4,7 @@
 //! for too long, or if writers cannot get space otherwise: serving has priority, and a backup can
 //! be retried.
 //!
-//! A node without a replica of the shard reads the backup remotely ([`Replica::lend_backup`]).
+//! A node without a replica of the shard reads the backup remotely ([`Replica::serve_backup`]).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -13,25 +13,25 @@ use std::time::Duration;
 use cairn_engine::read_shard_map;
 use cairn_protocol::cluster::forward::BackupStep;
 use cairn_protocol::ids::{LogIndex, NodeId};
-use cairn_store::layout::backup::moment;
-use cairn_store::{BackupAbout, BackupWriter, Export, Store, StoreError, TransferError};
+use cairn_store::layout::backup::backup_snapshot_name;
+use cairn_store::{BackupHeader, BackupWriter, Export, Store, StoreError, TransferError};
 use parking_lot::Mutex;
 
 use super::replica::Replica;
-use crate::ops::counted::Counted;
+use crate::ops::count_guard::CountGuard;
 use crate::raft::runtime::Instant;
 
 /// How long the reader may take for one chunk.
-const SILENT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a checkpoint that covers the backup.
-const COMMITTED_WITHIN: Duration = Duration::from_secs(60);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same wait for a cluster-wide snapshot, which holds space on all nodes meanwhile.
-pub const MOMENT_WITHIN: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(2);
+pub const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The build name recorded in a backup.
 pub const WRITTEN_BY: &str = concat!("cairn ", env!("CARGO_PKG_VERSION"));
 
-const IS_TAKEN: &str =
+const BACKUP_IN_PROGRESS: &str =
     "another backup is being taken from this node: wait for it to finish, or ask another node";
 
 /// A replica's backup state. Only one backup runs at a time, since each costs time and space.
@@ -48,31 +48,31 @@ pub(crate) struct Backups {
 
 /// The state that a backup must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holds {
+pub enum BackupPoint {
     /// All entries up to this one.
     Upto(LogIndex),
     /// The snapshot that was taken of all shards for the backup of this id.
     Moment([u8; 16]),
 }
 
-impl Holds {
+impl BackupPoint {
     /// Whether a pool at `applied` contains this state. `has` looks up a snapshot by name.
     fn is_in(self, applied: LogIndex, has: impl FnOnce(&[u8]) -> bool) -> bool {
         match self {
-            Holds::Upto(upto) => applied >= upto,
-            Holds::Moment(id) => has(&moment(&id)),
+            BackupPoint::Upto(upto) => applied >= upto,
+            BackupPoint::Moment(id) => has(&backup_snapshot_name(&id)),
         }
     }
 }
 
 /// A backup of one checkpoint. Dropping it releases the pin.
 pub struct Backup {
-    about: BackupAbout,
+    about: BackupHeader,
     state: Mutex<State>,
 }
 
 enum State {
-    Begun(Pieces),
+    Begun(ChunkCursor),
     /// Fully read.
     Whole,
     /// Aborted, for this reason.
@@ -80,7 +80,7 @@ enum State {
 }
 
 /// The read position of a running backup.
-struct Pieces {
+struct ChunkCursor {
     export: Arc<Export>,
     /// `None` before the first chunk.
     writer: Option<BackupWriter>,
@@ -98,11 +98,11 @@ impl std::fmt::Debug for Backup {
 
 impl Backups {
     fn current(&self) -> Option<Arc<Backup>> {
-        self.current.lock().upgrade().filter(|backup| backup.is_under_way())
+        self.current.lock().upgrade().filter(|backup| backup.is_running())
     }
 
     /// Returns the backup `id` that `node` is reading.
-    fn lent_to(&self, node: NodeId, id: [u8; 16]) -> Result<Arc<Backup>, String> {
+    fn read_by(&self, node: NodeId, id: [u8; 16]) -> Result<Arc<Backup>, String> {
         let lent = self.lent.lock();
         let found = lent.as_ref().filter(|(to, backup)| *to == node && backup.about.id == id);
         found.map(|(_, backup)| Arc::clone(backup)).ok_or_else(|| {
@@ -113,23 +113,23 @@ impl Backups {
 
 impl Backup {
     fn new(export: Export, replica: &Replica, id: [u8; 16]) -> Backup {
-        let mut about = BackupAbout::of(&export, id, WRITTEN_BY, replica.wall_ms());
-        if let Ok(Some(pin)) = replica.read().store().pin_snapshot(&moment(&id)) {
+        let mut about = BackupHeader::of(&export, id, WRITTEN_BY, replica.wall_ms());
+        if let Ok(Some(pin)) = replica.read().store().pin_snapshot(&backup_snapshot_name(&id)) {
             // Count the snapshot's keys, since later writes are not restored.
             about.keys = pin.view().all_keys();
         }
         let (export, used) = (Arc::new(export), replica.executor().now());
-        let pieces = Pieces { export, writer: None, next: 0, used, took: Duration::ZERO };
+        let pieces = ChunkCursor { export, writer: None, next: 0, used, took: Duration::ZERO };
         Backup { about, state: Mutex::new(State::Begun(pieces)) }
     }
 
     /// Returns the backup's metadata.
-    pub fn about(&self) -> &BackupAbout {
+    pub fn metadata(&self) -> &BackupHeader {
         &self.about
     }
 
     /// Returns how long the last chunk took to produce.
-    pub fn took(&self) -> Duration {
+    pub fn last_chunk_duration(&self) -> Duration {
         match &*self.state.lock() {
             State::Begun(pieces) => pieces.took,
             _ => Duration::ZERO,
@@ -137,7 +137,7 @@ impl Backup {
     }
 
     /// Whether the data is sharded, so that this pool is only a part.
-    pub fn is_spread(&self) -> bool {
+    pub fn is_sharded(&self) -> bool {
         match &*self.state.lock() {
             State::Begun(pieces) => read_shard_map(&pieces.export.view()).is_some(),
             _ => false,
@@ -145,17 +145,17 @@ impl Backup {
     }
 
     /// Renews the idle timeout.
-    pub fn keep(&self, replica: &Replica) {
+    pub fn keep_alive(&self, replica: &Replica) {
         if let State::Begun(pieces) = &mut *self.state.lock() {
             pieces.used = replica.executor().now();
         }
     }
 
-    fn is_under_way(&self) -> bool {
+    fn is_running(&self) -> bool {
         matches!(*self.state.lock(), State::Begun(_))
     }
 
-    fn let_go(&self, why: String) {
+    fn abort(&self, why: String) {
         let mut state = self.state.lock();
         if let State::Begun(_) = *state {
             tracing::warn!("a backup was aborted: {why}");
@@ -170,14 +170,14 @@ impl Backup {
     pub fn next(&self, replica: &Replica) -> Result<Option<Vec<u8>>, String> {
         let start = replica.executor().now();
         let (export, number) = match &*self.state.lock() {
-            State::Begun(Pieces { export, writer, next, .. }) => {
+            State::Begun(ChunkCursor { export, writer, next, .. }) => {
                 (Arc::clone(export), writer.is_some().then_some(*next))
             }
             State::Whole => return Ok(None),
             State::LetGo(why) => return Err(why.clone()),
         };
         let chunk = number.map_or(Ok(None), |number| gather(&export, replica, number));
-        let chunk = chunk.inspect_err(|why| self.let_go(why.clone()))?;
+        let chunk = chunk.inspect_err(|why| self.abort(why.clone()))?;
         drop(export);
         let mut state = self.state.lock();
         let pieces = match &mut *state {
@@ -233,7 +233,7 @@ impl Replica {
     /// # Errors
     /// Another backup is running.
     pub fn check_no_backup(&self) -> Result<(), String> {
-        self.backups.current().map_or(Ok(()), |_| Err(IS_TAKEN.to_owned()))
+        self.backups.current().map_or(Ok(()), |_| Err(BACKUP_IN_PROGRESS.to_owned()))
     }
 
     /// Starts a backup of this node's pool. A follower can serve it too, which offloads the leader.
@@ -243,13 +243,13 @@ impl Replica {
     pub async fn begin_backup(
         self: &Arc<Self>,
         id: [u8; 16],
-        holds: Holds,
+        holds: BackupPoint,
     ) -> Result<Arc<Backup>, String> {
-        let _begins = Counted::begin(&self.backups.beginning);
-        let export = self.await_commit(holds).await?;
+        let _begins = CountGuard::begin(&self.backups.beginning);
+        let export = self.await_checkpoint(holds).await?;
         let mut current = self.backups.current.lock();
-        if current.upgrade().is_some_and(|backup| backup.is_under_way()) {
-            return Err(IS_TAKEN.to_owned());
+        if current.upgrade().is_some_and(|backup| backup.is_running()) {
+            return Err(BACKUP_IN_PROGRESS.to_owned());
         }
         let backup = Arc::new(Backup::new(export, self, id));
         *current = Arc::downgrade(&backup);
@@ -257,7 +257,7 @@ impl Replica {
     }
 
     /// Waits for a checkpoint that contains `holds`, and pins it.
-    async fn await_commit(&self, holds: Holds) -> Result<Export, String> {
+    async fn await_checkpoint(&self, holds: BackupPoint) -> Result<Export, String> {
         let (start, mut is_asked) = (self.executor().now(), false);
         loop {
             let export = self.read().store().export();
@@ -271,18 +271,21 @@ impl Replica {
                 holds.is_in(self.applied(), |name| matches!(store.pin_snapshot(name), Ok(Some(_))))
             };
             if !is_asked && is_applied(self.read().store()) {
-                self.commit_soon();
+                self.request_checkpoint();
                 is_asked = true;
             }
             let within = match holds {
-                Holds::Upto(_) => COMMITTED_WITHIN,
-                Holds::Moment(_) => MOMENT_WITHIN,
+                BackupPoint::Upto(_) => CHECKPOINT_TIMEOUT,
+                BackupPoint::Moment(_) => SNAPSHOT_TIMEOUT,
             };
             if self.executor().now() - start > within || self.stop_reason().is_some() {
                 let lacks = match holds {
-                    Holds::Upto(upto) => format!("those up to {upto} were acknowledged"),
-                    Holds::Moment(_) => {
-                        format!("the point in time that shard {} shares with all others is", self.shard())
+                    BackupPoint::Upto(upto) => format!("those up to {upto} were acknowledged"),
+                    BackupPoint::Moment(_) => {
+                        format!(
+                            "the point in time that shard {} shares with all others is",
+                            self.shard()
+                        )
                     }
                 };
                 return Err(format!(
@@ -290,7 +293,7 @@ impl Replica {
                      again, or ask another node"
                 ));
             }
-            self.executor().rest(PAUSE).await;
+            self.executor().sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -299,60 +302,61 @@ impl Replica {
     ///
     /// # Errors
     /// Why the backup cannot continue, with the remedy.
-    pub async fn lend_backup(
+    pub async fn serve_backup(
         self: &Arc<Self>,
         to: NodeId,
         id: [u8; 16],
         step: BackupStep,
     ) -> Result<Option<Vec<u8>>, String> {
         if matches!(step, BackupStep::Begin | BackupStep::BeginBehind) {
-            if !self.is_filled() {
+            if !self.is_populated() {
                 return Err("this node has not synced the shard yet".to_owned());
             }
             // A node reads one backup at a time, so its previous one is over.
             self.backups.lent.lock().take_if(|(node, _)| *node == to);
             // The lower half of the id holds the index.
-            let upto = Holds::Upto(LogIndex(u128::from_le_bytes(id) as u64));
-            let holds = if step == BackupStep::Begin { Holds::Moment(id) } else { upto };
+            let upto = BackupPoint::Upto(LogIndex(u128::from_le_bytes(id) as u64));
+            let holds = if step == BackupStep::Begin { BackupPoint::Moment(id) } else { upto };
             let backup = self.begin_backup(id, holds).await?;
-            let about = backup.about().encode().to_vec();
+            let about = backup.metadata().encode().to_vec();
             *self.backups.lent.lock() = Some((to, backup));
             return Ok(Some(about));
         }
-        let backup = self.backups.lent_to(to, id)?;
+        let backup = self.backups.read_by(to, id)?;
         if step == BackupStep::Keep {
-            backup.keep(self);
+            backup.keep_alive(self);
             return Ok(None);
         }
         let piece = match step {
             BackupStep::Next => {
                 let (backup, replica) = (Arc::clone(&backup), Arc::clone(self));
-                let piece = self.executor().aside(move || backup.next(&replica)).await;
+                let piece = self.executor().offload(move || backup.next(&replica)).await;
                 piece.ok_or("internal error; see the server's log")?
             }
             _ => Ok(None),
         };
-        if step == BackupStep::End || !backup.is_under_way() {
+        if step == BackupStep::End || !backup.is_running() {
             self.backups.lent.lock().take_if(|(_, lent)| Arc::ptr_eq(lent, &backup));
         }
         piece
     }
 
     /// Whether a backup is running or starting.
-    pub fn is_backed_up(&self) -> bool {
+    pub fn has_running_backup(&self) -> bool {
         self.backups.current().is_some() || self.backups.beginning.load(Ordering::Relaxed) > 0
     }
 
     /// Aborts a backup whose reader is gone or stuck.
-    pub fn forget_silent_backup(&self) {
+    pub fn abort_idle_backup(&self) {
         let Some(backup) = self.backups.current() else { return };
         let is_silent = match &*backup.state.lock() {
-            State::Begun(pieces) => self.executor().now() - pieces.used > SILENT,
+            State::Begun(pieces) => self.executor().now() - pieces.used > IDLE_TIMEOUT,
             _ => false,
         };
         if is_silent {
-            let seconds = SILENT.as_secs();
-            backup.let_go(format!("the client read nothing for {seconds} s: start the backup again"));
+            let seconds = IDLE_TIMEOUT.as_secs();
+            backup
+                .abort(format!("the client read nothing for {seconds} s: start the backup again"));
             self.backups.lent.lock().take_if(|(_, lent)| Arc::ptr_eq(lent, &backup));
         }
     }
@@ -363,12 +367,12 @@ impl Replica {
     }
 
     /// Aborts the running backup to free space for writers. Returns false if there is none.
-    pub(crate) fn let_go_of_backup(&self) -> bool {
+    pub(crate) fn abort_backup_for_space(&self) -> bool {
         self.backups.shortages.fetch_add(1, Ordering::Relaxed);
         let Some(backup) = self.backups.current() else { return false };
         let text = "writers needed the space that the backup was retaining: retry under a lighter \
                     write load or from another node, or give this one more --memory";
-        backup.let_go(text.to_owned());
+        backup.abort(text.to_owned());
         true
     }
 }

@@ -7,9 +7,9 @@
 
 pub mod answer;
 pub mod codec;
+pub(crate) mod dry_run;
 mod execute;
 pub(crate) mod once;
-pub(crate) mod rehearsed;
 pub mod replies;
 pub mod staged;
 pub(crate) mod tenant;
@@ -22,8 +22,8 @@ use std::task::{Poll, Waker};
 
 pub use cairn_engine::first_key;
 use cairn_engine::{
-    Effects, Engine, Estimate, FIFTH_ENGINE, REPLY_BYTES, Staged, Touch, Watch, encode_exec, forks,
-    is_wide, is_wide_with, redefines,
+    ENGINE_V5, Effects, Engine, Estimate, REPLY_BYTES, StagedOps, Touch, Watch, encode_exec, forks,
+    is_amplifying, is_amplifying_command, redefines,
 };
 use cairn_protocol::Cause;
 use cairn_protocol::command::spec::Effort;
@@ -36,15 +36,15 @@ use cairn_protocol::slot::SlotId;
 use cairn_store::{Db, Key};
 use parking_lot::{Mutex, MutexGuard};
 
-pub(crate) use self::execute::Done;
-pub use self::rehearsed::NoteRead;
-use self::rehearsed::{Part, Told, Trial};
-pub use self::replies::Ran;
-use self::tenant::OfTenant;
+pub use self::dry_run::ReadHook;
+use self::dry_run::{BatchBody, RecordedReplies, SpeculationState};
+pub(crate) use self::execute::BatchProgress;
+pub use self::replies::ExecutedCommand;
+use self::tenant::TenantState;
+use super::group_commit::yield_to_ready_tasks;
 use super::pinned_read::PinnedRead;
 use super::replica::Replica;
-use super::turn::let_others_go_first;
-use super::waiters::hand_over::HandOver;
+use super::waiters::delivery_attempt::DeliveryAttempt;
 
 /// The buffer that holds a step's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ fn refusal_of_exec(text: &str) -> Cow<'_, str> {
 
 /// The precondition for proposing a transaction (WATCH).
 #[derive(Clone, Debug)]
-pub struct Guard {
+pub struct WatchGuard {
     /// The keys that must be unchanged.
     pub watch: Arc<Watch>,
     /// The term in which the watch started. Changes under another leader are not tracked.
@@ -110,7 +110,7 @@ pub struct Batch {
     /// The required engine version; 0 for any.
     engine_version: u16,
     /// The stage that holds its operations, if they exceed one log record.
-    staged: Option<Staged>,
+    staged: Option<StagedOps>,
     /// Set if this node assigned dedup ids, so that the batch can be retried.
     sender: Option<once::Sender>,
     /// Some of its operations are reads.
@@ -122,19 +122,19 @@ pub struct Batch {
     /// Mean idle time of the keys that it evicts.
     pub(super) victims_idle_ms: u64,
     /// The client's original commands, saved when scripts had a dry run.
-    sent: Option<Part>,
+    sent: Option<BatchBody>,
     /// The replies from that dry run.
-    told: Told,
+    told: RecordedReplies,
     /// Total time of its speculative executions, including discarded ones.
     rehearsal_nanos: u64,
     /// The tenant that sent it, if any.
-    tenant: Option<OfTenant>,
+    tenant: Option<TenantState>,
     /// The request for speculative execution, and its result.
-    trial: Trial,
+    trial: SpeculationState,
     /// The callback for keys that its scripts read.
-    note_read: Option<NoteRead>,
+    note_read: Option<ReadHook>,
     /// Its transaction's WATCH precondition.
-    guard: Option<Guard>,
+    guard: Option<WatchGuard>,
     /// Set if the transaction's replies are wanted separately: their end offsets, without an array
     /// header.
     split: Option<Vec<usize>>,
@@ -151,33 +151,33 @@ pub struct Batch {
     rest: Option<Ticket>,
     effects: Effects,
     /// Steps that were not executed because another shard owns their keys.
-    elsewhere: Elsewhere,
+    elsewhere: Misrouted,
     apply_nanos: u64,
     /// Delivery attempts for blocked clients, interleaved with its steps.
-    hand_overs: Vec<HandOver>,
+    hand_overs: Vec<DeliveryAttempt>,
     /// Cached slot and hash of the key of a single-step batch.
     located: Option<(SlotId, u64)>,
 }
 
 /// Steps of a batch that another shard has to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Elsewhere {
+pub enum Misrouted {
     /// The steps with these zero-based indexes.
     Steps(Vec<u32>),
     /// The steps must be identified by their replies, which came from an older build.
     ByReply,
 }
 
-impl Default for Elsewhere {
-    fn default() -> Elsewhere {
-        Elsewhere::Steps(Vec::new())
+impl Default for Misrouted {
+    fn default() -> Misrouted {
+        Misrouted::Steps(Vec::new())
     }
 }
 
-impl Elsewhere {
+impl Misrouted {
     #[cold]
     fn add(&mut self, step: usize) {
-        if let Elsewhere::Steps(steps) = self {
+        if let Misrouted::Steps(steps) = self {
             // A batch is bounded in bytes, and so in steps.
             steps.push(step as u32);
         }
@@ -243,7 +243,7 @@ impl Batch {
     }
 
     /// Returns the preferred engine version, used if every member has it.
-    pub(crate) fn better_with(&self) -> u16 {
+    pub(crate) fn preferred_engine_version(&self) -> u16 {
         self.better_with
     }
 
@@ -278,31 +278,32 @@ impl Batch {
     }
 
     /// Attaches delivery attempts, each positioned after a given number of steps.
-    pub(crate) fn set_hand_overs(&mut self, hand_overs: Vec<HandOver>) {
+    pub(crate) fn set_deliveries(&mut self, hand_overs: Vec<DeliveryAttempt>) {
         debug_assert!(hand_overs.is_sorted_by_key(|next| next.behind));
-        self.wide |= hand_overs.iter().flat_map(HandOver::operations).any(|op| is_wide(&op));
-        let tried = hand_overs.iter().flat_map(HandOver::operations);
+        self.wide |=
+            hand_overs.iter().flat_map(DeliveryAttempt::operations).any(|op| is_amplifying(&op));
+        let tried = hand_overs.iter().flat_map(DeliveryAttempt::operations);
         let needed = tried.map(|op| op.engine_version());
         self.engine_version = needed.fold(self.engine_version, u16::max);
-        let better = hand_overs.iter().flat_map(HandOver::operations);
+        let better = hand_overs.iter().flat_map(DeliveryAttempt::operations);
         let better = better.map(|op| op.command.spec().better_with);
         self.better_with = better.fold(self.better_with, u16::max);
         self.hand_overs = hand_overs;
     }
 
     /// Whether it has delivery attempts for blocked clients.
-    pub(crate) fn has_hand_overs(&self) -> bool {
+    pub(crate) fn has_deliveries(&self) -> bool {
         !self.hand_overs.is_empty()
     }
 
     /// Cancels the delivery attempts attached to its steps, because the batch is not proposed yet.
-    pub(crate) fn take_back_hand_overs(&mut self) {
+    pub(crate) fn cancel_deliveries(&mut self) {
         if !self.steps.is_empty() {
-            self.release_hand_overs(Outcome::NotLeader);
+            self.release_deliveries(SubmissionOutcome::NotLeader);
         }
     }
 
-    fn release_hand_overs(&mut self, outcome: Outcome) {
+    fn release_deliveries(&mut self, outcome: SubmissionOutcome) {
         std::mem::take(&mut self.hand_overs).iter().for_each(|tried| tried.release(outcome));
     }
 
@@ -359,7 +360,7 @@ impl Batch {
             [] => encode_op(&mut self.writes, spec.id, db, argv),
             staged => encode_op_staged(&mut self.writes, spec.id, db, argv, staged),
         }
-        self.wide |= !staged.is_empty() || is_wide_with(spec, argv);
+        self.wide |= !staged.is_empty() || is_amplifying_command(spec, argv);
         self.scripts |= spec.answered_by == AnsweredBy::Script;
         self.forks |= forks(spec.id);
         self.better_with = self.better_with.max(spec.better_with);
@@ -367,7 +368,7 @@ impl Batch {
         self.write_count += 1;
         self.push_step(Source::Write, silent, self.writes.len() - start);
         self.commands.push(spec);
-        self.note_database(db);
+        self.track_database(db);
     }
 
     /// Adds a script from the restricted user `user`.
@@ -385,7 +386,7 @@ impl Batch {
         self.write_count += 1;
         self.push_step(Source::Write, silent, self.writes.len() - start);
         self.commands.push(spec);
-        self.note_database(db);
+        self.track_database(db);
     }
 
     /// Adds a read to be answered after the writes before it.
@@ -393,7 +394,7 @@ impl Batch {
         let start = self.reads.len();
         encode_op(&mut self.reads, spec.id, db, argv);
         self.push_step(Source::Read, silent, self.reads.len() - start);
-        self.note_database(db);
+        self.track_database(db);
         self.commands.push(spec);
     }
 
@@ -401,7 +402,7 @@ impl Batch {
     pub fn push_exec(&mut self, body: &[u8], commands: &[&'static Spec], silent: bool) {
         let start = self.writes.len();
         encode_exec(&mut self.writes, body);
-        self.wide |= operations(body).flatten().any(|op| is_wide(&op));
+        self.wide |= operations(body).flatten().any(|op| is_amplifying(&op));
         self.scripts |= commands.iter().any(|spec| spec.answered_by == AnsweredBy::Script);
         self.forks |= commands.iter().any(|spec| forks(spec.id));
         let needed = operations(body).flatten().map(|op| op.engine_version());
@@ -411,7 +412,7 @@ impl Batch {
         self.write_count += 1;
         self.inner_count += commands.len() as u32;
         self.push_step(Source::Write, silent, self.writes.len() - start);
-        self.note_transaction(body);
+        self.track_transaction(body);
         self.commands.extend_from_slice(commands);
         if self.split.is_none() {
             self.commands.push(CommandId::Exec.spec());
@@ -424,7 +425,7 @@ impl Batch {
         &mut self,
         body: &[u8],
         commands: &[&'static Spec],
-        guard: Option<Guard>,
+        guard: Option<WatchGuard>,
     ) {
         debug_assert!(self.is_empty());
         self.guard = guard;
@@ -433,7 +434,7 @@ impl Batch {
     }
 
     /// Returns the precondition for proposing this batch.
-    pub(crate) fn guard(&self) -> Option<&Guard> {
+    pub(crate) fn guard(&self) -> Option<&WatchGuard> {
         self.guard.as_ref()
     }
 
@@ -475,7 +476,7 @@ impl Batch {
         let start = self.writes.len() - step.len as usize;
         set_fence(&mut self.writes, start, fence);
         step.len = (self.writes.len() - start) as u32;
-        self.engine_version = self.engine_version.max(FIFTH_ENGINE);
+        self.engine_version = self.engine_version.max(ENGINE_V5);
     }
 
     /// Adds a precomputed reply, written by `write`.
@@ -506,10 +507,10 @@ impl Batch {
     pub(crate) fn fail(&mut self, text: &str) {
         std::mem::take(&mut self.hand_overs).iter().for_each(|tried| tried.fail(text));
         self.is_unlogged = true;
-        self.unrehearse();
+        self.undo_dry_run();
         self.replies.clear();
         self.deferred.clear();
-        self.elsewhere = Elsewhere::default();
+        self.elsewhere = Misrouted::default();
         if let Some(ends) = &mut self.split {
             // One error replaces the whole transaction.
             ends.clear();
@@ -546,7 +547,7 @@ impl Batch {
 
     /// Records the round-trip time of a forwarded batch. A tenant is charged only the time that the
     /// leader reported.
-    pub(crate) fn note_round_trip(&mut self, nanos: u64) {
+    pub(crate) fn record_round_trip(&mut self, nanos: u64) {
         if self.tenant.is_none() {
             self.apply_nanos = nanos;
         }
@@ -598,8 +599,8 @@ impl Batch {
         }
         let is_tried = self.trial.is_asked_for || self.sent.is_some();
         if std::mem::take(&mut self.scripts) || is_tried || self.tenant.is_some() {
-            self.unrehearse();
-            self.trial = Trial::default();
+            self.undo_dry_run();
+            self.trial = SpeculationState::default();
             (self.note_read, self.tenant, self.rehearsal_nanos) = (None, None, 0);
         }
         self.steps.clear();
@@ -619,7 +620,7 @@ impl Batch {
         }
         self.apply_nanos = 0;
         self.hand_overs.clear();
-        self.elsewhere = Elsewhere::default();
+        self.elsewhere = Misrouted::default();
         std::mem::take(&mut self.effects)
     }
 }
@@ -634,7 +635,7 @@ pub fn encode_as(out: &mut Vec<u8>, spec: &Spec, db: u64, argv: Argv<'_>, user: 
 }
 
 /// Reads under one hold of the shard's lock: some tens of microseconds.
-pub const HOLD_READS: usize = 64;
+pub const READS_PER_LOCK: usize = 64;
 /// Maximum arguments for a FAST command to count as brief.
 const SHORT_ARGS: usize = 32;
 
@@ -680,13 +681,13 @@ fn split_off<'a>(bytes: &mut &'a [u8], len: u32) -> &'a [u8] {
 pub struct Submission {
     batch: Mutex<Batch>,
     done: AtomicBool,
-    outcome: Mutex<Outcome>,
+    outcome: Mutex<SubmissionOutcome>,
     waker: Mutex<Option<Waker>>,
 }
 
 /// The outcome of a completed submission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SubmissionOutcome {
     /// Its replies are in the batch.
     #[default]
     Answered,
@@ -703,7 +704,7 @@ impl Submission {
     pub fn is_closed_to(&self, commands: &[&'static Spec]) -> bool {
         commands.iter().any(|spec| match spec.answered_by {
             AnsweredBy::Script => self.batch().forks,
-            _ => forks(spec.id) && self.batch().may_need_trial(),
+            _ => forks(spec.id) && self.batch().may_need_speculation(),
         })
     }
 
@@ -723,20 +724,20 @@ impl Submission {
     }
 
     pub(crate) fn start(&self) {
-        *self.outcome.lock() = Outcome::Answered;
+        *self.outcome.lock() = SubmissionOutcome::Answered;
         self.done.store(false, Ordering::Relaxed);
     }
 
     /// Returns the outcome. Valid once it is done.
-    pub fn outcome(&self) -> Outcome {
+    pub fn outcome(&self) -> SubmissionOutcome {
         *self.outcome.lock()
     }
 
     /// Ends it without replies.
-    pub(crate) fn end(&self, outcome: Outcome) {
+    pub(crate) fn end(&self, outcome: SubmissionOutcome) {
         let mut batch = self.batch();
-        batch.release_hand_overs(outcome);
-        batch.unrehearse();
+        batch.release_deliveries(outcome);
+        batch.undo_dry_run();
         drop(batch);
         *self.outcome.lock() = outcome;
         self.finish();
@@ -761,7 +762,7 @@ impl Submission {
     /// Waits until the submitted batch is answered.
     pub async fn wait(&self, replica: &Arc<Replica>) {
         if !self.is_done() {
-            let_others_go_first().await;
+            yield_to_ready_tasks().await;
             self.drive_until_done(replica).await;
         }
     }

@@ -11,18 +11,18 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::fence::Fence;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Argv;
-use cairn_protocol::slot_map::{Placed, Run};
-use cairn_store::layout::backup::moment;
+use cairn_protocol::slot_map::{ShardPlacement, UnitRange};
+use cairn_store::layout::backup::backup_snapshot_name;
 use cairn_store::log::LogId;
 use cairn_store::resume_path;
 
 use super::batch::{Batch, Submission};
-use super::commits::Commits;
-use super::recovery::{LONE_NODE, Recovery, pool_path, recover_all};
+use super::checkpoints::Checkpoints;
+use super::recovery::{Recovery, STANDALONE_NODE, pool_path, recover_all};
 use super::replica::{Replica, ReplicaConfig};
 use super::start::{block_on, propose_limit, start};
 use super::threads::driver::DriverThread;
-use crate::ops::config::{Durability, MEMORY_MIN};
+use crate::ops::config::{Durability, MIN_MEMORY_BYTES};
 use crate::ops::metrics::Metrics;
 use crate::raft::runtime::{Alarm, Executor};
 
@@ -32,7 +32,7 @@ use crate::raft::runtime::{Alarm, Executor};
 ///
 /// # Errors
 /// Any error that would prevent a standalone node from starting or accepting writes.
-pub fn settle(
+pub fn prepare_pools(
     dir: &Path,
     durability: Durability,
     capacity_bytes: u64,
@@ -43,21 +43,22 @@ pub fn settle(
         // Per-shard limits are recomputed once the node runs.
         let limit_bytes = match recovery.shard {
             ShardId::FIRST => capacity_bytes,
-            _ => recovery.engine.store().limit_bytes().max(MEMORY_MIN),
+            _ => recovery.engine.store().limit_bytes().max(MIN_MEMORY_BYTES),
         };
-        all.push(Settling::begin(recovery, limit_bytes, &alarm)?);
+        all.push(ShardConversion::begin(recovery, limit_bytes, &alarm)?);
     }
     let log = Arc::clone(all[0].replica.log());
     if let Some(id) = restored {
         all[0].place_all_here()?;
-        all[1..].iter().try_for_each(|one| one.go_back_to(&moment(&id)))?;
+        all[1..].iter().try_for_each(|one| one.roll_back_to(&backup_snapshot_name(&id)))?;
     }
-    let settled: Result<Vec<LogId>, String> = all.iter_mut().map(Settling::commit).collect();
+    let settled: Result<Vec<LogId>, String> =
+        all.iter_mut().map(ShardConversion::checkpoint).collect();
     let settled = settled?;
     let replicas: Vec<Arc<Replica>> = all.iter().map(|one| Arc::clone(&one.replica)).collect();
     let driver_thread = DriverThread::start(replicas.clone())
         .map_err(|error| format!("cannot start the shard driver thread: {error}"))?;
-    replicas.iter().for_each(|replica| block_on(replica.end()));
+    replicas.iter().for_each(|replica| block_on(replica.shut_down()));
     driver_thread.stop();
     for (replica, upto) in replicas.iter().zip(settled) {
         let shard = replica.shard();
@@ -69,31 +70,35 @@ pub fn settle(
 }
 
 /// A shard whose pool is being made ready.
-struct Settling {
+struct ShardConversion {
     replica: Arc<Replica>,
-    commits: Commits,
+    commits: Checkpoints,
     limit_bytes: u64,
 }
 
-impl Settling {
-    fn begin(recovery: Recovery, limit_bytes: u64, alarm: &Arc<Alarm>) -> Result<Settling, String> {
+impl ShardConversion {
+    fn begin(
+        recovery: Recovery,
+        limit_bytes: u64,
+        alarm: &Arc<Alarm>,
+    ) -> Result<ShardConversion, String> {
         if let Some(reason) = recovery.found.halted {
             return Err(format!("{reason}; a cluster must be bootstrapped from intact data"));
         }
         let metrics = Metrics::new(0);
-        let stats = [metrics.shard(), metrics.shard()];
+        let stats = [metrics.register_thread(), metrics.register_thread()];
         let (executor, on_stop) = (Executor::with_alarm(Arc::clone(alarm)), Box::new(|_: &_| ()));
         let started = start(recovery, executor, ReplicaConfig::Alone, limit_bytes, stats, on_stop)?;
         let (replica, committer, _) = started;
-        let commits = Commits::new(Arc::clone(&replica), committer);
-        Ok(Settling { replica, commits, limit_bytes })
+        let commits = Checkpoints::new(Arc::clone(&replica), committer);
+        Ok(ShardConversion { replica, commits, limit_bytes })
     }
 
     /// Checkpoints all entries and returns the purge point.
-    fn commit(&mut self) -> Result<LogId, String> {
+    fn checkpoint(&mut self) -> Result<LogId, String> {
         let mut commit = || {
             propose_limit(&self.replica, self.limit_bytes)?;
-            self.commits.commit().map_err(|error| error.to_string())?;
+            self.commits.checkpoint().map_err(|error| error.to_string())?;
             self.replica.resume();
             Ok::<_, String>(self.replica.read().store().applied())
         };
@@ -108,7 +113,7 @@ impl Settling {
         let map = read_shard_map(&self.replica.read().store().view());
         let mut map = map.ok_or("the backup's shard map is missing: use another backup")?;
         for placed in map.shards.values_mut() {
-            *placed = Placed { nodes: vec![LONE_NODE], seed: None };
+            *placed = ShardPlacement { nodes: vec![STANDALONE_NODE], seed: None };
         }
         map.draining.clear();
         // A recorded operation is either the backup's own snapshot or later than it.
@@ -120,7 +125,7 @@ impl Settling {
 
     /// Rolls the shard back to a snapshot and drops it. Also unblocks the shard, which was blocked
     /// when the snapshot was taken.
-    fn go_back_to(&self, name: &[u8]) -> Result<(), String> {
+    fn roll_back_to(&self, name: &[u8]) -> Result<(), String> {
         let change = |command: CommandId, words: &[&[u8]]| {
             let spec = command.spec();
             let head = [&b"CAIRN.SNAPSHOT"[..], spec.short_name().as_bytes()];
@@ -133,7 +138,9 @@ impl Settling {
         change(CommandId::SnapshotRollback, &[name, b"DROPLATER"])?;
         let spec = CommandId::InternalUnits.spec();
         self.run(|batch| {
-            batch.push_encoded(spec, |out| encode_units(out, UnitsChange::Release, Run::ALL, 0));
+            batch.push_encoded(spec, |out| {
+                encode_units(out, UnitsChange::Release, UnitRange::ALL, 0)
+            });
             batch.fence_last(Fence::RESET);
         })?;
         change(CommandId::SnapshotDrop, &[name])

@@ -3,31 +3,31 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{Engine, Eviction, Going, Victims, spare_behind};
+use cairn_engine::{Engine, EvictingKeys, Eviction, Victims, required_reserve};
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::ids::Epoch;
 use cairn_protocol::op::{OpRef, operations};
-use cairn_store::{Demand, Spare, Store};
+use cairn_store::{Demand, SpaceReserve, Store};
 
 use super::batch::{Batch, Submission};
-use crate::shard::room;
+use crate::shard::capacity;
 
 /// Extra bytes evicted, so that not every entry evicts and underestimated writes still fit. Kept
 /// small because writers wait: choosing a few hundred keys takes a millisecond.
 const AHEAD_BYTES: u64 = 64 << 10;
 /// Approximate overhead of a new key beyond its operation's size.
-const KEY_BYTES: u64 = 64;
+const KEY_OVERHEAD_BYTES: u64 = 64;
 /// This many victims are evicted together regardless of the estimate.
 const FEW_KEYS: usize = 2;
 /// When the pool lacks space, at least its capacity divided by this is freed at once.
-const SPACE_PART: u64 = 128;
+const SPACE_DIVISOR: u64 = 128;
 /// Allowance for fragmentation: a fixed size plus a fraction of the pool.
-const TORN_BYTES: u64 = 4 << 20;
-const TORN_PART: u64 = 16;
+const FRAGMENTATION_BYTES: u64 = 4 << 20;
+const FRAGMENTATION_DIVISOR: u64 = 16;
 /// Divisor for the share of the pool left for new data once a cache's snapshots are dropped.
-const CACHE_PART: u64 = 2;
+const CACHE_DIVISOR: u64 = 2;
 /// Divisor for the share of its limit that a cache may borrow while it has snapshots.
-const BORROWED_PART: u64 = 2;
+const BORROW_DIVISOR: u64 = 2;
 
 /// Returns a cache's extra pool capacity. A snapshot of a full cache pins all keys, so eviction
 /// frees no space for new ones.
@@ -35,9 +35,9 @@ pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
     let store = engine.store();
     let has_snapshots = store.newest_snapshot() != Epoch(0) || store.usage().kept_bytes > 0;
     // An older member's pool would not grow.
-    let may_grow = store.has_fourth_engine() && !store.refuses_to_grow();
+    let may_grow = store.has_engine_v4() && !store.is_storage_full();
     if has_snapshots && engine.evicts() && may_grow {
-        store.limit_bytes() / BORROWED_PART
+        store.limit_bytes() / BORROW_DIVISOR
     } else {
         0
     }
@@ -45,13 +45,13 @@ pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
 
 /// The projected effect of an entry in flight on memory use.
 #[derive(Debug, Default)]
-pub(crate) struct Foreseen {
+pub(crate) struct ProjectedUsage {
     /// Bytes that its writes may add.
     pub need: u64,
     /// Bytes that its evictions free.
     pub freed: u64,
     /// The keys that they delete.
-    pub victims: Going,
+    pub victims: EvictingKeys,
     /// The pool space that it may need.
     pub demand: Demand,
 }
@@ -72,14 +72,14 @@ pub(crate) struct Reserve {
 
 impl Reserve {
     /// Records proposed evictions for the reserve.
-    pub(crate) fn note_evicted(&mut self, bytes: u64) {
+    pub(crate) fn record_evicted(&mut self, bytes: u64) {
         self.unfreed_bytes += bytes;
     }
 
     /// Returns the reserve's shortfall after entries that add `coming` bytes and free `going`.
-    fn short_bytes(&mut self, store: &Store, coming: u64, going: u64) -> u64 {
+    fn shortfall_bytes(&mut self, store: &Store, coming: u64, going: u64) -> u64 {
         let newest = store.newest_snapshot();
-        let torn = TORN_BYTES + store.usage().capacity_bytes / TORN_PART;
+        let torn = FRAGMENTATION_BYTES + store.usage().capacity_bytes / FRAGMENTATION_DIVISOR;
         let free = store.free_bytes().saturating_add(going).saturating_sub(coming + torn);
         if newest == Epoch(0) || newest != self.newest_snapshot {
             *self = Reserve { newest_snapshot: newest, free_bytes_max: free, unfreed_bytes: 0 };
@@ -98,7 +98,7 @@ impl Reserve {
 
 /// The evictions required before the next entry's writes.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct EvictionPlan {
     /// Bytes that its writes may add.
     pub need: u64,
     /// Bytes that must be free first.
@@ -116,26 +116,27 @@ pub(crate) fn choose<'a>(
     reserve: &mut Reserve,
     (now_ms, seed): (u64, u64),
     writes: impl Iterator<Item = u64>,
-    in_flight: impl Iterator<Item = &'a Foreseen> + Clone,
-) -> Wanted {
+    in_flight: impl Iterator<Item = &'a ProjectedUsage> + Clone,
+) -> EvictionPlan {
     let store = engine.store();
     let whole = store.admitted_bytes(store.limit_bytes());
-    let mut wanted = Wanted { need: writes.sum::<u64>().min(whole), ..Wanted::default() };
-    if wanted.need == 0 && store.room_for(0) {
+    let mut wanted =
+        EvictionPlan { need: writes.sum::<u64>().min(whole), ..EvictionPlan::default() };
+    if wanted.need == 0 && store.fits_limit(0) {
         return wanted;
     }
     let coming: u64 = in_flight.clone().map(|entry| entry.need).sum();
     let going: u64 = in_flight.clone().map(|entry| entry.freed).sum();
     let more = (wanted.need + AHEAD_BYTES).min(whole).saturating_add(coming);
     wanted.short = store.overflow_bytes(store.limit_bytes(), more).saturating_sub(going);
-    let space_bytes = match reserve.short_bytes(store, coming, going) {
+    let space_bytes = match reserve.shortfall_bytes(store, coming, going) {
         0 => 0,
         short_bytes => short_bytes + AHEAD_BYTES,
     };
     if wanted.short == 0 && space_bytes == 0 {
         return wanted;
     }
-    let mut but: Going = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
+    let mut but: EvictingKeys = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
     let mut bytes = if wanted.short > 0 { wanted.short + AHEAD_BYTES } else { 0 };
     // Corruption is reported by the next apply that hits it.
     if space_bytes > 0 {
@@ -149,7 +150,7 @@ pub(crate) fn choose<'a>(
         bytes = bytes.saturating_sub(wanted.victims.bytes());
         let capacity_bytes = store.usage().capacity_bytes;
         let stays_bytes = store.content_bytes().saturating_sub(going);
-        if capacity_bytes.saturating_sub(stays_bytes) < capacity_bytes / CACHE_PART {
+        if capacity_bytes.saturating_sub(stays_bytes) < capacity_bytes / CACHE_DIVISOR {
             // Also evict pinned keys by policy, which frees space once the snapshot is dropped.
             // Otherwise cold keys would stay and crowd out new ones.
             bytes = bytes.max(wanted.victims.bytes());
@@ -175,8 +176,8 @@ pub(crate) fn choose_for_space(
     if !rules.is_on() {
         return Victims::default();
     }
-    let bytes = short_bytes.max(AHEAD_BYTES).max(usage.capacity_bytes / SPACE_PART);
-    engine.choose_for_space(rules, bytes, draw, &Going::default()).unwrap_or_default()
+    let bytes = short_bytes.max(AHEAD_BYTES).max(usage.capacity_bytes / SPACE_DIVISOR);
+    engine.choose_for_space(rules, bytes, draw, &EvictingKeys::default()).unwrap_or_default()
 }
 
 /// Builds a batch that evicts as many `victims` as the pool has space to delete, after the demand
@@ -190,23 +191,24 @@ pub(crate) fn evict(
     engine: &Engine,
     mut victims: Victims,
     before: Demand,
-    spare: Spare,
-) -> Result<(Arc<Submission>, Foreseen), Demand> {
+    spare: SpaceReserve,
+) -> Result<(Arc<Submission>, ProjectedUsage), Demand> {
     let with_snapshots = before.and(engine.store().demand_of_snapshots());
     // Choosing thousands of victims to evict only a few dozen at a time takes seconds.
-    let least = if spare > Spare::Snapshots { victims.len() / 8 } else { 0 };
+    let least = if spare > SpaceReserve::Snapshots { victims.len() / 8 } else { 0 };
     loop {
         let submission = Submission::new();
         push_evictions(&mut submission.batch(), &victims);
-        let (store, estimate) = (engine.store(), room::estimate(engine, &submission.batch()));
+        let (store, estimate) = (engine.store(), capacity::estimate(engine, &submission.batch()));
         // The estimate for indexes may be far too high, and must not block the last few evictions.
         let is_few = victims.len() <= FEW_KEYS;
-        let demand = if is_few { room::required(&estimate, store) } else { estimate.demand(store) };
+        let demand =
+            if is_few { capacity::required(&estimate, store) } else { estimate.demand(store) };
         let sum = with_snapshots.and(demand);
-        if room::takes(store, &sum, spare) {
+        if capacity::has_space(store, &sum, spare) {
             let freed = victims.bytes();
             let victims = victims.into_hashes();
-            return Ok((submission, Foreseen { need: 0, freed, victims, demand }));
+            return Ok((submission, ProjectedUsage { need: 0, freed, victims, demand }));
         }
         victims.halve();
         if victims.is_empty() || victims.len() < least && !engine.has_derived() {
@@ -221,14 +223,16 @@ pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_behind: bool) -> u64 {
         // Anything beyond its own size is covered by evicting afterwards.
         let adds = |op: OpRef<'_>| {
             let spec = op.command.spec();
-            spec.answered_by == AnsweredBy::Script || spare_behind(spec.id) == Spare::Deletes
+            spec.answered_by == AnsweredBy::Script
+                || required_reserve(spec.id) == SpaceReserve::Deletes
         };
-        let is_new = batch.staged().is_none() && room::leaves(operations(batch.writes())).any(adds);
-        let bytes = batch.write_bytes() as u64 + u64::from(batch.work()) * KEY_BYTES;
+        let is_new = batch.staged().is_none()
+            && capacity::leaf_operations(operations(batch.writes())).any(adds);
+        let bytes = batch.write_bytes() as u64 + u64::from(batch.work()) * KEY_OVERHEAD_BYTES;
         return if is_new { bytes } else { 0 };
     }
     // Before engine version 4, a write is rejected unless space was freed first.
-    let (estimate, limit_bytes) = (room::estimate(engine, batch), engine.store().limit_bytes());
+    let (estimate, limit_bytes) = (capacity::estimate(engine, batch), engine.store().limit_bytes());
     let bytes = estimate.added_bytes().min(estimate.asked_bytes.saturating_mul(2));
     if estimate.asked_bytes > limit_bytes { 0 } else { bytes }
 }

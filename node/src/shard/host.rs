@@ -8,24 +8,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use cairn_protocol::ids::ShardId;
 use cairn_store::log::Log;
 use cairn_store::media::Medium;
-use cairn_store::{Committer, StoreError};
+use cairn_store::{Checkpointer, StoreError};
 use parking_lot::Mutex;
 
-use super::commits::AllCommits;
+use super::checkpoints::NodeCheckpointStats;
 use super::pool_file::PoolFile;
-use super::recovery::{Member, Options, left_pools, other_pools, pool_path, recover_beside};
+use super::recovery::{Member, Options, left_pools, other_pools, pool_path, recover_with_log};
 use super::replica::{Replica, ReplicaConfig};
 use super::start::start;
-use super::threads::committer::{CommitterThread, Pace};
+use super::threads::checkpointer::{CheckpointPolicy, CheckpointerThread};
 use super::threads::driver::DriverThread;
 use super::threads::scrubber::{ScrubStats, Scrubber};
-use crate::ops::config::{Durability, MEMORY_MIN};
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::config::{Durability, MIN_MEMORY_BYTES};
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::{Alarm, Executor};
 use crate::raft::state_machine::GroupError;
 
 /// Configuration shared by all replicas of a node.
-pub struct Shared {
+pub struct HostConfig {
     /// The node's directory.
     pub dir: PathBuf,
     /// When a write is durable on files.
@@ -33,7 +33,7 @@ pub struct Shared {
     /// Total capacity of all pools.
     pub capacity_bytes: u64,
     /// The checkpoint schedule.
-    pub pace: Pace,
+    pub pace: CheckpointPolicy,
     /// Scrub rate, in bytes per second.
     pub scrub_rate: u64,
     /// The log's storage type.
@@ -48,17 +48,17 @@ pub struct Shared {
 
 /// The replicas' threads.
 struct Threads {
-    committer: CommitterThread,
+    committer: CheckpointerThread,
     driver: DriverThread,
     scrubber: Scrubber,
 }
 
 /// A node's replicas.
 pub struct Host {
-    shared: Shared,
+    shared: HostConfig,
     log: Arc<Log>,
     /// Checkpoint statistics.
-    pub commits: Arc<AllCommits>,
+    pub commits: Arc<NodeCheckpointStats>,
     /// Log entries that were replayed for other shards than the first.
     pub replayed_entries: AtomicU64,
     /// Scrub progress.
@@ -73,19 +73,19 @@ impl Host {
     /// # Errors
     /// A thread cannot be spawned.
     pub fn start(
-        shared: Shared,
+        shared: HostConfig,
         first: &Arc<Replica>,
-        committer: Committer,
+        committer: Checkpointer,
     ) -> Result<Host, String> {
         let (replica, pace) = (|| Arc::clone(first), shared.pace);
-        let committer = CommitterThread::start(replica(), committer, pace)
+        let committer = CheckpointerThread::start(replica(), committer, pace)
             .map_err(|error| format!("cannot start the checkpointer thread: {error}"))?;
         let driver = DriverThread::start([replica()])
             .map_err(|error| format!("cannot start the shard driver thread: {error}"))?;
         let scrubber = Scrubber::start(replica(), shared.scrub_rate)
             .map_err(|error| format!("cannot start the scrubber thread: {error}"))?;
         let log = Arc::clone(first.log());
-        let (commits, scrubbing) = (Arc::<AllCommits>::default(), scrubber.stats());
+        let (commits, scrubbing) = (Arc::<NodeCheckpointStats>::default(), scrubber.stats());
         commits.add(first.shard(), committer.stats());
         let threads = Mutex::new(Some(Threads { committer, driver, scrubber }));
         Ok(Host { shared, log, commits, replayed_entries: AtomicU64::new(0), scrubbing, threads })
@@ -101,23 +101,23 @@ impl Host {
     ///
     /// # Errors
     /// A message with the problem and its remedy.
-    pub fn begin(
+    pub fn start_replica(
         &self,
         shard: ShardId,
         member: Option<Member>,
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String> {
-        self.finish_end(shard)?;
-        let Shared { dir, durability, capacity_bytes, .. } = &self.shared;
+        self.finish_removal(shard)?;
+        let HostConfig { dir, durability, capacity_bytes, .. } = &self.shared;
         let (durability, capacity_bytes) = (*durability, *capacity_bytes);
         if !self.has_pool(shard) && matches!(config, ReplicaConfig::Member { first: None, .. }) {
-            PoolFile::new(pool_path(dir, shard)).begin_filling()?;
+            PoolFile::new(pool_path(dir, shard)).begin_initial_sync()?;
         }
         let options = Options { dir, shard, durability, capacity_bytes, member };
-        let recovery = recover_beside(options, &self.log, self.shared.log_medium)?;
+        let recovery = recover_with_log(options, &self.log, self.shared.log_medium)?;
         recovery.found.notes.iter().for_each(|note| tracing::warn!("shard {shard}: {note}"));
         // Per-shard limits are recomputed continuously.
-        let limit_bytes = recovery.engine.store().limit_bytes().max(MEMORY_MIN);
+        let limit_bytes = recovery.engine.store().limit_bytes().max(MIN_MEMORY_BYTES);
         let stats = [(self.shared.new_stats)(), (self.shared.new_stats)()];
         let told = Arc::clone(&self.shared.on_stop);
         let on_stop = Box::new(move |error: &GroupError| told(error));
@@ -140,16 +140,16 @@ impl Host {
     }
 
     /// Stops a replica that has left its group, and deletes its data.
-    pub async fn end(&self, replica: Arc<Replica>) {
+    pub async fn remove_replica(&self, replica: Arc<Replica>) {
         let shard = replica.shard();
-        replica.end().await;
+        replica.shut_down().await;
         if let Some(threads) = &*self.threads.lock() {
             threads.driver.remove(shard);
             threads.scrubber.remove(shard);
             threads.committer.remove(shard);
         }
         self.commits.remove(shard);
-        replica.let_go();
+        replica.release_pool();
         drop(replica);
         self.remove_pool(shard);
     }
@@ -162,18 +162,20 @@ impl Host {
 
     fn remove_pool(&self, shard: ShardId) {
         let left = PoolFile::new(pool_path(&self.shared.dir, shard)).leave();
-        match left.and_then(|()| self.finish_end(shard)) {
+        match left.and_then(|()| self.finish_removal(shard)) {
             Ok(()) => tracing::info!("this node has no replica of shard {shard} any more"),
-            Err(error) => tracing::warn!("cannot remove the remaining data of shard {shard}: {error}"),
+            Err(error) => {
+                tracing::warn!("cannot remove the remaining data of shard {shard}: {error}")
+            }
         }
     }
 
     /// Deletes a removed replica's data. The log entries go first, so that they are never left
     /// without a pool.
-    fn finish_end(&self, shard: ShardId) -> Result<(), String> {
+    fn finish_removal(&self, shard: ShardId) -> Result<(), String> {
         let pool = PoolFile::new(pool_path(&self.shared.dir, shard));
         if pool.is_left() {
-            let forgotten = self.log.forget(shard).and_then(|()| self.log.flush());
+            let forgotten = self.log.remove_shard(shard).and_then(|()| self.log.flush());
             forgotten.map_err(|error| error.to_string())?;
             pool.remove_left()?;
         }
@@ -181,9 +183,9 @@ impl Host {
     }
 
     /// Completes the removals that a crash interrupted.
-    pub fn finish_ends(&self) {
+    pub fn finish_removals(&self) {
         for shard in left_pools(&self.shared.dir) {
-            if let Err(error) = self.finish_end(shard) {
+            if let Err(error) = self.finish_removal(shard) {
                 tracing::warn!("cannot remove the remaining data of shard {shard}: {error}");
             }
         }

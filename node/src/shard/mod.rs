@@ -1,18 +1,21 @@
 //! One replica of one shard: its engine, pool and log.
 //!
-//! A [`batch`] holds a connection's commands, and `turn` groups the batches of one thread.
+//! A [`batch`] holds a connection's commands, and `group_commit` groups the batches of one thread.
 //! [`replica`] turns them into entries, applies committed ones and replies. [`recovery`] opens the
-//! files in `--dir`, and [`start`] builds a running replica from them. [`room`] and [`eviction`]
-//! ensure that no entry runs out of space, and [`shares`] divides the device's capacity. [`host`]
+//! files in `--dir`, and [`start`] builds a running replica from them. [`capacity`] and [`eviction`]
+//! ensure that no entry runs out of space, and [`disk_budget`] divides the device's capacity. [`host`]
 //! owns all replicas of a node; its [`threads`] checkpoint and scrub the pools and drive background
 //! work. [`pinned_read`] serves slow reads from a pinned root, [`waiters`] handles blocked clients,
 //! and [`paging`] prefetches pages of pools larger than memory.
 
 pub(crate) mod backup;
 pub mod batch;
-pub mod commits;
+pub(crate) mod capacity;
+pub mod checkpoints;
 pub mod convert_standalone;
+pub mod disk_budget;
 pub mod eviction;
+pub(crate) mod group_commit;
 pub mod host;
 pub(crate) mod message_throttle;
 pub mod paging;
@@ -23,14 +26,11 @@ pub mod recency_file;
 pub mod recovery;
 pub(crate) mod replay;
 pub mod replica;
-pub(crate) mod room;
-pub mod shares;
 pub mod snapshot_install;
 pub(crate) mod snapshot_receive;
 pub mod start;
 pub mod stuck_note;
-pub mod tenant_turns;
+pub mod tenant_scheduler;
 pub mod threads;
-pub(crate) mod turn;
 pub mod waiters;
 pub(crate) mod write_guard;

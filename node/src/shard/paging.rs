@@ -18,10 +18,10 @@ use tokio::task::{spawn_blocking, yield_now};
 use super::replica::Replica;
 
 /// Keys and members probed per acquisition of the engine lock.
-const NAMES_A_HOLD: usize = 128;
+const NAMES_PER_LOCK: usize = 128;
 /// A batch may prefetch one key or member per this much memory. More would evict its own first
 /// pages.
-const MEMORY_A_NAME_BYTES: u64 = 64 << 10;
+const MEMORY_PER_NAME_BYTES: u64 = 64 << 10;
 /// Maximum rounds per batch: enough to descend a key's and a member's trie with nothing resident.
 const ROUNDS_MAX: usize = 16;
 
@@ -46,7 +46,7 @@ pub fn review(replicas: &[Arc<Replica>], memory_bytes: u64) {
         let engine = replica.read();
         let mem = engine.store().mem_arc();
         mem.media().page_cache().map_or(0, |cache| {
-            cache.forget();
+            cache.reset_residency();
             engine.store().usage().extents_bytes
         })
     };
@@ -59,26 +59,26 @@ pub fn review(replicas: &[Arc<Replica>], memory_bytes: u64) {
              commands will read from the disk"
         );
     }
-    let names_max = if is_on { (memory_bytes / MEMORY_A_NAME_BYTES).max(1) as usize } else { 0 };
+    let names_max = if is_on { (memory_bytes / MEMORY_PER_NAME_BYTES).max(1) as usize } else { 0 };
     for replica in replicas {
         replica.paging.names_max.store(names_max, Ordering::Relaxed);
         let mem = replica.read().store().mem_arc();
-        mem.media().page_cache().inspect(|cache| cache.set_scarce(is_on));
+        mem.media().page_cache().inspect(|cache| cache.set_exceeds_memory(is_on));
     }
 }
 
 /// The lookups that a batch of commands will make in one replica.
-pub struct Wanted<'a> {
+pub struct Prefetch<'a> {
     replica: Arc<Replica>,
     lookups: Vec<Lookup<'a>>,
     names_left: usize,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> Prefetch<'a> {
     /// Creates an empty set of lookups.
-    pub fn of(replica: &Arc<Replica>) -> Wanted<'a> {
+    pub fn of(replica: &Arc<Replica>) -> Prefetch<'a> {
         let names_left = replica.paging.names_max.load(Ordering::Relaxed);
-        Wanted { replica: Arc::clone(replica), lookups: Vec::new(), names_left }
+        Prefetch { replica: Arc::clone(replica), lookups: Vec::new(), names_left }
     }
 
     /// Whether these lookups are for `replica`.
@@ -96,7 +96,7 @@ impl<'a> Wanted<'a> {
         for key in keys_of(spec, argv).filter_map(|position| argv.get(position)) {
             while self.names_left > 0 {
                 let some: Vec<_> =
-                    members.by_ref().take(NAMES_A_HOLD.min(self.names_left)).collect();
+                    members.by_ref().take(NAMES_PER_LOCK.min(self.names_left)).collect();
                 self.names_left -= some.len().max(1);
                 self.lookups.push(Lookup { db, key, members: some });
                 if members.peek().is_none() {
@@ -121,7 +121,7 @@ impl<'a> Wanted<'a> {
     async fn find_missing(&mut self) -> Option<(Arc<Mem>, Vec<u64>)> {
         let (mut missing, mut left) = (Vec::new(), std::mem::take(&mut self.lookups).into_iter());
         while left.len() > 0 {
-            self.replica.stand_by().await;
+            self.replica.wait_for_engine().await;
             self.probe_some(&mut left, &mut missing);
             if left.len() > 0 {
                 yield_now().await;
@@ -132,11 +132,11 @@ impl<'a> Wanted<'a> {
 
     fn probe_some(&mut self, left: &mut impl Iterator<Item = Lookup<'a>>, missing: &mut Vec<u64>) {
         let (engine, mut names) = (self.replica.read(), 0);
-        while names < NAMES_A_HOLD
+        while names < NAMES_PER_LOCK
             && let Some(mut lookup) = left.next()
         {
             names += lookup.members.len().max(1);
-            if !engine.store().view().note_missing(&mut lookup, missing) {
+            if !engine.store().view().find_missing_pages(&mut lookup, missing) {
                 self.lookups.push(lookup);
             }
         }

@@ -4,26 +4,26 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_engine::{
-    Allowance, At, Effects, Engine, Fatal, Lent, Recency, TimeLimits, Touch, Units, reaches_beyond,
-    read_lent, read_view, state_hash,
+    CommandLimits, Effects, Engine, Fatal, OpEnv, Recency, TimeLimits, Touch, Units, ZeroCopyReply,
+    cross_shard_error, read_view, read_zero_copy, state_hash,
 };
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Effort;
-use cairn_protocol::fuel::{self, Bound};
+use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Pin, StoreError, Value, View};
 
-use super::batch::tenant::STEPS;
-use super::tenant_turns::Turn;
+use super::batch::tenant::STEPS_PER_CLOCK_READ;
+use super::tenant_scheduler::TenantPermit;
 use crate::ops::clock;
 
 /// Multiplier of a tenant's time limit for a pinned read, which delays no other client.
-const READ_TIMES: u64 = 10;
+const TIME_LIMIT_FACTOR: u64 = 10;
 
 /// How long a reply may pin a root for a slow client.
-pub const HOLD: Duration = Duration::from_secs(1);
+pub const MAX_PIN_TIME: Duration = Duration::from_secs(1);
 
 /// An immutable point-in-time view of a shard.
 pub struct PinnedRoot {
@@ -40,7 +40,7 @@ pub struct PinnedRoot {
     touch: Touch,
     time_limits: Arc<TimeLimits>,
     /// The limits of the tenant that reads, and its deadline. The reads of a transaction share them.
-    allowance: OnceLock<(Allowance, u64)>,
+    allowance: OnceLock<(CommandLimits, u64)>,
 }
 
 impl PinnedRoot {
@@ -52,7 +52,7 @@ impl PinnedRoot {
         let clock_ms = store.clock_ms();
         PinnedRoot {
             clock_ms,
-            has_fourth_engine: store.has_fourth_engine(),
+            has_fourth_engine: store.has_engine_v4(),
             pin: store.pin(),
             recency,
             units,
@@ -68,7 +68,7 @@ impl PinnedRoot {
     }
 
     /// Returns the effective time of a read requested at `at`.
-    pub fn now_ms(&self, at: &At) -> u64 {
+    pub fn now_ms(&self, at: &OpEnv) -> u64 {
         at.now_ms.max(self.clock_ms)
     }
 
@@ -79,12 +79,12 @@ impl PinnedRoot {
 
     /// Whether the shard owned `key`.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
-        self.units.has(db, key)
+        self.units.owns(db, key)
     }
 
     /// Whether another shard had keys of a command. The root may hold old copies of them.
     pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
-        self.units.lacks(spec, db, argv, self.has_fourth_engine)
+        self.units.is_misrouted(spec, db, argv, self.has_fourth_engine)
     }
 
     /// Returns a hash of all data, which is equal on all replicas.
@@ -96,7 +96,7 @@ impl PinnedRoot {
     }
 
     /// Answers a read, however long it takes.
-    pub fn read(&self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> Effects {
+    pub fn read(&self, op: &OpRef<'_>, at: &OpEnv, w: &mut Writer<'_>) -> Effects {
         if self.lacks(op.command.spec(), Db(op.db), op.argv()) {
             w.error(&WireError::Elsewhere);
             return Effects { elsewhere: 1, ..Effects::default() };
@@ -109,10 +109,15 @@ impl PinnedRoot {
     }
 
     /// Like [`Self::read`], but returns a large string by reference (zero-copy).
-    fn read_lent(&self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> (Effects, Option<Lent>) {
+    fn read_zero_copy(
+        &self,
+        op: &OpRef<'_>,
+        at: &OpEnv,
+        w: &mut Writer<'_>,
+    ) -> (Effects, Option<ZeroCopyReply>) {
         let read = |w: &mut Writer<'_>| {
             self.answer(op, at, w, |view, command, at, w| {
-                read_lent(view, (&self.recency, &self.units), command, self.touch, at, w)
+                read_zero_copy(view, (&self.recency, &self.units), command, self.touch, at, w)
             })
         };
         if op.command.spec().effort == Effort::Lent { read(w) } else { self.bounded(op, w, read) }
@@ -127,14 +132,15 @@ impl PinnedRoot {
     ) -> T {
         let Some(tenant) = database::tenant(op.db) else { return read(w) };
         let (allowance, deadline) = self.allowance.get_or_init(|| {
-            let mut allowance = Allowance::of(&self.view(), Db(tenant)).timed_by(&self.time_limits);
-            allowance.time_limit_ms = allowance.time_limit_ms.saturating_mul(READ_TIMES);
+            let mut allowance =
+                CommandLimits::of(&self.view(), Db(tenant)).with_time_limit(&self.time_limits);
+            allowance.time_limit_ms = allowance.time_limit_ms.saturating_mul(TIME_LIMIT_FACTOR);
             let nanos =
                 Some(allowance.time_limit_ms.saturating_mul(1_000_000)).filter(|nanos| *nanos > 0);
             (allowance, clock::boot_nanos().saturating_add(nanos.unwrap_or(u64::MAX)))
         });
-        let bound = Bound {
-            steps: STEPS,
+        let bound = FuelLimits {
+            steps: STEPS_PER_CLOCK_READ,
             now: clock::boot_nanos,
             deadline: *deadline,
             bytes: allowance.reply_bytes,
@@ -143,7 +149,7 @@ impl PinnedRoot {
         let read = fuel::within(bound, || fuel::check().map(|()| read(w))).flatten();
         read.unwrap_or_else(|why| {
             w.truncate_to(start);
-            w.error(&allowance.refusal(why));
+            w.error(&allowance.limit_error(why));
             T::default()
         })
     }
@@ -151,18 +157,18 @@ impl PinnedRoot {
     fn answer<T: Default>(
         &self,
         op: &OpRef<'_>,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
-        read: impl FnOnce(View<'_>, (&Spec, Db, Argv<'_>), &At, &mut Writer<'_>) -> Result<T, Fatal>,
+        read: impl FnOnce(View<'_>, (&Spec, Db, Argv<'_>), &OpEnv, &mut Writer<'_>) -> Result<T, Fatal>,
     ) -> T {
         // The data may have been sharded since the read was routed.
-        if !self.units.has_all()
-            && let Some(refusal) = reaches_beyond(op.command.spec(), op.db, op.argv())
+        if !self.units.owns_all()
+            && let Some(refusal) = cross_shard_error(op.command.spec(), op.db, op.argv())
         {
             w.error(&refusal);
             return T::default();
         }
-        let at = At { now_ms: self.now_ms(at), ..*at };
+        let at = OpEnv { now_ms: self.now_ms(at), ..*at };
         let start = w.position();
         let command = (op.command.spec(), Db(op.db), op.argv());
         read(self.pin.view(), command, &at, w).unwrap_or_else(|fatal| {
@@ -174,13 +180,13 @@ impl PinnedRoot {
 }
 
 /// A read's reply or its first line, its effects, and its zero-copy bytes, if any.
-pub type PinnedReply = (Vec<u8>, Effects, Option<Lent>);
+pub type PinnedReply = (Vec<u8>, Effects, Option<ZeroCopyReply>);
 
 /// A self-contained read that can run on any thread.
 pub struct PinnedRead {
     pinned: PinnedRoot,
     op: Vec<u8>,
-    at: At,
+    at: OpEnv,
     proto: Proto,
     /// Its reply is dropped.
     pub silent: bool,
@@ -191,7 +197,7 @@ impl PinnedRead {
     pub fn new(
         pinned: PinnedRoot,
         (spec, db, argv): (&'static Spec, u64, Argv<'_>),
-        at: At,
+        at: OpEnv,
         proto: Proto,
         silent: bool,
     ) -> PinnedRead {
@@ -204,7 +210,7 @@ impl PinnedRead {
     pub(crate) fn of(
         pinned: PinnedRoot,
         op: Vec<u8>,
-        at: At,
+        at: OpEnv,
         proto: Proto,
         silent: bool,
     ) -> PinnedRead {
@@ -236,28 +242,29 @@ impl PinnedRead {
     }
 
     /// Waits for its tenant's turn, if it needs one.
-    pub async fn turn(&self) -> Option<Turn> {
-        Turn::to_read(database::tenant(self.operation().db).filter(|_| !self.is_brief())).await
+    pub async fn turn(&self) -> Option<TenantPermit> {
+        TenantPermit::for_read(database::tenant(self.operation().db).filter(|_| !self.is_brief()))
+            .await
     }
 
     /// Runs the read. Any zero-copy bytes must be sent after the reply, followed by CRLF.
     pub fn run(&self) -> PinnedReply {
         let mut out = Vec::new();
         let mut writer = Writer::new(&mut out, self.proto);
-        let (effects, lent) = self.pinned.read_lent(&self.operation(), &self.at, &mut writer);
+        let (effects, lent) = self.pinned.read_zero_copy(&self.operation(), &self.at, &mut writer);
         (out, effects, lent)
     }
 
     /// Runs the read and returns the complete reply, copied.
     pub fn run_whole(&self) -> Vec<u8> {
         match self.run() {
-            (out, _, Some(lent)) => self.copy_lent(out, &lent),
+            (out, _, Some(lent)) => self.materialize(out, &lent),
             (out, _, None) => out,
         }
     }
 
-    fn copy_lent(&self, mut out: Vec<u8>, lent: &Lent) -> Vec<u8> {
-        let copied = self.lent_value(lent).read(lent.range.clone(), &mut |bytes: &[u8]| {
+    fn materialize(&self, mut out: Vec<u8>, lent: &ZeroCopyReply) -> Vec<u8> {
+        let copied = self.zero_copy_value(lent).read(lent.range.clone(), &mut |bytes: &[u8]| {
             out.extend_from_slice(bytes);
         });
         match copied {
@@ -271,15 +278,15 @@ impl PinnedRead {
     }
 
     /// Returns the value behind a zero-copy reference.
-    pub fn lent_value(&self, lent: &Lent) -> Value<'_> {
-        self.pinned.pin.long_value(lent.value)
+    pub fn zero_copy_value(&self, lent: &ZeroCopyReply) -> Value<'_> {
+        self.pinned.pin.large_value(lent.value)
     }
 
     /// Moves the read to the newer root `pinned` if that has the identical bytes, so that the old
     /// pin can be released.
-    pub fn renewed(&self, pinned: PinnedRoot, lent: &Lent) -> Option<PinnedRead> {
+    pub fn renewed(&self, pinned: PinnedRoot, lent: &ZeroCopyReply) -> Option<PinnedRead> {
         // A snapshot may have replaced the pool meanwhile.
-        if !pinned.pin.is_of_the_pool_of(&self.pinned.pin) {
+        if !pinned.pin.is_same_pool(&self.pinned.pin) {
             return None;
         }
         let pinned = pinned.touching(self.pinned.touch);
@@ -292,10 +299,10 @@ impl PinnedRead {
     ///
     /// # Errors
     /// Otherwise, the complete reply.
-    pub(crate) fn let_go(&self, pinned: PinnedRoot) -> Result<PinnedRead, Vec<u8>> {
+    pub(crate) fn repin_or_copy(&self, pinned: PinnedRoot) -> Result<PinnedRead, Vec<u8>> {
         match self.run() {
             (out, _, Some(lent)) => {
-                self.renewed(pinned, &lent).ok_or_else(|| self.copy_lent(out, &lent))
+                self.renewed(pinned, &lent).ok_or_else(|| self.materialize(out, &lent))
             }
             (out, _, None) => Err(out),
         }

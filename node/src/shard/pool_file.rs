@@ -8,8 +8,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
-use cairn_store::pool::{Copy, look_at_superblocks};
-use cairn_store::{Committer, Head, Import, Imported, Opened, PoolOptions, Store, resume_path};
+use cairn_store::pool::{SuperblockCopy, inspect_superblocks};
+use cairn_store::{Checkpointer, Head, Import, Imported, Opened, PoolOptions, Store, resume_path};
 
 use super::recency_file::RecencyFile;
 use super::stuck_note::StuckNote;
@@ -27,22 +27,22 @@ pub type Applied = (Term, LogIndex);
 /// The storage location of a pool.
 pub trait PoolLocation: Send + Sync {
     /// Describes the location, for messages.
-    fn place(&self) -> String;
+    fn describe(&self) -> String;
 
     /// Opens or creates the pool.
     ///
     /// # Errors
     /// A message with the problem, its location and the remedy.
-    fn open(&self, options: &PoolOptions) -> Result<(Store, Committer, Opened), String>;
+    fn open(&self, options: &PoolOptions) -> Result<(Store, Checkpointer, Opened), String>;
 
     /// Starts or resumes receiving a snapshot beside the pool.
     ///
     /// # Errors
     /// There is no space, or the storage failed.
-    fn arrive(&self, head: Head, options: &PoolOptions) -> Result<Import, String>;
+    fn begin_import(&self, head: Head, options: &PoolOptions) -> Result<Import, String>;
 
     /// Removes a partly received snapshot, if any.
-    fn discard_arriving(&self);
+    fn discard_incoming(&self);
 
     /// Checks that a snapshot can replace the pool.
     ///
@@ -54,22 +54,22 @@ pub trait PoolLocation: Send + Sync {
     ///
     /// # Errors
     /// The failure. The old pool is still in place.
-    fn put(&self, imported: Imported) -> Result<(), String>;
+    fn install(&self, imported: Imported) -> Result<(), String>;
 
     /// Whether the pool, at `applied`, is an installed snapshot without a later checkpoint. The log
     /// need not reach it then.
-    fn has_brought(&self, applied: Applied) -> bool;
+    fn is_installed_snapshot(&self, applied: Applied) -> bool;
 
     /// Removes the install marker, once the log continues after the snapshot.
-    fn forget(&self);
+    fn clear_install_marker(&self);
 
     /// Whether the replica's initial sync is incomplete.
-    fn is_filling(&self) -> bool {
+    fn is_in_initial_sync(&self) -> bool {
         false
     }
 
     /// Durably records that the initial sync is complete.
-    fn end_filling(&self) {}
+    fn end_initial_sync(&self) {}
 
     /// Returns the access metadata file, if this location supports one.
     fn recency(&self) -> Option<RecencyFile> {
@@ -82,7 +82,7 @@ pub trait PoolLocation: Send + Sync {
     }
 
     /// Records or clears the stuck operation.
-    fn note_stuck(&self, _note: Option<&StuckNote>) {}
+    fn set_stuck(&self, _note: Option<&StuckNote>) {}
 }
 
 /// A file, or a link to a devdax device, at this path.
@@ -100,42 +100,45 @@ impl PoolFile {
     ///
     /// # Errors
     /// A message with the problem, its location and the remedy.
-    pub fn open_early(&self, options: &PoolOptions) -> Result<(Store, Committer, Opened), String> {
+    pub fn open_early(
+        &self,
+        options: &PoolOptions,
+    ) -> Result<(Store, Checkpointer, Opened), String> {
         Store::open_file_early(&self.0, options).map_err(|error| error.to_string())
     }
 
     /// Returns the members and their addresses at the last checkpoint; empty if unknown. O(1),
     /// without opening the pool.
     pub fn members(&self) -> Vec<(NodeId, String)> {
-        let copies = look_at_superblocks(&self.0).into_iter().flatten();
+        let copies = inspect_superblocks(&self.0).into_iter().flatten();
         let good = copies.filter_map(|copy| match copy.content {
-            Copy::Good(state) => Some(state),
-            Copy::Bad(_) => None,
+            SuperblockCopy::Good(state) => Some(state),
+            SuperblockCopy::Bad(_) => None,
         });
         good.max_by_key(|state| state.sequence).map_or(Vec::new(), |s| addresses(&s.membership))
     }
 
     /// Returns the path of an incoming snapshot.
     pub fn incoming(&self) -> PathBuf {
-        self.beside("incoming")
+        self.sibling_path("incoming")
     }
 
     /// Returns the path of the install marker, which holds the snapshot's last entry.
-    fn note(&self) -> PathBuf {
-        self.beside("brought")
+    fn install_marker(&self) -> PathBuf {
+        self.sibling_path("brought")
     }
 
     /// Returns the path of the marker for an incomplete initial sync.
-    fn filling(&self) -> PathBuf {
-        self.beside("filling")
+    fn initial_sync_marker(&self) -> PathBuf {
+        self.sibling_path("filling")
     }
 
     /// Durably marks the initial sync as incomplete. Call before creating the pool.
     ///
     /// # Errors
     /// The marker cannot be written.
-    pub fn begin_filling(&self) -> Result<(), String> {
-        let path = self.filling();
+    pub fn begin_initial_sync(&self) -> Result<(), String> {
+        let path = self.initial_sync_marker();
         let written = File::create(&path).and_then(|file| file.sync_all());
         let written = written.and_then(|()| self.sync_folder());
         written.map_err(|error| format!("writing {}: {error}", path.display()))
@@ -147,7 +150,7 @@ impl PoolFile {
     /// # Errors
     /// The storage failed.
     pub fn leave(&self) -> Result<(), String> {
-        let renamed = std::fs::rename(&self.0, self.beside(LEFT));
+        let renamed = std::fs::rename(&self.0, self.sibling_path(LEFT));
         let renamed = renamed.and_then(|()| self.sync_folder());
         renamed.map_err(|error| format!("{}: {error}", self.0.display()))
     }
@@ -157,14 +160,14 @@ impl PoolFile {
     /// # Errors
     /// The file cannot be written.
     pub fn write_stuck(&self, note: &StuckNote) -> Result<(), String> {
-        let path = self.beside(STUCK);
+        let path = self.sibling_path(STUCK);
         std::fs::write(&path, note.to_string())
             .map_err(|error| format!("writing {}: {error}", path.display()))
     }
 
     /// Whether a removed replica's pool still exists.
     pub fn is_left(&self) -> bool {
-        self.beside(LEFT).exists()
+        self.sibling_path(LEFT).exists()
     }
 
     /// Deletes a removed replica's pool and its auxiliary files.
@@ -172,13 +175,18 @@ impl PoolFile {
     /// # Errors
     /// The pool cannot be deleted.
     pub fn remove_left(&self) -> Result<(), String> {
-        self.note_stuck(None);
+        self.set_stuck(None);
         self.recency().iter().for_each(RecencyFile::remove);
-        for beside in [self.incoming(), self.note(), self.filling(), resume_path(&self.0)] {
+        for beside in [
+            self.incoming(),
+            self.install_marker(),
+            self.initial_sync_marker(),
+            resume_path(&self.0),
+        ] {
             // These usually do not exist.
             let _ = std::fs::remove_file(beside);
         }
-        let left = self.beside(LEFT);
+        let left = self.sibling_path(LEFT);
         std::fs::remove_file(&left).map_err(|error| format!("{}: {error}", left.display()))
     }
 
@@ -186,7 +194,7 @@ impl PoolFile {
         File::open(self.0.parent().unwrap_or(Path::new(".")))?.sync_all()
     }
 
-    fn beside(&self, extension: &str) -> PathBuf {
+    fn sibling_path(&self, extension: &str) -> PathBuf {
         let mut name = self.0.as_os_str().to_owned();
         name.push(".");
         name.push(extension);
@@ -194,8 +202,8 @@ impl PoolFile {
     }
 
     /// Durably writes the install marker.
-    fn write_note(&self, applied: Applied) -> Result<(), String> {
-        let path = self.note();
+    fn write_install_marker(&self, applied: Applied) -> Result<(), String> {
+        let path = self.install_marker();
         let write = || {
             let mut file = File::create(&path)?;
             file.write_all(text(applied).as_bytes())?;
@@ -207,8 +215,8 @@ impl PoolFile {
 
     /// Whether the install marker exists.
     #[cfg(test)]
-    pub(crate) fn has_note(&self) -> bool {
-        self.note().exists()
+    pub(crate) fn has_install_marker(&self) -> bool {
+        self.install_marker().exists()
     }
 }
 
@@ -217,19 +225,19 @@ fn text((term, index): Applied) -> String {
 }
 
 impl PoolLocation for PoolFile {
-    fn place(&self) -> String {
+    fn describe(&self) -> String {
         self.0.display().to_string()
     }
 
-    fn open(&self, options: &PoolOptions) -> Result<(Store, Committer, Opened), String> {
+    fn open(&self, options: &PoolOptions) -> Result<(Store, Checkpointer, Opened), String> {
         Store::open_file(&self.0, options).map_err(|error| error.to_string())
     }
 
-    fn arrive(&self, head: Head, options: &PoolOptions) -> Result<Import, String> {
+    fn begin_import(&self, head: Head, options: &PoolOptions) -> Result<Import, String> {
         Import::resume(&self.incoming(), head, options).map_err(|error| error.to_string())
     }
 
-    fn discard_arriving(&self) {
+    fn discard_incoming(&self) {
         // It usually does not exist. A failed removal is retried later.
         let _ = std::fs::remove_file(self.incoming());
     }
@@ -245,46 +253,46 @@ impl PoolLocation for PoolFile {
         }
     }
 
-    fn put(&self, imported: Imported) -> Result<(), String> {
-        self.write_note(imported.head().applied())?;
+    fn install(&self, imported: Imported) -> Result<(), String> {
+        self.write_install_marker(imported.head().applied())?;
         imported.install(&self.0).map_err(|error| error.to_string())
     }
 
-    fn has_brought(&self, applied: Applied) -> bool {
-        std::fs::read_to_string(self.note()).is_ok_and(|brought| brought == text(applied))
+    fn is_installed_snapshot(&self, applied: Applied) -> bool {
+        std::fs::read_to_string(self.install_marker()).is_ok_and(|brought| brought == text(applied))
     }
 
-    fn forget(&self) {
+    fn clear_install_marker(&self) {
         // A leftover marker is harmless: it only matches an unchanged pool.
-        let _ = std::fs::remove_file(self.note());
+        let _ = std::fs::remove_file(self.install_marker());
     }
 
     fn recency(&self) -> Option<RecencyFile> {
-        Some(RecencyFile::new(self.beside("recency")))
+        Some(RecencyFile::new(self.sibling_path("recency")))
     }
 
     fn stuck(&self) -> Option<StuckNote> {
-        StuckNote::parse(&std::fs::read_to_string(self.beside(STUCK)).ok()?)
+        StuckNote::parse(&std::fs::read_to_string(self.sibling_path(STUCK)).ok()?)
     }
 
-    fn note_stuck(&self, note: Option<&StuckNote>) {
+    fn set_stuck(&self, note: Option<&StuckNote>) {
         match note.map(|note| self.write_stuck(note)) {
             Some(Err(error)) => {
                 tracing::warn!("{error}: `cairn repair` will not know of the operation")
             }
             Some(Ok(())) => {}
             // It usually does not exist, and a leftover refers to an applied entry.
-            None => drop(std::fs::remove_file(self.beside(STUCK))),
+            None => drop(std::fs::remove_file(self.sibling_path(STUCK))),
         }
     }
 
-    fn is_filling(&self) -> bool {
-        self.filling().exists()
+    fn is_in_initial_sync(&self) -> bool {
+        self.initial_sync_marker().exists()
     }
 
-    fn end_filling(&self) {
+    fn end_initial_sync(&self) {
         // A leftover marker only prevents campaigning after the next start, until a leader is
         // heard.
-        let _ = std::fs::remove_file(self.filling()).and_then(|()| self.sync_folder());
+        let _ = std::fs::remove_file(self.initial_sync_marker()).and_then(|()| self.sync_folder());
     }
 }

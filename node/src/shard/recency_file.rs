@@ -30,7 +30,7 @@ impl RecencyFile {
         if is_in_memory { Cells::map(&file) } else { Cells::read(&file) }.ok()
     }
 
-    /// Maps a new file of `len` empty buckets, to be [installed](Self::put) later.
+    /// Maps a new file of `len` empty buckets, to be [installed](Self::install) later.
     ///
     /// # Errors
     /// I/O errors, or less than `spare_bytes` would stay free.
@@ -45,7 +45,7 @@ impl RecencyFile {
     ///
     /// # Errors
     /// I/O errors.
-    pub fn put(&self) -> io::Result<()> {
+    pub fn install(&self) -> io::Result<()> {
         std::fs::rename(self.draft(), &self.0)
     }
 
@@ -55,7 +55,7 @@ impl RecencyFile {
     /// As [`create`](Self::create).
     pub fn save(&self, cells: &Cells, spare_bytes: u64) -> io::Result<()> {
         self.with_draft(cells.len(), spare_bytes, |file| cells.write(file))?;
-        self.put()
+        self.install()
     }
 
     /// Removes it, if it is there.

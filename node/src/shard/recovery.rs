@@ -11,11 +11,11 @@ use cairn_engine::{Engine, read_shard_map};
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId, Term};
 use cairn_store::log::{Log, LogId, LogKind, LogOptions, Recovered};
 use cairn_store::media::{Medium, medium_in};
-use cairn_store::{Committer, Db, Opened, PoolOptions, Store, pool_bytes};
+use cairn_store::{Checkpointer, Db, Opened, PoolOptions, Store, pool_bytes};
 
+use super::disk_budget::segment_bytes;
 use super::pool_file::{LEFT, PoolFile, PoolLocation};
-use super::replay::{Behind, Entries, catch_up};
-use super::shares::segment_bytes;
+use super::replay::{Entries, IncompleteReplay, catch_up};
 use crate::ops::config::Durability;
 use crate::ops::{clock, entropy, host};
 use crate::raft::types::{encode_applied_membership, is_only_member, voters};
@@ -51,7 +51,7 @@ fn shards_of(dir: &Path, end: &str) -> Vec<ShardId> {
 pub const LOG_DIR: &str = "log";
 
 /// The node id of a standalone node.
-pub const LONE_NODE: NodeId = NodeId(1);
+pub const STANDALONE_NODE: NodeId = NodeId(1);
 /// The file that marks a restored directory until a node has served it.
 pub const RESTORED: &str = "restored";
 
@@ -64,20 +64,20 @@ pub struct Recovery {
     /// The pool's location.
     pub location: Arc<dyn PoolLocation>,
     /// The pool's checkpointer.
-    pub committer: Committer,
+    pub committer: Checkpointer,
     /// The log.
     pub log: Arc<Log>,
     /// The log's storage type.
     pub log_medium: Medium,
     /// The recovery summary.
-    pub found: Found,
+    pub found: RecoverySummary,
     /// The last run's writes are known to be here, synced or not, whatever the machine's boot id says.
     pub has_all: bool,
 }
 
 /// A recovery summary, for the ready line and INFO.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct RecoverySummary {
     /// The pool was created now.
     pub created: bool,
     /// The epoch that was opened.
@@ -122,11 +122,11 @@ pub struct Member {
 }
 
 /// A pool and a log that were opened and are not known yet to belong together.
-pub struct Pair {
+pub struct PoolAndLog {
     /// The pool's location.
     pub location: Arc<dyn PoolLocation>,
     /// The pool, its checkpointer and its state at opening.
-    pub pool: (Store, Committer, Opened),
+    pub pool: (Store, Checkpointer, Opened),
     /// The log and its state at opening.
     pub log: (Arc<Log>, Recovered),
     /// The log's storage type.
@@ -143,7 +143,7 @@ pub fn recover(options: Options<'_>) -> Result<Recovery, String> {
 }
 
 /// Like [`recover`], for a member that should serve reads while its disk is busy.
-/// [`super::threads::committer::CommitterThread`] starts the pool's checkpointer later.
+/// [`super::threads::checkpointer::CheckpointerThread`] starts the pool's checkpointer later.
 ///
 /// # Errors
 /// As [`recover`].
@@ -156,7 +156,7 @@ pub fn recover_early(options: Options<'_>) -> Result<Recovery, String> {
 ///
 /// # Errors
 /// As [`recover`].
-pub fn recover_beside(
+pub fn recover_with_log(
     options: Options<'_>,
     log: &Arc<Log>,
     log_medium: Medium,
@@ -164,7 +164,7 @@ pub fn recover_beside(
     let (location, pool) = open_pool(&options, |location, pool| location.open(pool))?;
     let shards = [(options.shard, log.shard(options.shard))].into();
     let recovered = Recovered { shards, ..Recovered::default() };
-    resume(&options, Pair { location, pool, log: (Arc::clone(log), recovered), log_medium })
+    resume(&options, PoolAndLog { location, pool, log: (Arc::clone(log), recovered), log_medium })
 }
 
 /// Recovers all shards of a stopped standalone node, in order.
@@ -192,35 +192,35 @@ pub fn recover_all(
                 pool.display()
             ));
         }
-        all.push(recover_beside(options(shard), &all[0].log, all[0].log_medium)?);
+        all.push(recover_with_log(options(shard), &all[0].log, all[0].log_medium)?);
     }
     Ok(all)
 }
 
 fn recover_with(
     options: Options<'_>,
-    open: impl FnOnce(&PoolFile, &PoolOptions) -> Result<(Store, Committer, Opened), String>,
+    open: impl FnOnce(&PoolFile, &PoolOptions) -> Result<(Store, Checkpointer, Opened), String>,
 ) -> Result<Recovery, String> {
     #[cfg(debug_assertions)]
     if let Some(word) = std::env::var_os("TEST_CAIRN_PANIC_AT") {
-        cairn_engine::trap::panic_at(word.as_encoded_bytes());
+        cairn_engine::failpoint::panic_at(word.as_encoded_bytes());
     }
-    let mut watch = Watch(clock::now());
+    let mut watch = Stopwatch(clock::now());
     let (location, pool) = open_pool(&options, open)?;
     watch.lap("pool opened");
     let log_medium = log_medium(&options, pool.0.mem_arc().medium())?;
     let (log, recovered) = open_log(&options, log_medium)?;
     watch.lap("log opened");
     let log = (Arc::new(log), recovered);
-    resume(&options, Pair { location, pool, log, log_medium })
+    resume(&options, PoolAndLog { location, pool, log, log_medium })
 }
 
 /// A pool's location, the pool, its checkpointer and its state at opening.
-type OpenPool = (Arc<PoolFile>, (Store, Committer, Opened));
+type OpenPool = (Arc<PoolFile>, (Store, Checkpointer, Opened));
 
 fn open_pool(
     options: &Options<'_>,
-    open: impl FnOnce(&PoolFile, &PoolOptions) -> Result<(Store, Committer, Opened), String>,
+    open: impl FnOnce(&PoolFile, &PoolOptions) -> Result<(Store, Checkpointer, Opened), String>,
 ) -> Result<OpenPool, String> {
     let pool_path = pool_path(options.dir, options.shard);
     let there_bytes = std::fs::metadata(&pool_path).map_or(0, |meta| meta.len());
@@ -242,11 +242,11 @@ fn open_pool(
 ///
 /// # Errors
 /// As [`recover`].
-pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
-    let mut watch = Watch(clock::now());
-    let Pair { location, pool, log: (log, recovered), log_medium } = pair;
+pub fn resume(options: &Options<'_>, pair: PoolAndLog) -> Result<Recovery, String> {
+    let mut watch = Stopwatch(clock::now());
+    let PoolAndLog { location, pool, log: (log, recovered), log_medium } = pair;
     let (mut store, committer, mut opened) = pool;
-    if opened.read_only.is_none() && go_on(&mut store, &recovered, options.shard)? {
+    if opened.read_only.is_none() && resume_savepoint(&mut store, &recovered, options.shard)? {
         opened.applied = store.applied();
         watch.lap("resumed from the previous process's state");
     }
@@ -255,16 +255,16 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
     let is_only = |own: Member| is_only_member(own.node, store.membership());
     let owes_nobody = options.member.is_none_or(is_only);
     check_pair(options, &*location, &opened, &recovered, &log, owes_nobody)?;
-    let mut found = Found {
+    let mut found = RecoverySummary {
         created: opened.created,
         epoch: opened.epoch.0,
         scanned_bytes: recovered.scanned_bytes,
         notes: notes(&opened, &recovered),
-        ..Found::default()
+        ..RecoverySummary::default()
     };
     let mut engine = Engine::new(store);
     if options.shard != ShardId::FIRST {
-        engine.begin_with_nothing();
+        engine.start_without_units();
     }
     let alone = options.member.is_none();
     if alone {
@@ -272,14 +272,14 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
             catch_up(&mut engine, Entries { log: &log, shard: options.shard }, &*location);
         (found.replayed_entries, found.replayed_ops) = (replayed.entries, replayed.ops);
         match behind {
-            Some(Behind::Refused(reason)) => return Err(reason),
-            Some(Behind::Halted(reason)) => found.halted = Some(reason),
+            Some(IncompleteReplay::Refused(reason)) => return Err(reason),
+            Some(IncompleteReplay::Halted(reason)) => found.halted = Some(reason),
             None => {}
         }
     }
     if let Some(reason) = opened.read_only {
         // Entries beyond the pool can be read, but are never checkpointed.
-        found.halted = Some(format!("{}: {reason}", location.place()));
+        found.halted = Some(format!("{}: {reason}", location.describe()));
     }
     found.keys = engine.store().view().all_keys() + engine.store().len(Db::STAGE);
     if found.halted.is_none() {
@@ -294,9 +294,9 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
         };
         store.set_capacity_bytes(capacity_bytes);
         if alone {
-            be_alone(engine.store_mut(), &mut found)?;
+            make_sole_member(engine.store_mut(), &mut found)?;
         }
-        engine.store_mut().keep_resumable(boot_id());
+        engine.store_mut().enable_resume(boot_id());
     }
     Ok(Recovery {
         shard: options.shard,
@@ -312,17 +312,23 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
 
 /// Resumes from the previous process's savepoint, if it is from this boot and the log covers it.
 /// Otherwise returns false, and the pool stays at its checkpoint.
-fn go_on(store: &mut Store, recovered: &Recovered, shard: ShardId) -> Result<bool, String> {
+fn resume_savepoint(
+    store: &mut Store,
+    recovered: &Recovered,
+    shard: ShardId,
+) -> Result<bool, String> {
     let last = recovered.shards.get(&shard).and_then(|state| state.last);
     let Some(last) = last else { return Ok(false) };
     store.resume(boot_id(), (last.term, last.index)).map_err(|error| {
-        format!("{error}; start the node again: it will recover from the last checkpoint and the log")
+        format!(
+            "{error}; start the node again: it will recover from the last checkpoint and the log"
+        )
     })
 }
 
 /// Makes this node the only member: for a new pool, or for a member's data started standalone.
-fn be_alone(store: &mut Store, found: &mut Found) -> Result<(), String> {
-    if is_only_member(LONE_NODE, store.membership()) {
+fn make_sole_member(store: &mut Store, found: &mut RecoverySummary) -> Result<(), String> {
+    if is_only_member(STANDALONE_NODE, store.membership()) {
         return Ok(());
     }
     if !store.membership().is_empty() {
@@ -332,7 +338,7 @@ fn be_alone(store: &mut Store, found: &mut Found) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    let alone = voters([(LONE_NODE, String::new())]);
+    let alone = voters([(STANDALONE_NODE, String::new())]);
     // Supersedes any membership in the log.
     let (term, index) = store.applied();
     let bytes = encode_applied_membership(LogId::new(term, index), &alone);
@@ -340,9 +346,9 @@ fn be_alone(store: &mut Store, found: &mut Found) -> Result<(), String> {
 }
 
 /// Logs the duration of each startup step at debug level.
-struct Watch(Instant);
+struct Stopwatch(Instant);
 
-impl Watch {
+impl Stopwatch {
     fn lap(&mut self, what: &str) {
         let us = clock::nanos_since(self.0) / 1000;
         tracing::debug!("{what} in {us} us");
@@ -376,7 +382,7 @@ fn open_log(options: &Options<'_>, medium: Medium) -> Result<(Log, Recovered), S
     let mut log_options = LogOptions::new(options.dir, kind);
     log_options.uuid = entropy::random_16();
     log_options.boot_id = boot_id();
-    if let Ok(room) = host::room(options.dir) {
+    if let Ok(room) = host::disk_space(options.dir) {
         log_options.segment_bytes = segment_bytes(room);
     }
     Log::open(&log_options).map_err(|error| error.to_string())
@@ -392,11 +398,11 @@ fn check_pair(
     log: &Log,
     owes_nobody: bool,
 ) -> Result<(), String> {
-    let (dir, pool, shard) = (options.dir.display(), location.place(), options.shard);
+    let (dir, pool, shard) = (options.dir.display(), location.describe(), options.shard);
     let (term, applied) = opened.applied;
     let last = match pairing(opened.applied, recovered, shard) {
         Pairing::Whole => {
-            location.forget();
+            location.clear_install_marker();
             return Ok(());
         }
         Pairing::PoolTooOld { first } => {
@@ -409,12 +415,12 @@ fn check_pair(
         Pairing::LogTooShort { last } => last,
     };
     let is_lost = owes_nobody && options.durability == Durability::EverySec && !recovered.created;
-    if is_lost || location.has_brought(opened.applied) {
+    if is_lost || location.is_installed_snapshot(opened.applied) {
         // Either the unsynced log tail was lost while the pool was synced, or the pool is an
         // installed snapshot that the log has yet to follow.
         log.purge(shard, LogId::new(term, applied)).map_err(|error| error.to_string())?;
         return match options.member {
-            None if log.vote(shard).is_none() => vote_behind(log, shard, term),
+            None if log.vote(shard).is_none() => record_term(log, shard, term),
             _ => Ok(()),
         };
     }
@@ -442,8 +448,8 @@ fn check_pair(
 
 /// Records the pool's last term in a standalone node's new log, so that it never leads in an
 /// earlier term.
-fn vote_behind(log: &Log, shard: ShardId, term: Term) -> Result<(), String> {
-    let vote = Vote { term, node: LONE_NODE, committed: false, boot_id: boot_id() };
+fn record_term(log: &Log, shard: ShardId, term: Term) -> Result<(), String> {
+    let vote = Vote { term, node: STANDALONE_NODE, committed: false, boot_id: boot_id() };
     let (tell, told) = mpsc::channel();
     let done = Box::new(move |saved| {
         // The receiver is awaited below.

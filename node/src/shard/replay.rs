@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::sync::mpsc;
 
 use cairn_engine::{
-    Applying, Engine, Fatal, Position, Unapplied, Void, VoidCause, apply_entry, first_key,
-    unless_panic,
+    AbortCause, AbortedOp, ApplyError, Engine, EntryApplier, Fatal, OpPosition, apply_entry,
+    catch_panic, first_key,
 };
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
@@ -17,7 +17,7 @@ use cairn_store::{Db, Store, StoreError};
 
 use super::pool_file::PoolLocation;
 use super::stuck_note::StuckNote;
-use crate::ops::config::MEMORY_MIN;
+use crate::ops::config::MIN_MEMORY_BYTES;
 use crate::ops::host;
 
 /// Bytes of entries that are held at once.
@@ -43,27 +43,27 @@ pub struct Replayed {
 
 /// Why a replay stopped early.
 #[derive(Debug)]
-pub(crate) enum Stopped {
+pub(crate) enum ReplayError {
     /// The log cannot be read.
     Log(LogError),
     /// The operation at this position, in an entry of this term, cannot be applied.
-    At(Position, Term, Unapplied),
+    At(OpPosition, Term, ApplyError),
 }
 
-impl std::fmt::Display for Stopped {
+impl std::fmt::Display for ReplayError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Stopped::Log(error) => error.fmt(f),
-            Stopped::At(at, _, why) => write!(f, "log entry {}: {why}", at.entry),
+            ReplayError::Log(error) => error.fmt(f),
+            ReplayError::At(at, _, why) => write!(f, "log entry {}: {why}", at.entry),
         }
     }
 }
 
 /// A summary of the log after an entry that cannot be applied.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ahead {
+pub(crate) struct Lookahead {
     /// Aborted operations, each with the index of its abort record.
-    pub(crate) voids: Vec<(Void, LogIndex)>,
+    pub(crate) voids: Vec<(AbortedOp, LogIndex)>,
     /// The terms of the entries.
     pub(crate) terms: BTreeSet<Term>,
     /// One of them changes the group's members.
@@ -80,10 +80,11 @@ impl Entries<'_> {
     fn visit(
         self,
         Range { mut start, end }: Range<LogIndex>,
-        mut visit: impl FnMut(&[OwnedEntry]) -> Result<(), Stopped>,
-    ) -> Result<(), Stopped> {
+        mut visit: impl FnMut(&[OwnedEntry]) -> Result<(), ReplayError>,
+    ) -> Result<(), ReplayError> {
         while start < end {
-            let some = self.log.read(self.shard, start..end, REPLAY_BYTES).map_err(Stopped::Log)?;
+            let some =
+                self.log.read(self.shard, start..end, REPLAY_BYTES).map_err(ReplayError::Log)?;
             start = some.last().map_or(end, |last| last.index.next());
             visit(&some)?;
         }
@@ -94,14 +95,14 @@ impl Entries<'_> {
     pub(crate) fn look_ahead(
         self,
         range: Range<LogIndex>,
-        ahead: &mut Ahead,
-    ) -> Result<(), Stopped> {
+        ahead: &mut Lookahead,
+    ) -> Result<(), ReplayError> {
         self.visit(range, |entries| {
             for entry in entries {
                 ahead.terms.insert(entry.term);
                 ahead.has_members |= entry.kind == EntryKind::Membership;
                 let void =
-                    Void::of_entry(&entry.payload).filter(|_| entry.kind == EntryKind::Normal);
+                    AbortedOp::of_entry(&entry.payload).filter(|_| entry.kind == EntryKind::Normal);
                 ahead.voids.extend(void.map(|void| (void, entry.index)));
             }
             Ok(())
@@ -112,18 +113,18 @@ impl Entries<'_> {
     pub(crate) fn replay(
         self,
         engine: &mut Engine,
-        until: Option<Position>,
+        until: Option<OpPosition>,
         replayed: &mut Replayed,
-    ) -> Result<(), Stopped> {
+    ) -> Result<(), ReplayError> {
         let end = until.map_or_else(|| self.end(), |until| until.entry.next());
         self.visit(engine.store().applied().1.next()..end, |entries| {
-            warm(engine, entries);
+            prefault(engine, entries);
             entries.iter().try_for_each(|entry| apply(engine, entry, until, replayed))
         })
     }
 
     /// Appends an abort record to a standalone node's log, and returns its index.
-    fn append_void(self, void: &Void) -> Result<LogIndex, String> {
+    fn append_abort(self, void: &AbortedOp) -> Result<LogIndex, String> {
         let last = self.log.last(self.shard).ok_or("the log is empty")?;
         let (shard, term, index) = (self.shard, last.term, last.index.next());
         let (kind, payload) = (EntryKind::Normal, void.entry(0));
@@ -138,27 +139,27 @@ impl Entries<'_> {
 fn apply(
     engine: &mut Engine,
     entry: &OwnedEntry,
-    until: Option<Position>,
+    until: Option<OpPosition>,
     replayed: &mut Replayed,
-) -> Result<(), Stopped> {
+) -> Result<(), ReplayError> {
     let OwnedEntry { term, index, .. } = *entry;
     if entry.kind != EntryKind::Normal {
         engine.finish_entry(term, index, 0);
         replayed.entries += 1;
         return Ok(());
     }
-    let at_first = |why| Stopped::At(Position { entry: index, op: 0 }, term, why);
-    let whole = engine.unfold(&entry.payload);
+    let at_first = |why| ReplayError::At(OpPosition { entry: index, op: 0 }, term, why);
+    let whole = engine.expand_staged(&entry.payload);
     let whole = whole.map_err(|source| at_first(Fatal { command: "_long", source }.into()))?;
     let operations = Operations::decode(whole.as_deref().unwrap_or(&entry.payload));
-    let operations = operations.map_err(|damage| at_first(Unapplied::Damaged(damage)))?;
-    let mut applying = Applying::new(term, index, operations.header()).map_err(at_first)?;
+    let operations = operations.map_err(|damage| at_first(ApplyError::Damaged(damage)))?;
+    let mut applying = EntryApplier::new(term, index, operations.header()).map_err(at_first)?;
     let applied = apply_entry(&mut &mut *engine, &operations, &mut applying, until);
-    applied.map_err(|why| Stopped::At(applying.position(), term, why))?;
+    applied.map_err(|why| ReplayError::At(applying.position(), term, why))?;
     if until.is_none_or(|until| until.entry != index) {
         applying
             .finish(engine)
-            .map_err(|why| Stopped::At(applying.position(), term, why.into()))?;
+            .map_err(|why| ReplayError::At(applying.position(), term, why.into()))?;
         replayed.entries += 1;
         replayed.ops += u64::from(applying.position().op);
     }
@@ -167,7 +168,7 @@ fn apply(
 
 /// Prefaults the entries' keys on all cores. First-touch page faults, at microseconds each,
 /// dominate replay time.
-fn warm(engine: &Engine, entries: &[OwnedEntry]) {
+fn prefault(engine: &Engine, entries: &[OwnedEntry]) {
     let mut keys: Vec<(Db, &[u8])> = Vec::new();
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Normal) {
         // Applying the entry reports the error.
@@ -184,7 +185,7 @@ fn warm(engine: &Engine, entries: &[OwnedEntry]) {
         for keys in keys.chunks(share) {
             scope.spawn(move || {
                 for (db, key) in keys {
-                    let _ = unless_panic(|| engine.store().get(*db, &engine.hash(key)).is_ok());
+                    let _ = catch_panic(|| engine.store().get(*db, &engine.hash(key)).is_ok());
                 }
             });
         }
@@ -200,14 +201,14 @@ fn parts<'a>(op: OpRef<'a>) -> impl Iterator<Item = OpRef<'a>> {
 
 /// Returns the cause for aborting an operation that failed with `fatal`, or `None` if the fault is
 /// local to this replica or its storage. With `is_replay`, an earlier run may have applied it.
-pub(crate) fn cause_of(fatal: &Fatal, store: &Store, is_replay: bool) -> Option<VoidCause> {
-    let is_medium_full = fatal.source.is_no_room() || store.medium_refusal().is_some();
+pub(crate) fn abort_cause(fatal: &Fatal, store: &Store, is_replay: bool) -> Option<AbortCause> {
+    let is_medium_full = fatal.source.is_out_of_space() || store.storage_full_error().is_some();
     let has_outgrown = store.usage().extents_bytes > store.usage().capacity_bytes;
-    let lacks_room = fatal.source.is_no_room() || matches!(fatal.source, StoreError::Full);
+    let lacks_room = fatal.source.is_out_of_space() || matches!(fatal.source, StoreError::Full);
     match fatal.source {
-        StoreError::Panicked(_) => Some(VoidCause::Panic),
+        StoreError::Panicked(_) => Some(AbortCause::Panic),
         _ if lacks_room && (!is_medium_full || has_outgrown && !is_replay) => {
-            Some(VoidCause::NoRoom)
+            Some(AbortCause::NoRoom)
         }
         _ => None,
     }
@@ -218,13 +219,14 @@ pub(crate) fn cause_of(fatal: &Fatal, store: &Store, is_replay: bool) -> Option<
 pub(crate) fn widen(store: &mut Store) -> bool {
     let usage = store.usage();
     // For committed entries, a pool may grow to twice its capacity.
-    let wanted = store.capacity_under(store.limit_bytes().max(MEMORY_MIN)) + usage.used_bytes / 2;
+    let wanted =
+        store.capacity_under(store.limit_bytes().max(MIN_MEMORY_BYTES)) + usage.used_bytes / 2;
     store.set_capacity_bytes(wanted.max(usage.capacity_bytes));
     2 * wanted <= store.capacity_bytes_max()
 }
 
 /// Why a standalone node cannot replay its whole log.
-pub(crate) enum Behind {
+pub(crate) enum IncompleteReplay {
     /// The node must not start.
     Refused(String),
     /// The node serves reads only.
@@ -236,12 +238,12 @@ pub(crate) fn catch_up(
     engine: &mut Engine,
     entries: Entries<'_>,
     location: &dyn PoolLocation,
-) -> (Replayed, Option<Behind>) {
+) -> (Replayed, Option<IncompleteReplay>) {
     let mut widened = None;
     loop {
         let mut replayed = Replayed::default();
         let Err(stopped) = entries.replay(engine, None, &mut replayed) else {
-            location.note_stuck(None);
+            location.set_stuck(None);
             return (replayed, None);
         };
         if let Err(behind) = get_past(engine, entries, location, &stopped, &mut widened) {
@@ -256,21 +258,22 @@ fn get_past(
     engine: &mut Engine,
     entries: Entries<'_>,
     location: &dyn PoolLocation,
-    stopped: &Stopped,
-    widened: &mut Option<(Position, bool)>,
-) -> Result<(), Behind> {
-    let refused = |why: &dyn std::fmt::Display| Behind::Refused(why.to_string());
-    let Stopped::At(at, term, why @ (Unapplied::Failed(_) | Unapplied::Executed(_))) = stopped
+    stopped: &ReplayError,
+    widened: &mut Option<(OpPosition, bool)>,
+) -> Result<(), IncompleteReplay> {
+    let refused = |why: &dyn std::fmt::Display| IncompleteReplay::Refused(why.to_string());
+    let ReplayError::At(at, term, why @ (ApplyError::Failed(_) | ApplyError::Executed(_))) =
+        stopped
     else {
         return Err(refused(stopped));
     };
-    let mut ahead = Ahead::default();
+    let mut ahead = Lookahead::default();
     entries.look_ahead(at.entry..entries.end(), &mut ahead).map_err(|why| refused(&why))?;
-    ahead.voids.retain(|(void, _)| !engine.is_void(void.at));
-    if let (Unapplied::Failed(fatal), true) = (why, ahead.voids.is_empty()) {
+    ahead.voids.retain(|(void, _)| !engine.is_aborted(void.at));
+    if let (ApplyError::Failed(fatal), true) = (why, ahead.voids.is_empty()) {
         // A run begins a term only after it has applied all that the log held.
         let was_applied = ahead.terms.iter().any(|later| later > term);
-        let mut cause = cause_of(fatal, engine.store(), true).filter(|_| !was_applied);
+        let mut cause = abort_cause(fatal, engine.store(), true).filter(|_| !was_applied);
         if matches!(fatal.source, StoreError::Full) && widened.is_none_or(|(last, _)| last != *at) {
             let has_room = engine.rewind(|engine| {
                 let replayed = entries.replay(engine, Some(*at), &mut Replayed::default());
@@ -279,23 +282,25 @@ fn get_past(
             *widened = Some((*at, has_room.map_err(|why| refused(&why))?));
             return engine.rewind(|_| ()).map_err(|why| refused(&why));
         }
-        cause = cause.filter(|cause| *cause != VoidCause::NoRoom || *widened == Some((*at, true)));
+        cause = cause.filter(|cause| *cause != AbortCause::NoRoom || *widened == Some((*at, true)));
         let is_given_up = location.stuck().is_some_and(|note| note.at == *at && note.is_given_up);
-        let cause = cause.or(is_given_up.then_some(VoidCause::Operator));
-        let Some(cause) = cause.filter(|_| !engine.is_void(*at)) else {
-            location.note_stuck(Some(&StuckNote::new(*at, fatal)));
-            return Err(match fatal.source.is_no_room() {
+        let cause = cause.or(is_given_up.then_some(AbortCause::Operator));
+        let Some(cause) = cause.filter(|_| !engine.is_aborted(*at)) else {
+            location.set_stuck(Some(&StuckNote::new(*at, fatal)));
+            return Err(match fatal.source.is_out_of_space() {
                 // A restart succeeds once space is freed.
                 true => {
                     refused(&format_args!("{stopped}; free space there and start the node again"))
                 }
-                false => Behind::Halted(format!("{stopped}; this shard no longer accepts writes")),
+                false => IncompleteReplay::Halted(format!(
+                    "{stopped}; this shard no longer accepts writes"
+                )),
             });
         };
-        let void = Void { at: *at, cause, takes_transactions: true };
+        let void = AbortedOp { at: *at, cause, takes_transactions: true };
         tracing::error!("{at} is void, and is skipped from now on: {fatal}");
-        ahead.voids.push((void, entries.append_void(&void).map_err(Behind::Refused)?));
+        ahead.voids.push((void, entries.append_abort(&void).map_err(IncompleteReplay::Refused)?));
     }
-    ahead.voids.into_iter().for_each(|(void, logged_at)| engine.learn_void(void, logged_at));
+    ahead.voids.into_iter().for_each(|(void, logged_at)| engine.register_abort(void, logged_at));
     engine.rewind(|_| ()).map_err(|why| refused(&why))
 }

@@ -15,19 +15,20 @@
 //! for a push or swap). Readers take only the engine lock.
 
 mod applying;
-mod change;
 mod engine_lock;
 mod epoch_pace;
 mod feed;
-mod filling;
 mod full_disk;
 mod in_flight;
+mod initial_sync;
 mod leadership;
 mod log_retention;
 mod long_work;
+mod maintenance;
 mod members;
+mod membership_change;
 mod peer_requests;
-mod pool_room;
+mod pool_space;
 mod progress;
 pub(crate) mod proposing;
 mod read_index;
@@ -35,7 +36,6 @@ mod scripting;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
-mod upkeep;
 mod versions;
 
 use std::collections::VecDeque;
@@ -49,7 +49,7 @@ use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::log::Log;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
-use cairn_store::{Committer, PoolOptions, Store};
+use cairn_store::{Checkpointer, PoolOptions, Store};
 use parking_lot::{Mutex, RwLockReadGuard};
 
 use self::applying::Failures;
@@ -58,47 +58,47 @@ use self::engine_lock::EngineLock;
 use self::epoch_pace::EpochPace;
 pub(crate) use self::epoch_pace::EpochSize;
 use self::feed::Feed;
-pub(crate) use self::feed::Reading;
+pub(crate) use self::feed::ReaderStatus;
 pub use self::feed::decode as decode_happening;
-use self::filling::Filling;
 pub use self::full_disk::Unready;
 use self::in_flight::InFlight;
+use self::initial_sync::InitialSync;
 use self::leadership::Leadership;
 pub use self::leadership::Role;
 use self::log_retention::LogRetention;
 pub use self::long_work::LongWork;
 use self::members::Membership;
 pub use self::members::{GroupMember, GroupStatus};
-use self::pool_room::PoolRoom;
+use self::pool_space::PoolSpace;
 use self::progress::Progress;
 use self::proposing::Proposer;
-pub(crate) use self::read_index::Asking;
 use self::read_index::FollowerReads;
+pub(crate) use self::read_index::ReadIndexGuard;
 use self::scripting::Scripting;
 pub use self::start::{ReplicaConfig, ReplicaParts};
 use super::backup::Backups;
 use super::batch::once::Senders;
-use super::batch::{Batch, Outcome, Submission};
+use super::batch::{Batch, Submission, SubmissionOutcome};
 use super::message_throttle::MessageThrottle;
 use super::paging::Paging;
 use super::pool_file::PoolLocation;
-use super::snapshot_receive::Arriving;
-use super::tenant_turns::Turns;
+use super::snapshot_receive::IncomingSnapshot;
+use super::tenant_scheduler::TenantScheduler;
 use super::waiters::{WaitEnd, Waiters};
-use crate::ops::config::MEMORY_MIN;
-use crate::ops::metrics::Shard as Stats;
-use crate::raft::alone::Alone;
+use crate::ops::config::MIN_MEMORY_BYTES;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::consensus::Consensus;
 use crate::raft::lease::LeaderView;
 use crate::raft::pacing::Pacing;
 use crate::raft::quorum_check::QuorumCheck;
 use crate::raft::runtime::Executor;
+use crate::raft::standalone::StandaloneLeader;
 use crate::raft::state_machine::GroupError;
 use crate::raft::timeouts::Timeouts;
 use crate::transport::SharedTransport;
 
 /// Poll interval while a slow entry is being applied.
-const STAND_BY: Duration = Duration::from_millis(2);
+const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// One replica of one shard.
 pub struct Replica {
@@ -111,7 +111,7 @@ pub struct Replica {
     /// Operations that could not be applied.
     pub(crate) failures: Failures,
     location: Arc<dyn PoolLocation>,
-    filling: Filling,
+    filling: InitialSync,
     log: Arc<Log>,
     queue: Mutex<VecDeque<Arc<Submission>>>,
     driver: Mutex<Proposer>,
@@ -124,7 +124,7 @@ pub struct Replica {
     /// Set on a cluster member.
     consensus: OnceLock<Consensus>,
     /// Replaces `consensus` on a standalone node.
-    alone: OnceLock<Arc<Alone>>,
+    alone: OnceLock<Arc<StandaloneLeader>>,
     view: LeaderView,
     /// Whether a majority answers this leader.
     quorum: Arc<QuorumCheck>,
@@ -135,7 +135,7 @@ pub struct Replica {
     membership: Membership,
     leadership: Leadership,
     /// The snapshot being received.
-    pub(crate) arriving: Mutex<Option<Arriving>>,
+    pub(crate) arriving: Mutex<Option<IncomingSnapshot>>,
     /// Throttles log messages about rejected snapshots.
     pub(crate) refused_pool: MessageThrottle,
     /// The backup that is being taken of the pool.
@@ -146,7 +146,7 @@ pub struct Replica {
     reason: OnceLock<GroupError>,
     on_stop: Box<dyn Fn(&GroupError) + Send + Sync>,
     /// The checkpointer of a newly installed pool, until the checkpoint thread takes it.
-    replaced: Mutex<Option<Committer>>,
+    replaced: Mutex<Option<Checkpointer>>,
     /// Key events for other nodes.
     feed: Feed,
     /// This node has left the shard, so requests are redirected.
@@ -156,7 +156,7 @@ pub struct Replica {
     /// Throttles log messages about a full disk.
     said_full: MessageThrottle,
     pace: EpochPace,
-    pool_room: PoolRoom,
+    pool_room: PoolSpace,
     retention: LogRetention,
     eviction: Mutex<Eviction>,
     /// Blocked clients.
@@ -164,7 +164,7 @@ pub struct Replica {
     /// Assigns dedup ids to the batches that this node forwards.
     senders: Senders,
     /// Schedules tenants' batches.
-    pub(crate) turns: Turns,
+    pub(crate) turns: TenantScheduler,
     /// Runs scripts.
     pub scripting: Scripting,
     /// Counters of the applying thread.
@@ -208,29 +208,29 @@ impl Replica {
     }
 
     /// Assigns dedup ids that make a batch safe to retry, if it writes and all nodes support that.
-    pub(crate) fn name(&self, batch: &mut Batch, is_binding: bool) {
-        if batch.lacks_names() && !self.is_alone() && self.all_have_fourth_engine() {
+    pub(crate) fn assign_dedup_ids(&self, batch: &mut Batch, is_binding: bool) {
+        if batch.lacks_dedup_ids() && !self.is_standalone() && self.all_support_engine_v4() {
             let sender = self.senders.take(self.wall_ms(), || self.executor.seeds().next_seed());
-            batch.name(sender, is_binding);
+            batch.assign_dedup_ids(sender, is_binding);
         }
     }
 
     /// Whether this is a standalone node's replica.
-    pub fn is_alone(&self) -> bool {
-        self.view.is_alone()
+    pub fn is_standalone(&self) -> bool {
+        self.view.is_standalone()
     }
 
     /// Fires timers and runs pending background work. Called by the driver thread or a simulation.
-    pub fn attend(self: &Arc<Self>) {
-        self.executor.fire();
-        self.upgrade_unasked();
+    pub fn run_due_work(self: &Arc<Self>) {
+        self.executor.fire_timers();
+        self.upgrade_when_idle();
         self.drive_briefly();
-        self.look_after_consensus();
+        self.check_consensus();
     }
 
     /// Wakes the driver thread.
-    pub(crate) fn hurry(&self) {
-        self.executor.hurry();
+    pub(crate) fn wake_driver_thread(&self) {
+        self.executor.wake_timer_thread();
     }
 
     /// The engine for reading. Held for a bounded run of reads and never across an await.
@@ -246,7 +246,7 @@ impl Replica {
     }
 
     /// Non-blocking [`Self::read_data`], for callers that may already hold an engine lock.
-    pub fn try_read_beside(&self) -> Option<DataGuard<'_>> {
+    pub fn try_read_data(&self) -> Option<DataGuard<'_>> {
         self.engine.try_read_recursive()
     }
 
@@ -263,7 +263,7 @@ impl Replica {
     /// Syncs the log. Returns whether that succeeded.
     pub async fn sync_log(&self) -> bool {
         let log = Arc::clone(&self.log);
-        let synced = self.executor.aside(move || log.flush().is_ok());
+        let synced = self.executor.offload(move || log.flush().is_ok());
         synced.await.unwrap_or(false)
     }
 
@@ -278,7 +278,7 @@ impl Replica {
     }
 
     /// Returns " of shard N" for log messages; empty for the first shard.
-    fn among_shards(&self) -> String {
+    fn shard_suffix(&self) -> String {
         match self.shard {
             ShardId::FIRST => String::new(),
             shard => format!(" of shard {shard}"),
@@ -287,7 +287,7 @@ impl Replica {
 
     /// Whether an entry of the current term, and so every earlier commit, has been applied.
     pub fn is_in_term(&self) -> bool {
-        self.is_alone() || self.term() == self.view.term()
+        self.is_standalone() || self.term() == self.view.term()
     }
 
     /// The last entry applied.
@@ -297,14 +297,14 @@ impl Replica {
 
     /// Whether this node leads but has yet to apply entries of earlier terms, which may have been
     /// acknowledged.
-    fn has_inherited(&self) -> bool {
-        !self.is_alone() && self.leads() && self.view.term() != self.term()
+    fn has_inherited_entries(&self) -> bool {
+        !self.is_standalone() && self.leads() && self.view.term() != self.term()
     }
 
     /// On a leader: returns an index that covers all acknowledged writes.
     pub(crate) fn acknowledged(&self) -> LogIndex {
         let applied = self.applied();
-        match self.has_inherited() {
+        match self.has_inherited_entries() {
             true => self.status().last.unwrap_or_default().max(applied),
             false => applied,
         }
@@ -321,32 +321,32 @@ impl Replica {
         self.engine.try_read().is_none_or(|engine| engine.store().has_artifacts())
     }
 
-    /// Waits asynchronously while the [engine is busy](Self::is_engine_taken), for threads that
+    /// Waits asynchronously while the [engine is busy](Self::is_engine_busy), for threads that
     /// should not block on it. They can still block on work that starts afterwards.
-    pub async fn stand_by(&self) {
-        while self.is_engine_taken() {
-            self.executor.rest(STAND_BY).await;
+    pub async fn wait_for_engine(&self) {
+        while self.is_engine_busy() {
+            self.executor.sleep(APPLY_POLL_INTERVAL).await;
         }
     }
 
     /// Waits asynchronously until [`Replica::read_data`] would not block.
-    pub async fn stand_by_for_data(&self) {
-        while self.is_aside() && self.engine.stand_in().is_none() {
-            self.executor.rest(STAND_BY).await;
+    pub async fn wait_for_data(&self) {
+        while self.is_apply_offloaded() && self.engine.read_snapshot().is_none() {
+            self.executor.sleep(APPLY_POLL_INTERVAL).await;
         }
     }
 
     /// Waits while an offloaded entry is partly applied, which makes the readable data outdated.
     pub async fn await_entry(&self) {
-        while self.is_aside() && self.progress.is_halfway.load(Ordering::Relaxed) {
-            self.executor.rest(STAND_BY).await;
+        while self.is_apply_offloaded() && self.progress.is_halfway.load(Ordering::Relaxed) {
+            self.executor.sleep(APPLY_POLL_INTERVAL).await;
         }
     }
 
     /// Locks the engine for a caller that must be notified of every later change.
     pub fn read_to_watch(&self) -> DataGuard<'_> {
         // A read snapshot is safe during speculative execution, which changes nothing.
-        let stand_in = self.engine.stand_in().filter(|_| !self.is_aside());
+        let stand_in = self.engine.read_snapshot().filter(|_| !self.is_apply_offloaded());
         stand_in.unwrap_or_else(|| RwLockReadGuard::map(self.read(), |engine| engine))
     }
 
@@ -384,13 +384,16 @@ impl Replica {
     }
 
     /// Releases the pool of a stopped replica, which idle connections may still reference.
-    pub(crate) fn let_go(&self) {
-        let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(MEMORY_MIN))));
-        let options =
-            PoolOptions { capacity_bytes: MEMORY_MIN, new_hash_key: [0; 2], new_uuid: [0; 16] };
+    pub(crate) fn release_pool(&self) {
+        let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(MIN_MEMORY_BYTES))));
+        let options = PoolOptions {
+            capacity_bytes: MIN_MEMORY_BYTES,
+            new_hash_key: [0; 2],
+            new_uuid: [0; 16],
+        };
         if let Ok((store, ..)) = Store::open(mem, &options) {
             let mut engine = Engine::new(store);
-            engine.begin_with_nothing();
+            engine.start_without_units();
             *self.engine.write() = engine;
         }
     }
@@ -422,11 +425,11 @@ impl Replica {
             return false;
         }
         self.stopped.store(true, Ordering::Release);
-        if !self.is_alone() {
-            self.view.note(false, None, 0, None);
+        if !self.is_standalone() {
+            self.view.update(false, None, 0, None);
         }
         self.pace.resume();
-        self.leave_in_flight();
+        self.abandon_in_flight();
         let queued = std::mem::take(&mut *self.queue.lock());
         queued.iter().for_each(|submission| self.refuse(submission));
         let why = self.reason.get().map_or("", |error| &error.reason);
@@ -439,17 +442,17 @@ impl Replica {
     }
 
     /// Ends a proposal that will not be applied here. Other replicas may still apply it.
-    fn leave(&self, submission: &Arc<Submission>) {
-        match self.is_alone() {
+    fn abandon_submission(&self, submission: &Arc<Submission>) {
+        match self.is_standalone() {
             true => self.refuse(submission),
-            false => submission.end(Outcome::Unknown),
+            false => submission.end(SubmissionOutcome::Unknown),
         }
     }
 
     fn refuse(&self, submission: &Arc<Submission>) {
         if self.has_left.load(Ordering::Acquire) {
             // Redirect to the remaining replicas.
-            return submission.end(Outcome::NotLeader);
+            return submission.end(SubmissionOutcome::NotLeader);
         }
         let reason = self.reason.get().map_or("the shard has stopped", |error| &error.reason);
         refuse(submission, &format!("MISCONF {reason}"));

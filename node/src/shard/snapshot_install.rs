@@ -17,28 +17,30 @@ impl Replica {
     pub fn install(&self, imported: Imported) -> Result<(), String> {
         let (term, index) = imported.head().applied();
         match self.has_pulled(index) {
-            true => self.location().discard_arriving(),
-            false => self.put_in_place(imported)?,
+            true => self.location().discard_incoming(),
+            false => self.install_pool(imported)?,
         }
-        self.begin_behind(LogId::new(term, index)).inspect_err(|error| self.stop_halfway(error))
+        self.restart_log_after(LogId::new(term, index))
+            .inspect_err(|error| self.stop_halfway(error))
     }
 
     /// Replaces the pool without changing the log.
-    pub(crate) fn put_in_place(&self, imported: Imported) -> Result<(), String> {
+    pub(crate) fn install_pool(&self, imported: Imported) -> Result<(), String> {
         let brought = imported.head().applied();
         let mut options = self.pool_options();
         options.capacity_bytes = options.capacity_bytes.max(imported.head().pool_bytes());
-        let put = self.check_installable(brought.1).and_then(|()| self.location().put(imported));
+        let put =
+            self.check_installable(brought.1).and_then(|()| self.location().install(imported));
         put.inspect_err(|error| {
             self.stop(format!(
                 "a peer's snapshot could not replace {}: {error}; the old pool is intact: fix the \
                  cause and restart the node",
-                self.location().place()
+                self.location().describe()
             ));
         })?;
         let opened = self.location().open(&options);
         let (mut store, committer, _) = opened.inspect_err(|error| self.stop_halfway(error))?;
-        store.keep_resumable(boot_id());
+        store.enable_resume(boot_id());
         self.replace(store, committer);
         Ok(())
     }
@@ -46,7 +48,7 @@ impl Replica {
     fn stop_halfway(&self, error: &str) {
         self.stop(format!(
             "a peer's snapshot replaced {} but could not be loaded: {error}; restart the node",
-            self.location().place()
+            self.location().describe()
         ));
     }
 
@@ -76,7 +78,7 @@ mod tests {
     use cairn_protocol::command::CommandId;
     use cairn_protocol::resp::Argv;
     use cairn_store::check::check_file;
-    use cairn_store::{Committer, Db, Import, PoolOptions};
+    use cairn_store::{Checkpointer, Db, Import, PoolOptions};
 
     use cairn_protocol::ids::ShardId;
 
@@ -89,7 +91,7 @@ mod tests {
     use crate::shard::recovery::{LOG_DIR, Options, pool_path, recover};
     use crate::shard::replica::ReplicaConfig;
     use crate::shard::start::{block_on, start};
-    use crate::shard::threads::committer::{CommitterThread, Pace};
+    use crate::shard::threads::checkpointer::{CheckpointPolicy, CheckpointerThread};
     use crate::shard::threads::scrubber::Scrubber;
 
     const MEMORY: u64 = 64 << 20;
@@ -104,10 +106,10 @@ mod tests {
         }
     }
 
-    fn open(dir: &Path) -> (Arc<Replica>, Committer) {
+    fn open(dir: &Path) -> (Arc<Replica>, Checkpointer) {
         let recovery = recover(options(dir)).expect("recovers");
         let metrics = Metrics::new(0);
-        let stats = [metrics.shard(), metrics.shard()];
+        let stats = [metrics.register_thread(), metrics.register_thread()];
         let (executor, on_stop) = (Executor::new(), Box::new(|_: &_| ()));
         let started = start(recovery, executor, ReplicaConfig::Alone, MEMORY, stats, on_stop);
         let started = started.expect("starts");
@@ -132,20 +134,20 @@ mod tests {
         Some(String::from_utf8(found.value().to_vec().expect("no damage")).expect("text"))
     }
 
-    fn commit(replica: &Replica, committer: &mut Committer) {
-        let published = committer.commit(replica.seal().expect("new")).expect("commits");
+    fn checkpoint(replica: &Replica, committer: &mut Checkpointer) {
+        let published = committer.checkpoint(replica.seal().expect("new")).expect("commits");
         assert!(replica.release(published));
         replica.resume();
     }
 
     /// Returns a received snapshot that contains `key` and has as many entries as `replica`.
-    fn arrived(replica: &Arc<Replica>, pool: &Path, key: &str) -> Imported {
+    fn received_snapshot(replica: &Arc<Replica>, pool: &Path, key: &str) -> Imported {
         let there = tempfile::tempdir().expect("a directory");
         let (peer, mut committer) = open(there.path());
         while peer.read().store().applied().1 < replica.read().store().applied().1 {
             set(&peer, key, "theirs");
         }
-        commit(&peer, &mut committer);
+        checkpoint(&peer, &mut committer);
         let engine = peer.read();
         let export = engine.store().export();
         let options =
@@ -161,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_pool_takes_the_place_of_the_groups() {
+    fn a_snapshot_replaces_the_pool() {
         let dir = tempfile::tempdir().expect("a directory");
         let pool = pool_path(dir.path(), ShardId::FIRST);
         let (replica, committer) = open(dir.path());
-        let pace = Pace::new(true, Some(1), None);
+        let pace = CheckpointPolicy::new(true, Some(1), None);
         let committer_thread =
-            CommitterThread::start(Arc::clone(&replica), committer, pace).expect("a thread");
+            CheckpointerThread::start(Arc::clone(&replica), committer, pace).expect("a thread");
         let scrubber = Scrubber::start(Arc::clone(&replica), 1 << 30).expect("a thread");
         (0..50).for_each(|n| set(&replica, &format!("mine {n}"), "mine"));
         let metrics = Metrics::new(0);
@@ -180,14 +182,14 @@ mod tests {
         };
         let watch = Arc::<Watch>::default();
         replica.read().watch(&watch, Db(0), b"mine 1", 0).expect("no damage");
-        let long_read = replica.pin(&metrics.shard());
-        assert!(!watch.is_broken(0));
+        let long_read = replica.pin(&metrics.register_thread());
+        assert!(!watch.is_dirty(0));
 
-        let imported = arrived(&replica, &pool, "their");
+        let imported = received_snapshot(&replica, &pool, "their");
         replica.install(imported).expect("it takes the place");
         assert_eq!(get(&replica, "their").as_deref(), Some("theirs"));
         assert_eq!(get(&replica, "mine 1"), None);
-        assert!(watch.is_broken(0), "whatever was watched is another's now");
+        assert!(watch.is_dirty(0), "whatever was watched is another's now");
         assert!(pinned.chunk(replica.read().store(), 0).is_err(), "the old pool is sent no more");
         drop((pinned, long_read));
 
@@ -211,22 +213,22 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_that_is_under_way_on_the_old_pool_is_dropped() {
+    fn a_running_checkpoint_of_the_old_pool_is_dropped() {
         let dir = tempfile::tempdir().expect("a directory");
         let pool = pool_path(dir.path(), ShardId::FIRST);
         let (replica, mut committer) = open(dir.path());
         set(&replica, "mine", "mine");
-        let imported = arrived(&replica, &pool, "their");
+        let imported = received_snapshot(&replica, &pool, "their");
         let sealed = replica.seal().expect("something has changed");
         replica.install(imported).expect("it takes the place");
-        let published = committer.commit(sealed).expect("the old pool is there still");
+        let published = committer.checkpoint(sealed).expect("the old pool is there still");
         assert!(!replica.release(published), "it is not the new one's");
         replica.resume();
         set(&replica, "ours", "ours");
         let sealed = replica.seal().expect("something has changed");
-        assert!(!committer.is_of(&sealed));
-        let mut committer = replica.take_committer().expect("the new pool has one of its own");
-        assert!(replica.release(committer.commit(sealed).expect("commits")));
+        assert!(!committer.is_same_pool(&sealed));
+        let mut committer = replica.take_checkpointer().expect("the new pool has one of its own");
+        assert!(replica.release(committer.checkpoint(sealed).expect("commits")));
         replica.resume();
         drop((replica, committer));
         let report = check_file(&pool, true, &mut |_, _| {}).expect("it opens");
@@ -234,16 +236,16 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_before_the_log_knows_is_no_log_that_was_cut_short() {
+    fn a_crash_before_the_log_purge_is_not_taken_for_truncation() {
         let dir = tempfile::tempdir().expect("a directory");
         let pool = pool_path(dir.path(), ShardId::FIRST);
         let (replica, _committer) = open(dir.path());
         (0..5).for_each(|_| set(&replica, "mine", "mine"));
-        let imported = arrived(&replica, &pool, "their");
+        let imported = received_snapshot(&replica, &pool, "their");
         drop(replica);
         // A log that ends before the snapshot.
         std::fs::remove_dir_all(dir.path().join(LOG_DIR)).expect("the log goes");
-        PoolFile::new(&pool).put(imported).expect("renamed");
+        PoolFile::new(&pool).install(imported).expect("renamed");
 
         let (replica, _committer) = open(dir.path());
         assert_eq!(get(&replica, "their").as_deref(), Some("theirs"));
@@ -253,7 +255,10 @@ mod tests {
         assert_eq!(get(&replica, "ours").as_deref(), Some("ours"));
         drop(replica);
 
-        assert!(!PoolFile::new(&pool).has_note(), "the log has what follows: no more need of it");
+        assert!(
+            !PoolFile::new(&pool).has_install_marker(),
+            "the log has what follows: no more need of it"
+        );
         std::fs::remove_dir_all(dir.path().join(LOG_DIR)).expect("the log goes");
         let refused = recover(options(dir.path())).err().expect("now it was cut short");
         assert!(refused.contains("restore both"), "{refused}");
@@ -265,7 +270,7 @@ mod tests {
         let pool = pool_path(dir.path(), ShardId::FIRST);
         let (replica, _committer) = open(dir.path());
         set(&replica, "mine", "mine");
-        let imported = arrived(&replica, &pool, "their");
+        let imported = received_snapshot(&replica, &pool, "their");
         set(&replica, "mine", "mine");
         let refused = replica.install(imported).expect_err("it is older");
         assert!(refused.contains("older"), "{refused}");
@@ -280,7 +285,7 @@ mod tests {
         let pool = pool_path(dir.path(), ShardId::FIRST);
         let (replica, _committer) = open(dir.path());
         set(&replica, "mine", "mine");
-        let imported = arrived(&replica, &pool, "their");
+        let imported = received_snapshot(&replica, &pool, "their");
         // Block the path of the install marker, which is written first.
         std::fs::create_dir(pool_path(dir.path(), ShardId::FIRST).with_extension("pool.brought"))
             .expect("is made");

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use cairn_engine::encode_memory;
 use cairn_protocol::command::CommandId;
-use cairn_store::Committer;
+use cairn_store::Checkpointer;
 
 use super::batch::Submission;
-use super::recovery::{Found, LONE_NODE, Recovery, boot_id};
+use super::recovery::{Recovery, RecoverySummary, STANDALONE_NODE, boot_id};
 use super::replica::{Replica, ReplicaConfig, ReplicaParts};
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::GroupError;
 
 /// A replica, its pool's checkpointer and the recovery summary.
-pub type Started = (Arc<Replica>, Committer, Found);
+pub type Started = (Arc<Replica>, Checkpointer, RecoverySummary);
 
 /// Starts a replica with the memory limit `capacity_bytes`, running openraft on `executor`. See
 /// [`Replica::start`] for `config`, `stats` and `on_stop`.
@@ -37,9 +37,9 @@ pub fn start(
 ) -> Result<Started, String> {
     let Recovery { shard, engine, location, mut committer, log, found, has_all, .. } = recovery;
     let node = match &config {
-        ReplicaConfig::Alone => LONE_NODE,
+        ReplicaConfig::Alone => STANDALONE_NODE,
         ReplicaConfig::Member { .. } if found.halted.is_some() => {
-            return Err(found.halted.as_deref().map(leave_to_the_others).unwrap_or_default());
+            return Err(found.halted.as_deref().map(read_only_member_error).unwrap_or_default());
         }
         ReplicaConfig::Member { transport, .. } => transport.node(),
     };
@@ -49,11 +49,11 @@ pub fn start(
         return Ok((Replica::halted(parts, stats, on_stop, reason), committer, found));
     }
     let replica = Replica::start(parts, config, stats, on_stop)?;
-    if !committer.is_begun() {
+    if !committer.is_writable() {
         // No peer knows of this node yet, so nothing has been applied.
         replica.hold_applies(true);
     }
-    if replica.is_alone() && replica.read().store().limit_bytes() != capacity_bytes {
+    if replica.is_standalone() && replica.read().store().limit_bytes() != capacity_bytes {
         propose_limit(&replica, capacity_bytes)?;
         // Checkpoint an entry into a new pool, so that recovery detects the loss of either pool or
         // log.
@@ -61,7 +61,7 @@ pub fn start(
             // The pool must never be ahead of the log.
             let durable = replica.log().wait_durable(shard, sealed.applied().1);
             durable.map_err(|error| error.to_string())?;
-            let published = committer.commit(sealed).map_err(|error| error.to_string())?;
+            let published = committer.checkpoint(sealed).map_err(|error| error.to_string())?;
             replica.release(published);
             replica.resume();
         }
@@ -71,7 +71,7 @@ pub fn start(
 
 /// Returns the error for a member with read-only data. It could neither follow nor vote, and would
 /// serve stale reads although its peers have all data.
-fn leave_to_the_others(reason: &str) -> String {
+fn read_only_member_error(reason: &str) -> String {
     format!(
         "{reason}. That applies to a standalone node: a cluster member would serve stale data, so \
          it does not start. Move its --dir aside and start it with an empty --dir: it joins again \
@@ -104,13 +104,13 @@ impl Wake for Unpark {
 }
 
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    const LONGEST: Duration = Duration::from_millis(100);
+    const MAX_PARK: Duration = Duration::from_millis(100);
     let mut future = pin!(future);
     let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
     loop {
         if let Poll::Ready(done) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return done;
         }
-        std::thread::park_timeout(LONGEST);
+        std::thread::park_timeout(MAX_PARK);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use cairn_engine::Position;
+use cairn_engine::OpPosition;
 use cairn_protocol::ids::LogIndex;
 
 const GIVEN_UP: &str = "given up";
@@ -12,7 +12,7 @@ const GIVEN_UP: &str = "given up";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StuckNote {
     /// The operation that it cannot apply.
-    pub at: Position,
+    pub at: OpPosition,
     /// The error, on one line.
     pub reason: String,
     /// An operator accepts that the operation is lost.
@@ -20,7 +20,7 @@ pub struct StuckNote {
 }
 
 impl StuckNote {
-    pub(crate) fn new(at: Position, reason: &dyn fmt::Display) -> StuckNote {
+    pub(crate) fn new(at: OpPosition, reason: &dyn fmt::Display) -> StuckNote {
         StuckNote { at, reason: reason.to_string().replace(['\n', '\r'], " "), is_given_up: false }
     }
 
@@ -28,7 +28,7 @@ impl StuckNote {
     pub(crate) fn parse(text: &str) -> Option<StuckNote> {
         let mut lines = text.lines();
         let (entry, op) = lines.next()?.split_once(' ')?;
-        let at = Position { entry: LogIndex(entry.parse().ok()?), op: op.parse().ok()? };
+        let at = OpPosition { entry: LogIndex(entry.parse().ok()?), op: op.parse().ok()? };
         let reason = lines.next()?.to_owned();
         Some(StuckNote { at, reason, is_given_up: lines.next() == Some(GIVEN_UP) })
     }
@@ -46,8 +46,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_reason_passes_for_the_word_of_an_operator() {
-        let note = StuckNote::new(Position { entry: LogIndex(7), op: 2 }, &"a key\ngiven up");
+    fn a_reason_cannot_forge_the_operators_consent() {
+        let note = StuckNote::new(OpPosition { entry: LogIndex(7), op: 2 }, &"a key\ngiven up");
         assert_eq!(StuckNote::parse(&note.to_string()), Some(note.clone()));
         let given_up = StuckNote { is_given_up: true, ..note };
         assert_eq!(StuckNote::parse(&given_up.to_string()), Some(given_up));

@@ -3,9 +3,9 @@
 //! A blocked client has an operation that is retried when one of its keys changes. The first
 //! attempt goes through the log. If it finds nothing, the client is queued from that log position
 //! on; a leader that finds nothing speculatively skips the entry. After a write that may add an
-//! element, the operations of the first queued clients go into the same entry ([`Waiters::feed`]),
+//! element, the operations of the first queued clients go into the same entry ([`Waiters::add_deliveries`]),
 //! so that write and delivery commit atomically. Changes that the command table cannot predict are
-//! detected after apply ([`Waiters::note_changed`]), and the next entry starts with their
+//! detected after apply ([`Waiters::check_changed_keys`]), and the next entry starts with their
 //! deliveries ([`Waiters::follow_up`]).
 //!
 //! Only the leader has wait queues, for the clients of all nodes. In a cluster the log records each
@@ -19,10 +19,10 @@
 //!
 //! Lock order: engine, a submission's batch, the wait queue, a waiter.
 
-pub mod gifts;
-pub mod hand_over;
+pub mod delivery_attempt;
 pub mod queues;
-mod rations;
+mod quotas;
+pub mod ready_keys;
 pub mod undelivered;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -33,10 +33,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_engine::{At, Engine, KeyId, Watches};
-use cairn_protocol::cluster::deliveries::{Found, LineId, Received};
+use cairn_engine::{Engine, KeyId, OpEnv, Watches};
+use cairn_protocol::cluster::deliveries::{DeliveryAck, DeliveryResult, WaitQueueId};
 use cairn_protocol::command::CommandId;
-use cairn_protocol::command::blocking::{awaited, least_len, reads_streams};
+use cairn_protocol::command::blocking::{blocking_key_positions, reads_streams, required_len};
 use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{KeyFlags, Spec, ValueType};
 use cairn_protocol::database;
@@ -49,19 +49,19 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use self::gifts::{Gift, Written, add_gifts};
-use self::hand_over::{Address, Addressee, HandOver, Keys, serves};
-use self::queues::{Number, Queues};
-use self::rations::{Rations, TENANT_AT_ONCE};
-use super::batch::{Batch, Outcome, Submission};
+use self::delivery_attempt::{AttemptScope, DeliveryAttempt, DeliveryHeader, Recipient, serves};
+use self::queues::{Queues, WaiterSeq};
+use self::quotas::{DeliveryQuotas, MAX_ATTEMPTS_PER_TENANT};
+use self::ready_keys::{ReadyKey, WrittenKeys, collect_ready_keys};
+use super::batch::{Batch, Submission, SubmissionOutcome};
 use crate::raft::runtime::Instant;
 use crate::shard::waiters::undelivered::Deliveries;
 
 /// Position of the node's incarnation in session and wait ids.
-pub const LIFE_SHIFT: u32 = 32;
+pub const INCARNATION_SHIFT: u32 = 32;
 
 /// Clients tried at once when the number of available elements is unknown.
-const AT_ONCE: usize = 64;
+const MAX_ATTEMPTS: usize = 64;
 
 /// All blocked clients of one shard.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ pub struct Waiters {
     told: AtomicU64,
     /// Tracks changed keys.
     watches: Arc<Watches>,
-    line: Mutex<Line>,
+    line: Mutex<WaitQueue>,
     deliveries: Mutex<Deliveries>,
     /// The entry being applied has deliveries that cannot be reported yet.
     has_found: AtomicBool,
@@ -87,33 +87,33 @@ pub struct Waiters {
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct WaitQueue {
     /// The term of the last entry that has been applied.
     term: Term,
     /// The last queue position assigned.
-    last: Number,
+    last: WaiterSeq,
     queues: Queues,
-    waiters: BTreeMap<Number, Arc<Waiter>>,
+    waiters: BTreeMap<WaiterSeq, Arc<Waiter>>,
     /// All clients by id, including those in their first attempt.
-    clients: BTreeMap<Addressee, Arc<Waiter>>,
+    clients: BTreeMap<Recipient, Arc<Waiter>>,
     /// Stream readers, by key.
-    readers: BTreeSet<(KeyId, Number)>,
+    readers: BTreeSet<(KeyId, WaiterSeq)>,
     /// Keys that can serve blocked clients.
     news: Vec<KeyId>,
     /// Other nodes with clients queued here.
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, RemoteNode>,
     /// The last id assigned to such a node's queue.
     lists: u64,
     /// Waits withdrawn before their request arrived, oldest first.
-    ended: VecDeque<Addressee>,
+    ended: VecDeque<Recipient>,
     /// Tasks to wake when the engine's lock is not held any more.
     woken: Vec<Waker>,
-    rations: Rations,
+    rations: DeliveryQuotas,
 }
 
 /// Another node with clients queued here.
 #[derive(Debug)]
-struct Node {
+struct RemoteNode {
     life: u64,
     list: u64,
     heard: Instant,
@@ -125,7 +125,7 @@ const ENDED_MAX: usize = 10_000;
 /// A blocked client.
 #[derive(Debug)]
 pub struct Waiter {
-    who: Addressee,
+    who: Recipient,
     tenant: Option<u64>,
     /// The encoded operation to attempt, with all its keys.
     op: Vec<u8>,
@@ -142,7 +142,7 @@ pub struct Waiter {
 #[derive(Debug, Default)]
 struct State {
     /// Its queue position.
-    number: Option<Number>,
+    number: Option<WaiterSeq>,
     /// The term in which it was queued.
     term: Term,
     /// An attempt is in flight.
@@ -157,7 +157,7 @@ struct State {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitEnd {
     /// It was served.
-    Found(Found),
+    Found(DeliveryResult),
     /// It cancelled before being served.
     Left,
     /// This node lost leadership without committing a delivery.
@@ -170,7 +170,7 @@ pub enum WaitEnd {
 
 impl Waiter {
     /// Returns the client's id.
-    pub fn who(&self) -> Addressee {
+    pub fn id(&self) -> Recipient {
         self.who
     }
 
@@ -180,8 +180,8 @@ impl Waiter {
     }
 
     /// Resolves each `$` to the current last id, after an attempt found nothing.
-    pub fn settle_ids(&self, engine: &Engine, now_ms: u64) {
-        if let Some(op) = engine.with_last_ids(&self.tried(), now_ms) {
+    pub fn resolve_ids(&self, engine: &Engine, now_ms: u64) {
+        if let Some(op) = engine.with_last_ids(&self.decoded_op(), now_ms) {
             // The first resolution wins.
             let _ = self.settled_op.set(op);
         }
@@ -193,7 +193,7 @@ impl Waiter {
     }
 
     /// Returns the operation with each `$` resolved, if it had any.
-    pub fn settled_op(&self) -> Option<&Vec<u8>> {
+    pub fn resolved_op(&self) -> Option<&Vec<u8>> {
         self.settled_op.get()
     }
 
@@ -242,7 +242,7 @@ impl Waiter {
     fn has_due_claim(&self, engine: &Engine, now_ms: u64) -> bool {
         let mut claim_ms = self.claim_ms.load(Ordering::Relaxed);
         if claim_ms == 0 {
-            let tried = self.tried();
+            let tried = self.decoded_op();
             let is_grouped = tried.command == CommandId::XReadGroup;
             let next = is_grouped.then(|| engine.next_claim_ms(&tried, now_ms)).flatten();
             claim_ms = next.unwrap_or(u64::MAX);
@@ -252,36 +252,36 @@ impl Waiter {
     }
 
     /// The same operation as [`Waiter::op`], decoded.
-    pub(crate) fn tried(&self) -> OpRef<'_> {
+    pub(crate) fn decoded_op(&self) -> OpRef<'_> {
         OpRef::decode(self.op()).expect("whoever made the waiter encoded it")
     }
 
     /// The keys that it waits for, each with the argument that names it.
-    fn places(&self, engine: &Engine) -> Vec<(KeyId, usize)> {
-        let op = self.tried();
+    fn awaited_keys(&self, engine: &Engine) -> Vec<(KeyId, usize)> {
+        let op = self.decoded_op();
         let place = |at: usize| ((Db(op.db), engine.hash(&op.argv()[at]).hash), at);
-        awaited(&op).map(place).collect()
+        blocking_key_positions(&op).map(place).collect()
     }
 }
 
-impl Line {
+impl WaitQueue {
     /// Appends a client to the queues of its keys.
-    fn place(&mut self, waiter: &Arc<Waiter>, state: &mut State, engine: &Engine) {
+    fn enqueue(&mut self, waiter: &Arc<Waiter>, state: &mut State, engine: &Engine) {
         self.last += 1;
         (state.number, state.term) = (Some(self.last), self.term);
         let places: Vec<KeyId> =
-            waiter.places(engine).into_iter().map(|(place, _)| place).collect();
-        if reads_streams(waiter.tried().command) {
+            waiter.awaited_keys(engine).into_iter().map(|(place, _)| place).collect();
+        if reads_streams(waiter.decoded_op().command) {
             self.readers.extend(places.iter().map(|place| (*place, self.last)));
         }
         self.queues.add(self.last, places);
-        for place in self.queues.places(self.last) {
+        for place in self.queues.keys_of(self.last) {
             engine.watches().await_key(*place);
         }
         self.waiters.insert(self.last, Arc::clone(waiter));
     }
 
-    fn take_out(&mut self, state: &mut State, watches: &Watches) {
+    fn dequeue(&mut self, state: &mut State, watches: &Watches) {
         let Some(number) = state.number.take() else { return };
         self.waiters.remove(&number);
         for place in self.queues.remove(number) {
@@ -292,52 +292,54 @@ impl Line {
 
     /// Selects the first client that a ready key can serve. `groups` holds the consumer groups
     /// already served, by key.
-    fn call(&mut self, gift: &Gift, groups: &mut Groups) -> Option<Arc<Waiter>> {
-        let Line { queues, waiters, .. } = self;
+    fn select_waiter(&mut self, gift: &ReadyKey, groups: &mut Groups) -> Option<Arc<Waiter>> {
+        let WaitQueue { queues, waiters, .. } = self;
         let may_be = |waiter: &Arc<Waiter>| {
-            let tried = waiter.tried();
+            let tried = waiter.decoded_op();
             let group = group_of(&tried).map(|group| (gift.place, group.to_vec()));
             gift.may_serve(&tried) && group.is_none_or(|group| !groups.contains(&group))
         };
-        let number = queues.call(gift.place, |number| waiters.get(&number).is_some_and(may_be))?;
+        let number =
+            queues.schedule(gift.place, |number| waiters.get(&number).is_some_and(may_be))?;
         let waiter = Arc::clone(waiters.get(&number)?);
-        groups.extend(group_of(&waiter.tried()).map(|group| (gift.place, group.to_vec())));
+        groups.extend(group_of(&waiter.decoded_op()).map(|group| (gift.place, group.to_vec())));
         waiter.state.lock().is_tried = true;
         Some(waiter)
     }
 
     /// Returns what a key can supply to its blocked clients, if anything.
-    fn found(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<Gift> {
+    fn ready_key(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<ReadyKey> {
         let waiting = self.queues.waiting(place).filter_map(|number| self.waiters.get(&number));
         let mut held = None;
         for waiter in waiting {
-            let tried = waiter.tried();
-            if engine.lacks(tried.command.spec(), place.0, tried.argv()) {
+            let tried = waiter.decoded_op();
+            if engine.is_misrouted(tried.command.spec(), place.0, tried.argv()) {
                 // The keys have migrated. An attempt tells the client to wait at the other shard.
-                return Some(Gift::new(place, AT_ONCE, ValueType::Any));
+                return Some(ReadyKey::new(place, MAX_ATTEMPTS, ValueType::Any));
             }
             if reads_streams(tried.command) {
                 // For group readers this includes a deleted stream.
-                if engine.finds_entries(&tried, now_ms) {
-                    return Some(Gift::new(place, AT_ONCE, ValueType::Stream));
+                if engine.is_stream_read_ready(&tried, now_ms) {
+                    return Some(ReadyKey::new(place, MAX_ATTEMPTS, ValueType::Stream));
                 }
                 continue;
             }
-            let (_, at) = waiter.places(engine).into_iter().find(|(other, _)| *other == place)?;
+            let (_, at) =
+                waiter.awaited_keys(engine).into_iter().find(|(other, _)| *other == place)?;
             let name = &tried.argv()[at];
             let (ty, len) = match held {
                 Some(held) => held,
                 None => {
-                    let Some(ty) = engine.holds(place.0, name, now_ms) else {
-                        return self.found_by_readers(engine, place, now_ms);
+                    let Some(ty) = engine.key_type(place.0, name, now_ms) else {
+                        return self.ready_for_readers(engine, place, now_ms);
                     };
                     *held.insert((ty, length(engine, place.0, name, ty, now_ms)))
                 }
             };
-            if serves(ty, tried.command.spec()) && len >= least_len(&tried) {
-                let count = len.min(AT_ONCE as u64) as usize;
+            if serves(ty, tried.command.spec()) && len >= required_len(&tried) {
+                let count = len.min(MAX_ATTEMPTS as u64) as usize;
                 let from = tried.command.spec().value_type;
-                return Some(Gift { place, count, from, len: Some(len) });
+                return Some(ReadyKey { place, count, from, len: Some(len) });
             }
         }
         None
@@ -345,37 +347,38 @@ impl Line {
 
     /// Handles a missing key, which unblocks its group readers. Skips the key's other clients,
     /// which may be many.
-    fn found_by_readers(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<Gift> {
-        let readers = self.readers.range((place, Number::MIN)..=(place, Number::MAX));
+    fn ready_for_readers(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<ReadyKey> {
+        let readers = self.readers.range((place, WaiterSeq::MIN)..=(place, WaiterSeq::MAX));
         let mut readers = readers.filter_map(|(_, number)| self.waiters.get(number));
-        let is_news = readers.any(|waiter| engine.finds_entries(&waiter.tried(), now_ms));
-        is_news.then_some(Gift::new(place, AT_ONCE, ValueType::Stream))
+        let is_news =
+            readers.any(|waiter| engine.is_stream_read_ready(&waiter.decoded_op(), now_ms));
+        is_news.then_some(ReadyKey::new(place, MAX_ATTEMPTS, ValueType::Stream))
     }
 
     /// Builds delivery attempts for the first clients of each ready key, placed after `behind`
     /// steps of a batch. Keys that these attempts make ready are handled next.
-    fn give(
+    fn plan_deliveries(
         &mut self,
         line: &Arc<Waiters>,
         engine: &Engine,
-        mut gifts: Vec<Gift>,
-        written: &mut Written,
+        mut gifts: Vec<ReadyKey>,
+        written: &mut WrittenKeys,
         behind: usize,
-    ) -> Vec<HandOver> {
+    ) -> Vec<DeliveryAttempt> {
         let (mut given, mut at, mut groups) = (Vec::new(), 0, Groups::new());
-        let tries_all = engine.store().has_fourth_engine();
+        let tries_all = engine.store().has_engine_v4();
         let mut of_tenants = BTreeMap::<u64, usize>::new();
         while let Some(gift) = gifts.get(at).copied() {
             let tenant = database::tenant(gift.place.0.0);
             if let Some(tenant) = tenant
-                && (self.rations.puts_off(tenant, gift.place)
-                    || of_tenants.get(&tenant) == Some(&TENANT_AT_ONCE))
+                && (self.rations.defer_if_exhausted(tenant, gift.place)
+                    || of_tenants.get(&tenant) == Some(&MAX_ATTEMPTS_PER_TENANT))
             {
-                line.watches.look_again(gift.place);
+                line.watches.mark_ready(gift.place);
                 at += 1;
                 continue;
             }
-            let called = if gift.count > 0 { self.call(&gift, &mut groups) } else { None };
+            let called = if gift.count > 0 { self.select_waiter(&gift, &mut groups) } else { None };
             let Some(waiter) = called else {
                 at += 1;
                 continue;
@@ -383,16 +386,18 @@ impl Line {
             if let Some(tenant) = tenant {
                 *of_tenants.entry(tenant).or_default() += 1;
             }
-            let places = waiter.places(engine);
+            let places = waiter.awaited_keys(engine);
             let called_for = places.iter().position(|(place, _)| *place == gift.place);
             let (keys, taken) = match called_for {
-                Some(key) if !tries_all => (Keys::One(places[key].1), None),
-                key => (Keys::All, taken_instead(&waiter, &places[..key.unwrap_or(0)], &gifts)),
+                Some(key) if !tries_all => (AttemptScope::One(places[key].1), None),
+                key => {
+                    (AttemptScope::All, taken_instead(&waiter, &places[..key.unwrap_or(0)], &gifts))
+                }
             };
             gifts[taken.unwrap_or(at)].count -= 1;
-            let next = HandOver::new(line, waiter, behind, keys);
+            let next = DeliveryAttempt::new(line, waiter, behind, keys);
             let mut more = Vec::new();
-            let mut add = |op| add_gifts(engine, &self.queues, &op, written, &mut more);
+            let mut add = |op| collect_ready_keys(engine, &self.queues, &op, written, &mut more);
             next.operations().for_each(&mut add);
             gifts.append(&mut more);
             given.push(next);
@@ -404,9 +409,9 @@ impl Line {
 /// Returns the index of an earlier-listed ready key that the client will take from instead. The key
 /// it was selected for then keeps its element for the next client. Stream readers read all their
 /// keys.
-fn taken_instead(waiter: &Waiter, before: &[(KeyId, usize)], gifts: &[Gift]) -> Option<usize> {
-    let tried = waiter.tried();
-    let serves = |gift: &Gift| gift.count > 0 && gift.may_serve(&tried);
+fn taken_instead(waiter: &Waiter, before: &[(KeyId, usize)], gifts: &[ReadyKey]) -> Option<usize> {
+    let tried = waiter.decoded_op();
+    let serves = |gift: &ReadyKey| gift.count > 0 && gift.may_serve(&tried);
     let mut before = before.iter().filter(|_| !reads_streams(tried.command));
     before.find_map(|(place, _)| gifts.iter().position(|gift| gift.place == *place && serves(gift)))
 }
@@ -431,7 +436,7 @@ fn length(engine: &Engine, db: Db, name: &[u8], ty: Type, now_ms: u64) -> u64 {
         _ => return u64::MAX,
     };
     let (argv, mut reply) = ([spec.name.as_bytes(), name], Vec::new());
-    let (at, mut w) = (At { now_ms, seed: 0 }, Writer::new(&mut reply, Proto::Resp2));
+    let (at, mut w) = (OpEnv { now_ms, seed: 0 }, Writer::new(&mut reply, Proto::Resp2));
     let read = engine.read(spec, db, Argv::from(&argv), &at, &mut w);
     let text = reply.strip_prefix(b":").and_then(|text| text.strip_suffix(b"\r\n"));
     text.filter(|_| read.is_ok()).and_then(parse_u64).unwrap_or(u64::MAX)
@@ -448,8 +453,8 @@ impl Waiters {
             is_shared: AtomicBool::new(false),
             told: AtomicU64::new(applied.0),
             watches,
-            line: Mutex::new(Line { term, ..Line::default() }),
-            deliveries: Mutex::new(Deliveries::behind(applied)),
+            line: Mutex::new(WaitQueue { term, ..WaitQueue::default() }),
+            deliveries: Mutex::new(Deliveries::starting_after(applied)),
             has_found: AtomicBool::new(false),
             news: Notify::new(),
         }
@@ -477,7 +482,7 @@ impl Waiters {
         let reads_for_group = |place: KeyId| {
             let mut waiting =
                 line.queues.waiting(place).filter_map(|number| line.waiters.get(&number));
-            waiting.any(|waiter| waiter.tried().command == CommandId::XReadGroup)
+            waiting.any(|waiter| waiter.decoded_op().command == CommandId::XReadGroup)
         };
         let grouped = line.queues.keys().filter(|place| reads_for_group(*place));
         [line.queues.keys().count(), grouped.count()]
@@ -488,31 +493,33 @@ impl Waiters {
     pub fn finds_at_once(&self, engine: &Engine, op: &OpRef<'_>, now_ms: u64) -> bool {
         let (db, argv) = (Db(op.db), op.argv());
         let is_there = match reads_streams(op.command) {
-            true => engine.finds_entries(op, now_ms),
-            false => awaited(op).any(|at| engine.holds(db, &argv[at], now_ms).is_some()),
+            true => engine.is_stream_read_ready(op, now_ms),
+            false => blocking_key_positions(op)
+                .any(|at| engine.key_type(db, &argv[at], now_ms).is_some()),
         };
         if !is_there || self.is_idle() {
             return is_there;
         }
         let line = self.line.lock();
-        !awaited(op).any(|at| line.queues.is_awaited((db, engine.hash(&argv[at]).hash)))
+        !blocking_key_positions(op)
+            .any(|at| line.queues.is_awaited((db, engine.hash(&argv[at]).hash)))
     }
 
     /// Whether follow-up attempts are pending.
     #[inline]
-    pub fn has_news(&self) -> bool {
+    pub fn has_ready_keys(&self) -> bool {
         self.has_news.load(Ordering::Relaxed)
     }
 
     /// Registers a client with its encoded operation, until [`Waiters::forget`].
-    pub fn add(&self, who: Addressee, op: Vec<u8>, proto: Proto) -> Arc<Waiter> {
+    pub fn add(&self, who: Recipient, op: Vec<u8>, proto: Proto) -> Arc<Waiter> {
         self.add_as(who, op, proto, false)
     }
 
     /// Like [`Self::add`], with `reads_log` for a client of an older build.
     pub fn add_as(
         &self,
-        who: Addressee,
+        who: Recipient,
         op: Vec<u8>,
         proto: Proto,
         reads_log: bool,
@@ -532,12 +539,12 @@ impl Waiters {
         let mut line = self.line.lock();
         let mut state = waiter.state.lock();
         state.leaves = true;
-        line.take_out(&mut state, &self.watches);
+        line.dequeue(&mut state, &self.watches);
         drop(state);
-        self.cross_out(&mut line, waiter);
+        self.unregister(&mut line, waiter);
     }
 
-    fn cross_out(&self, line: &mut Line, waiter: &Arc<Waiter>) {
+    fn unregister(&self, line: &mut WaitQueue, waiter: &Arc<Waiter>) {
         if line.clients.get(&waiter.who).is_some_and(|known| Arc::ptr_eq(known, waiter)) {
             line.clients.remove(&waiter.who);
             self.count.fetch_sub(1, Ordering::Relaxed);
@@ -546,31 +553,37 @@ impl Waiters {
 
     /// Builds the submission for a client's first attempt. If that finds nothing, the client is
     /// queued at apply.
-    pub fn first(self: &Arc<Self>, waiter: &Arc<Waiter>) -> Arc<Submission> {
+    pub fn first_attempt(self: &Arc<Self>, waiter: &Arc<Waiter>) -> Arc<Submission> {
         {
             let mut state = waiter.state.lock();
             (state.is_tried, state.end) = (true, None);
         }
         let submission = Submission::new();
-        let first = HandOver::new(self, Arc::clone(waiter), 0, Keys::AllAtFirst);
-        submission.batch().set_hand_overs(vec![first]);
+        let first = DeliveryAttempt::new(self, Arc::clone(waiter), 0, AttemptScope::AllAtFirst);
+        submission.batch().set_deliveries(vec![first]);
         submission
     }
 
     /// Inserts delivery attempts after the batch's writes that may serve blocked clients.
     /// `is_up_to_date`: the batch is the next thing that `engine` executes.
-    pub fn feed(self: &Arc<Self>, engine: &Engine, batch: &mut Batch, is_up_to_date: bool) {
+    pub fn add_deliveries(
+        self: &Arc<Self>,
+        engine: &Engine,
+        batch: &mut Batch,
+        is_up_to_date: bool,
+    ) {
         let (mut line, mut given) = (self.line.lock(), Vec::new());
-        if line.waiters.is_empty() || batch.has_hand_overs() {
+        if line.waiters.is_empty() || batch.has_deliveries() {
             return;
         }
-        let mut written = if is_up_to_date { Written::nothing() } else { Written::anything() };
+        let mut written =
+            if is_up_to_date { WrittenKeys::nothing() } else { WrittenKeys::anything() };
         for (behind, op) in batch.steps_that_write() {
             let mut gifts = Vec::new();
-            add_gifts(engine, &line.queues, &op, &mut written, &mut gifts);
-            given.append(&mut line.give(self, engine, gifts, &mut written, behind));
+            collect_ready_keys(engine, &line.queues, &op, &mut written, &mut gifts);
+            given.append(&mut line.plan_deliveries(self, engine, gifts, &mut written, behind));
         }
-        batch.set_hand_overs(given);
+        batch.set_deliveries(given);
     }
 
     /// Whether a write may serve a blocked client. The writer's next command must follow all
@@ -593,23 +606,23 @@ impl Waiters {
     }
 
     /// Checks the keys changed by an applied entry for blocked clients to serve.
-    pub fn note_changed(&self, engine: &Engine, now_ms: u64) {
+    pub fn check_changed_keys(&self, engine: &Engine, now_ms: u64) {
         let changed = self.watches.take_changed();
         if changed.is_empty() {
             return;
         }
         let mut line = self.line.lock();
         for place in changed {
-            self.note_one(&mut line, engine, place, now_ms);
+            self.check_key(&mut line, engine, place, now_ms);
         }
     }
 
     /// Marks a key as ready if it can serve a blocked client.
-    fn note_one(&self, line: &mut Line, engine: &Engine, place: KeyId, now_ms: u64) {
+    fn check_key(&self, line: &mut WaitQueue, engine: &Engine, place: KeyId, now_ms: u64) {
         for waiter in line.queues.waiting(place).filter_map(|number| line.waiters.get(&number)) {
             waiter.claim_ms.store(0, Ordering::Relaxed);
         }
-        if !line.news.contains(&place) && line.found(engine, place, now_ms).is_some() {
+        if !line.news.contains(&place) && line.ready_key(engine, place, now_ms).is_some() {
             line.news.push(place);
             self.has_news.store(true, Ordering::Relaxed);
         }
@@ -617,16 +630,16 @@ impl Waiters {
 
     /// Checks for clients that time alone unblocks, such as those claiming idle pending entries.
     /// Returns whether attempts are due.
-    pub fn note_due(&self, engine: &Engine, now_ms: u64) -> bool {
+    pub fn check_due(&self, engine: &Engine, now_ms: u64) -> bool {
         if self.is_idle() {
             return false;
         }
         let mut line = self.line.lock();
         let due = line.waiters.values().filter(|waiter| waiter.has_due_claim(engine, now_ms));
         let places: Vec<KeyId> =
-            due.flat_map(|waiter| waiter.places(engine)).map(|(place, _)| place).collect();
+            due.flat_map(|waiter| waiter.awaited_keys(engine)).map(|(place, _)| place).collect();
         for place in places.into_iter().chain(line.rations.refill(now_ms)) {
-            self.note_one(&mut line, engine, place, now_ms);
+            self.check_key(&mut line, engine, place, now_ms);
         }
         !line.news.is_empty()
     }
@@ -636,63 +649,72 @@ impl Waiters {
         let mut line = self.line.lock();
         self.has_news.store(false, Ordering::Relaxed);
         let news = std::mem::take(&mut line.news);
-        let gifts = news.iter().filter_map(|place| line.found(engine, *place, now_ms)).collect();
-        let given = line.give(self, engine, gifts, &mut Written::anything(), 0);
+        let gifts =
+            news.iter().filter_map(|place| line.ready_key(engine, *place, now_ms)).collect();
+        let given = line.plan_deliveries(self, engine, gifts, &mut WrittenKeys::anything(), 0);
         (!given.is_empty()).then(|| {
             let submission = Submission::new();
-            submission.batch().set_hand_overs(given);
+            submission.batch().set_deliveries(given);
             submission
         })
     }
 
     /// Records the result of an attempt during apply. The client is woken after the entry
     /// ([`Waiters::wake`]).
-    pub fn settle(&self, engine: &Engine, tried: &HandOver, found: Option<Found>) {
+    pub fn complete_attempt(
+        &self,
+        engine: &Engine,
+        tried: &DeliveryAttempt,
+        found: Option<DeliveryResult>,
+    ) {
         let waiter = &tried.waiter;
         let mut line = self.line.lock();
         let mut state = waiter.state.lock();
         state.is_tried = false;
         let end = match found {
             Some(found) => {
-                if let (Some(tenant), Found::Reply(reply)) = (waiter.tenant, &found) {
-                    line.rations.count(tenant, reply.len());
+                if let (Some(tenant), DeliveryResult::Reply(reply)) = (waiter.tenant, &found) {
+                    line.rations.charge(tenant, reply.len());
                 }
-                self.keep(waiter, &found);
+                self.retain_delivery(waiter, &found);
                 WaitEnd::Found(found)
             }
             None if state.leaves => WaitEnd::Left,
             None => {
                 let Some(number) = state.number else {
-                    waiter.settle_ids(engine, 0);
-                    if let Some(op) = waiter.settled_op() {
-                        self.keep(waiter, &Found::Ids(Bytes::copy_from_slice(op)));
+                    waiter.resolve_ids(engine, 0);
+                    if let Some(op) = waiter.resolved_op() {
+                        self.retain_delivery(
+                            waiter,
+                            &DeliveryResult::Ids(Bytes::copy_from_slice(op)),
+                        );
                     }
-                    return line.place(waiter, &mut state, engine);
+                    return line.enqueue(waiter, &mut state, engine);
                 };
-                line.queues.recall(number);
+                line.queues.requeue(number);
                 // Another of its keys may have become ready during the attempt.
-                for place in line.queues.places(number).to_vec() {
-                    self.note_one(&mut line, engine, place, 0);
+                for place in line.queues.keys_of(number).to_vec() {
+                    self.check_key(&mut line, engine, place, 0);
                 }
                 return;
             }
         };
         let is_error = match &end {
-            WaitEnd::Found(Found::Reply(reply)) => reply.starts_with(b"-"),
-            end => matches!(end, WaitEnd::Found(Found::Elsewhere)),
+            WaitEnd::Found(DeliveryResult::Reply(reply)) => reply.starts_with(b"-"),
+            end => matches!(end, WaitEnd::Found(DeliveryResult::Elsewhere)),
         };
         let number = state.number.filter(|_| is_error);
-        let places = number.map_or(Vec::new(), |number| line.queues.places(number).to_vec());
+        let places = number.map_or(Vec::new(), |number| line.queues.keys_of(number).to_vec());
         // The client may have taken from a different key, leaving the selected one ready but
         // unchanged.
-        if let Some(place) = state.number.and_then(|number| line.queues.called_for(number)) {
-            self.watches.look_again(place);
+        if let Some(place) = state.number.and_then(|number| line.queues.scheduled_key(number)) {
+            self.watches.mark_ready(place);
         }
         self.finish(&mut line, waiter, &mut state, end);
         drop(state);
         // A client that got an error consumed nothing, so try the next one.
         for place in places {
-            self.note_one(&mut line, engine, place, 0);
+            self.check_key(&mut line, engine, place, 0);
         }
     }
 
@@ -708,13 +730,13 @@ impl Waiters {
             return false;
         }
         state.is_tried = false;
-        waiter.settle_ids(engine, 0);
-        line.place(waiter, &mut state, engine);
+        waiter.resolve_ids(engine, 0);
+        line.enqueue(waiter, &mut state, engine);
         true
     }
 
     /// Handles an attempt that will not be applied here.
-    pub fn release(&self, tried: &HandOver, outcome: Outcome) {
+    pub fn release(&self, tried: &DeliveryAttempt, outcome: SubmissionOutcome) {
         let waiter = &tried.waiter;
         let mut line = self.line.lock();
         let mut state = waiter.state.lock();
@@ -723,11 +745,11 @@ impl Waiters {
             return;
         }
         let end = match (outcome, state.number) {
-            (Outcome::Unknown, _) => WaitEnd::Doubted,
-            (Outcome::NotLeader, Some(number)) if !state.leaves => {
-                return line.queues.recall(number);
+            (SubmissionOutcome::Unknown, _) => WaitEnd::Doubted,
+            (SubmissionOutcome::NotLeader, Some(number)) if !state.leaves => {
+                return line.queues.requeue(number);
             }
-            (Outcome::NotLeader, Some(_)) => WaitEnd::Left,
+            (SubmissionOutcome::NotLeader, Some(_)) => WaitEnd::Left,
             _ => WaitEnd::Dismissed,
         };
         self.finish(&mut line, waiter, &mut state, end);
@@ -736,7 +758,7 @@ impl Waiters {
     }
 
     /// Fails an attempt after the shard has stopped. It may or may not have been executed.
-    pub fn fail(&self, tried: &HandOver, why: &str) {
+    pub fn fail(&self, tried: &DeliveryAttempt, why: &str) {
         let mut line = self.line.lock();
         let mut state = tried.waiter.state.lock();
         if !std::mem::take(&mut state.is_tried) {
@@ -748,12 +770,12 @@ impl Waiters {
     }
 
     /// Ends a wait. A remote client learns the result through its own node.
-    fn finish(&self, line: &mut Line, waiter: &Arc<Waiter>, state: &mut State, end: WaitEnd) {
-        line.take_out(state, &self.watches);
+    fn finish(&self, line: &mut WaitQueue, waiter: &Arc<Waiter>, state: &mut State, end: WaitEnd) {
+        line.dequeue(state, &self.watches);
         state.end = Some(end);
         line.woken.extend(state.waker.take());
         if waiter.who.node != self.node {
-            self.cross_out(line, waiter);
+            self.unregister(line, waiter);
         }
     }
 
@@ -791,7 +813,7 @@ impl Waiters {
         self.dismiss_all(self.line.lock(), why);
     }
 
-    fn dismiss_all(&self, mut line: MutexGuard<'_, Line>, why: &WaitEnd) {
+    fn dismiss_all(&self, mut line: MutexGuard<'_, WaitQueue>, why: &WaitEnd) {
         for waiter in line.clients.values().cloned().collect::<Vec<_>>() {
             let mut state = waiter.state.lock();
             if state.number.is_some() && !state.is_tried && state.end.is_none() {
@@ -803,12 +825,12 @@ impl Waiters {
     }
 
     /// Looks up a client by id.
-    pub fn client(&self, who: Addressee) -> Option<Arc<Waiter>> {
+    pub fn client(&self, who: Recipient) -> Option<Arc<Waiter>> {
         self.line.lock().clients.get(&who).cloned()
     }
 
     /// Records the withdrawal of a wait whose request has not arrived.
-    pub fn end_unheard(&self, who: Addressee) {
+    pub fn withdraw_early(&self, who: Recipient) {
         let ended = &mut self.line.lock().ended;
         if ended.len() == ENDED_MAX {
             ended.pop_front();
@@ -817,12 +839,12 @@ impl Waiters {
     }
 
     /// Whether a wait was withdrawn before its request arrived.
-    pub fn has_ended_unheard(&self, who: Addressee) -> bool {
+    pub fn was_withdrawn_early(&self, who: Recipient) -> bool {
         self.line.lock().ended.contains(&who)
     }
 
     /// Retains a remote client's delivery until its node has it.
-    fn keep(&self, waiter: &Waiter, found: &Found) {
+    fn retain_delivery(&self, waiter: &Waiter, found: &DeliveryResult) {
         if self.is_shared() && !waiter.reads_log && waiter.who.node != self.node {
             self.deliveries.lock().add(waiter.who, found.clone());
             self.has_found.store(true, Ordering::Relaxed);
@@ -830,18 +852,18 @@ impl Waiters {
     }
 
     /// Retains the result of an attempt that another leader proposed.
-    pub fn keep_foreign(
+    pub fn retain_foreign_delivery(
         &self,
         engine: &Engine,
         op: &OpRef<'_>,
-        address: &Address,
-        found: Option<Found>,
+        address: &DeliveryHeader,
+        found: Option<DeliveryResult>,
     ) {
-        let Address { to, is_first, kept: Some(kept) } = address else { return };
+        let DeliveryHeader { to, is_first, kept: Some(kept) } = address else { return };
         let mut deliveries = self.deliveries.lock();
-        deliveries.note_received(to.node, to.wait, kept.received);
+        deliveries.acknowledge(to.node, to.wait, kept.received);
         let ids = || engine.with_last_ids(op, 0).filter(|_| *is_first);
-        if let Some(found) = found.or_else(|| ids().map(|op| Found::Ids(op.into()))) {
+        if let Some(found) = found.or_else(|| ids().map(|op| DeliveryResult::Ids(op.into()))) {
             deliveries.add(*to, found);
             self.has_found.store(true, Ordering::Relaxed);
         }
@@ -849,24 +871,24 @@ impl Waiters {
 
     /// Records that entry `index` is applied. Returns whether it has deliveries for other nodes.
     #[inline]
-    pub fn note_applied(&self, index: LogIndex) -> bool {
+    pub fn on_applied(&self, index: LogIndex) -> bool {
         self.told.store(index.0, Ordering::Relaxed);
         let has_found = self.has_found.load(Ordering::Relaxed);
         if has_found {
-            self.deliveries.lock().file(index);
+            self.deliveries.lock().publish(index);
         }
         has_found
     }
 
     /// Wakes the long polls, now that the deliveries' entry counts as applied.
-    pub fn tell(&self) {
+    pub fn publish_deliveries(&self) {
         self.has_found.store(false, Ordering::Release);
         self.news.notify_waiters();
     }
 
     /// Marks deliveries up to `index` as unknown, after a snapshot was installed.
     pub fn skip_to(&self, index: LogIndex) {
-        *self.deliveries.lock() = Deliveries::behind(index);
+        *self.deliveries.lock() = Deliveries::starting_after(index);
     }
 
     /// Locks the unacknowledged deliveries.
@@ -875,15 +897,17 @@ impl Waiters {
     }
 
     /// Completes at the next delivery or leader change.
-    pub fn news(&self) -> Notified<'_> {
+    pub fn changed(&self) -> Notified<'_> {
         self.news.notified()
     }
 
     /// Returns the acknowledgement of a client's node, for the other replicas; `None` if they need
     /// retain nothing.
-    fn received(&self, waiter: &Waiter) -> Option<Received> {
+    fn received(&self, waiter: &Waiter) -> Option<DeliveryAck> {
         let received = || match waiter.who.node == self.node {
-            true => Received { upto: LogIndex(self.told.load(Ordering::Relaxed)), below: u64::MAX },
+            true => {
+                DeliveryAck { upto: LogIndex(self.told.load(Ordering::Relaxed)), below: u64::MAX }
+            }
             false => self.deliveries.lock().received(waiter.who.node),
         };
         (!waiter.reads_log).then(received)
@@ -892,8 +916,14 @@ impl Waiters {
     /// Records contact from the node that owns `wait`, and returns its queue's id. A restarted or
     /// timed-out node loses its old clients and gets a new queue. Returns `None` until all their
     /// attempts can be reported, and before the first entry of `term` is applied.
-    pub fn hear_from(&self, node: NodeId, wait: u64, term: Term, now: Instant) -> Option<LineId> {
-        let (mut line, life) = (self.line.lock(), wait >> LIFE_SHIFT);
+    pub fn touch_node(
+        &self,
+        node: NodeId,
+        wait: u64,
+        term: Term,
+        now: Instant,
+    ) -> Option<WaitQueueId> {
+        let (mut line, life) = (self.line.lock(), wait >> INCARNATION_SHIFT);
         if line.term != term {
             return None;
         }
@@ -910,13 +940,13 @@ impl Waiters {
                 line.lists
             }
         };
-        line.nodes.insert(node, Node { life, list, heard: now });
-        Some(LineId { term, number: list })
+        line.nodes.insert(node, RemoteNode { life, list, heard: now });
+        Some(WaitQueueId { term, number: list })
     }
 
     /// Returns a follower's placeholder queue id, which supersedes those of earlier terms.
-    pub fn no_line(&self) -> LineId {
-        LineId { term: self.line.lock().term, number: 0 }
+    pub fn follower_queue_id(&self) -> WaitQueueId {
+        WaitQueueId { term: self.line.lock().term, number: 0 }
     }
 
     /// Drops the clients of nodes that have been silent for `silence`, since deliveries to them
@@ -932,7 +962,7 @@ impl Waiters {
         }
     }
 
-    fn forget_node(&self, line: &mut Line, node: NodeId) {
+    fn forget_node(&self, line: &mut WaitQueue, node: NodeId) {
         line.nodes.remove(&node);
         let clients = line.clients.range(clients_of(node));
         for waiter in clients.map(|(_, waiter)| Arc::clone(waiter)).collect::<Vec<_>>() {
@@ -947,6 +977,6 @@ impl Waiters {
 }
 
 /// Returns the id range of a node's clients.
-fn clients_of(node: NodeId) -> RangeInclusive<Addressee> {
-    Addressee { node, wait: 0 }..=Addressee { node, wait: u64::MAX }
+fn clients_of(node: NodeId) -> RangeInclusive<Recipient> {
+    Recipient { node, wait: 0 }..=Recipient { node, wait: u64::MAX }
 }

@@ -10,7 +10,7 @@ use cairn_protocol::command::{Flags, Spec};
 use parking_lot::RwLockWriteGuard;
 
 use crate::ops::clock;
-use crate::ops::metrics::{Hold, Shard as Stats};
+use crate::ops::metrics::{LockKind, ThreadMetrics as Stats};
 
 /// Maximum hold time before yielding to readers.
 const HOLD_NANOS: u64 = 1_000_000;
@@ -18,7 +18,7 @@ const HOLD_NANOS: u64 = 1_000_000;
 /// threads contend constantly.
 const BATCHES_NANOS: u64 = 100_000;
 /// Cheap operations between two clock reads.
-const SHORT_AT_ONCE: u32 = 16;
+const OPS_PER_CLOCK_READ: u32 = 16;
 /// An operation of this size no longer counts as cheap.
 const SHORT_BYTES: usize = 4 << 10;
 
@@ -72,11 +72,11 @@ impl<'g> WriteGuard<'g> {
 
     /// Call after each operation. Yields the lock if it has been held too long.
     #[inline]
-    pub fn ran(&mut self, spec: &Spec, bytes: usize) {
+    pub fn after_operation(&mut self, spec: &Spec, bytes: usize) {
         let is_short = bytes < SHORT_BYTES
             && (spec.flags.contains(Flags::FAST) || spec.space == Space::Values);
         self.short += 1;
-        if is_short && self.short < SHORT_AT_ONCE {
+        if is_short && self.short < OPS_PER_CLOCK_READ {
             return;
         }
         self.short = 0;
@@ -87,14 +87,14 @@ impl<'g> WriteGuard<'g> {
     }
 
     /// Yields between two batches if the hold is long. Call right after a lap.
-    pub fn give_way(&mut self) {
+    pub fn yield_if_due(&mut self) {
         if nanos(self.since, self.lapped) >= BATCHES_NANOS {
             self.pause(self.lapped);
         }
     }
 
     fn pause(&mut self, now: Instant) {
-        self.stats.hold(Hold::Write, nanos(self.since, now));
+        self.stats.record_lock_hold(LockKind::Write, nanos(self.since, now));
         self.before += nanos(self.lapped, now);
         if !self.has_stand_in {
             RwLockWriteGuard::bump(&mut self.engine);
@@ -116,7 +116,7 @@ impl<'g> WriteGuard<'g> {
     /// Ends the hold of a fully applied entry, right after a lap. Returns the nanoseconds of work.
     pub fn end(self) -> u64 {
         self.half_applied.store(false, Ordering::Relaxed);
-        self.stats.hold(Hold::Write, nanos(self.since, self.lapped));
+        self.stats.record_lock_hold(LockKind::Write, nanos(self.since, self.lapped));
         self.work_nanos
     }
 }

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 
 use cairn_protocol::resp::Value;
 use cairn_store::media::try_lock;
-use cairn_store::{BackupAbout, BackupError, BackupReader};
+use cairn_store::{BackupError, BackupHeader, BackupReader};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 
 use super::peer::Peer;
-use super::{remark, say};
+use super::{eprint_line, print_line};
 use crate::ops::config::{BackupArgs, HealthArgs};
 use crate::ops::units::{human_bytes, utc_text};
 use crate::ops::{clock, entropy};
 
 /// Reply timeout. The node may first have to checkpoint and find the leader.
-const ANSWER: Duration = Duration::from_secs(90);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Chunk requests kept in flight, to hide network latency.
-const AHEAD: usize = 4;
+const PIPELINE_DEPTH: usize = 4;
 /// The niceness of this process.
 const NICE: i32 = 10;
 /// Sync after this many bytes, since the node may depend on the same disk.
@@ -49,26 +49,26 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
     let pieces = node.begin()?;
     let start = clock::now();
     let mut to = match &args.to {
-        Some(dir) => Sink::File(Unfinished::create(dir)?),
+        Some(dir) => Sink::File(PartialFile::create(dir)?),
         None => Sink::Output(io::stdout()),
     };
-    let taken = take(&mut node, &mut to, pieces, args.quiet)?;
+    let taken = download(&mut node, &mut to, pieces, args.quiet)?;
     if let Sink::File(file) = to {
-        say(&file.finish(taken.0.begun_ms)?.display().to_string());
+        print_line(&file.finish(taken.0.begun_ms)?.display().to_string());
     }
     if !args.quiet {
-        remark(&summary(&taken.0, taken.1, start));
+        eprint_line(&summary(&taken.0, taken.1, start));
     }
     Ok(())
 }
 
 /// Downloads and verifies the backup. Returns its metadata and length.
-fn take(
+fn download(
     node: &mut Node,
     to: &mut Sink,
     pieces: u64,
     quiet: bool,
-) -> Result<(BackupAbout, u64), String> {
+) -> Result<(BackupHeader, u64), String> {
     let mut stream = Stream::new(node, to)?;
     let outcome = read_all(&mut stream, pieces, quiet);
     match stream.failed {
@@ -81,10 +81,10 @@ fn read_all(
     stream: &mut Stream<'_>,
     pieces: u64,
     quiet: bool,
-) -> Result<(BackupAbout, u64), BackupError> {
+) -> Result<(BackupHeader, u64), BackupError> {
     let mut reader = BackupReader::open(stream)?;
     verify(&mut reader, pieces, quiet)?;
-    Ok((reader.about().clone(), reader.bytes()))
+    Ok((reader.header().clone(), reader.bytes()))
 }
 
 /// Reads a backup to its end.
@@ -124,7 +124,7 @@ impl Progress {
         let bar = ProgressBar::with_draw_target(Some(pieces), target);
         let template = "{wide_bar} {percent} %, {msg}, {eta} left";
         let style = ProgressStyle::with_template(template).expect("a template of indicatif's");
-        let (bar, keys) = (bar.with_style(style), reader.about().keys);
+        let (bar, keys) = (bar.with_style(style), reader.header().keys);
         Progress { bar, start: clock::now(), keys, pieces: pieces.max(1), seen: 0 }
     }
 
@@ -156,7 +156,7 @@ impl Drop for Progress {
 }
 
 /// Summarizes a backup in one line.
-pub(super) fn summary(about: &BackupAbout, bytes: u64, start: Instant) -> String {
+pub(super) fn summary(about: &BackupHeader, bytes: u64, start: Instant) -> String {
     let where_from = match about.shards {
         0 => format!("entry {} of term {}", about.applied.1, about.applied.0),
         // The first shard holds no keys.
@@ -187,7 +187,7 @@ pub(super) struct Node(Peer);
 
 impl Node {
     pub(super) fn connect(args: &HealthArgs) -> Result<Node, String> {
-        Peer::connect(args, ANSWER).map(Node)
+        Peer::connect(args, REPLY_TIMEOUT).map(Node)
     }
 
     /// Starts the backup and returns its number of chunks.
@@ -202,11 +202,11 @@ impl Node {
         }
     }
 
-    fn ask_ahead(&mut self) -> Result<(), String> {
-        (0..AHEAD).try_for_each(|_| self.ask_next())
+    fn fill_pipeline(&mut self) -> Result<(), String> {
+        (0..PIPELINE_DEPTH).try_for_each(|_| self.request_chunk())
     }
 
-    fn ask_next(&mut self) -> Result<(), String> {
+    fn request_chunk(&mut self) -> Result<(), String> {
         self.0.send(&[b"CAIRN.BACKUP", b"NEXT"])
     }
 
@@ -227,7 +227,7 @@ impl Node {
 pub(super) enum Sink {
     /// Not stored; only the stream's reader sees it.
     Nowhere,
-    File(Unfinished),
+    File(PartialFile),
     Output(io::Stdout),
 }
 
@@ -257,7 +257,7 @@ pub(super) struct Stream<'a> {
 impl<'a> Stream<'a> {
     /// Creates the stream for a backup that has been started.
     pub(super) fn new(node: &'a mut Node, to: &'a mut Sink) -> Result<Stream<'a>, String> {
-        node.ask_ahead()?;
+        node.fill_pipeline()?;
         Ok(Stream { node, to, piece: Vec::new(), at: 0, failed: None })
     }
 
@@ -272,7 +272,7 @@ impl<'a> Stream<'a> {
                 ));
             }
         };
-        self.node.ask_next()?;
+        self.node.request_chunk()?;
         self.to.write(&self.piece)
     }
 }
@@ -294,7 +294,7 @@ impl Read for Stream<'_> {
 
 /// A file with a temporary name until it is complete. It is locked while being written, which lets
 /// the next backup recognize leftovers of a killed one.
-pub(super) struct Unfinished {
+pub(super) struct PartialFile {
     dir: PathBuf,
     path: PathBuf,
     file: File,
@@ -302,8 +302,8 @@ pub(super) struct Unfinished {
     synced: u64,
 }
 
-impl Unfinished {
-    pub(super) fn create(dir: &Path) -> Result<Unfinished, String> {
+impl PartialFile {
+    pub(super) fn create(dir: &Path) -> Result<PartialFile, String> {
         if !dir.is_dir() {
             return Err(format!("{} is not a directory: create it first", dir.display()));
         }
@@ -316,7 +316,7 @@ impl Unfinished {
         let file = options.map_err(failed)?;
         // If locking is unsupported, the file is not mistaken for a leftover either.
         let _ = try_lock(&file);
-        Ok(Unfinished { dir: dir.to_owned(), path, file, written: 0, synced: 0 })
+        Ok(PartialFile { dir: dir.to_owned(), path, file, written: 0, synced: 0 })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
@@ -368,7 +368,7 @@ impl Unfinished {
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // Fails harmlessly after the rename.
         let _ = fs::remove_file(&self.path);
@@ -421,12 +421,12 @@ mod tests {
     }
 
     #[test]
-    fn no_backup_takes_the_name_of_another_and_leftovers_go() {
+    fn backups_never_overwrite_and_leftovers_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         let left = dir.path().join(format!("{UNFINISHED}0"));
         fs::write(&left, "killed").expect("written");
         let write = |text: &[u8]| {
-            let mut file = Unfinished::create(dir.path()).expect("a file");
+            let mut file = PartialFile::create(dir.path()).expect("a file");
             file.write(text).expect("written");
             file
         };
@@ -438,7 +438,7 @@ mod tests {
         assert_eq!(fs::read(&first).expect("there"), b"one");
         assert_eq!(fs::read(&second).expect("there"), b"two");
         assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 2);
-        let refused = Unfinished::create(&dir.path().join("none")).err().expect("not there");
+        let refused = PartialFile::create(&dir.path().join("none")).err().expect("not there");
         assert!(refused.contains("not a directory"), "{refused}");
     }
 }

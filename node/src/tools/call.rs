@@ -9,19 +9,19 @@ use super::peer::Peer;
 use super::snapshot;
 use crate::ops::config::CallArgs;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends the command, and prints its reply.
 ///
 /// # Errors
 /// The node cannot be asked. As in redis-cli, an error reply counts only with `-e`.
 pub fn call(args: &CallArgs) -> Result<(), String> {
-    let mut peer = Peer::connect(&args.node, PATIENCE)?;
+    let mut peer = Peer::connect(&args.node, REPLY_TIMEOUT)?;
     if let Some(path) = &args.rdb {
         return snapshot::save(peer, path);
     }
     if let Some(db) = &args.db {
-        peer.ask(&[b"SELECT", db.as_bytes()])?;
+        peer.request(&[b"SELECT", db.as_bytes()])?;
     }
     if let Some(pattern) = &args.scan {
         return scan(&mut peer, pattern);
@@ -56,7 +56,7 @@ fn scan(peer: &mut Peer, pattern: &str) -> Result<(), String> {
     let mut cursor = b"0".to_vec();
     loop {
         let page =
-            peer.ask(&[b"SCAN", &cursor, b"MATCH", pattern.as_bytes(), b"COUNT", b"1000"])?;
+            peer.request(&[b"SCAN", &cursor, b"MATCH", pattern.as_bytes(), b"COUNT", b"1000"])?;
         let page = if let Value::Array(page) = &page { &page[..] } else { &[] };
         let [next, Value::Array(keys)] = page else {
             return Err(peer.refused("SCAN has an unexpected reply"));

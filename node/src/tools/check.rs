@@ -8,13 +8,13 @@ use cairn_engine::check_indexes;
 use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::StoreError;
-use cairn_store::check::{Report, check_file, look_at_file};
+use cairn_store::check::{Report, check_file, with_read_only_file};
 use cairn_store::log::{Log, LogError, Recovered};
 
 use super::files::{Files, incoming};
-use super::{Verdict, epoch_text, progress_bar, say};
+use super::{Verdict, epoch_text, print_line, progress_bar};
 use crate::artifacts::crc32_of;
-use crate::artifacts::shelf::tiers_of;
+use crate::artifacts::file_store::tiers_of;
 use crate::cluster::identity;
 use crate::ops::config::CheckArgs;
 use crate::ops::lock_file::LockFile;
@@ -46,20 +46,22 @@ impl Findings {
     }
 
     fn print(&self) {
-        self.mends.iter().for_each(|mend| say(&format!("repaired by the next start: {mend}")));
-        self.problems.iter().for_each(|problem| say(&format!("problem: {problem}")));
+        self.mends
+            .iter()
+            .for_each(|mend| print_line(&format!("repaired by the next start: {mend}")));
+        self.problems.iter().for_each(|problem| print_line(&format!("problem: {problem}")));
         if self.unlisted > 0 {
-            say(&format!("problem: {} more", self.unlisted));
+            print_line(&format!("problem: {} more", self.unlisted));
         }
-        self.wrong_indexes.iter().for_each(|wrong| say(&format!("problem: {wrong}")));
+        self.wrong_indexes.iter().for_each(|wrong| print_line(&format!("problem: {wrong}")));
         match self.verdict() {
-            Verdict::Clean => say("clean"),
-            Verdict::Mendable => say("intact; start the node to repair this"),
-            _ if self.problems.is_empty() => say(
+            Verdict::Clean => print_line("clean"),
+            Verdict::Mendable => print_line("intact; start the node to repair this"),
+            _ if self.problems.is_empty() => print_line(
                 "wrong indexes: all keys are intact, but search results do not match them; \
                  recreate each index as its line says, once for the whole cluster",
             ),
-            _ => say(
+            _ => print_line(
                 "damaged: keep a copy of the directory, then restore it from a backup or a peer; \
                  a node started on it serves intact data and answers CORRUPT for the rest, unless \
                  its log is damaged: then `cairn repair` shows what can be kept",
@@ -74,7 +76,7 @@ impl Findings {
 /// The check could not run.
 pub fn check(args: &CheckArgs) -> Result<Verdict, String> {
     let place = Files::find(&args.dir)?;
-    let _lock = LockFile::acquire_to_look(&args.dir).map_err(|refusal| refusal.to_string())?;
+    let _lock = LockFile::acquire_read_only(&args.dir).map_err(|refusal| refusal.to_string())?;
     let mut findings = Findings::default();
     let mut pools = Vec::new();
     for (shard, pool) in place.pools() {
@@ -90,7 +92,7 @@ pub fn check(args: &CheckArgs) -> Result<Verdict, String> {
     check_artifacts(args, &mut findings);
     for (path, bytes) in place.pools().iter().filter_map(|(_, pool)| incoming(pool)) {
         let size = human_bytes(bytes);
-        say(&format!(
+        print_line(&format!(
             "{}: {size} of an incomplete snapshot transfer; the next transfer resumes or restarts \
              it, and does not need this file",
             path.display()
@@ -117,7 +119,7 @@ fn check_pool(
         }
         Err(error) => return Err(error.to_string()),
     };
-    say(&format!("pool {}: {}", pool.display(), summary(&report)));
+    print_line(&format!("pool {}: {}", pool.display(), summary(&report)));
     if deep && report.problem_count == 0 {
         check_indexes_of(pool, findings)?;
     }
@@ -138,10 +140,10 @@ fn check_pool(
 
 /// Verifies the indexes of an intact pool against its keys.
 fn check_indexes_of(pool: &Path, findings: &mut Findings) -> Result<(), String> {
-    match look_at_file(pool, check_indexes) {
+    match with_read_only_file(pool, check_indexes) {
         Ok(report) if report.indexes == 0 => {}
         Ok(report) => {
-            say(&format!("indexes: {} checked against their keys", report.indexes));
+            print_line(&format!("indexes: {} checked against their keys", report.indexes));
             let in_pool = |wrong| format!("{}: {wrong}", pool.display());
             findings.wrong_indexes.extend(report.wrong.iter().map(in_pool));
         }
@@ -199,7 +201,11 @@ fn check_artifacts(args: &CheckArgs, findings: &mut Findings) {
     }
     if !artifacts.is_empty() {
         let bytes = human_bytes(artifacts.values().map(|artifact| artifact.len_bytes).sum());
-        say(&format!("artifacts: {} of {bytes}, {}", artifacts.len(), checksums_text(args.deep)));
+        print_line(&format!(
+            "artifacts: {} of {bytes}, {}",
+            artifacts.len(),
+            checksums_text(args.deep)
+        ));
     }
 }
 
@@ -212,13 +218,13 @@ fn check_log(place: &Files, findings: &mut Findings) -> Result<Option<Recovered>
     let path = place.log.display();
     if !place.has_log {
         // Whether that is a problem depends on which entries the pool needs.
-        say(&format!("log {path}: missing"));
+        print_line(&format!("log {path}: missing"));
         return Ok(Some(Recovered::default()));
     }
-    match Log::look(&place.log) {
+    match Log::inspect(&place.log) {
         Ok((recovered, segments)) => {
             let needed = segments.iter().filter(|segment| segment.is_needed).count();
-            say(&format!(
+            print_line(&format!(
                 "log {path}: {needed} of {} segments needed, {} bytes of records, checksums verified",
                 segments.len(),
                 recovered.scanned_bytes

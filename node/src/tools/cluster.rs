@@ -10,45 +10,45 @@ use indicatif::ProgressBar;
 use serde_json::Value;
 
 use super::peer::Peer;
-use super::{progress_bar, remark, say};
+use super::{eprint_line, print_line, progress_bar};
 use crate::ops::config::ClusterArgs;
 use crate::ops::units::human_bytes;
 
 /// Reply timeout. The node may first have to find the coordinator.
-const PATIENCE: Duration = Duration::from_secs(15);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between progress polls.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The layout counts as stable after this long without a change; the coordinator runs more often.
-const CALM: Duration = Duration::from_secs(3);
+const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// Interval between progress lines when there is no terminal.
-const LINES: Duration = Duration::from_secs(5);
+const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows the layout, or requests a change and waits for it to finish.
 ///
 /// # Errors
 /// The node is unreachable or returns an error.
 pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
-    let mut node = Peer::connect(&args.node, PATIENCE)?;
+    let mut node = Peer::connect(&args.node, REPLY_TIMEOUT)?;
     if args.order[0] == "status" {
         let status = status(&mut node)?;
         match args.json {
-            true => say(&format!("{status:#}")),
-            false => say(text(&status).trim_end()),
+            true => print_line(&format!("{status:#}")),
+            false => print_line(text(&status).trim_end()),
         }
         return Ok(());
     }
     if args.order[0] == "rebalance" {
-        return await_even(&mut node);
+        return await_rebalance(&mut node);
     }
     let words = std::iter::once("CAIRN.CLUSTER").chain(args.order.iter().map(String::as_str));
     let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
     let mut done = String::new();
-    if let Reply::Simple(text) = node.ask(&words)? {
-        say(&text);
+    if let Reply::Simple(text) = node.request(&words)? {
+        print_line(&text);
         done = text;
     }
     match &args.order[..] {
-        [order, count] if order == "shards" => await_spread(&mut node, count),
+        [order, count] if order == "shards" => await_resharding(&mut node, count),
         [order, emptied] if order == "drain" => {
             // The reply has the node's id, however the node was specified.
             let number = done.split(' ').find(|word| word.parse::<u64>().is_ok());
@@ -64,23 +64,23 @@ fn progress(what: &'static str) -> (ProgressBar, impl FnMut(u64, u64)) {
     let (has_lines, mut told) = (!io::stderr().is_terminal(), Instant::now());
     let follow = move |done, total| {
         move_bar(done, total);
-        if has_lines && told.elapsed() >= LINES {
+        if has_lines && told.elapsed() >= PROGRESS_LINE_INTERVAL {
             told = Instant::now();
-            remark(&format!("{done} of {total} {what} are in place"));
+            eprint_line(&format!("{done} of {total} {what} are in place"));
         }
     };
     (bar, follow)
 }
 
 fn status(node: &mut Peer) -> Result<Value, String> {
-    let Reply::Bulk(text) = node.ask(&[b"CAIRN.CLUSTER", b"STATUS"])? else {
+    let Reply::Bulk(text) = node.request(&[b"CAIRN.CLUSTER", b"STATUS"])? else {
         return Err(format!("{}: it reports no shard status", node.place));
     };
     serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", node.place))
 }
 
 /// Shows progress until resharding is complete.
-fn await_spread(node: &mut Peer, count: &str) -> Result<(), String> {
+fn await_resharding(node: &mut Peer, count: &str) -> Result<(), String> {
     let (bar, mut progress) = progress("slots");
     let mut done = 0;
     loop {
@@ -92,10 +92,10 @@ fn await_spread(node: &mut Peer, count: &str) -> Result<(), String> {
         }
         done = done.max(units_in_place(shards));
         progress(done, u64::from(Unit::COUNT));
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     bar.finish_and_clear();
-    say("resharding is complete");
+    print_line("resharding is complete");
     Ok(())
 }
 
@@ -128,15 +128,15 @@ fn await_empty(node: &mut Peer, number: &str, name: &str) -> Result<(), String> 
         }
         most = most.max(left);
         progress(most - left, most);
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     bar.finish_and_clear();
-    say(&format!("{name} is empty: CAIRN.RAFT REMOVE {name} removes it from the cluster"));
+    print_line(&format!("{name} is empty: CAIRN.RAFT REMOVE {name} removes it from the cluster"));
     Ok(())
 }
 
 /// Waits until the layout is stable. Rebalancing is automatic and moves a few replicas at a time.
-fn await_even(node: &mut Peer) -> Result<(), String> {
+fn await_rebalance(node: &mut Peer) -> Result<(), String> {
     let (bar, mut progress) = progress("shards");
     let (mut places, mut since) = (Vec::new(), Instant::now());
     loop {
@@ -148,7 +148,7 @@ fn await_even(node: &mut Peer) -> Result<(), String> {
         if now != places || placed < all || status["is_moving"] != false {
             (places, since) = (now, Instant::now());
         }
-        if since.elapsed() >= CALM {
+        if since.elapsed() >= STABLE_AFTER {
             let silent = status["nodes"].as_array().into_iter().flatten();
             let silent: Vec<&str> = silent
                 .filter(|node| node["answers"] == false)
@@ -164,10 +164,10 @@ fn await_even(node: &mut Peer) -> Result<(), String> {
             break;
         }
         progress(placed as u64, all as u64);
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     bar.finish_and_clear();
-    say("all replicas are in place");
+    print_line("all replicas are in place");
     Ok(())
 }
 
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_told_in_two_tables() {
+    fn a_status_is_printed_as_two_tables() {
         let status = json!({
             "nodes": [
                 {"node": "7", "address": "a:1", "used_bytes": 2048, "capacity_bytes": 4096,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
 use super::health::{NEEDS_LEADER, ask};
-use super::say;
+use super::print_line;
 use crate::cluster::identity;
 use crate::node::CONSOLE_AT;
 use crate::ops::clock;
@@ -22,10 +22,10 @@ use crate::shard::recovery::pool_path;
 use cairn_protocol::ids::ShardId;
 
 /// Timeout for the cluster to form.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a graceful shutdown.
-const STOP: Duration = Duration::from_secs(20);
-const LOOK: Duration = Duration::from_millis(50);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Log lines shown for a node that fails to start.
 const TAIL_LINES: usize = 5;
 
@@ -36,17 +36,17 @@ const TAIL_LINES: usize = 5;
 pub fn dev(args: &DevArgs) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
-    let plan = Plan::new(args)?;
+    let plan = LaunchPlan::new(args)?;
     runtime.block_on(async {
         // Install the handlers first, so that no node is orphaned.
-        let mut end = Signals::hear_with_hangup()?;
+        let mut end = Signals::install_with_hangup()?;
         let mut nodes = Nodes::start(&plan)?;
         let ended = tokio::select! {
             ready = nodes.ready(args.port) => match ready {
                 Ok(()) => nodes.watch(&mut end).await,
                 Err(why) => Err(why),
             },
-            _ = end.asked() => Ok(()),
+            _ = end.recv() => Ok(()),
         };
         nodes.stop(&mut end).await;
         ended
@@ -58,7 +58,7 @@ pub fn dev(args: &DevArgs) -> Result<(), String> {
 ///
 /// # Errors
 /// The parent has already exited.
-pub fn stay_with_dev() -> Result<(), String> {
+pub fn exit_with_dev_parent() -> Result<(), String> {
     let Ok(parent) = std::env::var(DEV_VARIABLE) else { return Ok(()) };
     let set = set_parent_process_death_signal(Some(Signal::TERM));
     set.map_err(|error| format!("cannot watch for the exit of `cairn dev`: {error}"))?;
@@ -69,7 +69,7 @@ pub fn stay_with_dev() -> Result<(), String> {
 }
 
 /// The parameters for launching the nodes.
-struct Plan {
+struct LaunchPlan {
     dir: PathBuf,
     /// The first node was standalone, and the others will join it.
     grows: bool,
@@ -79,8 +79,8 @@ struct Plan {
     memory: String,
 }
 
-impl Plan {
-    fn new(args: &DevArgs) -> Result<Plan, String> {
+impl LaunchPlan {
+    fn new(args: &DevArgs) -> Result<LaunchPlan, String> {
         let ports: Option<Vec<u16>> = (0..args.nodes)
             .map(|at| args.port.checked_add(at).filter(|port| *port < u16::MAX - PEER_PORT_OFFSET))
             .collect();
@@ -102,7 +102,7 @@ impl Plan {
         let grows = members == 0
             && ports.len() > 1
             && pool_path(&node_dir(&dir, 0), ShardId::FIRST).exists();
-        Ok(Plan {
+        Ok(LaunchPlan {
             secret: read_or_make_secret(&dir.join("secret"))?,
             dir,
             grows,
@@ -176,7 +176,7 @@ struct DevNode {
 }
 
 impl DevNode {
-    fn start(plan: &Plan, at: usize) -> Result<DevNode, String> {
+    fn start(plan: &LaunchPlan, at: usize) -> Result<DevNode, String> {
         let name = format!("node-{}", at + 1);
         let log = plan.dir.join(format!("{name}.log"));
         let failed = |error| format!("cannot write {}: {error}", log.display());
@@ -195,22 +195,22 @@ impl DevNode {
     }
 
     /// Returns this run's log output.
-    fn said(&self) -> String {
+    fn read_log(&self) -> String {
         let said = fs::read(&self.log).unwrap_or_default();
         let said = said.get(self.log_from as usize..).unwrap_or_default();
         String::from_utf8_lossy(said).into_owned()
     }
 
     /// Returns the last lines of this run's log.
-    fn last_words(&self) -> String {
-        let said = self.said();
+    fn log_tail(&self) -> String {
+        let said = self.read_log();
         let lines: Vec<&str> = said.lines().collect();
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
     /// Returns the console's URL, if any.
     fn console(&self) -> Option<String> {
-        let said = self.said();
+        let said = self.read_log();
         said.split_once(CONSOLE_AT)?.1.split_whitespace().next().map(str::to_owned)
     }
 
@@ -225,7 +225,7 @@ struct Nodes(Vec<DevNode>);
 
 impl Nodes {
     /// Starts all nodes. If one fails, stops those already started.
-    fn start(plan: &Plan) -> Result<Nodes, String> {
+    fn start(plan: &LaunchPlan) -> Result<Nodes, String> {
         let mut nodes = Nodes(Vec::new());
         for at in 0..plan.ports.len() {
             match DevNode::start(plan, at) {
@@ -246,30 +246,30 @@ impl Nodes {
             while !self.0[at].answers() {
                 for node in &mut self.0 {
                     if let Some(status) = node.ended() {
-                        let words = node.last_words();
+                        let words = node.log_tail();
                         return Err(format!(
                             "{} exited during startup ({status}):\n{words}",
                             node.name
                         ));
                     }
                 }
-                if start.elapsed() > START {
+                if start.elapsed() > START_TIMEOUT {
                     return Err(format!(
                         "{} does not answer:\n{}",
                         self.0[at].name,
-                        self.0[at].last_words()
+                        self.0[at].log_tail()
                     ));
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        say(&match self.0.len() {
+        print_line(&match self.0.len() {
             1 => "a standalone node is ready:".to_owned(),
             n => format!("a cluster of {n} nodes is ready, and each accepts every command:"),
         });
         for node in &self.0 {
             let pid = node.child.as_ref().map_or(0, Child::id);
-            say(&format!(
+            print_line(&format!(
                 "  {}  127.0.0.1:{}  pid {pid}  {}",
                 node.name,
                 node.port,
@@ -277,9 +277,9 @@ impl Nodes {
             ));
         }
         if let Some(console) = self.0.iter().find_map(DevNode::console) {
-            say(&format!("Console: {console}"));
+            print_line(&format!("Console: {console}"));
         }
-        say(&format!(
+        print_line(&format!(
             "Try `redis-cli -p {port} set greeting hello`. Ctrl-C stops them; the data is kept."
         ));
         Ok(())
@@ -290,7 +290,7 @@ impl Nodes {
         loop {
             for node in &mut self.0 {
                 if let Some(status) = node.ended() {
-                    say(&format!(
+                    print_line(&format!(
                         "{} exited ({status}); stop with Ctrl-C and run `cairn dev` again to \
                          restart it",
                         node.name
@@ -301,8 +301,8 @@ impl Nodes {
                 return Err("all nodes have exited".to_owned());
             }
             tokio::select! {
-                _ = end.asked() => return Ok(()),
-                () = tokio::time::sleep(LOOK) => {}
+                _ = end.recv() => return Ok(()),
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
@@ -311,10 +311,10 @@ impl Nodes {
     async fn stop(&mut self, end: &mut Signals) {
         let start = clock::now();
         self.signal(Signal::TERM);
-        while self.is_any_up() && start.elapsed() < STOP {
+        while self.is_any_up() && start.elapsed() < STOP_TIMEOUT {
             tokio::select! {
-                _ = end.asked() => break,
-                () = tokio::time::sleep(LOOK) => {}
+                _ = end.recv() => break,
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
         self.signal(Signal::KILL);

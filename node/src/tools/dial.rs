@@ -48,7 +48,7 @@ impl Wire {
     }
 
     /// Sets the read timeout.
-    pub fn set_patience(&self, patience: Duration) -> io::Result<()> {
+    pub fn set_read_timeout(&self, patience: Duration) -> io::Result<()> {
         let socket = match self {
             Wire::Plain(socket) => socket,
             Wire::Tls(stream) => &stream.sock,
@@ -141,7 +141,8 @@ pub(super) fn config(tls: &TlsArgs, is_here: bool) -> Result<ClientConfig, Strin
                 .to_owned());
         }
     };
-    let judge = Judge { chain, compares_names: !is_here, provider: Arc::clone(&provider) };
+    let judge =
+        NodeCertVerifier { chain, compares_names: !is_here, provider: Arc::clone(&provider) };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
@@ -159,13 +160,13 @@ pub(super) fn config(tls: &TlsArgs, is_here: bool) -> Result<ClientConfig, Strin
 /// use an address that is not in the certificate and no third party is in between. Without a CA,
 /// any certificate is accepted.
 #[derive(Debug)]
-struct Judge {
+struct NodeCertVerifier {
     chain: Option<Arc<WebPkiServerVerifier>>,
     compares_names: bool,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Judge {
+impl ServerCertVerifier for NodeCertVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

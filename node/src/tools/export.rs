@@ -6,16 +6,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cairn_engine::rdb::Target;
-use cairn_engine::{Exported, Units, export as write_keys, read_shard_map};
+use cairn_engine::{ExportStats, Units, export as write_keys, read_shard_map};
 use cairn_protocol::database;
 use cairn_protocol::ids::ShardId;
-use cairn_store::layout::backup::moment;
+use cairn_store::layout::backup::backup_snapshot_name;
 use cairn_store::{BackupReader, Pin, PoolOptions, Store, View};
 
-use super::backup::{Node, Sink, Stream, Unfinished};
+use super::backup::{Node, PartialFile, Sink, Stream};
 use super::files::Files;
-use super::restore::{Failed, put_pools};
-use super::{progress_bar, remark};
+use super::restore::{RestoreError, restore_pools};
+use super::{eprint_line, progress_bar};
 use crate::cluster::identity;
 use crate::ops::config::{Durability, ExportArgs};
 use crate::ops::lock_file::LockFile;
@@ -34,34 +34,37 @@ pub fn export(args: &ExportArgs) -> Result<(), String> {
         return Err(format!("{} already exists: choose another name", file.display()));
     }
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let out = Unfinished::create(dir)?;
+    let out = PartialFile::create(dir)?;
     match &args.dir {
-        Some(node) => of_stopped(args, node, out),
-        None => of_running(args, dir, out),
+        Some(node) => export_stopped(args, node, out),
+        None => export_running(args, dir, out),
     }
 }
 
-fn of_running(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), String> {
+fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(), String> {
     let mut node = Node::connect(&args.node)?;
     node.begin()?;
     let scratch = Scratch::make(dir)?;
     let mut to = Sink::Nowhere;
     let mut stream = Stream::new(&mut node, &mut to)?;
-    let taken = BackupReader::open(&mut stream).map_err(Failed::Backup).and_then(|mut backup| {
-        put_pools(&mut backup, &scratch.0, args.quiet)?;
-        Ok(backup.about().clone())
-    });
+    let taken =
+        BackupReader::open(&mut stream).map_err(RestoreError::Backup).and_then(|mut backup| {
+            restore_pools(&mut backup, &scratch.0, args.quiet)?;
+            Ok(backup.header().clone())
+        });
     let about = match (taken, stream.failed) {
         (Ok(about), _) => about,
-        (Err(_), Some(why)) | (Err(Failed::Other(why)), None) => return Err(why),
-        (Err(Failed::Backup(error)), None) => {
+        (Err(_), Some(why)) | (Err(RestoreError::Other(why)), None) => return Err(why),
+        (Err(RestoreError::Backup(error)), None) => {
             return Err(format!("the node's data was not received intact: {error}"));
         }
     };
     let first = open(&pool_path(&scratch.0, ShardId::FIRST))?;
     let others = other_pools(&scratch.0).into_iter().map(|(_, pool)| {
         let store = open(&pool)?;
-        let moment = store.pin_snapshot(&moment(&about.id)).map_err(|error| error.to_string())?;
+        let moment = store
+            .pin_snapshot(&backup_snapshot_name(&about.id))
+            .map_err(|error| error.to_string())?;
         moment.ok_or_else(|| format!("{} lacks the backup's snapshot", pool.display()))
     });
     let others: Vec<Pin> = others.collect::<Result<_, String>>()?;
@@ -75,7 +78,7 @@ fn of_running(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), Stri
     write(args, &shards, about.begun_ms.max(about.clock_ms), out)
 }
 
-fn of_stopped(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), String> {
+fn export_stopped(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(), String> {
     let place = Files::find(dir)?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     if identity::is_in(dir) {
@@ -92,7 +95,7 @@ fn of_stopped(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), Stri
             ));
         }
         if !args.quiet {
-            remark(&format!(
+            eprint_line(&format!(
                 "{} belongs to a cluster member: exporting its last checkpoint",
                 dir.display()
             ));
@@ -127,7 +130,7 @@ fn write(
     args: &ExportArgs,
     shards: &[(View<'_>, &Units)],
     now_ms: u64,
-    mut out: Unfinished,
+    mut out: PartialFile,
 ) -> Result<(), String> {
     let start = clock::now();
     let total = shards.iter().map(|(view, _)| view.all_keys());
@@ -145,9 +148,9 @@ fn write(
     let written = written?;
     out.finish_as(&args.file)?;
     warn(&written, args.options.target);
-    let Exported { keys, libraries, .. } = written;
+    let ExportStats { keys, libraries, .. } = written;
     if !args.quiet {
-        remark(&format!(
+        eprint_line(&format!(
             "{keys} keys and {libraries} function libraries as of {}, {} in {:.1} s",
             utc_text(now_ms),
             human_bytes(bytes),
@@ -158,7 +161,7 @@ fn write(
 }
 
 /// Says what the file lacks, and what a server needs to load it.
-fn warn(written: &Exported, target: Target) {
+fn warn(written: &ExportStats, target: Target) {
     let backup = "are not in the file, since Redis has no such thing: `cairn backup` keeps them";
     let loader = match target {
         Target::Redis => {
@@ -191,14 +194,14 @@ fn warn(written: &Exported, target: Target) {
         ),
     ] {
         if count > 0 {
-            remark(&format!("{count} {text}"));
+            eprint_line(&format!("{count} {text}"));
         }
     }
     for (database, number) in &written.renumbered {
-        remark(&format!("{database} is database {number} in Redis"));
+        eprint_line(&format!("{database} is database {number} in Redis"));
     }
     if written.databases > database::CLASSIC {
-        remark(&format!(
+        eprint_line(&format!(
             "the server loads the file only with `databases {}` or more in its configuration; \
              --databases {} renumbers the databases to fit the default",
             written.databases,

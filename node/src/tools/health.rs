@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::dial::Wire;
 use super::peer::{auth, password};
 use crate::ops::config::{HealthArgs, TlsArgs};
-use crate::routing::router::TAKEN_OUT;
+use crate::routing::router::NODE_REMOVED;
 
 /// How long `health` waits for each step.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ pub(super) const NEEDS_LEADER: &[u8] = b"DBSIZE";
 
 /// Reports whether the node accepts writes and is a voter. Until then it cannot cover for another
 /// node's failure or restart.
-const STANDING: &[&[u8]] = &[b"INFO", b"replication"];
+const INFO_REPLICATION: &[&[u8]] = &[b"INFO", b"replication"];
 
 /// Reply size limit, above the status of the largest cluster.
 const REPLY_BYTES_MAX: u64 = 8 << 20;
@@ -69,7 +69,7 @@ pub fn health(args: &HealthArgs) -> Result<(), String> {
 impl Probe<'_> {
     fn ask(&self, command: &[&[u8]]) -> Result<String, String> {
         let reply = ask((self.host, self.args.port), self.args.tls.as_ref(), &self.login, command);
-        reply.map_err(|error| format!("{}: {}", self.place, why(&error)))
+        reply.map_err(|error| format!("{}: {}", self.place, describe_io_error(&error)))
     }
 
     fn unexpected(&self, replies: &str) -> String {
@@ -77,13 +77,13 @@ impl Probe<'_> {
     }
 
     fn is_ready(&self) -> Result<Verdict, String> {
-        let mut standing = self.ask(STANDING)?;
+        let mut standing = self.ask(INFO_REPLICATION)?;
         if standing.lines().any(|line| line == "sharded:1") {
             // The read below needs every shard, so it must not decide. But only the refusal of a command tells a node
             // that it was removed while it was down.
             if unready(&standing).is_some()
                 && let Ok(reply) = self.ask(&[NEEDS_LEADER])
-                && reply.contains(TAKEN_OUT)
+                && reply.contains(NODE_REMOVED)
             {
                 return Err(self.unexpected(&reply));
             }
@@ -96,7 +96,7 @@ impl Probe<'_> {
                 return Err(self.unexpected(&reply));
             }
             // The read may have waited for an election.
-            standing = self.ask(STANDING)?;
+            standing = self.ask(INFO_REPLICATION)?;
         }
         Ok(match unready(&standing) {
             _ if is_refused(&standing) => Verdict::Refused,
@@ -138,7 +138,9 @@ impl Probe<'_> {
         };
         match self.args.http_port.and_then(|port| passes_by_http(self.host, port, path).ok()) {
             Some(true) => Ok(()),
-            Some(false) => Err(format!("{place} is not {what}, and reporting the reason requires {who}")),
+            Some(false) => {
+                Err(format!("{place} is not {what}, and reporting the reason requires {who}"))
+            }
             None => Err(format!("{place} wants {who}")),
         }
     }
@@ -173,13 +175,15 @@ fn passes_by_http(host: &str, port: u16, path: &str) -> io::Result<bool> {
 fn unready(standing: &str) -> Option<&str> {
     let field = |name: &str| standing.lines().find_map(|line| line.strip_prefix(name));
     match field("unready:") {
-        None if field("raft_voter:") == Some("0") => Some("it is not a voter yet: it is still syncing"),
+        None if field("raft_voter:") == Some("0") => {
+            Some("it is not a voter yet: it is still syncing")
+        }
         why => why.filter(|why| !why.is_empty()),
     }
 }
 
 /// Describes an I/O error. The system's text for a timeout (EAGAIN) would be misleading.
-fn why(error: &io::Error) -> String {
+fn describe_io_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
             format!("no answer within {} s", HEALTH_TIMEOUT.as_secs())
@@ -216,7 +220,7 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn a_node_that_says_nothing_is_said_to_say_nothing() {
+    fn an_unresponsive_node_is_reported_as_a_timeout() {
         let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = silent.local_addr().expect("an address").port();
         let host = "127.0.0.1".to_owned();
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_ready_when_nothing_speaks_against_it() {
+    fn a_node_is_ready_unless_it_reports_a_reason() {
         for (standing, why) in [
             ("raft_voter:1\r\nunready:\r\n", None),
             ("raft_voter:0\r\nunready:the disk is full\r\n", Some("the disk is full")),

@@ -11,12 +11,12 @@ use std::path::PathBuf;
 use cairn_store::check::shape::kind_name;
 use cairn_store::check::{Report, check_file};
 use cairn_store::layout::pool::{EXTENT, SLAB};
-use cairn_store::log::{Log, Recovered, SegmentLook};
-use cairn_store::pool::{Copy, CopyLook, Superblock, look_at_superblocks};
+use cairn_store::log::{Log, Recovered, SegmentInfo};
+use cairn_store::pool::{Superblock, SuperblockCopy, SuperblockInfo, inspect_superblocks};
 use serde_json::{Value, json};
 
 use super::files::{Files, incoming};
-use super::{Verdict, progress_bar, say};
+use super::{Verdict, print_line, progress_bar};
 use crate::ops::config::InspectArgs;
 use crate::ops::lock_file::{LockError, LockFile};
 use crate::raft::vote::Vote;
@@ -29,7 +29,7 @@ struct Findings {
     /// Each shard's pool, starting with the first shard.
     pools: Vec<PoolFindings>,
     /// The result of scanning the log, if it was scanned.
-    log: Option<Result<(Recovered, Vec<SegmentLook>), String>>,
+    log: Option<Result<(Recovered, Vec<SegmentInfo>), String>>,
 }
 
 /// A pool.
@@ -40,7 +40,7 @@ struct PoolFindings {
     /// The pool file's apparent and allocated size.
     file_bytes: u64,
     allocated_bytes: u64,
-    copies: [CopyLook; 2],
+    copies: [SuperblockInfo; 2],
     /// The result of the traversal, if there was one.
     walk: Option<Result<Report, String>>,
 }
@@ -58,14 +58,14 @@ impl PoolFindings {
     fn newest(&self) -> Option<(usize, &Superblock)> {
         let good =
             self.copies.iter().enumerate().filter_map(|(number, copy)| match &copy.content {
-                Copy::Good(superblock) => Some((number, &**superblock)),
-                Copy::Bad(_) => None,
+                SuperblockCopy::Good(superblock) => Some((number, &**superblock)),
+                SuperblockCopy::Bad(_) => None,
             });
         good.max_by_key(|(_, superblock)| superblock.sequence)
     }
 
     fn verdict(&self) -> Verdict {
-        let is_bad = |copy: &CopyLook| matches!(copy.content, Copy::Bad(_));
+        let is_bad = |copy: &SuperblockInfo| matches!(copy.content, SuperblockCopy::Bad(_));
         let is_damaged = self.copies.iter().all(is_bad)
             || matches!(&self.walk, Some(Err(_)))
             || matches!(&self.walk, Some(Ok(report)) if !report.is_clean());
@@ -84,33 +84,37 @@ impl PoolFindings {
 pub fn inspect(args: &InspectArgs) -> Result<Verdict, String> {
     let place = Files::find(&args.dir)?;
     // Held until everything was read.
-    let lock = LockFile::acquire_to_look(&args.dir);
+    let lock = LockFile::acquire_read_only(&args.dir);
     let running = match &lock {
         Ok(_) => None,
         Err(LockError::Held { pid, .. }) => Some(pid.clone()),
         Err(refusal) => return Err(refusal.to_string()),
     };
-    let findings = look(place, running, args.summary)?;
+    let findings = gather_findings(place, running, args.summary)?;
     if args.json {
-        say(&format!("{:#}", as_json(&findings)));
+        print_line(&format!("{:#}", as_json(&findings)));
     } else {
-        say(text::render(&findings).trim_end());
+        print_line(text::render(&findings).trim_end());
     }
     Ok(findings.verdict())
 }
 
-fn look(place: Files, running: Option<String>, summary: bool) -> Result<Findings, String> {
+fn gather_findings(
+    place: Files,
+    running: Option<String>,
+    summary: bool,
+) -> Result<Findings, String> {
     let holds_still = running.is_none() && !summary;
     let log = (holds_still && place.has_log)
-        .then(|| Log::look(&place.log).map_err(|error| error.to_string()));
-    let pools = place.pools().into_iter().map(|(_, pool)| look_at_pool(pool, holds_still));
+        .then(|| Log::inspect(&place.log).map_err(|error| error.to_string()));
+    let pools = place.pools().into_iter().map(|(_, pool)| inspect_pool(pool, holds_still));
     let pools = pools.collect::<Result<_, String>>()?;
     Ok(Findings { place, running, pools, log })
 }
 
-fn look_at_pool(path: PathBuf, holds_still: bool) -> Result<PoolFindings, String> {
+fn inspect_pool(path: PathBuf, holds_still: bool) -> Result<PoolFindings, String> {
     let meta = std::fs::metadata(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let copies = look_at_superblocks(&path).map_err(|error| error.to_string())?;
+    let copies = inspect_superblocks(&path).map_err(|error| error.to_string())?;
     let walk = holds_still.then(|| {
         let (bar, mut progress) = progress_bar(false, "keys");
         let report = check_file(&path, false, &mut progress);
@@ -158,7 +162,7 @@ fn pool_json(pool: &PoolFindings) -> Value {
     })
 }
 
-fn superblock_json(copy: &CopyLook) -> Value {
+fn superblock_json(copy: &SuperblockInfo) -> Value {
     let [compat, incompat, ro_compat] = copy.features;
     let mut value = json!({
         "offset": copy.offset,
@@ -166,8 +170,8 @@ fn superblock_json(copy: &CopyLook) -> Value {
         "features": { "compat": compat, "incompat": incompat, "ro_compat": ro_compat },
     });
     match &copy.content {
-        Copy::Bad(why) => value["damaged"] = json!(why),
-        Copy::Good(s) => {
+        SuperblockCopy::Bad(why) => value["damaged"] = json!(why),
+        SuperblockCopy::Good(s) => {
             value["fields"] = json!({
                 "uuid": hex(&s.uuid),
                 "sequence": s.sequence,
@@ -189,7 +193,7 @@ fn superblock_json(copy: &CopyLook) -> Value {
     value
 }
 
-fn log_json(recovered: &Recovered, segments: &[SegmentLook]) -> Value {
+fn log_json(recovered: &Recovered, segments: &[SegmentInfo]) -> Value {
     let shards: Vec<Value> = recovered
         .shards
         .iter()

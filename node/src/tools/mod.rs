@@ -30,7 +30,7 @@ pub use call::call;
 pub use check::check;
 pub use client_tools::client_tool;
 pub use cluster::cluster;
-pub use dev::{dev, stay_with_dev};
+pub use dev::{dev, exit_with_dev_parent};
 pub use export::export;
 pub use health::health;
 pub use import::{import, load_redis_files};
@@ -64,12 +64,12 @@ impl From<Verdict> for ExitCode {
 }
 
 /// Prints a line, ignoring errors such as a pipe closed by `head`.
-fn say(line: &str) {
+fn print_line(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
 /// Prints a line to standard error, ignoring errors.
-fn remark(line: &str) {
+fn eprint_line(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_progress_bar_takes_whatever_a_walk_says() {
+    fn a_progress_bar_accepts_inconsistent_totals() {
         let (bar, mut progress) = progress_bar(false, "keys");
         progress(3, 0);
         progress(5, 4);

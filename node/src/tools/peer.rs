@@ -81,14 +81,14 @@ impl Peer {
     /// As [`Peer::ask`].
     pub(super) fn log_in(&mut self, user: &str, password: &str) -> Result<(), String> {
         let words = auth(user, password);
-        if words.is_empty() { Ok(()) } else { self.ask(&words).map(drop) }
+        if words.is_empty() { Ok(()) } else { self.request(&words).map(drop) }
     }
 
     /// Sends a request and returns its reply.
     ///
     /// # Errors
     /// The reply is an error, or the connection fails.
-    pub(super) fn ask(&mut self, command: &[&[u8]]) -> Result<Value, String> {
+    pub(super) fn request(&mut self, command: &[&[u8]]) -> Result<Value, String> {
         self.send(command)?;
         match self.receive()? {
             Value::Error(text) => Err(self.refused(&text)),
@@ -101,7 +101,7 @@ impl Peer {
     /// # Errors
     /// As [`Peer::ask`].
     pub(super) fn info(&mut self, section: &str) -> Result<String, String> {
-        let text = self.ask(&[b"INFO", section.as_bytes()])?;
+        let text = self.request(&[b"INFO", section.as_bytes()])?;
         Ok(String::from_utf8_lossy(text.as_bytes().unwrap_or_default()).into_owned())
     }
 

@@ -13,20 +13,20 @@ use cairn_protocol::ids::{NodeId, ShardId, Term};
 use cairn_protocol::op::EntryRef as Operations;
 use cairn_store::check::check_file;
 use cairn_store::log::{EntryRef, Log, LogError, LogId, LogKind, LogOptions, Salvage};
-use cairn_store::pool::{Copy, Superblock, look_at_superblocks};
+use cairn_store::pool::{Superblock, SuperblockCopy, inspect_superblocks};
 
 use super::files::Files;
-use super::{Verdict, progress_bar, say};
+use super::{Verdict, print_line, progress_bar};
 use crate::cluster::identity::IdentityFile;
 use crate::ops::config::RepairArgs;
 use crate::ops::entropy;
 use crate::ops::lock_file::LockFile;
-use crate::ops::ownership::{Owner, is_root_here};
+use crate::ops::ownership::{Owner, is_running_as_root};
 use crate::ops::units::utc_text;
 use crate::raft::types::is_only_member;
 use crate::raft::vote::Vote;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
-use crate::shard::recovery::{LONE_NODE, Pairing, boot_id, pairing};
+use crate::shard::recovery::{Pairing, STANDALONE_NODE, boot_id, pairing};
 use crate::shard::stuck_note::StuckNote;
 
 /// Directory names for the new log while it is written and once complete, and for the corrupt one.
@@ -40,69 +40,71 @@ const DAMAGED: &str = "log.damaged";
 /// Repair is impossible; the message names an alternative.
 pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     let place = Files::find(&args.dir)?;
-    if let Some(verdict) = give_up_operations(&place, args.accept_loss)? {
+    if let Some(verdict) = skip_stuck_operations(&place, args.accept_loss)? {
         return Ok(verdict);
     }
     let lock = match args.accept_loss {
         true => LockFile::acquire(&args.dir).map(Some),
-        false => LockFile::acquire_to_look(&args.dir),
+        false => LockFile::acquire_read_only(&args.dir),
     };
     let _lock = lock.map_err(|refusal| refusal.to_string())?;
     if args.accept_loss && !place.has_log && args.dir.join(REPAIRED).is_dir() {
         put_in_place(&args.dir, &place.log)?;
         give_to_owner(&args.dir)?;
-        say("repaired: an earlier repair was interrupted, and is now complete; start the node");
+        print_line(
+            "repaired: an earlier repair was interrupted, and is now complete; start the node",
+        );
         return Ok(Verdict::Clean);
     }
-    let pools = place.pools().into_iter().map(|(shard, path)| Pool::sound(shard, path));
+    let pools = place.pools().into_iter().map(|(shard, path)| Pool::verified(shard, path));
     let pools: Vec<Pool> = pools.collect::<Result<_, String>>()?;
-    let Some(wrong) = what_is_wrong(&place, &pools)? else {
-        say("pool and log are intact and consistent: there is nothing to repair");
+    let Some(wrong) = diagnose_log(&place, &pools)? else {
+        print_line("pool and log are intact and consistent: there is nothing to repair");
         return Ok(Verdict::Clean);
     };
-    say(&format!("problem: {wrong}"));
+    print_line(&format!("problem: {wrong}"));
     let mut kept = Vec::new();
     for pool in &pools {
         let (term, index) = pool.state.applied;
         let salvage = Log::salvage(&place.log, pool.shard, LogId::new(term, index));
         let salvage = salvage.map_err(|error| error.to_string())?;
         if pools.len() > 1 {
-            say(&format!("shard {}:", pool.shard));
+            print_line(&format!("shard {}:", pool.shard));
         }
-        tell(&salvage, &pool.state)?;
+        print_salvage(&salvage, &pool.state)?;
         kept.push(salvage);
     }
     // Holes belong to the shared log, so report them once.
-    kept.first().into_iter().for_each(tell_holes);
-    let node = owes_nobody(&args.dir, &pools)?;
+    kept.first().into_iter().for_each(print_holes);
+    let node = require_sole_member(&args.dir, &pools)?;
     if !args.accept_loss {
-        say("nothing was changed. To keep what is recoverable, rerun with --accept-loss");
+        print_line("nothing was changed. To keep what is recoverable, rerun with --accept-loss");
         return Ok(Verdict::Damaged);
     }
     write(&args.dir, kept, node)?;
     let aside = set_aside(&args.dir, &place)?;
     put_in_place(&args.dir, &place.log)?;
     give_to_owner(&args.dir)?;
-    say(&format!("repaired: start the node. {aside}"));
+    print_line(&format!("repaired: start the node. {aside}"));
     Ok(Verdict::Clean)
 }
 
 /// Shows the operations on which shards are stuck, and with `accept_loss` marks them to be skipped.
 /// Returns `None` if there are none. Safe while the node runs, since it only reads the marker
 /// files.
-fn give_up_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict>, String> {
+fn skip_stuck_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict>, String> {
     let mut verdict = None;
     for (shard, path) in place.pools() {
-        let copies = look_at_superblocks(&path).into_iter().flatten();
+        let copies = inspect_superblocks(&path).into_iter().flatten();
         let applied = copies.filter_map(|copy| match copy.content {
-            Copy::Good(superblock) => Some(superblock.applied.1),
-            Copy::Bad(_) => None,
+            SuperblockCopy::Good(superblock) => Some(superblock.applied.1),
+            SuperblockCopy::Bad(_) => None,
         });
         let (applied, pool) = (applied.max().unwrap_or_default(), PoolFile::new(path));
         let is_open = |note: &StuckNote| note.at.entry > applied && !note.is_given_up;
         let Some(note) = pool.stuck().filter(is_open) else { continue };
-        say(&format!("problem: shard {shard} is stuck at {}: {}", note.at, note.reason));
-        say(
+        print_line(&format!("problem: shard {shard} is stuck at {}: {}", note.at, note.reason));
+        print_line(
             "lost: that operation and the later transactions of its entry, even if they were acknowledged",
         );
         if accept_loss {
@@ -111,10 +113,12 @@ fn give_up_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict
         verdict = Some(if accept_loss { Verdict::Clean } else { Verdict::Damaged });
     }
     match verdict {
-        Some(Verdict::Clean) => {
-            say("repaired: a running member resumes automatically; restart a standalone node")
+        Some(Verdict::Clean) => print_line(
+            "repaired: a running member resumes automatically; restart a standalone node",
+        ),
+        Some(_) => {
+            print_line("nothing was changed. To continue without it, rerun with --accept-loss")
         }
-        Some(_) => say("nothing was changed. To continue without it, rerun with --accept-loss"),
         None => {}
     }
     Ok(verdict)
@@ -122,8 +126,8 @@ fn give_up_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict
 
 /// When run as root, gives the new files to the directory's owner.
 fn give_to_owner(dir: &Path) -> Result<(), String> {
-    match Owner::of(dir).filter(|_| is_root_here()) {
-        Some(owner) => owner.take(dir).map_err(|error| {
+    match Owner::of(dir).filter(|_| is_running_as_root()) {
+        Some(owner) => owner.chown_recursive(dir).map_err(|error| {
             format!("repaired, but cannot set the owner of {}: {error}", dir.display())
         }),
         None => Ok(()),
@@ -138,7 +142,7 @@ struct Pool {
 
 impl Pool {
     /// Reads the pool at `path`, failing if it is corrupt.
-    fn sound(shard: ShardId, path: PathBuf) -> Result<Pool, String> {
+    fn verified(shard: ShardId, path: PathBuf) -> Result<Pool, String> {
         let (bar, mut progress) = progress_bar(false, "keys");
         let report = check_file(&path, false, &mut progress);
         bar.finish_and_clear();
@@ -150,10 +154,10 @@ impl Pool {
                 path.display()
             ));
         }
-        let copies = look_at_superblocks(&path).map_err(|error| error.to_string())?;
+        let copies = inspect_superblocks(&path).map_err(|error| error.to_string())?;
         let good = copies.into_iter().filter_map(|copy| match copy.content {
-            Copy::Good(superblock) => Some(*superblock),
-            Copy::Bad(_) => None,
+            SuperblockCopy::Good(superblock) => Some(*superblock),
+            SuperblockCopy::Bad(_) => None,
         });
         let newest = good.max_by_key(|superblock| superblock.sequence);
         let state = newest.ok_or_else(|| format!("{} has no superblock", path.display()))?;
@@ -162,11 +166,11 @@ impl Pool {
 }
 
 /// Returns why startup would reject the log, if it would.
-fn what_is_wrong(place: &Files, pools: &[Pool]) -> Result<Option<String>, String> {
+fn diagnose_log(place: &Files, pools: &[Pool]) -> Result<Option<String>, String> {
     if !place.has_log {
         return Ok(Some(format!("the log {} is missing", place.log.display())));
     }
-    let found = match Log::look(&place.log) {
+    let found = match Log::inspect(&place.log) {
         Ok((found, _)) => found,
         Err(LogError::Damaged { file, offset, what }) => {
             return Ok(Some(format!("{file} is damaged at offset {offset}: {what}")));
@@ -191,21 +195,24 @@ fn what_is_wrong(place: &Files, pools: &[Pool]) -> Result<Option<String>, String
 }
 
 /// Prints what would be kept and what is lost.
-fn tell(salvage: &Salvage, pool: &Superblock) -> Result<(), String> {
+fn print_salvage(salvage: &Salvage, pool: &Superblock) -> Result<(), String> {
     let (index, last) = (pool.applied.1, salvage.last());
     let time = |entry: EntryRef<'_>| {
         let operations = Operations::decode(entry.payload).ok()?;
         Some(operations.header().now_ms)
     };
-    let newest = salvage.show_last(time).map_err(|error| error.to_string())?.flatten();
+    let newest = salvage.with_last_entry(time).map_err(|error| error.to_string())?.flatten();
     let until = utc_text(newest.unwrap_or(0).max(pool.clock_ms));
-    say(&format!("kept: the pool, which holds all entries up to {index}"));
+    print_line(&format!("kept: the pool, which holds all entries up to {index}"));
     if last.index > index {
-        say(&format!("kept: entries {} to {} of the log", index.next(), last.index));
+        print_line(&format!("kept: entries {} to {} of the log", index.next(), last.index));
     }
-    say(&format!("the data will be as of {until}: entry {} of term {}", last.index, last.term));
+    print_line(&format!(
+        "the data will be as of {until}: entry {} of term {}",
+        last.index, last.term
+    ));
     if salvage.last_seen > last.index {
-        say(&format!(
+        print_line(&format!(
             "lost: entries {} to {}, and any after them: some are missing, and the others depend \
              on those",
             last.index.next(),
@@ -215,9 +222,9 @@ fn tell(salvage: &Salvage, pool: &Superblock) -> Result<(), String> {
     Ok(())
 }
 
-fn tell_holes(salvage: &Salvage) {
+fn print_holes(salvage: &Salvage) {
     for hole in &salvage.holes {
-        say(&format!(
+        print_line(&format!(
             "lost: {} bytes at offset {} of {} cannot be read",
             hole.len_bytes, hole.offset, hole.file
         ));
@@ -225,8 +232,8 @@ fn tell_holes(salvage: &Salvage) {
 }
 
 /// Returns the node's id. Fails if other members rely on its log.
-fn owes_nobody(dir: &Path, pools: &[Pool]) -> Result<NodeId, String> {
-    let Some(file) = IdentityFile::find(dir)? else { return Ok(LONE_NODE) };
+fn require_sole_member(dir: &Path, pools: &[Pool]) -> Result<NodeId, String> {
+    let Some(file) = IdentityFile::find(dir)? else { return Ok(STANDALONE_NODE) };
     let node = file.identity.node;
     if pools.iter().all(|pool| is_only_member(node, &pool.state.membership)) {
         return Ok(node);

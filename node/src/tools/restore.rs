@@ -12,17 +12,17 @@ use cairn_protocol::ids::ShardId;
 use cairn_store::{BackupError, BackupReader, Import, PoolOptions, StoreError, TransferError};
 
 use super::backup::{Progress, summary, verify};
-use super::remark;
-use crate::artifacts::shelf;
+use super::eprint_line;
+use crate::artifacts::file_store;
 use crate::cluster::identity::{self, IdentityFile};
-use crate::ops::config::{Durability, MEMORY_MIN, RestoreArgs};
+use crate::ops::config::{Durability, MIN_MEMORY_BYTES, RestoreArgs};
 use crate::ops::lock_file::{LOCK_FILE, LockFile};
-use crate::ops::ownership::{Owner, is_root_here};
+use crate::ops::ownership::{Owner, is_running_as_root};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, durable, entropy};
-use crate::shard::convert_standalone::settle;
+use crate::shard::convert_standalone::prepare_pools;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
-use crate::shard::recovery::{LONE_NODE, RESTORED, pool_path};
+use crate::shard::recovery::{RESTORED, STANDALONE_NODE, pool_path};
 
 /// Restores or verifies a backup.
 ///
@@ -39,31 +39,33 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
         return Ok(());
     }
     let from: Box<dyn Read> = match &args.from {
-        Some(path) => Box::new(File::open(path).map_err(|error| unopened(&name, &error))?),
+        Some(path) => {
+            Box::new(File::open(path).map_err(|error| describe_open_error(&name, &error))?)
+        }
         None => Box::new(io::stdin()),
     };
     let start = clock::now();
     let wrong = |error: BackupError| format!("{name}: {error}");
     let mut backup =
         BackupReader::open(io::BufReader::with_capacity(256 << 10, from)).map_err(wrong)?;
-    let chunks = backup.about().chunks;
+    let chunks = backup.header().chunks;
     let done = match args.check {
-        true => verify(&mut backup, chunks, args.quiet).map_err(Failed::Backup),
+        true => verify(&mut backup, chunks, args.quiet).map_err(RestoreError::Backup),
         false => restore_into(&mut backup, args),
     };
     done.map_err(|failed| match failed {
-        Failed::Backup(error) => wrong(error),
-        Failed::Other(why) => why,
+        RestoreError::Backup(error) => wrong(error),
+        RestoreError::Other(why) => why,
     })?;
     if !args.quiet {
         let what = if args.check { "whole: " } else { "" };
-        remark(&format!("{what}{}", summary(backup.about(), backup.bytes(), start)));
+        eprint_line(&format!("{what}{}", summary(backup.header(), backup.bytes(), start)));
     }
     Ok(())
 }
 
 /// Why a backup's file cannot be opened, and what to do.
-fn unopened(name: &str, error: &io::Error) -> String {
+fn describe_open_error(name: &str, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::PermissionDenied => format!(
             "{name}: {error}: only its owner may read a backup; chown it to this user, or pass it \
@@ -74,34 +76,37 @@ fn unopened(name: &str, error: &io::Error) -> String {
 }
 
 /// An error in reading the backup, or in writing its contents.
-pub(super) enum Failed {
+pub(super) enum RestoreError {
     Backup(BackupError),
     Other(String),
 }
 
-impl From<BackupError> for Failed {
-    fn from(error: BackupError) -> Failed {
-        Failed::Backup(error)
+impl From<BackupError> for RestoreError {
+    fn from(error: BackupError) -> RestoreError {
+        RestoreError::Backup(error)
     }
 }
 
-impl From<String> for Failed {
-    fn from(why: String) -> Failed {
-        Failed::Other(why)
+impl From<String> for RestoreError {
+    fn from(why: String) -> RestoreError {
+        RestoreError::Other(why)
     }
 }
 
-fn restore_into<R: Read>(backup: &mut BackupReader<R>, args: &RestoreArgs) -> Result<(), Failed> {
-    let (dir, head, is_spread) = (&args.dir, backup.head(), backup.about().shards > 0);
+fn restore_into<R: Read>(
+    backup: &mut BackupReader<R>,
+    args: &RestoreArgs,
+) -> Result<(), RestoreError> {
+    let (dir, head, is_spread) = (&args.dir, backup.head(), backup.header().shards > 0);
     let limit_bytes = match (args.memory, head.limit_bytes()) {
         (Some(given), _) => given,
         // Limits are per shard, and the node redistributes its memory at startup.
-        _ if is_spread => backup.about().live_bytes.max(MEMORY_MIN),
-        (None, 0) => head.pool_bytes().max(MEMORY_MIN),
+        _ if is_spread => backup.header().live_bytes.max(MIN_MEMORY_BYTES),
+        (None, 0) => head.pool_bytes().max(MIN_MEMORY_BYTES),
         (None, limit) => limit,
     };
-    check_memory(backup.about().live_bytes, limit_bytes)?;
-    let owner = Owner::of(dir).filter(|_| is_root_here());
+    check_memory(backup.header().live_bytes, limit_bytes)?;
+    let owner = Owner::of(dir).filter(|_| is_running_as_root());
     fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     claim(dir)?;
@@ -113,10 +118,10 @@ fn restore_into<R: Read>(backup: &mut BackupReader<R>, args: &RestoreArgs) -> Re
     made?;
     match owner {
         // The service user could not open files that root created.
-        Some(owner) if !owner.is_root() => owner.take(dir).map_err(|error| {
+        Some(owner) if !owner.is_root() => owner.chown_recursive(dir).map_err(|error| {
             format!("{} was restored, but its owner cannot be set: {error}", dir.display())
         })?,
-        Some(_) if !args.quiet => remark(&format!(
+        Some(_) if !args.quiet => eprint_line(&format!(
             "{} belongs to root: if the node runs as another user, change the owner: chown -R \
              USER {}",
             dir.display(),
@@ -177,20 +182,20 @@ fn make<R: Read>(
     backup: &mut BackupReader<R>,
     args: &RestoreArgs,
     limit_bytes: u64,
-) -> Result<(), Failed> {
+) -> Result<(), RestoreError> {
     let dir = &args.dir;
-    put_pools(backup, dir, args.quiet)?;
-    put_artifacts(backup, &dir.join(shelf::DIR))?;
-    let about = backup.about();
+    restore_pools(backup, dir, args.quiet)?;
+    restore_artifacts(backup, &dir.join(file_store::DIR))?;
+    let about = backup.header();
     let moment = Some(about.id).filter(|_| about.shards > 0);
-    settle(dir, Durability::Always, limit_bytes, moment)?;
+    prepare_pools(dir, Durability::Always, limit_bytes, moment)?;
     // Its first start must check for a missing password, as that of an empty directory does.
     durable::write(&dir.join(RESTORED), "")
         .map_err(|error| format!("{}: {error}", dir.display()))?;
     let done = match args.new_cluster {
         true => {
-            let mut first = IdentityFile::of_first(dir, LONE_NODE);
-            first.keep(first.identity.clone())
+            let mut first = IdentityFile::for_new_cluster(dir, STANDALONE_NODE);
+            first.persist(first.identity.clone())
         }
         false => identity::remove(dir).map_err(|error| format!("{}: {error}", dir.display())),
     };
@@ -198,23 +203,26 @@ fn make<R: Read>(
 }
 
 /// Restores a backup's artifacts into a tier.
-fn put_artifacts<R: Read>(backup: &mut BackupReader<R>, tier: &Path) -> Result<(), Failed> {
-    let (unfinished, mut open) = (shelf::unfinished_in(tier), None);
+fn restore_artifacts<R: Read>(
+    backup: &mut BackupReader<R>,
+    tier: &Path,
+) -> Result<(), RestoreError> {
+    let (unfinished, mut open) = (file_store::new_draft_path(tier), None);
     backup.read_artifacts(|artifact, offset, piece| {
         let mut put = || {
             let mut file = match open.take() {
                 Some(file) => file,
-                None => shelf::make_tier(tier).and_then(|()| File::create_new(&unfinished))?,
+                None => file_store::make_tier(tier).and_then(|()| File::create_new(&unfinished))?,
             };
             file.write_all(piece)?;
             match offset + piece.len() as u64 == artifact.len_bytes {
-                true => shelf::put_in_place(&file, &unfinished, artifact.id)?,
+                true => file_store::install_file(&file, &unfinished, artifact.id)?,
                 false => open = Some(file),
             }
             Ok(())
         };
         put().map_err(|error: io::Error| {
-            Failed::Other(format!(
+            RestoreError::Other(format!(
                 "{}: {error}; free space there, or choose another --dir",
                 tier.display()
             ))
@@ -223,27 +231,27 @@ fn put_artifacts<R: Read>(backup: &mut BackupReader<R>, tier: &Path) -> Result<(
 }
 
 /// Restores a backup's pools into `dir`.
-pub(super) fn put_pools<R: Read>(
+pub(super) fn restore_pools<R: Read>(
     backup: &mut BackupReader<R>,
     dir: &Path,
     quiet: bool,
-) -> Result<(), Failed> {
-    let mut progress = Progress::of(backup, backup.about().chunks, quiet);
+) -> Result<(), RestoreError> {
+    let mut progress = Progress::of(backup, backup.header().chunks, quiet);
     loop {
         let home = PoolFile::new(pool_path(dir, backup.shard()));
-        put_pool(backup, &home, &mut progress)?;
+        restore_pool(backup, &home, &mut progress)?;
         if !backup.next_pool()? {
             return Ok(());
         }
     }
 }
 
-fn put_pool<R: Read>(
+fn restore_pool<R: Read>(
     backup: &mut BackupReader<R>,
     home: &PoolFile,
     progress: &mut Progress,
-) -> Result<(), Failed> {
-    let shown = |error: TransferError| Failed::Other(in_words(&error));
+) -> Result<(), RestoreError> {
+    let shown = |error: TransferError| RestoreError::Other(describe_transfer_error(&error));
     let options = PoolOptions {
         // A pool may be larger than its data needs; it shrinks once the node runs.
         capacity_bytes: u64::MAX,
@@ -253,11 +261,11 @@ fn put_pool<R: Read>(
     let mut import =
         Import::begin(&home.incoming(), backup.head().clone(), &options).map_err(shown)?;
     progress.follow(backup, |number, chunk| import.put(number, chunk).map_err(shown))?;
-    Ok(home.put(import.finish(&mut |_, _| {}).map_err(shown)?)?)
+    Ok(home.install(import.finish(&mut |_, _| {}).map_err(shown)?)?)
 }
 
 /// Rewords a transfer error, whose usual text refers to a peer.
-fn in_words(error: &TransferError) -> String {
+fn describe_transfer_error(error: &TransferError) -> String {
     match error {
         TransferError::DiskFull { need_bytes, have_bytes, path } => format!(
             "the pool takes {}, and the file system of {} has {} left: free space there, or choose \

@@ -54,6 +54,8 @@ pub(super) fn save(peer: Peer, path: &Path) -> Result<(), String> {
     };
     match copied.map_err(|error| format!("{} is incomplete: {error}", path.display()))? {
         copied if copied == len => Ok(()),
-        copied => Err(format!("{} is incomplete: {copied} of {len} bytes received", path.display())),
+        copied => {
+            Err(format!("{} is incomplete: {copied} of {len} bytes received", path.display()))
+        }
     }
 }

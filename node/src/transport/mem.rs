@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use cairn_protocol::cluster::message::{Hello, Refused, RefusedCode};
-use cairn_protocol::cluster::wire::{self, Stamp, WireError};
+use cairn_protocol::cluster::wire::{self, Addressing, WireError};
 use cairn_protocol::cluster::{Envelope, EnvelopeError, Kind, Reply, Request, envelope};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ use super::{
 
 /// A message about to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flight {
+pub struct MessageInfo {
     /// The sender.
     pub from: NodeId,
     /// The recipient.
@@ -61,7 +61,7 @@ pub enum Fate {
 /// Controls message delivery, time and task execution.
 pub trait Scheduler: Send + Sync + 'static {
     /// Decides how a message is delivered. Called once per message, in send order.
-    fn fate(&self, flight: &Flight) -> Fate;
+    fn fate(&self, flight: &MessageInfo) -> Fate;
 
     /// Sleeps on the simulation's clock.
     fn sleep(&self, duration: Duration) -> BoxFuture<()>;
@@ -72,10 +72,10 @@ pub trait Scheduler: Send + Sync + 'static {
 
 /// Delivers everything immediately, using tokio's clock and the caller's runtime.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Prompt;
+pub struct ImmediateScheduler;
 
-impl Scheduler for Prompt {
-    fn fate(&self, _: &Flight) -> Fate {
+impl Scheduler for ImmediateScheduler {
+    fn fate(&self, _: &MessageInfo) -> Fate {
         Fate::Deliver(Duration::ZERO)
     }
 
@@ -167,17 +167,17 @@ impl Network {
 type Outcome = Result<Bytes, CallError>;
 
 /// A call between two nodes.
-struct Passage {
+struct InFlightCall {
     network: Arc<Network>,
     from: Arc<Node>,
     to: Arc<Node>,
-    flight: Flight,
+    flight: MessageInfo,
     /// Channel to the caller, which takes the first outcome.
     back: mpsc::Sender<Outcome>,
 }
 
-impl Passage {
-    fn depart(self: Arc<Self>, message: Bytes) {
+impl InFlightCall {
+    fn send_request(self: Arc<Self>, message: Bytes) {
         let scheduler = self.network.scheduler.clone();
         match scheduler.fate(&self.flight) {
             Fate::Lost => {}
@@ -196,17 +196,17 @@ impl Passage {
             self.pause(after).await;
             if self.network.has(&self.to) {
                 let reply = self.to.receive(self.from.id, message).await;
-                self.send_back(reply).await;
+                self.send_reply(reply).await;
             }
         }));
     }
 
     /// Delivers the reply as the scheduler decides.
-    async fn send_back(&self, reply: Bytes) {
+    async fn send_reply(&self, reply: Bytes) {
         if !self.network.has(&self.to) {
             return;
         }
-        let flight = Flight {
+        let flight = MessageInfo {
             from: self.to.id,
             to: self.from.id,
             is_reply: true,
@@ -247,11 +247,16 @@ impl Node {
     /// Validates and handles an encoded request, and returns the encoded reply.
     async fn receive(&self, from: NodeId, message: Bytes) -> Bytes {
         let me = *self.cluster.lock();
-        let mut stamp =
-            Stamp { cluster: me, from: self.id, to: from, request_id: 0, shard: ShardId::NONE };
+        let mut stamp = Addressing {
+            cluster: me,
+            from: self.id,
+            to: from,
+            request_id: 0,
+            shard: ShardId::NONE,
+        };
         let reply = match self.open(from, message) {
             Ok((envelope, request)) => {
-                stamp = Stamp::answering(&envelope, me, self.id);
+                stamp = Addressing::reply_to(&envelope, me, self.id);
                 self.handle(from, envelope.shard, request).await
             }
             Err(error) => Err(self.refuse(&error)),
@@ -261,7 +266,7 @@ impl Node {
 
     fn open(&self, from: NodeId, message: Bytes) -> Result<(Envelope, Request), WireError> {
         let (envelope, body) = split(message)?;
-        envelope.check_way(*self.cluster.lock(), from, self.id)?;
+        envelope.check_addressing(*self.cluster.lock(), from, self.id)?;
         let request = wire::decode_request(&envelope, body)?;
         Ok((envelope, request))
     }
@@ -307,7 +312,7 @@ fn join(pieces: Vec<Bytes>) -> Bytes {
 impl MemTransport {
     /// Sends a request to a resolved node and waits for the reply.
     async fn exchange(self, to: Arc<Node>, call: Call) -> Result<Reply, CallError> {
-        let stamp = Stamp {
+        let stamp = Addressing {
             cluster: *self.node.cluster.lock(),
             from: self.node.id,
             to: call.to,
@@ -326,7 +331,7 @@ impl MemTransport {
 
     async fn send(&self, to: Arc<Node>, call: &Call, kind: Kind, message: Bytes) -> Outcome {
         let (back, mut outcome) = mpsc::channel(1);
-        let flight = Flight {
+        let flight = MessageInfo {
             from: self.node.id,
             to: to.id,
             class: call.class,
@@ -338,8 +343,8 @@ impl MemTransport {
         let (network, from) = (self.network.clone(), self.node.clone());
         let id = to.id;
         // Held until the end, so that the channel stays open even if the message is dropped.
-        let passage = Arc::new(Passage { network, from, to, flight, back });
-        passage.clone().depart(message);
+        let passage = Arc::new(InFlightCall { network, from, to, flight, back });
+        passage.clone().send_request(message);
         let mut late = pin!(self.network.scheduler.sleep(call.deadline));
         tokio::select! {
             biased;
@@ -353,7 +358,7 @@ impl MemTransport {
     fn open_reply(&self, to: &Node, asked: Kind, reply: Bytes) -> Result<Reply, CallError> {
         let cluster = *self.node.cluster.lock();
         let opened = split(reply).map_err(WireError::from).and_then(|(envelope, body)| {
-            envelope.check_way(cluster, to.id, self.node.id)?;
+            envelope.check_addressing(cluster, to.id, self.node.id)?;
             wire::decode_reply(&envelope, asked, body)
         });
         match opened {
@@ -364,7 +369,7 @@ impl MemTransport {
     }
 
     /// Resolves a peer id to its current node instance.
-    fn reach(&self, to: NodeId) -> Result<Arc<Node>, CallError> {
+    fn resolve(&self, to: NodeId) -> Result<Arc<Node>, CallError> {
         if !self.network.has(&self.node) {
             return Err(unreachable(to, "this node is off the network"));
         }
@@ -375,25 +380,25 @@ impl MemTransport {
     }
 
     /// Makes a call and updates the link statistics.
-    async fn counted(self, call: Call) -> Result<Reply, CallError> {
+    async fn call_with_stats(self, call: Call) -> Result<Reply, CallError> {
         let (node, to, class) = (self.node.clone(), call.to, call.class);
         node.link(to, class, |link| {
             link.calls += 1;
             link.waiting_calls += 1;
         });
-        let outcome = match self.reach(to) {
+        let outcome = match self.resolve(to) {
             Ok(peer) => self.exchange(peer, call).await,
             Err(error) => Err(error),
         };
         node.link(to, class, |link| {
             link.waiting_calls = link.waiting_calls.saturating_sub(1);
-            note_outcome(link, &outcome);
+            record_outcome(link, &outcome);
         });
         outcome
     }
 }
 
-fn note_outcome(link: &mut LinkStatus, outcome: &Result<Reply, CallError>) {
+fn record_outcome(link: &mut LinkStatus, outcome: &Result<Reply, CallError>) {
     match outcome {
         Ok(_) | Err(CallError::Refused { .. }) => link.state = LinkState::Connected,
         Err(CallError::Unreachable { .. }) => link.state = LinkState::BackingOff,
@@ -427,10 +432,10 @@ impl Transport for MemTransport {
     }
 
     fn call(&self, call: Call) -> BoxFuture<Result<Reply, CallError>> {
-        Box::pin(self.clone().counted(call))
+        Box::pin(self.clone().call_with_stats(call))
     }
 
-    fn ask_address(
+    fn call_address(
         &self,
         address: &str,
         request: Request,

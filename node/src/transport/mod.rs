@@ -46,7 +46,7 @@ pub enum Class {
     /// Bulk data: snapshots and large replies.
     Snapshot,
     /// Pub/sub messages. Only for peers whose Hello has
-    /// [`CARRIES_MESSAGES`](cairn_protocol::cluster::envelope::CARRIES_MESSAGES).
+    /// [`FEATURE_PUBSUB`](cairn_protocol::cluster::envelope::FEATURE_PUBSUB).
     Messages,
 }
 
@@ -354,7 +354,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a request to the node at HOST:PORT, whose id is not yet known. For
     /// [`Request::Introduce`], [`Request::Found`] and [`Request::Join`]. Returns the responder's
     /// authenticated id with the reply.
-    fn ask_address(
+    fn call_address(
         &self,
         address: &str,
         request: Request,
@@ -402,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_have_numbers_of_their_own() {
+    fn class_numbers_round_trip() {
         for class in Class::ALL {
             assert_eq!(Class::from_number(class.number()), Some(class));
         }
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn every_class_has_its_place() {
+    fn class_indexes_match_all() {
         assert_eq!(Class::ALL.map(Class::index), [0, 1, 2, 3]);
     }
 

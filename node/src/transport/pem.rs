@@ -53,7 +53,7 @@ pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>,
         }
     }
     if found.is_empty() {
-        return Err(format!("no PEM certificate in it{}", but_has(&blocks)));
+        return Err(format!("no PEM certificate in it{}", found_labels_hint(&blocks)));
     }
     Ok(found)
 }
@@ -63,12 +63,15 @@ pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let text = read(bytes)?;
     let blocks = blocks(&text)?;
     let key = blocks.iter().find(|block| block.label.ends_with("PRIVATE KEY"));
-    let key = key.ok_or_else(|| format!("no PEM private key in it{}", but_has(&blocks)))?;
+    let key =
+        key.ok_or_else(|| format!("no PEM private key in it{}", found_labels_hint(&blocks)))?;
     if key.is_encrypted() {
-        return Err("the key in it is encrypted, and a node cannot prompt for the password: write \
+        return Err(
+            "the key in it is encrypted, and a node cannot prompt for the password: write \
                     it without one, with `openssl pkey -in FILE -out FILE.plain`, readable only \
                     by the node; for the client port's key, you can use --tls-key-file-pass"
-            .to_owned());
+                .to_owned(),
+        );
     }
     match key.label {
         "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => parse(key, key.label),
@@ -80,17 +83,22 @@ pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
 }
 
 /// Returns a file's private key, which may be password-encrypted (PKCS #8).
-pub(super) fn key_with(bytes: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
+pub(super) fn key_with_password(
+    bytes: &[u8],
+    password: &str,
+) -> Result<PrivateKeyDer<'static>, String> {
     let text = read(bytes)?;
     let blocks = blocks(&text)?;
     let encrypted = blocks.iter().find(|block| block.label == "ENCRYPTED PRIVATE KEY");
     let is_old =
         blocks.iter().any(|block| block.label != "ENCRYPTED PRIVATE KEY" && block.is_encrypted());
     if is_old && !password.is_empty() {
-        return Err("the key in it is encrypted in OpenSSL's legacy format, which is unsupported: \
+        return Err(
+            "the key in it is encrypted in OpenSSL's legacy format, which is unsupported: \
                     convert it with `openssl pkcs8 -topk8 -in FILE -out FILE.pem`, using the same \
                     password"
-            .to_owned());
+                .to_owned(),
+        );
     }
     let Some(encrypted) = encrypted.filter(|_| !password.is_empty()) else { return key(bytes) };
     let (_, document) = SecretDocument::from_pem(&encrypted.text(encrypted.label))
@@ -116,11 +124,9 @@ fn parse<T: PemObject>(block: &Block<'_>, label: &str) -> Result<T, String> {
 fn read(bytes: &[u8]) -> Result<String, String> {
     // DER begins with a sequence and its length, which no text does.
     if let [0x30, 0x80..=0xff, ..] = bytes {
-        return Err(
-            "it is not PEM but binary (DER or PKCS #12): convert it with `openssl x509 \
+        return Err("it is not PEM but binary (DER or PKCS #12): convert it with `openssl x509 \
                     -inform der`, `openssl pkey -inform der` or `openssl pkcs12 -nodes`"
-                .to_owned(),
-        );
+            .to_owned());
     }
     let text = text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     // Unescape newlines from JSON or a single-line environment variable.
@@ -145,7 +151,7 @@ fn blocks(text: &str) -> Result<Vec<Block<'_>>, String> {
 }
 
 /// Lists a file's block labels, for the error about a wrong file.
-fn but_has(blocks: &[Block<'_>]) -> String {
+fn found_labels_hint(blocks: &[Block<'_>]) -> String {
     let mut labels: Vec<&str> = blocks.iter().map(|block| block.label).collect();
     labels.dedup();
     if labels.is_empty() { String::new() } else { format!(", but {}", labels.join(", ")) }
@@ -188,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_says_what_to_do() {
+    fn unusable_files_give_actionable_errors() {
         let (a, key_text) = (certificate("a"), KeyPair::generate().expect("a key").serialize_pem());
         let cut = a[..a.len() / 2].to_owned();
         for (text, part) in [
@@ -214,7 +220,7 @@ mod tests {
             let error = key(text.as_bytes()).expect_err(&text);
             assert!(error.contains(part), "{error}");
         }
-        let old = key_with(pkcs1.as_bytes(), "secret").expect_err("not PKCS #8");
+        let old = key_with_password(pkcs1.as_bytes(), "secret").expect_err("not PKCS #8");
         assert!(old.contains("-topk8"), "{old}");
         let parameters =
             "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";

@@ -50,18 +50,18 @@ const SECRETS_MAX: usize = 2;
 
 /// The time used to validate certificates.
 #[derive(Clone, Copy, Debug)]
-enum Judged {
+enum ValidationTime {
     /// A fixed time at which all secret-derived certificates are valid: 1 January 2020.
     AtAnyTime,
     /// The system clock.
     ByClock,
 }
 
-impl TimeProvider for Judged {
+impl TimeProvider for ValidationTime {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(match self {
-            Judged::AtAnyTime => Duration::from_secs(1_577_836_800),
-            Judged::ByClock => Duration::from_millis(clock::wall_ms()),
+            ValidationTime::AtAnyTime => Duration::from_secs(1_577_836_800),
+            ValidationTime::ByClock => Duration::from_millis(clock::wall_ms()),
         }))
     }
 }
@@ -134,7 +134,7 @@ pub struct Identity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     roots: Arc<RootCertStore>,
-    judged: Judged,
+    judged: ValidationTime,
     reset_seed: [u8; 32],
 }
 
@@ -169,7 +169,7 @@ impl Identity {
         let (certificate, key) = authorities[0].issue(vec![name_of(node)])?;
         let reset_seed = derive(secrets[0].as_bytes(), &["reset", &node.to_string()]);
         let chain = vec![certificate];
-        let (roots, judged) = (Arc::new(roots), Judged::AtAnyTime);
+        let (roots, judged) = (Arc::new(roots), ValidationTime::AtAnyTime);
         Ok(Identity { node, chain, key, roots, judged, reset_seed })
     }
 
@@ -196,7 +196,7 @@ impl Identity {
         let private = key_in(key, "")?;
         check_pair(&chain, &private, [certificate, key])?;
         let reset_seed = derive(private.secret_der(), &["reset", &node.to_string()]);
-        let (key, roots, judged) = (private, Arc::new(roots), Judged::ByClock);
+        let (key, roots, judged) = (private, Arc::new(roots), ValidationTime::ByClock);
         Ok(Identity { node, chain, key, roots, judged, reset_seed })
     }
 
@@ -230,7 +230,7 @@ impl Identity {
     }
 
     /// Returns why peers would reject this node's certificate at Unix time `now`, if they would.
-    pub fn trouble(&self, now: Duration) -> Option<String> {
+    pub fn validation_error(&self, now: Duration) -> Option<String> {
         use CertificateError::{ExpiredContext, NotValidYetContext};
         let days =
             |from: UnixTime, to: UnixTime| to.as_secs().saturating_sub(from.as_secs()) / 86_400;
@@ -292,9 +292,9 @@ impl Identity {
     }
 
     /// Returns the client config, which accepts the requested node ([`name_of`]) or any node
-    /// ([`NAME_OF_ANY`]).
+    /// ([`ANY_NODE_NAME`]).
     pub(super) fn client_config(&self) -> Result<ClientConfig, IdentityError> {
-        let judge = PeerJudge { roots: self.roots.clone(), provider: provider() };
+        let judge = PeerVerifier { roots: self.roots.clone(), provider: provider() };
         let mut config = ClientConfig::builder_with_details(provider(), Arc::new(self.judged))
             .with_protocol_versions(&[&TLS13])
             .map_err(tls_error)?
@@ -315,7 +315,7 @@ pub fn name_of(node: NodeId) -> String {
 }
 
 /// The server name to request when the node id is not yet known.
-pub(super) const NAME_OF_ANY: &str = "any-node.cairn";
+pub(super) const ANY_NODE_NAME: &str = "any-node.cairn";
 
 /// Returns the node named by the certificate in a PEM file.
 ///
@@ -478,7 +478,7 @@ fn pem_in(path: &Path) -> Result<Vec<u8>, IdentityError> {
 /// # Errors
 /// [`IdentityError::File`].
 pub fn key_in(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, IdentityError> {
-    pem::key_with(&pem_in(path)?, password).map_err(|why| file_error(path, why))
+    pem::key_with_password(&pem_in(path)?, password).map_err(|why| file_error(path, why))
 }
 
 /// Prefers the cheapest cipher: AES-128 is as infeasible to break as AES-256.
@@ -492,12 +492,12 @@ fn provider() -> Arc<CryptoProvider> {
 
 /// Verifies the dialled node's chain and node name.
 #[derive(Debug)]
-struct PeerJudge {
+struct PeerVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for PeerJudge {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -517,7 +517,7 @@ impl ServerCertVerifier for PeerJudge {
         )?;
         let found = node_of(certificate).ok_or(CertificateError::NotValidForName)?;
         let wanted = wanted.to_str();
-        if wanted != NAME_OF_ANY && wanted != name_of(found) {
+        if wanted != ANY_NODE_NAME && wanted != name_of(found) {
             return Err(CertificateError::NotValidForName.into());
         }
         Ok(ServerCertVerified::assertion())
@@ -589,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn the_authority_is_the_secrets_and_the_certificate_the_nodes() {
+    fn the_ca_depends_on_the_secret_and_the_certificate_on_the_node() {
         let [a, b] = [7, 8].map(|node| Identity::from_secrets(NodeId(node), SECRET).expect("one"));
         assert_eq!(a.roots.roots, b.roots.roots);
         assert_ne!(a.reset_seed, b.reset_seed);
@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operators_files_are_read_as_they_were_put_together_and_must_fit() {
+    fn operator_files_load_in_any_order_and_must_match() {
         let dir = tempfile::tempdir().expect("a directory");
         let write = |name: &str, text: String| {
             std::fs::write(dir.path().join(name), text).expect("written");
@@ -635,7 +635,7 @@ mod tests {
         let identity = Identity::from_secrets(NodeId(7), SECRET).expect("one");
         for years in [0, 50, 500] {
             let at = Duration::from_secs(years * 365 * 86_400);
-            assert_eq!(identity.trouble(at), None, "{years} years after 1970");
+            assert_eq!(identity.validation_error(at), None, "{years} years after 1970");
         }
         let judged = identity.judged.current_time().expect("a time");
         assert_eq!(judged.as_secs(), 1_577_836_800, "its own judgement asks no clock");

@@ -7,7 +7,7 @@
 
 use cairn_store::media::FileMedia;
 use cairn_store::persist::Mem;
-use cairn_store::{Committer, Db, Encoding, Key, Meta, PoolOptions, Store, Type};
+use cairn_store::{Checkpointer, Db, Encoding, Key, Meta, PoolOptions, Store, Type};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use std::collections::HashMap;
 use std::hint::black_box;
@@ -40,7 +40,7 @@ impl Table for Map {
 
 struct Pool {
     store: Store,
-    committer: Committer,
+    committer: Checkpointer,
     writes: u64,
 }
 
@@ -56,32 +56,32 @@ impl Pool {
     }
 
     /// Hashes and prefetches a batch of keys.
-    fn together<'k>(&self, names: &'k [[u8; 20]; BATCH]) -> [(Db, Key<'k>); BATCH] {
+    fn prefetch_batch<'k>(&self, names: &'k [[u8; 20]; BATCH]) -> [(Db, Key<'k>); BATCH] {
         let keys = std::array::from_fn(|i| (Db(0), self.store.key(&names[i])));
         self.store.view().prefetch(&keys);
         keys
     }
 
     fn get_batch(&self, names: &[[u8; 20]; BATCH]) {
-        for (db, key) in &self.together(names) {
+        for (db, key) in &self.prefetch_batch(names) {
             let found = self.store.get(*db, key).expect("sound");
             black_box(found.map(|record| record.value().len()));
         }
     }
 
     fn put_batch(&mut self, names: &[[u8; 20]; BATCH]) {
-        for (db, key) in &self.together(names) {
+        for (db, key) in &self.prefetch_batch(names) {
             self.store.put(*db, key, TEXT, &VALUE).expect("room");
-            self.wrote();
+            self.count_write();
         }
     }
 
-    fn wrote(&mut self) {
+    fn count_write(&mut self) {
         self.writes += 1;
         if self.writes.is_multiple_of(20_000)
             && let Some(sealed) = self.store.seal()
         {
-            let published = self.committer.commit(sealed).expect("a commit");
+            let published = self.committer.checkpoint(sealed).expect("a commit");
             self.store.release(published);
         }
     }
@@ -91,13 +91,13 @@ impl Table for Pool {
     fn put(&mut self, name: &[u8]) {
         let key = self.store.key(name);
         self.store.put(Db(0), &key, TEXT, &VALUE).expect("room");
-        self.wrote();
+        self.count_write();
     }
 
     fn remove(&mut self, name: &[u8]) {
         let key = self.store.key(name);
         assert!(self.store.remove(Db(0), &key).expect("sound"), "a key that was put");
-        self.wrote();
+        self.count_write();
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::sync::{Arc, Weak};
 
-use cairn_protocol::artifact::{Artifact, KEY_MAX};
+use cairn_protocol::artifact::{Artifact, KEY_BYTES_MAX};
 
 use crate::alloc::{record, slab_at, slab_of};
 use crate::blob::{Record, Type};
@@ -19,7 +19,7 @@ use crate::persist::Mem;
 use crate::pool::Store;
 
 /// Slabs scanned per search step.
-const SLABS_A_STEP: u64 = 256;
+const SLABS_PER_STEP: u64 = 256;
 
 /// Encodes the value of a key that references `artifact`.
 pub fn value_of(artifact: &Artifact) -> Vec<u8> {
@@ -30,10 +30,10 @@ pub fn value_of(artifact: &Artifact) -> Vec<u8> {
 
 /// Rejects an artifact key so long that its blob would exceed the scanned size class.
 pub(crate) fn check_key(ty: Type, key: &[u8]) -> Result<()> {
-    if ty != Type::Artifact || key.len() <= KEY_MAX {
+    if ty != Type::Artifact || key.len() <= KEY_BYTES_MAX {
         return Ok(());
     }
-    let (len_bytes, max_bytes) = (key.len() as u64, KEY_MAX as u64);
+    let (len_bytes, max_bytes) = (key.len() as u64, KEY_BYTES_MAX as u64);
     Err(StoreError::TooLong { what: "the key of an artifact", len_bytes, max_bytes })
 }
 
@@ -104,23 +104,23 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`]: the set of referenced artifacts is then unknown.
-    pub fn go_on_searching(&self, search: &mut ArtifactSearch) -> Result<bool> {
+    pub fn step_artifact_search(&self, search: &mut ArtifactSearch) -> Result<bool> {
         if !self.is_searched_by(search) {
             return Err(StoreError::corrupt("a pool that was replaced during a search", 0));
         }
         let slabs =
             if self.has_artifacts() { self.heap.alloc.extents() * SLABS_PER_EXTENT } else { 0 };
-        for slab in search.next_slab..slabs.min(search.next_slab + SLABS_A_STEP) {
+        for slab in search.next_slab..slabs.min(search.next_slab + SLABS_PER_STEP) {
             for at in self.blocks_for_artifacts(slab)? {
                 search.found.extend(self.reference_at(at)?);
             }
         }
-        search.next_slab += SLABS_A_STEP;
+        search.next_slab += SLABS_PER_STEP;
         Ok(search.next_slab >= slabs)
     }
 
     /// Whether the search result is still current, judging by `some` of its references.
-    pub fn still_finds(&self, search: &ArtifactSearch, some: &[Reference]) -> bool {
+    pub fn is_search_current(&self, search: &ArtifactSearch, some: &[Reference]) -> bool {
         let is_there = |reference: &Reference| {
             let blocks = self.blocks_for_artifacts(slab_of(reference.at)?.0).ok()?;
             blocks.contains(&reference.at).then(|| self.reference_at(reference.at).ok())??
@@ -133,10 +133,10 @@ impl Store {
     /// Returns all references in a pool that is not being written.
     ///
     /// # Errors
-    /// As [`Store::go_on_searching`].
+    /// As [`Store::step_artifact_search`].
     pub fn artifacts(&self) -> Result<Vec<Reference>> {
         let mut search = self.search_artifacts();
-        while !self.go_on_searching(&mut search)? {}
+        while !self.step_artifact_search(&mut search)? {}
         Ok(search.found)
     }
 

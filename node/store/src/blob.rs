@@ -11,11 +11,11 @@ use crate::layout::pool::{BIRTH_MASK, BLOCK_MAX, CHUNK_BYTES, HEADER, OFFSET_MAS
 use crate::media::streaming;
 use crate::persist::Mem;
 pub use crate::types::{Encoding, Type};
-use overflow::{Name, overflow_bytes};
+use overflow::{StoredKey, overflow_bytes};
 use std::ops::Range;
 
 /// Maximum value size: 512 MiB, as in Redis.
-pub const VALUE_MAX: u64 = 512 << 20;
+pub const VALUE_MAX_BYTES: u64 = 512 << 20;
 
 /// Chunk number to chunk.
 pub(crate) type Chunks = Btree<1, 1>;
@@ -37,7 +37,7 @@ pub struct Record<'a> {
     pub(crate) at: Offset,
     /// The value's metadata.
     pub meta: Meta,
-    name: Name<'a>,
+    name: StoredKey<'a>,
     value: Value<'a>,
 }
 
@@ -86,19 +86,19 @@ pub struct Chunked<'a> {
 }
 
 /// A handle to a chunked value that does not borrow the pool. Read it with
-/// [`crate::Pin::long_value`].
+/// [`crate::Pin::large_value`].
 ///
 /// While the pin under which it was found is held, equal handles from other roots of that pool
 /// denote the same value: a pinned block is never modified or reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LongValue {
+pub struct LargeValue {
     tree: Offset,
     len: u64,
 }
 
-impl LongValue {
+impl LargeValue {
     /// Resolves the handle in the pool that it came from.
-    pub(crate) fn of(self, mem: &Mem) -> Value<'_> {
+    pub(crate) fn resolve(self, mem: &Mem) -> Value<'_> {
         Value::Chunked(Chunked { mem, tree: self.tree, len: self.len })
     }
 }
@@ -158,9 +158,11 @@ impl<'a> Value<'a> {
     }
 
     /// Returns a handle to a chunked value.
-    pub fn as_long(&self) -> Option<LongValue> {
+    pub fn as_large(&self) -> Option<LargeValue> {
         match self {
-            Value::Chunked(Chunked { tree, len, .. }) => Some(LongValue { tree: *tree, len: *len }),
+            Value::Chunked(Chunked { tree, len, .. }) => {
+                Some(LargeValue { tree: *tree, len: *len })
+            }
             Value::Inline(_) | Value::Tree(_) => None,
         }
     }
@@ -204,7 +206,7 @@ impl<'a> Value<'a> {
     /// # Errors
     /// [`StoreError::Corrupt`] when a chunk is corrupt.
     pub fn to_vec(&self) -> Result<Vec<u8>> {
-        let mut out = Vec::with_capacity(self.len().min(VALUE_MAX) as usize);
+        let mut out = Vec::with_capacity(self.len().min(VALUE_MAX_BYTES) as usize);
         self.read(0..self.len(), |piece| out.extend_from_slice(piece))?;
         Ok(out)
     }
@@ -219,7 +221,7 @@ impl<'a> Chunked<'a> {
             if number > last {
                 return Ok(false);
             }
-            zeros(&mut at, number * size, sink);
+            emit_zeros(&mut at, number * size, sink);
             let bytes = self.mem.bytes(chunk + HEADER as u64, chunk_len(self.mem, chunk)?)?;
             let from = (at - number * size) as usize;
             let to = (range.end - number * size).min(bytes.len() as u64) as usize;
@@ -229,12 +231,12 @@ impl<'a> Chunked<'a> {
             }
             Ok(true)
         })?;
-        zeros(&mut at, range.end, sink);
+        emit_zeros(&mut at, range.end, sink);
         Ok(())
     }
 }
 
-fn zeros<'a>(at: &mut u64, upto: u64, sink: &mut impl FnMut(&'a [u8])) {
+fn emit_zeros<'a>(at: &mut u64, upto: u64, sink: &mut impl FnMut(&'a [u8])) {
     while *at < upto {
         let piece = (upto - *at).min(CHUNK_BYTES as u64);
         cairn_protocol::fuel::burn_bytes(piece as usize);
@@ -279,7 +281,7 @@ impl<'a> Record<'a> {
         }
         let mut aux = (word >> 56) as u8;
         if aux & blob::TYPE_MASK == blob::NUMBERED {
-            (aux, count) = (aux & !blob::TYPE_MASK, count & blob::BESIDE_NUMBER);
+            (aux, count) = (aux & !blob::TYPE_MASK, count & blob::NON_NUMBER_MASK);
         }
         let (ty, encoding) = (Type::from_u8(aux & blob::TYPE_MASK), Encoding::from_u8(count as u8));
         let (Some(ty), Some(encoding)) = (ty, encoding) else {
@@ -314,7 +316,7 @@ impl<'a> Record<'a> {
         cairn_protocol::fuel::burn_bytes(len);
         mem.verify(at, len)?;
         let key = mem.bytes(next, key_len as usize)?;
-        let name = if OVERFLOWING { Name::Overflowing(mem) } else { Name::Inline(key) };
+        let name = if OVERFLOWING { StoredKey::Overflowing(mem) } else { StoredKey::Inline(key) };
         let value = match (tree, nested_len, bytes, order) {
             (Some(tree), Some(len), Some(bytes), Some(order)) => {
                 Value::Tree(Roots { tree, len, bytes, order })
@@ -374,8 +376,8 @@ impl<'a> Record<'a> {
     /// Offset of the fields for the value's trees.
     pub(crate) fn fields_at(&self) -> Offset {
         let is_long = match self.name {
-            Name::Inline(key) => key.len() > 0xff,
-            Name::Overflowing(_) => true,
+            StoredKey::Inline(key) => key.len() > 0xff,
+            StoredKey::Overflowing(_) => true,
         };
         self.at + nested_at(is_long, self.meta.deadline_ms.is_some())
     }
@@ -442,12 +444,12 @@ fn roots_fields(ty: Type) -> usize {
 
 /// Bytes of a blob with `nested` bytes of fields for the trees below it.
 pub(crate) fn blob_len(key_len: usize, inline_len: usize, deadline: bool, nested: usize) -> usize {
-    nested_at(key_len > 0xff, deadline) as usize + nested + in_blob(key_len) + inline_len
+    nested_at(key_len > 0xff, deadline) as usize + nested + key_bytes_in_blob(key_len) + inline_len
 }
 
 /// Bytes that a key of this length occupies in its blob.
 #[inline]
-fn in_blob(key_len: usize) -> usize {
+fn key_bytes_in_blob(key_len: usize) -> usize {
     if key_len > blob::KEY_INLINE_MAX { blob::OVERFLOW_FIELDS } else { key_len }
 }
 
@@ -583,7 +585,7 @@ pub(crate) fn patch(
     offset: u64,
     bytes: &[u8],
 ) -> Result<bool> {
-    if record.is_nested() || !heap.stays(record.at)? {
+    if record.is_nested() || !heap.is_mutable_in_place(record.at)? {
         return Ok(false);
     }
     let (len, value_len) = (record.len(), record.value.len());
@@ -624,18 +626,18 @@ fn nested_at(is_long_key: bool, deadline: bool) -> u64 {
 }
 
 /// Writes the chunks of a large value.
-pub(crate) struct Writing {
+pub(crate) struct ChunkWriter {
     /// The cell that holds the tree's root.
     pub cell: Cell,
 }
 
-impl Writing {
+impl ChunkWriter {
     /// Writes `bytes` at `offset` in the value.
     ///
     /// # Errors
     /// [`StoreError::Full`].
     pub fn write(&self, heap: &mut Heap, mut offset: u64, mut bytes: &[u8]) -> Result<()> {
-        let (size, is_long) = (CHUNK_BYTES as u64, bytes.len() >= streaming::FROM_BYTES);
+        let (size, is_long) = (CHUNK_BYTES as u64, bytes.len() >= streaming::THRESHOLD_BYTES);
         while !bytes.is_empty() {
             let (number, within) = (offset / size, (offset % size) as usize);
             let piece = (CHUNK_BYTES - within).min(bytes.len());
@@ -654,7 +656,7 @@ impl Writing {
         bytes: &[u8],
         is_long: bool,
     ) -> Result<()> {
-        heap.alloc.ensure()?;
+        heap.alloc.ensure_headroom()?;
         let old = Chunks::get(&heap.mem, heap.get(self.cell)?, &[number])?.map(|[chunk]| chunk);
         let old_len = match old {
             Some(chunk) => chunk_len(&heap.mem, chunk)?,

@@ -7,7 +7,7 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::media::allocate;
-use crate::media::large_pages::{self, LARGE_PAGE};
+use crate::media::huge_pages::{self, HUGE_PAGE_BYTES};
 use crate::media::map::{Map, Sharing};
 
 /// I/O buffer size.
@@ -40,7 +40,7 @@ impl Cells {
         let len_bytes = buckets_in(file)? * size_of::<Bucket>();
         // A store into a hole on a full tmpfs would kill the process.
         allocate(file, 0, len_bytes as u64)?;
-        let map = Map::reserve(len_bytes, LARGE_PAGE as usize)?;
+        let map = Map::reserve(len_bytes, HUGE_PAGE_BYTES as usize)?;
         map.map(file, 0, len_bytes as u64, Sharing::Shared)?;
         Ok(Cells(Backing::File(map)))
     }
@@ -72,9 +72,9 @@ impl Cells {
     }
 
     /// Requests huge pages for a mapped file, because access is random. Takes a few milliseconds.
-    pub fn enlarge_pages(&self) {
+    pub fn request_huge_pages(&self) {
         if let Backing::File(map) = &self.0 {
-            large_pages::ask_for(map, 0, map.bytes() as u64);
+            huge_pages::collapse(map, 0, map.bytes() as u64);
         }
     }
 }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_come_back_from_a_file_mapped_or_read() {
+    fn words_round_trip_through_a_mapped_or_read_file() {
         let mut file = tempfile::tempfile().unwrap();
         assert!(Cells::map(&file).is_err(), "it is empty");
         let cells = Cells::new(3);

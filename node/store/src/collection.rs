@@ -8,14 +8,14 @@
 mod expiring;
 mod list;
 pub(crate) mod numbered;
-mod ranked;
 mod stream;
+mod zset;
 
-pub(crate) use expiring::deadlines_bytes;
+pub(crate) use expiring::field_ttl_bytes;
 pub(crate) use list::LIST_BYTES;
-pub(crate) use ranked::RANK_BYTES;
 pub use stream::STREAM_WORDS;
-pub(crate) use stream::{are_in_order, count_of_lists};
+pub(crate) use stream::{names_are_sorted, stream_accounted_bytes};
+pub(crate) use zset::RANK_BYTES;
 
 use crate::blob::{
     self, Body, Encoding, Meta, Record, Roots, StreamFields, Type, Value, content_bytes,
@@ -24,7 +24,7 @@ use crate::error::{Result, StoreError};
 use crate::hash::{mix, siphash13};
 use crate::heap::{Cell, Offset};
 use crate::keyspace::CURSOR_HASH_BITS;
-use crate::keyspace::{ByKey, Db, Key, View, Visit, first_of_fields};
+use crate::keyspace::{ByKey, Db, Key, View, Visit, first_field_expiry};
 use crate::layout::pool::{blob as fields, dropped};
 use crate::persist::Mem;
 use crate::pool::Store;
@@ -33,13 +33,13 @@ use crate::types::Trees;
 use std::result::Result as Outcome;
 
 /// Maximum size of a collection packed into its key's blob, in bytes.
-pub const PACKED_MAX: usize = fields::PACKED_MAX;
+pub const PACKED_MAX_BYTES: usize = fields::PACKED_MAX;
 
 /// Per-member overhead: an entry in a two-thirds-full leaf, plus its share of the directories.
 pub(crate) const ENTRY_BYTES: u64 = 16;
 
 /// Maximum number of expired fields skipped per scan step.
-const HIDDEN_MAX: u64 = 1000;
+const EXPIRED_SKIP_MAX: u64 = 1000;
 
 /// Metadata of a member's blob.
 const MEMBER: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
@@ -95,7 +95,7 @@ impl<'a> View<'a> {
                 roots,
                 fields: record.fields_at(),
                 is_hash: record.ty() == Type::Hash,
-                due: expiring::due_of(self, record),
+                due: expiring::count_expired_in(self, record),
                 next_number: numbered::next_number(self.mem, record),
             }),
             _ => None,
@@ -130,7 +130,7 @@ impl<'a> Tree<'a> {
         match trie::find(self.mem(), self.roots.tree, hash, &by_name)? {
             Some(at) => {
                 let member = Record::read(self.mem(), at)?;
-                Ok(self.shows(&member).then_some(member))
+                Ok(self.is_visible(&member).then_some(member))
             }
             None => Ok(None),
         }
@@ -147,11 +147,11 @@ impl<'a> Tree<'a> {
         let (mut go_on, mut hidden) = (true, 0);
         let position = visit_from(self.mem(), self.roots.tree, from, &mut |end, entries| {
             go_on &= self.view.visit_leaf(entries, from, |member| {
-                if self.shows(member) {
+                if self.is_visible(member) {
                     return visit(member);
                 }
                 hidden += 1;
-                Ok(hidden < HIDDEN_MAX)
+                Ok(hidden < EXPIRED_SKIP_MAX)
             })?;
             // Do not stop at a leaf too deep for a cursor to represent its end.
             Ok(go_on || end << CURSOR_HASH_BITS != 0)
@@ -175,13 +175,13 @@ impl<'a> Tree<'a> {
                 self.mem().prefetch(entry);
                 self.mem().prefetch(entry + 64);
             }
-            go_on = self.show(&waiting, visit)?;
+            go_on = self.visit_members(&waiting, visit)?;
             waiting.clear();
             waiting.extend_from_slice(entries);
             Ok(go_on)
         })?;
         if go_on {
-            self.show(&waiting, visit)?;
+            self.visit_members(&waiting, visit)?;
         }
         Ok(())
     }
@@ -191,22 +191,23 @@ impl<'a> Tree<'a> {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
-    pub fn unshared(&self, other: &Tree<'a>, visit: &mut Visit<'_, 'a>) -> Result<()> {
+    pub fn for_each_unshared(&self, other: &Tree<'a>, visit: &mut Visit<'_, 'a>) -> Result<()> {
         let (tries, mut position) = ([self.roots.tree, other.roots.tree], Position::At(0));
         while let Position::At(hash) = position {
             let (leaf, next) = trie::unshared_leaf_at(self.mem(), tries, hash)?;
             let entries = leaf.map(|leaf| trie::entries(self.mem(), leaf)).transpose()?;
-            let goes_on = entries.map_or(Ok(true), |(all, len)| self.show(&all[..len], visit))?;
+            let goes_on =
+                entries.map_or(Ok(true), |(all, len)| self.visit_members(&all[..len], visit))?;
             position = if goes_on { next } else { Position::End };
         }
         Ok(())
     }
 
     /// Visits a leaf's members in hash order until `visit` returns `false`.
-    fn show(&self, entries: &[Offset], visit: &mut Visit<'_, 'a>) -> Result<bool> {
+    fn visit_members(&self, entries: &[Offset], visit: &mut Visit<'_, 'a>) -> Result<bool> {
         let mut go_on = true;
         self.view.visit_leaf(entries, 0, |record| {
-            if go_on && self.shows(record) {
+            if go_on && self.is_visible(record) {
                 go_on = visit(record)?;
             }
             Ok(go_on)
@@ -231,7 +232,7 @@ impl<'a> Tree<'a> {
             return Ok(None);
         }
         if self.due > 0 && self.roots.len / STORED_MAX > self.len() {
-            return self.random_of_few(seed);
+            return self.random_by_scan(seed);
         }
         let bits = (self.roots.len / 4).max(1).ilog2();
         for attempt in 0..ATTEMPTS_MAX {
@@ -248,7 +249,7 @@ impl<'a> Tree<'a> {
             let place = mix(draw) % PLACES.max(members.len() as u64);
             if let Some(&(_, at)) = members.get(place as usize) {
                 let member = Record::read(self.mem(), at)?;
-                if self.shows(&member) {
+                if self.is_visible(&member) {
                     return Ok(Some(member));
                 }
             }
@@ -258,7 +259,7 @@ impl<'a> Tree<'a> {
 
     /// Upper bound on the number of members whose hashes start with the `bits` bits of `window`.
     fn members_at_most(&self, window: u64, bits: u32) -> Result<u64> {
-        let ((first, last), mut count) = (hashes_of(window, bits), 0);
+        let ((first, last), mut count) = (hash_range(window, bits), 0);
         visit_from(self.mem(), self.roots.tree, first, &mut |end, entries| {
             count += entries.len() as u64;
             Ok(end != 0 && end <= last)
@@ -268,7 +269,7 @@ impl<'a> Tree<'a> {
 
     /// The members, by hash, whose hashes begin with the `bits` bits of `window`.
     fn window(&self, window: u64, bits: u32, out: &mut Vec<(u64, Offset)>) -> Result<()> {
-        let (first, last) = hashes_of(window, bits);
+        let (first, last) = hash_range(window, bits);
         visit_from(self.mem(), self.roots.tree, first, &mut |end, entries| {
             let mut sorted = [(0, 0); trie::LEAF_ENTRIES];
             for &(hash, at) in self.view.by_hash(entries, &mut sorted)? {
@@ -283,7 +284,7 @@ impl<'a> Tree<'a> {
 }
 
 /// The first and the last hash that begin with the `bits` bits of `window`.
-fn hashes_of(window: u64, bits: u32) -> (u64, u64) {
+fn hash_range(window: u64, bits: u32) -> (u64, u64) {
     match bits {
         0 => (0, u64::MAX),
         _ => (window << (64 - bits), window << (64 - bits) | u64::MAX >> bits),
@@ -308,7 +309,7 @@ pub struct Edit<'s> {
 impl Edit<'_> {
     /// Number of elements.
     pub fn len(&self) -> u64 {
-        self.len.saturating_sub(self.due())
+        self.len.saturating_sub(self.expired_count())
     }
 
     /// Whether the collection is empty. A collection left empty is deleted, unless it is a stream.
@@ -316,7 +317,7 @@ impl Edit<'_> {
         self.len() == 0
     }
 
-    fn goes(&self) -> bool {
+    fn should_delete(&self) -> bool {
         self.is_empty() && !self.ty.has_two_lists()
     }
 
@@ -347,7 +348,7 @@ impl Edit<'_> {
             roots,
             fields: self.fields.at,
             is_hash: self.ty == Type::Hash,
-            due: self.due(),
+            due: self.expired_count(),
             next_number: self.next_number,
         })
     }
@@ -375,9 +376,9 @@ impl Edit<'_> {
 
     /// Links a member's blob and frees the one it replaces. Returns whether the member is new.
     fn replace_member(&mut self, name: &Key<'_>, at: Offset) -> Result<bool> {
-        let may_expire = self.deadlines()? != 0;
-        let Some(old) = self.place_member(name, at)? else { return Ok(true) };
-        let was_there = !may_expire || self.was_there(old)?;
+        let may_expire = self.expiry_tree()? != 0;
+        let Some(old) = self.link_member_or_free(name, at)? else { return Ok(true) };
+        let was_there = !may_expire || self.was_live(old)?;
         self.store.free_blob(old).map(|()| !was_there)
     }
 
@@ -388,17 +389,17 @@ impl Edit<'_> {
 
     /// Writes a member's blob without linking it.
     pub(crate) fn write_member(&mut self, name: &Key<'_>, value: &[u8]) -> Result<Offset> {
-        self.write_until(name, value, None)
+        self.write_member_with_expiry(name, value, None)
     }
 
     /// Writes a member's blob with an optional expiry time, without linking it.
-    fn write_until(
+    fn write_member_with_expiry(
         &mut self,
         name: &Key<'_>,
         value: &[u8],
         deadline_ms: Option<u64>,
     ) -> Result<Offset> {
-        self.note_feature(deadline_ms);
+        self.mark_ttl_feature(deadline_ms);
         let (len, meta) = (value.len() as u64, Meta { deadline_ms, ..MEMBER });
         self.store.check_lengths(name, len)?;
         self.store.recycle(8);
@@ -406,7 +407,7 @@ impl Edit<'_> {
             self.store.write_blob(name, meta, &Body::Inline(value))?
         } else {
             let at = self.store.write_blob(name, meta, &Body::Chunks { tree: 0, len })?;
-            self.store.fill_long(at, |heap, writing| writing.write(heap, 0, value))?;
+            self.store.fill_chunks(at, |heap, writing| writing.write(heap, 0, value))?;
             at
         };
         self.store.ensure_or_free(at)?;
@@ -415,21 +416,25 @@ impl Edit<'_> {
 
     /// Links a member's blob, or frees it on error. Returns the replaced blob, which the caller
     /// frees.
-    pub(crate) fn place_member(&mut self, name: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
-        let placed = self.put_in_place(name, at);
+    pub(crate) fn link_member_or_free(
+        &mut self,
+        name: &Key<'_>,
+        at: Offset,
+    ) -> Result<Option<Offset>> {
+        let placed = self.link_member(name, at);
         if placed.is_err() {
             self.store.free_blob(at)?;
         }
         placed
     }
 
-    /// Like `place_member`, but on error the caller frees the new blob.
-    fn put_in_place(&mut self, name: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
+    /// Like `link_member_or_free`, but on error the caller frees the new blob.
+    fn link_member(&mut self, name: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
         let by_name = ByKey { key: name.bytes, hash_key: self.store.hash_key };
         let cell = self.tree_cell();
         let place = trie::upsert(&mut self.store.heap, cell, name.hash, &by_name)?;
         place.fill(&mut self.store.heap, at)?;
-        self.number(at, place.old)?;
+        self.assign_number(at, place.old)?;
         let mem = &self.store.heap.mem;
         let (member, mut old_deadline) = (Record::read(mem, at)?, None);
         let new_deadline = member.deadline_ms();
@@ -443,7 +448,7 @@ impl Edit<'_> {
             None => self.len += 1,
         }
         if new_deadline != old_deadline {
-            self.change_deadline(name.hash, old_deadline, new_deadline)?;
+            self.update_expiry(name.hash, old_deadline, new_deadline)?;
         }
         Ok(place.old)
     }
@@ -453,14 +458,14 @@ impl Edit<'_> {
     /// # Errors
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn remove(&mut self, name: &[u8]) -> Result<bool> {
-        let may_expire = self.deadlines()? != 0;
-        let Some(old) = self.take_member(name)? else { return Ok(false) };
-        let was_there = !may_expire || self.was_there(old)?;
+        let may_expire = self.expiry_tree()? != 0;
+        let Some(old) = self.unlink_member(name)? else { return Ok(false) };
+        let was_there = !may_expire || self.was_live(old)?;
         self.store.free_blob(old).map(|()| was_there)
     }
 
     /// Unlinks a member. The caller frees its blob.
-    pub(crate) fn take_member(&mut self, name: &[u8]) -> Result<Option<Offset>> {
+    pub(crate) fn unlink_member(&mut self, name: &[u8]) -> Result<Option<Offset>> {
         let hash_key = self.store.hash_key;
         let (hash, by_name) = (siphash13(&hash_key, name), ByKey { key: name, hash_key });
         let cell = self.tree_cell();
@@ -473,7 +478,7 @@ impl Edit<'_> {
         self.bytes -= member.bytes() + ENTRY_BYTES;
         self.len -= 1;
         if deadline.is_some() {
-            self.change_deadline(hash, deadline, None)?;
+            self.update_expiry(hash, deadline, None)?;
         }
         Ok(Some(old))
     }
@@ -530,13 +535,13 @@ impl Store {
         fill: impl FnOnce(&mut Edit<'_>) -> Outcome<T, E>,
     ) -> Outcome<T, E> {
         self.check_lengths(key, 0)?;
-        self.note_type(meta.ty);
+        self.mark_type_used(meta.ty);
         let body = Body::Tree(Roots::default(), StreamFields::default());
         let at = self.write_blob(key, meta, &body)?;
         let mut edit = self.edit_blob(at)?;
         let done = fill(&mut edit);
         edit.finish(at)?;
-        let empty = edit.goes();
+        let empty = edit.should_delete();
         if done.is_err() || empty {
             self.free_blob(at)?;
             if done.is_ok() {
@@ -575,14 +580,14 @@ impl Store {
         self.recycle(16);
         let (entry, at) = self.own_blob_at(db, key, found)?;
         let record = Record::read(&self.heap.mem, at)?;
-        let (before, expires) = (record.bytes(), first_of_fields(&self.heap.mem, &record)?);
+        let (before, expires) = (record.bytes(), first_field_expiry(&self.heap.mem, &record)?);
         let mut edit = self.edit_blob(at)?;
         let done = change(&mut edit);
         let after = edit.finish(at)?;
-        let (empty, deadlines) = (edit.goes(), edit.deadlines()?);
+        let (empty, deadlines) = (edit.should_delete(), edit.expiry_tree()?);
         self.count_bytes(db, entry, after.wrapping_sub(before) as i64)?;
         if deadlines != 0 || expires.is_some() {
-            self.renote_fields(db, key, expires, at)?;
+            self.refresh_field_expiry(db, key, expires, at)?;
         }
         if empty {
             self.remove(db, key)?;
@@ -616,8 +621,9 @@ impl Store {
         let tree = Tree { view, roots, fields: source.fields_at(), is_hash, due: 0, next_number };
         self.build(to_db, to, source.meta, |edit| -> Result<()> {
             if source.ty() == Type::ZSet {
-                return tree
-                    .ranked(0, false, &mut |name, score| edit.rank_put(name, score).map(|_| true));
+                return tree.visit_by_rank(0, false, &mut |name, score| {
+                    edit.zset_put(name, score).map(|_| true)
+                });
             }
             if source.ty().trees() == Trees::TwoLists {
                 edit.copy_stream(&tree)?;
@@ -634,13 +640,15 @@ impl Store {
             if next_number != numbered::UNNUMBERED {
                 edit.keep_order();
             }
-            tree.for_each_as_listed(&mut |member| {
+            tree.for_each_ordered(&mut |member| {
                 let deadline_ms = member.deadline_ms();
                 match member.value().as_inline() {
-                    Some(value) => edit.put_until(&member.key()?, value, deadline_ms)?,
-                    None => {
-                        edit.put_until(&member.key()?, &member.value().to_vec()?, deadline_ms)?
-                    }
+                    Some(value) => edit.put_with_expiry(&member.key()?, value, deadline_ms)?,
+                    None => edit.put_with_expiry(
+                        &member.key()?,
+                        &member.value().to_vec()?,
+                        deadline_ms,
+                    )?,
                 };
                 Ok(true)
             })

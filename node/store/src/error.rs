@@ -71,14 +71,14 @@ impl StoreError {
     }
 
     /// Whether the storage is out of space, which may be temporary.
-    pub fn is_no_room(&self) -> bool {
-        matches!(self, StoreError::Io { source, .. } if is_no_room(source))
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, StoreError::Io { source, .. } if is_out_of_space(source))
     }
 }
 
 /// Whether the error means out of space: a full disk, a quota, `ulimit -f`, or a cgroup's memory
 /// limit on tmpfs.
-pub(crate) fn is_no_room(error: &std::io::Error) -> bool {
+pub(crate) fn is_out_of_space(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{FileTooLarge, OutOfMemory, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge | OutOfMemory)
 }

@@ -17,7 +17,7 @@ use crate::layout::pool::{
 use crate::log::{Entry, EntryKind, Log, LogError, LogId, LogKind, LogOptions};
 use crate::media::{HeapMedia, Pages};
 use crate::persist::Mem;
-use crate::pool::{Committer, PoolOptions, Store};
+use crate::pool::{Checkpointer, PoolOptions, Store};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -26,7 +26,7 @@ const CAPACITY: u64 = 24 << 20;
 const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
 /// Maximum number of elements to read.
-const ENOUGH: u32 = 20_000;
+const READ_ELEMENTS_MAX: u32 = 20_000;
 
 // -------------------------------------------------------------------------------------- pools
 
@@ -65,7 +65,7 @@ fn long_name() -> Vec<u8> {
 
 fn fill(mem: &Arc<Mem>) -> Result<()> {
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS)?;
-    store.fill_limit();
+    store.enable_full_limit();
     for round in 0..3u8 {
         store.put(Db(1), &store.key(&long_name()), meta(Type::String), &[round; 9])?;
         for n in 0..40 {
@@ -79,13 +79,13 @@ fn fill(mem: &Arc<Mem>) -> Result<()> {
             let name = [b'a' + ty as u8];
             store.build(Db(1), &store.key(&name), meta(ty), |edit| -> Result<()> {
                 if ty == Type::ZSet {
-                    edit.rank_put(&long_name(), 3.0)?;
+                    edit.zset_put(&long_name(), 3.0)?;
                 }
                 for n in 0..60u32 {
                     let member = format!("member:{n}").into_bytes();
                     match ty {
                         Type::Hash => drop(edit.put(&member, &[round; 20])?),
-                        Type::ZSet => drop(edit.rank_put(&member, f64::from(n % 7))?),
+                        Type::ZSet => drop(edit.zset_put(&member, f64::from(n % 7))?),
                         _ => edit.list_push_back(&member.repeat(1 + n as usize * 2))?,
                     }
                     if ty == Type::Stream {
@@ -96,11 +96,11 @@ fn fill(mem: &Arc<Mem>) -> Result<()> {
             })?;
         }
         store.take_snapshot(&[b'0' + round], 1)?;
-        committer.commit_now(&mut store)?;
+        committer.checkpoint_now(&mut store)?;
     }
     store.drop_db(Db(2))?;
     store.drop_snapshot(b"1")?;
-    committer.commit_now(&mut store)?;
+    committer.checkpoint_now(&mut store)?;
     committer.close()
 }
 
@@ -143,7 +143,7 @@ fn write(pages: &mut Pages, place: Checksummed, bytes: &[u8]) {
 }
 
 /// Applies mutations of six bytes each: region, offset, operation and operand.
-fn edited(edits: &[u8], fits: bool) -> Pages {
+fn mutate_sample(edits: &[u8], fits: bool) -> Pages {
     let Sample { pages, places } = sample();
     let mut pages = pages.clone();
     for edit in edits.chunks_exact(6).take(8) {
@@ -191,7 +191,7 @@ pub fn pool(data: &[u8]) {
     let [control, rest @ ..] = data else { return };
     let pages = match control % 4 {
         0 => Pages::of(rest),
-        mode => edited(rest, mode == 1),
+        mode => mutate_sample(rest, mode == 1),
     };
     let mem = || Arc::new(Mem::new(Box::new(HeapMedia::with_pages(&pages, CAPACITY))));
     // Most inputs are expected to fail.
@@ -223,11 +223,11 @@ fn read_all(view: &View<'_>) -> Result<()> {
                 record.key()?;
                 // Bounded, because the length is trusted and missing chunks read as zeros.
                 record.value().read(0..1 << 20, |_| {})?;
-                let Some(tree) = view.tree(record) else { return Ok(seen < ENOUGH) };
+                let Some(tree) = view.tree(record) else { return Ok(seen < READ_ELEMENTS_MAX) };
                 let mut elements = 0;
                 let mut more = || {
                     elements += 1;
-                    Ok(elements < ENOUGH)
+                    Ok(elements < READ_ELEMENTS_MAX)
                 };
                 match record.ty() {
                     Type::List => tree.elements(0, false, &mut |_| more())?,
@@ -235,12 +235,12 @@ fn read_all(view: &View<'_>) -> Result<()> {
                         tree.seek(|element| Ok(element.cmp(b"member:3")))?;
                         tree.named_from(b"member:3", false, &mut |_, _| more())?;
                     }
-                    Type::ZSet => tree.ranked(0, false, &mut |_, _| more())?,
+                    Type::ZSet => tree.visit_by_rank(0, false, &mut |_, _| more())?,
                     _ => tree.for_each(&mut |_| more())?,
                 }
-                Ok(seen < ENOUGH)
+                Ok(seen < READ_ELEMENTS_MAX)
             })?;
-            if cursor == 0 || seen >= ENOUGH {
+            if cursor == 0 || seen >= READ_ELEMENTS_MAX {
                 break;
             }
         }
@@ -248,7 +248,7 @@ fn read_all(view: &View<'_>) -> Result<()> {
     Ok(())
 }
 
-fn change_all(store: &mut Store, committer: &mut Committer) -> Result<()> {
+fn change_all(store: &mut Store, committer: &mut Checkpointer) -> Result<()> {
     for n in 0..40u64 {
         let name = format!("{{tag}}{n}").into_bytes();
         let key = store.key(&name);
@@ -257,15 +257,15 @@ fn change_all(store: &mut Store, committer: &mut Committer) -> Result<()> {
             _ => store.put(Db(0), &key, meta(Type::String), &[9; 80])?,
         }
     }
-    store.set_deadline(Db(1), &store.key(&long_name()), Some(1))?;
+    store.set_expiry(Db(1), &store.key(&long_name()), Some(1))?;
     for ty in [Type::Hash, Type::ZSet, Type::List, Type::Stream] {
         let name = [b'a' + ty as u8];
         store.edit(Db(1), &store.key(&name), |edit| -> Result<()> {
             match ty {
                 Type::Hash => drop(edit.put(b"member:7", &[9; 30])?),
                 Type::ZSet => {
-                    edit.rank_put(b"member:7", 3.5)?;
-                    edit.rank_remove(&long_name())?;
+                    edit.zset_put(b"member:7", 3.5)?;
+                    edit.zset_remove(&long_name())?;
                 }
                 Type::Stream => drop(edit.put_named(b"member:7", &[9; 30])?),
                 _ => edit.list_insert(5.min(edit.len()), b"member")?,
@@ -273,12 +273,12 @@ fn change_all(store: &mut Store, committer: &mut Committer) -> Result<()> {
             Ok(())
         })?;
     }
-    committer.commit_now(store)?;
+    committer.checkpoint_now(store)?;
     store.drop_snapshot(b"2")?;
     for _ in 0..50 {
         store.reclaim(100)?;
     }
-    committer.commit_now(store)
+    committer.checkpoint_now(store)
 }
 
 // --------------------------------------------------------------------------------------- logs
@@ -287,7 +287,7 @@ const SEGMENT_BYTES: u64 = 16 << 10;
 const SHARD: ShardId = ShardId(1);
 /// Index before the sample's first entry. Large, so that a mark with a wrong range claims more
 /// entries than fit in memory.
-const BEFORE: u64 = 1 << 60;
+const BASE_INDEX: u64 = 1 << 60;
 
 fn log_options(dir: &Path) -> LogOptions {
     LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(dir, LogKind::Memory) }
@@ -307,12 +307,12 @@ fn sample_log(dir: &Path) -> &'static [(String, Vec<u8>)] {
     SAMPLE.get_or_init(|| {
         let (log, _) = Log::open(&log_options(dir)).expect("an empty directory");
         for index in 1..=250 {
-            append(&log, BEFORE + index).expect("memory takes it");
+            append(&log, BASE_INDEX + index).expect("memory takes it");
         }
         // Empty the first segment, so that recovery starts with a mark for its entries, some
         // relocated and the rest purged.
         log.relocate(SEGMENT_BYTES as usize).expect("memory takes it");
-        log.purge(SHARD, LogId::new(Term(1), LogIndex(BEFORE + 90))).expect("memory takes it");
+        log.purge(SHARD, LogId::new(Term(1), LogIndex(BASE_INDEX + 90))).expect("memory takes it");
         log.close().expect("memory takes it");
         drop(log);
         let files = std::fs::read_dir(dir.join("log")).expect("the log's directory");
@@ -337,14 +337,14 @@ pub fn log(dir: &Path, data: &[u8]) {
     let mut files = sample_log(dir).to_vec();
     match control % 4 {
         0 => files = vec![("000001.seg".to_owned(), rest.to_vec())],
-        mode => edit_log(&mut files, rest, mode == 1),
+        mode => mutate_log(&mut files, rest, mode == 1),
     }
     std::fs::create_dir_all(dir.join("log")).expect("a directory of ours");
     for (name, bytes) in &files {
         std::fs::write(dir.join("log").join(name), bytes).expect("a file of ours");
     }
     // Most inputs are expected to fail.
-    let _ = Log::look(&dir.join("log"));
+    let _ = Log::inspect(&dir.join("log"));
     if let Ok(last) = use_log(dir) {
         let (log, _) = Log::open(&log_options(dir)).expect("a log that was closed in order");
         assert_eq!(log.last(SHARD), Some(last), "what was appended");
@@ -369,7 +369,7 @@ fn use_log(dir: &Path) -> LogResult<LogId> {
 }
 
 /// Applies mutations of five bytes each: file, offset, operation and operand.
-fn edit_log(files: &mut [(String, Vec<u8>)], edits: &[u8], fits: bool) {
+fn mutate_log(files: &mut [(String, Vec<u8>)], edits: &[u8], fits: bool) {
     for edit in edits.chunks_exact(5).take(8) {
         let [which, at, at_high, what, value] = *edit else { continue };
         let which = usize::from(which) % files.len();
@@ -442,7 +442,7 @@ mod tests {
 
     /// Otherwise the inputs meant to pass checksum validation would fail it.
     #[test]
-    fn checksums_that_are_made_to_fit_are_those_that_were_there() {
+    fn recomputed_checksums_match_the_originals() {
         let Sample { pages, places } = sample();
         for place in places {
             let bytes = read(pages, *place);
@@ -460,11 +460,11 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_claims_more_entries_than_memory_takes_none_for_them() {
+    fn mark_with_a_huge_range_does_not_allocate_for_it() {
         use crate::layout::log::{HEADER_BYTES, RECORD_BYTES, mark};
         let dir = tempfile::tempdir().expect("a directory");
         let mut files = sample_log(dir.path()).to_vec();
-        let was = (BEFORE + 1).to_le_bytes();
+        let was = (BASE_INDEX + 1).to_le_bytes();
         let at = HEADER_BYTES + RECORD_BYTES + mark::FIRST;
         let marks = files.iter_mut().map(|(_, bytes)| bytes);
         let mut edited = 0;
@@ -480,6 +480,6 @@ mod tests {
         }
         // All entries that are claimed but missing are purged later.
         let last = use_log(dir.path()).expect("a log that makes sense");
-        assert_eq!(last.index, LogIndex(BEFORE + 251));
+        assert_eq!(last.index, LogIndex(BASE_INDEX + 251));
     }
 }

@@ -31,7 +31,7 @@ impl Cell {
 
 /// The kind, aux and count of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Head {
+pub struct BlockHeader {
     /// Epoch the block was written in.
     pub birth: u64,
     /// One of `layout::pool::kind`.
@@ -47,9 +47,9 @@ pub struct Head {
 /// # Errors
 /// [`StoreError::Corrupt`] when it is outside the pool.
 #[inline(always)]
-pub fn head(mem: &Mem, block: Offset) -> Result<Head> {
+pub fn head(mem: &Mem, block: Offset) -> Result<BlockHeader> {
     let word = mem.word(block)?;
-    Ok(Head {
+    Ok(BlockHeader {
         birth: word & BIRTH_MASK,
         kind: (word >> 48) as u8,
         aux: (word >> 56) as u8,
@@ -62,14 +62,14 @@ pub fn head(mem: &Mem, block: Offset) -> Result<Head> {
 /// # Errors
 /// [`StoreError::Corrupt`] when it is not.
 #[inline(always)]
-pub fn expect(mem: &Mem, block: Offset, kind: u8, name: &str) -> Result<Head> {
+pub fn expect(mem: &Mem, block: Offset, kind: u8, name: &str) -> Result<BlockHeader> {
     let head = head(mem, block)?;
-    if head.kind == kind { Ok(head) } else { Err(not_the_kind(block, head.kind, name)) }
+    if head.kind == kind { Ok(head) } else { Err(wrong_kind_error(block, head.kind, name)) }
 }
 
 #[cold]
 #[inline(never)]
-fn not_the_kind(block: Offset, kind: u8, name: &str) -> StoreError {
+fn wrong_kind_error(block: Offset, kind: u8, name: &str) -> StoreError {
     StoreError::corrupt(format!("a block of kind {kind} where {name} should be"), block)
 }
 
@@ -146,7 +146,7 @@ impl Heap {
         if self.undo.is_on {
             // A collection's blob is resealed after each change, so a rollback must also restore
             // its CRC.
-            self.save(block + BLOCK_CRC as u64, 4)?;
+            self.save_undo(block + BLOCK_CRC as u64, 4)?;
         }
         self.mem.seal_block(block, Alloc::block_bytes(len))
     }
@@ -166,7 +166,7 @@ impl Heap {
     /// Saves bytes about to be overwritten to the savepoint and speculation undo logs. Not needed
     /// for a newly allocated block.
     #[inline]
-    fn save(&mut self, at: Offset, len: usize) -> Result<()> {
+    fn save_undo(&mut self, at: Offset, len: usize) -> Result<()> {
         if self.undo.is_on {
             self.undo.save(&self.mem, at, len)?;
         }
@@ -182,7 +182,7 @@ impl Heap {
     /// [`StoreError::Corrupt`] when they would be outside the pool.
     #[inline]
     pub(crate) fn store(&mut self, at: Offset, bytes: &[u8]) -> Result<()> {
-        self.save(at, bytes.len())?;
+        self.save_undo(at, bytes.len())?;
         self.mem.store(at, bytes)
     }
 
@@ -194,7 +194,7 @@ impl Heap {
         if len == 0 || from == to {
             return Ok(());
         }
-        self.save(to, len)?;
+        self.save_undo(to, len)?;
         self.mem.shift(from, to, len)
     }
 
@@ -204,7 +204,7 @@ impl Heap {
     /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline]
     pub fn set_head(&mut self, block: Offset, kind: u8, aux: u8, count: u32) -> Result<()> {
-        self.save(block, HEADER)?;
+        self.save_undo(block, HEADER)?;
         self.write_head(block, kind, aux, count)
     }
 
@@ -224,7 +224,7 @@ impl Heap {
         if self.mem.half(block + 8)? == count {
             return Ok(());
         }
-        self.save(block + 8, 4)?;
+        self.save_undo(block + 8, 4)?;
         self.mem.store_half(block + 8, count)
     }
 
@@ -243,7 +243,7 @@ impl Heap {
     /// [`StoreError::Full`].
     #[inline(always)]
     pub fn own(&mut self, block: Offset, len: usize) -> Result<Offset> {
-        if self.stays(block)? {
+        if self.is_mutable_in_place(block)? {
             return Ok(block);
         }
         self.replace_by_copy(block, len)
@@ -273,14 +273,14 @@ impl Heap {
     /// Whether the block may be modified in place: it is owned, and its slab is not being
     /// compacted.
     #[inline(always)]
-    pub(crate) fn stays(&self, block: Offset) -> Result<bool> {
-        Ok(self.owns(block)? && !self.alloc.is_leaving(block))
+    pub(crate) fn is_mutable_in_place(&self, block: Offset) -> Result<bool> {
+        Ok(self.owns(block)? && !self.alloc.is_compacting(block))
     }
 
     /// Whether compaction must move the block. Copying a fork's block would free nothing.
     #[inline]
     pub(crate) fn must_move(&self, block: Offset) -> bool {
-        self.alloc.is_leaving(block) && !self.is_shared(block, self.shared_upto)
+        self.alloc.is_compacting(block) && !self.is_shared(block, self.shared_upto)
     }
 
     /// Whether the block belongs to the fork of that epoch, or to an older one.
@@ -291,16 +291,16 @@ impl Heap {
 
     /// Retires a block from an earlier epoch. A block visible to a fork or snapshot is retained.
     #[inline]
-    fn bury(&mut self, block: Offset, birth: u64, len: usize) -> Result<()> {
+    fn retire(&mut self, block: Offset, birth: u64, len: usize) -> Result<()> {
         if birth <= self.shared_upto {
             self.left.push(block | (len as u64) << OFFSET_BITS);
             return Ok(());
         }
         if birth > self.keep_upto {
-            return self.alloc.dead(block, len);
+            return self.alloc.mark_dead(block, len);
         }
         self.kept.push(block);
-        self.alloc.keep(len);
+        self.alloc.mark_retained(len);
         Ok(())
     }
 
@@ -308,9 +308,9 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Full`].
-    pub(crate) fn own_unseen_at(&mut self, cell: Cell, len: usize) -> Result<Offset> {
+    pub(crate) fn own_unshared_at(&mut self, cell: Cell, len: usize) -> Result<Offset> {
         let block = self.mem.word(cell.at)?;
-        let owned = self.own_unseen(block, len)?;
+        let owned = self.own_unshared(block, len)?;
         if owned != block {
             self.set(cell, owned)?;
         }
@@ -321,12 +321,12 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Full`].
-    pub(crate) fn own_unseen(&mut self, block: Offset, len: usize) -> Result<Offset> {
-        if self.stays(block)? {
+    pub(crate) fn own_unshared(&mut self, block: Offset, len: usize) -> Result<Offset> {
+        if self.is_mutable_in_place(block)? {
             return Ok(block);
         }
         let copy = self.copy(block, len)?;
-        self.free_unseen(block, len)?;
+        self.free_unshared(block, len)?;
         Ok(copy)
     }
 
@@ -334,11 +334,11 @@ impl Heap {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such block.
-    pub(crate) fn free_unseen(&mut self, block: Offset, len: usize) -> Result<()> {
+    pub(crate) fn free_unshared(&mut self, block: Offset, len: usize) -> Result<()> {
         if self.owns(block)? {
             return self.alloc.free_now(block, len);
         }
-        self.alloc.dead(block, len)
+        self.alloc.mark_dead(block, len)
     }
 
     /// Owns the block that `cell` points to, keeping the pointer's tag.
@@ -366,7 +366,7 @@ impl Heap {
         if birth == self.epoch {
             return self.alloc.free_now(block, len);
         }
-        self.bury(block, birth, len)
+        self.retire(block, birth, len)
     }
 
     /// Reads the pointer in a cell.
@@ -387,7 +387,7 @@ impl Heap {
         if self.mem.word(cell.at)? == pointer {
             return Ok(());
         }
-        self.save(cell.at, 8)?;
+        self.save_undo(cell.at, 8)?;
         self.mem.store_word(cell.at, pointer)
     }
 }

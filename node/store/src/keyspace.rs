@@ -4,35 +4,37 @@
 //! Everything is reachable from one root block. A writer owns the path from the root before it
 //! modifies a leaf; a reader needs only the root's offset.
 
+pub(crate) use blocks::TreeBlock;
 pub use cold::Lookup;
 pub use db::Db;
 pub use differences::EachDifference;
-pub(crate) use dropped::{Pile, kind_of, since_of};
-pub use expiry::Deadline;
-pub(crate) use expiry::Deadlines;
-pub(crate) use fields::{OF_FIELDS, deadlines_of_fields, due_fields, first_of_fields};
-pub(crate) use pieces::Piece;
+pub(crate) use dropped::{DropList, kind_of, since_of};
+pub use expiry::ExpiryEntry;
+pub(crate) use expiry::ExpiryTree;
+pub(crate) use fields::{
+    FIELD_EXPIRY_FLAG, count_expired_fields, field_expiry_tree, first_field_expiry,
+};
 pub use view::View;
 pub(crate) use walk::slot_id;
 
+mod blocks;
 mod cold;
 mod db;
 mod differences;
 mod dropped;
-mod due;
 mod expiry;
+mod expiry_scan;
 mod fields;
-mod moving;
-mod pieces;
 mod put;
-mod short;
+mod put_inline;
+mod rename;
 mod slot;
 mod strings;
 mod view;
 pub(crate) mod walk;
 mod weights;
 
-use crate::blob::{self, Record, VALUE_MAX, content_bytes};
+use crate::blob::{self, Record, VALUE_MAX_BYTES, content_bytes};
 use crate::error::{Result, StoreError};
 use crate::hash::siphash13;
 use crate::heap::{Cell, Heap, Offset, expect};
@@ -60,9 +62,9 @@ pub struct Key<'a> {
 }
 
 /// Per-key overhead: an entry in a two-thirds-full leaf, plus its share of the directories.
-const KEY_BYTES: u64 = 16;
+const KEY_OVERHEAD_BYTES: u64 = 16;
 /// Per-TTL overhead, charged while a database's expiry tree may still list keys.
-const DEADLINE_BYTES: u64 = 48;
+const TTL_OVERHEAD_BYTES: u64 = 48;
 
 /// Blobs of a trie, looked up by key.
 pub(crate) struct ByKey<'a> {
@@ -256,7 +258,7 @@ impl Store {
 
     #[inline(never)]
     fn own_other_row(&mut self, db: Db) -> Result<Cell> {
-        self.apart(|store| {
+        self.without_fork(|store| {
             if db.is_in_table() {
                 return store.own_block(db.of_keys());
             }
@@ -326,7 +328,7 @@ impl Store {
         }
         let row = self.own_row(db)?;
         for (tree, what) in trees_of_row(self.mem(), row)?.into_iter().filter(|tree| tree.0 != 0) {
-            self.drop_tree(Pile::LIVE, tree, what | since << pool::dropped::KIND_BITS)?;
+            self.drop_tree(DropList::LIVE, tree, what | since << pool::dropped::KIND_BITS)?;
         }
         for word in 0..root::ROW_WORDS {
             self.heap.set(word_of(row, word), 0)?;
@@ -373,29 +375,29 @@ impl Store {
         let classic = Db::CLASSIC as usize;
         // The staging database's row follows those of the user databases.
         let all = rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + view.totals().bytes;
-        if self.has_fourth_engine() { all.saturating_sub(self.receipts_bytes()) } else { all }
+        if self.has_engine_v4() { all.saturating_sub(self.total_dedup_bytes()) } else { all }
     }
 
     /// Total size of the dedup records.
-    pub fn receipts_bytes(&self) -> u64 {
-        SenderKind::ALL.into_iter().map(|kind| self.view().receipt_bytes(kind)).sum()
+    pub fn total_dedup_bytes(&self) -> u64 {
+        SenderKind::ALL.into_iter().map(|kind| self.view().dedup_bytes(kind)).sum()
     }
 
     /// Accounted size of a key, including its trie entry.
-    pub fn counted_bytes(record: &Record<'_>) -> u64 {
-        record.bytes() + KEY_BYTES
+    pub fn accounted_bytes(record: &Record<'_>) -> u64 {
+        record.bytes() + KEY_OVERHEAD_BYTES
     }
 
     /// Accounted size of a key, including its expiry tree entry if it would get one.
     pub fn cost_of(&self, record: &Record<'_>) -> u64 {
-        let is_listed = record.deadline_ms().is_some() && !self.has_fourth_engine();
-        Store::counted_bytes(record) + if is_listed { DEADLINE_BYTES } else { 0 }
+        let is_listed = record.deadline_ms().is_some() && !self.has_engine_v4();
+        Store::accounted_bytes(record) + if is_listed { TTL_OVERHEAD_BYTES } else { 0 }
     }
 
     /// Maximum length of a key, field or member. Older builds require it to fit in its blob; the
-    /// [`Store::fill_limit`] operation signals that no such build remains.
+    /// [`Store::enable_full_limit`] operation signals that no such build remains.
     pub fn key_max(&self) -> usize {
-        if self.fills_limit() { KEY_MAX } else { KEY_INLINE_MAX }
+        if self.uses_full_limit() { KEY_MAX } else { KEY_INLINE_MAX }
     }
 
     /// Rejects a key, field or member that is too long. `what` names it in the error.
@@ -413,11 +415,11 @@ impl Store {
 
     pub(crate) fn check_lengths(&self, key: &Key<'_>, value_len: u64) -> Result<()> {
         self.check_key("a key", key.bytes)?;
-        if value_len > VALUE_MAX {
+        if value_len > VALUE_MAX_BYTES {
             return Err(StoreError::TooLong {
                 what: "a value",
                 len_bytes: value_len,
-                max_bytes: VALUE_MAX,
+                max_bytes: VALUE_MAX_BYTES,
             });
         }
         Ok(())
@@ -426,11 +428,11 @@ impl Store {
     /// Upper bound on the growth of [`Store::content_bytes`] from putting such a key.
     #[inline]
     pub fn cost(key_len: usize, value_len: u64) -> u64 {
-        content_bytes(key_len, value_len, true) + KEY_BYTES + DEADLINE_BYTES
+        content_bytes(key_len, value_len, true) + KEY_OVERHEAD_BYTES + TTL_OVERHEAD_BYTES
     }
 
     /// Whether a value of this length fits in its key's blob.
-    pub fn holds_inline(key_len: usize, value_len: u64) -> bool {
+    pub fn fits_inline(key_len: usize, value_len: u64) -> bool {
         blob::is_inline(key_len, value_len)
     }
 }
@@ -443,9 +445,9 @@ pub(crate) fn word_of(row: Cell, word: usize) -> Cell {
 /// The size of a row's content.
 pub(crate) fn row_bytes(mem: &Mem, row: Cell) -> Result<u64> {
     let word = |word| mem.word(word_of(row, word).at);
-    let entries = word(root::KEYS)?.wrapping_mul(KEY_BYTES);
+    let entries = word(root::KEYS)?.wrapping_mul(KEY_OVERHEAD_BYTES);
     let listed = Some(word(root::EXPIRES)?).filter(|word| word & root::UNLISTED == 0);
-    let deadlines = listed.unwrap_or(0).wrapping_mul(DEADLINE_BYTES);
+    let deadlines = listed.unwrap_or(0).wrapping_mul(TTL_OVERHEAD_BYTES);
     Ok(word(root::BYTES)?.wrapping_add(entries).wrapping_add(deadlines))
 }
 

@@ -19,66 +19,66 @@ pub mod btree;
 mod cells;
 pub mod check;
 pub mod collection;
-#[cfg(test)]
-mod counts;
+pub mod compaction;
 pub mod databases;
 pub mod error;
-pub mod evacuate;
+#[cfg(test)]
+mod flush_counts;
 pub mod fuzzing;
 pub mod hash;
 pub mod heap;
 pub mod keyspace;
+#[cfg(debug_assertions)]
+#[doc(hidden)]
+pub mod kill_points;
 pub mod layout;
 mod limit;
 pub mod list;
 pub mod log;
 mod malloc;
 pub mod media;
-#[cfg(debug_assertions)]
-#[doc(hidden)]
-pub mod moments;
 pub mod order;
 pub mod persist;
-mod placed;
 pub mod pool;
+mod positional;
 mod resume;
 mod rewind;
 pub mod signs;
 pub mod snapshot;
+mod speculation;
 mod ticks;
 pub mod transfer;
-mod trial;
 pub mod trie;
 mod types;
 mod undo;
 pub mod vectors;
 
-pub use alloc::room::{Demand, RoomLeft, Spare};
+pub use alloc::space::{Demand, FreeSpace, SpaceReserve};
 pub use alloc::{Leaked, Usage};
-pub use blob::{Encoding, LongValue, Meta, Record, Type, Value, ValueId};
+pub use blob::{Encoding, LargeValue, Meta, Record, Type, Value, ValueId};
 pub use cells::{Bucket, Cells};
-pub use collection::{Edit, PACKED_MAX, STREAM_WORDS, Tree};
-pub use databases::{Facts, Role, Rules, Schedule, TableSums};
+pub use collection::{Edit, PACKED_MAX_BYTES, STREAM_WORDS, Tree};
+pub use compaction::{Compaction, CompactionProgress, CompactionStats};
+pub use databases::{DbInfo, Role, Rules, Schedule, TableSums};
 pub use error::{Corrupt, Result, StoreError};
-pub use evacuate::{Evacuated, Evacuation, Progress};
 pub use keyspace::{
-    CURSOR_HASH_BITS, Change, Db, Deadline, EachChange, EachDifference, Key, Lookup, SlotWeights,
-    View, cursor_at,
+    CURSOR_HASH_BITS, Change, Db, EachChange, EachDifference, ExpiryEntry, Key, Lookup,
+    SlotWeights, View, cursor_at,
 };
 pub use limit::{limit_within, pool_bytes};
-pub use list::Sought;
+pub use list::SeekResult;
 pub use malloc::reuse_long_buffers;
 pub use order::Bound;
-pub use placed::Placed;
-pub use pool::{Committer, Opened, Pin, PoolOptions, Published, Sealed, Store};
+pub use pool::{Checkpointer, DurableEpoch, Opened, Pin, PoolOptions, SealedEpoch, Store};
+pub use positional::LocatedElements;
 #[cfg(debug_assertions)]
 #[doc(hidden)]
-pub use resume::pass_off;
+pub use resume::adopt_resume_copy;
 pub use resume::resume_path;
 pub use snapshot::{Snapshot, SnapshotOutcome};
 pub use ticks::ticks;
 pub use transfer::{
-    BackupAbout, BackupError, BackupReader, BackupWriter, Export, FrameWriter, Head, Import,
+    BackupError, BackupHeader, BackupReader, BackupWriter, Export, FrameWriter, Head, Import,
     Imported, TransferError,
 };
 pub use types::Trees;

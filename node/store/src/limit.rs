@@ -1,22 +1,22 @@
 //! The replicated memory limit: how much content it admits, and how much storage the pool may use
 //! for it.
 
-use crate::layout::pool::{FILLS_LIMIT, SPREAD};
+use crate::layout::pool::{FULL_LIMIT, SHARDED};
 use crate::pool::Store;
 
 /// Fixed headroom above the limit, for partly filled slabs and for deletes in a full pool.
-const BESIDE_BYTES: u64 = 8 << 20;
+const HEADROOM_BYTES: u64 = 8 << 20;
 /// The limit divided by this is further headroom, for fragmentation and copy-on-write copies.
-const BESIDE_PART: u64 = 8;
+const HEADROOM_DIVISOR: u64 = 8;
 
 /// Returns the pool capacity for a limit that content may fill completely.
 pub const fn pool_bytes(limit_bytes: u64) -> u64 {
-    limit_bytes.saturating_add(limit_bytes / BESIDE_PART + BESIDE_BYTES)
+    limit_bytes.saturating_add(limit_bytes / HEADROOM_DIVISOR + HEADROOM_BYTES)
 }
 
 /// Returns the largest limit whose pool fits in `pool_bytes`.
 pub const fn limit_within(pool_bytes: u64) -> u64 {
-    pool_bytes.saturating_sub(BESIDE_BYTES) / (BESIDE_PART + 1) * BESIDE_PART
+    pool_bytes.saturating_sub(HEADROOM_BYTES) / (HEADROOM_DIVISOR + 1) * HEADROOM_DIVISOR
 }
 
 impl Store {
@@ -26,8 +26,8 @@ impl Store {
     }
 
     /// Marks the data as sharded. Older builds refuse this pool from its next checkpoint on.
-    pub fn note_spread(&mut self) {
-        self.features |= SPREAD;
+    pub fn mark_sharded(&mut self) {
+        self.features |= SHARDED;
     }
 
     /// Sets the shard's memory limit. This goes through the log, because every replica must admit
@@ -37,19 +37,19 @@ impl Store {
     }
 
     /// Whether content may use the full limit.
-    pub fn fills_limit(&self) -> bool {
-        self.features & FILLS_LIMIT != 0
+    pub fn uses_full_limit(&self) -> bool {
+        self.features & FULL_LIMIT != 0
     }
 
     /// Lets content use the full limit; until then part of it is reserved. This is a log operation
     /// that older builds do not support.
-    pub fn fill_limit(&mut self) {
-        self.features |= FILLS_LIMIT;
+    pub fn enable_full_limit(&mut self) {
+        self.features |= FULL_LIMIT;
     }
 
     /// Bytes of content that this limit admits.
     pub fn admitted_bytes(&self, limit_bytes: u64) -> u64 {
-        if self.fills_limit() {
+        if self.uses_full_limit() {
             return limit_bytes;
         }
         let percent = limit_bytes / 100;
@@ -58,11 +58,11 @@ impl Store {
 
     /// Returns the pool capacity for this limit.
     pub fn capacity_under(&self, limit_bytes: u64) -> u64 {
-        if self.fills_limit() { pool_bytes(limit_bytes) } else { limit_bytes }
+        if self.uses_full_limit() { pool_bytes(limit_bytes) } else { limit_bytes }
     }
 
     /// Whether `bytes` more of content are admitted.
-    pub fn room_for(&self, bytes: u64) -> bool {
+    pub fn fits_limit(&self, bytes: u64) -> bool {
         self.overflow_bytes(self.limit_bytes, bytes) == 0
     }
 
@@ -78,10 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pool_of_a_limit_fits_where_the_limit_was_found_for() {
+    fn limit_within_inverts_pool_bytes() {
         for there in [16 << 20, 20_000_001, 64 << 20, 1 << 30, 3 << 40] {
             let taken = pool_bytes(limit_within(there));
-            assert!((there - BESIDE_PART..=there).contains(&taken), "{taken} of {there}");
+            assert!((there - HEADROOM_DIVISOR..=there).contains(&taken), "{taken} of {there}");
         }
     }
 }

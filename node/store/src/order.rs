@@ -86,7 +86,7 @@ pub fn insert(heap: &mut Heap, root: Cell, score: f64, at: Offset) -> Result<()>
 ///
 /// # Errors
 /// [`StoreError::Full`] (nothing is changed); [`StoreError::Corrupt`] when it is not there.
-pub(crate) fn moved(heap: &mut Heap, root: Cell, from: Offset, to: Offset) -> Result<()> {
+pub(crate) fn repoint(heap: &mut Heap, root: Cell, from: Offset, to: Offset) -> Result<()> {
     let mem = heap.mem.clone();
     let record = Record::read(&mem, from)?;
     let score = record.value().as_inline().and_then(|value| value.try_into().ok());

@@ -80,12 +80,12 @@ impl Mem {
         Ok(())
     }
 
-    /// Preallocates space past the end: [`Media::set_aside`].
+    /// Preallocates space past the end: [`Media::preallocate`].
     ///
     /// # Errors
-    /// As [`Media::set_aside`].
-    pub(crate) fn set_aside(&self, ahead: &[(u64, u64)]) -> Result<()> {
-        self.media.set_aside(ahead)
+    /// As [`Media::preallocate`].
+    pub(crate) fn preallocate(&self, ahead: &[(u64, u64)]) -> Result<()> {
+        self.media.preallocate(ahead)
     }
 
     /// Truncates the medium to `file_bytes`: [`Media::shrink`]. Nothing past that may be
@@ -104,10 +104,10 @@ impl Mem {
     // Every access goes through here. The error is built out of line to keep this small enough to
     // inline.
     #[inline(always)]
-    fn check(&self, offset: u64, len: usize) -> Result<*mut u8> {
+    fn checked_ptr(&self, offset: u64, len: usize) -> Result<*mut u8> {
         let end = offset.checked_add(len as u64);
         if end.is_none_or(|end| end > self.len.load(Ordering::Acquire)) {
-            return Err(beyond_the_end(offset, len));
+            return Err(out_of_bounds(offset, len));
         }
         // SAFETY: offset + len is inside the mapping, which is one allocation.
         Ok(unsafe { self.base.add(offset as usize) })
@@ -120,7 +120,7 @@ impl Mem {
     /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline(always)]
     pub fn bytes(&self, offset: u64, len: usize) -> Result<&[u8]> {
-        let at = self.check(offset, len)?;
+        let at = self.checked_ptr(offset, len)?;
         // SAFETY: in bounds (checked); u8 needs no alignment and has no invalid values; by the
         // rules above nobody writes these bytes while a reader may hold them.
         Ok(unsafe { std::slice::from_raw_parts(at, len) })
@@ -132,7 +132,7 @@ impl Mem {
     /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline(always)]
     pub fn word(&self, offset: u64) -> Result<u64> {
-        let at = self.check(offset, 8)?;
+        let at = self.checked_ptr(offset, 8)?;
         // SAFETY: in bounds (checked); an unaligned read of plain bytes; not written meanwhile.
         Ok(u64::from_le(unsafe { at.cast::<u64>().read_unaligned() }))
     }
@@ -143,7 +143,7 @@ impl Mem {
     /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline(always)]
     pub fn half(&self, offset: u64) -> Result<u32> {
-        let at = self.check(offset, 4)?;
+        let at = self.checked_ptr(offset, 4)?;
         // SAFETY: as for `word`.
         Ok(u32::from_le(unsafe { at.cast::<u32>().read_unaligned() }))
     }
@@ -156,8 +156,8 @@ impl Mem {
     #[inline]
     pub(crate) fn store(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         #[cfg(debug_assertions)]
-        crate::moments::pass();
-        let at = self.check(offset, bytes.len())?;
+        crate::kill_points::before_store();
+        let at = self.checked_ptr(offset, bytes.len())?;
         // SAFETY: in bounds (checked); the caller owns the block by the rules above; source and
         // target cannot overlap, for a `&[u8]` into the pool is never of a block being written.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len()) };
@@ -171,8 +171,8 @@ impl Mem {
     #[inline]
     pub(crate) fn store_word(&self, offset: u64, word: u64) -> Result<()> {
         #[cfg(debug_assertions)]
-        crate::moments::pass();
-        let at = self.check(offset, 8)?;
+        crate::kill_points::before_store();
+        let at = self.checked_ptr(offset, 8)?;
         // SAFETY: as for `store`.
         unsafe { at.cast::<u64>().write_unaligned(word.to_le()) };
         Ok(())
@@ -185,8 +185,8 @@ impl Mem {
     #[inline]
     pub(crate) fn store_half(&self, offset: u64, half: u32) -> Result<()> {
         #[cfg(debug_assertions)]
-        crate::moments::pass();
-        let at = self.check(offset, 4)?;
+        crate::kill_points::before_store();
+        let at = self.checked_ptr(offset, 4)?;
         // SAFETY: as for `store`.
         unsafe { at.cast::<u32>().write_unaligned(half.to_le()) };
         Ok(())
@@ -198,9 +198,9 @@ impl Mem {
     /// [`StoreError::Corrupt`] when a range is out of bounds.
     pub(crate) fn shift(&self, from: u64, to: u64, len: usize) -> Result<()> {
         #[cfg(debug_assertions)]
-        crate::moments::pass();
-        let source = self.check(from, len)?;
-        let target = self.check(to, len)?;
+        crate::kill_points::before_store();
+        let source = self.checked_ptr(from, len)?;
+        let target = self.checked_ptr(to, len)?;
         // SAFETY: both in bounds (checked); `copy` allows overlap; the writer owns the block.
         unsafe { std::ptr::copy(source, target, len) };
         Ok(())
@@ -213,10 +213,10 @@ impl Mem {
     #[inline]
     pub(crate) fn copy_body(&self, from: u64, to: u64, len: usize) -> Result<()> {
         #[cfg(debug_assertions)]
-        crate::moments::pass();
+        crate::kill_points::before_store();
         let body = len - HEADER;
-        let source = self.check(from + HEADER as u64, body)?;
-        let target = self.check(to + HEADER as u64, body)?;
+        let source = self.checked_ptr(from + HEADER as u64, body)?;
+        let target = self.checked_ptr(to + HEADER as u64, body)?;
         // SAFETY: both in bounds (checked); distinct blocks of the allocator do not overlap.
         unsafe { std::ptr::copy_nonoverlapping(source, target, body) };
         Ok(())
@@ -263,7 +263,7 @@ impl Mem {
         known: Option<&Checksums>,
     ) -> Result<()> {
         self.store_half(offset + BLOCK_CRC as u64, 0)?;
-        let at = self.check(offset + HEADER as u64, body.len())?;
+        let at = self.checked_ptr(offset + HEADER as u64, body.len())?;
         // SAFETY: as for `store`.
         unsafe { streaming::copy(body, at) };
         let block = self.bytes(offset, len)?;
@@ -276,13 +276,13 @@ impl Mem {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the range is out of bounds.
-    pub fn block_is_sound(&self, offset: u64, len: usize) -> Result<bool> {
-        Ok(is_sound(offset, self.bytes(offset, len)?))
+    pub fn block_crc_matches(&self, offset: u64, len: usize) -> Result<bool> {
+        Ok(crc_matches(offset, self.bytes(offset, len)?))
     }
 
     /// Enables verification on access for blocks born up to epoch `before`, until [`Mem::trust`]
     /// covers them.
-    pub(crate) fn distrust(&self, before: u64) {
+    pub(crate) fn verify_on_access(&self, before: u64) {
         self.before.store(before, Ordering::Relaxed);
         self.trusted_below.store(0, Ordering::Relaxed);
     }
@@ -310,12 +310,12 @@ impl Mem {
     }
 
     /// The last checkpointed epoch. All blocks born up to it have checksums.
-    pub(crate) fn before(&self) -> u64 {
+    pub(crate) fn checksummed_epoch(&self) -> u64 {
         self.before.load(Ordering::Relaxed)
     }
 
     /// Sets the current epoch.
-    pub(crate) fn set_now(&self, epoch: u64) {
+    pub(crate) fn set_current_epoch(&self, epoch: u64) {
         self.now.store(epoch, Ordering::Relaxed);
     }
 
@@ -337,13 +337,13 @@ impl Mem {
         if birth > self.now.load(Ordering::Relaxed) {
             return Err(StoreError::corrupt("a block from an epoch that has not come yet", block));
         }
-        if birth > self.before() {
+        if birth > self.checksummed_epoch() {
             // The block is still being written and may not have a CRC yet.
             return Ok(());
         }
         let class = CLASS_BY_WORDS.get(len.div_ceil(8)).map(|&class| CLASS_BYTES[class as usize]);
         if let Some(bytes) = class
-            && self.block_is_sound(block, bytes as usize)?
+            && self.block_crc_matches(block, bytes as usize)?
         {
             return Ok(());
         }
@@ -362,7 +362,7 @@ impl Mem {
         if !self.needs_flushes {
             return;
         }
-        self.media.asked_by(Location::caller());
+        self.media.set_call_site(Location::caller());
         self.media.flush(offset, len);
     }
 
@@ -378,8 +378,8 @@ impl Mem {
     /// the kernel may drop the pages and report the next one as good.
     #[track_caller]
     pub(crate) fn fence(&self) -> Result<()> {
-        self.media.asked_by(Location::caller());
-        self.synced(|media| media.fence())
+        self.media.set_call_site(Location::caller());
+        self.run_sync(|media| media.fence())
     }
 
     /// Makes the flushed part of `len` bytes at `offset` durable, without waiting for other ranges.
@@ -388,11 +388,11 @@ impl Mem {
     /// As [`fence`](Self::fence).
     #[track_caller]
     pub(crate) fn fence_within(&self, offset: u64, len: u64) -> Result<()> {
-        self.media.asked_by(Location::caller());
-        self.synced(|media| media.fence_within(offset, len))
+        self.media.set_call_site(Location::caller());
+        self.run_sync(|media| media.fence_within(offset, len))
     }
 
-    fn synced(&self, sync: impl FnOnce(&dyn Media) -> Result<()>) -> Result<()> {
+    fn run_sync(&self, sync: impl FnOnce(&dyn Media) -> Result<()>) -> Result<()> {
         if self.failed.load(Ordering::Acquire) {
             return Err(StoreError::Stopped("an earlier sync of the pool failed".into()));
         }
@@ -415,12 +415,12 @@ pub fn prefetch<T>(at: *const T) {
 
 #[cold]
 #[inline(never)]
-fn beyond_the_end(offset: u64, len: usize) -> StoreError {
+fn out_of_bounds(offset: u64, len: usize) -> StoreError {
     StoreError::corrupt(format!("a pointer to {len} bytes beyond the end of the pool"), offset)
 }
 
 /// Whether the CRC of `block`, which belongs at `offset`, matches its bytes.
-pub(crate) fn is_sound(offset: u64, block: &[u8]) -> bool {
+pub(crate) fn crc_matches(offset: u64, block: &[u8]) -> bool {
     let mut header = [0; HEADER];
     header[..BLOCK_CRC].copy_from_slice(&block[..BLOCK_CRC]);
     let mut crc = crc32fast::Hasher::new_with_initial(offset as u32);

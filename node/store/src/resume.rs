@@ -20,7 +20,7 @@
 //!   after that point, when the only changes were those that the undo log reverts.
 //! - Log: it must reach the savepoint's entry, in the same term or a later one.
 
-use crate::alloc::record::{self, Record};
+use crate::alloc::record::{self, SlabRecord};
 use crate::alloc::{Leaked, event, slab_of};
 use crate::error::Result;
 use crate::heap::Offset;
@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence};
 
 /// File space is allocated in steps of this size.
-const BACKED_BYTES: u64 = 256 << 10;
+const GROWTH_STEP_BYTES: u64 = 256 << 10;
 
 /// Returns the path of the resume file for the pool at `path`.
 pub fn resume_path(path: &Path) -> PathBuf {
@@ -50,16 +50,16 @@ pub fn resume_path(path: &Path) -> PathBuf {
 }
 
 /// The resume file, mapped.
-struct Area {
+struct ResumeFile {
     map: Map,
     file: File,
 }
 
-impl Area {
-    fn new(file: File) -> io::Result<Area> {
+impl ResumeFile {
+    fn new(file: File) -> io::Result<ResumeFile> {
         let map = Map::reserve(layout::FILE_BYTES as usize, 1)?;
         map.map(&file, 0, layout::FILE_BYTES, Sharing::Shared)?;
-        Ok(Area { map, file })
+        Ok(ResumeFile { map, file })
     }
 
     /// The word at `at`, whose file space must be allocated.
@@ -80,7 +80,7 @@ impl Area {
     #[inline]
     fn set(&self, at: u64, word: u64) {
         #[cfg(debug_assertions)]
-        crate::moments::pass();
+        crate::kill_points::before_store();
         compiler_fence(Ordering::SeqCst);
         self.word(at).store(word, Ordering::Release);
         compiler_fence(Ordering::SeqCst);
@@ -90,7 +90,7 @@ impl Area {
     #[inline]
     fn write<T: Copy>(&self, at: u64, items: &[T]) {
         #[cfg(debug_assertions)]
-        crate::moments::pass();
+        crate::kill_points::before_store();
         let len = size_of_val(items);
         assert!(at + len as u64 <= layout::FILE_BYTES, "bytes beyond the file");
         // SAFETY: inside the mapping (asserted), which is disjoint from the pool that may hold the
@@ -103,15 +103,15 @@ impl Area {
 
     /// Allocates a range of the file and touches its pages, because the first store to a page
     /// changes the ctime.
-    fn give_space(&self, at: u64, len: u64) -> io::Result<()> {
+    fn allocate_range(&self, at: u64, len: u64) -> io::Result<()> {
         allocate(&self.file, at, len)?;
         (at..at + len).step_by(PAGE as usize).for_each(|page| self.write(page, &[0u64]));
         Ok(())
     }
 
     /// Records the file's ctime.
-    fn note_changed(&self) -> io::Result<()> {
-        self.set(header::CHANGED, changed(&self.file)?);
+    fn record_ctime(&self) -> io::Result<()> {
+        self.set(header::CTIME, ctime_ns(&self.file)?);
         Ok(())
     }
 
@@ -132,11 +132,11 @@ impl Area {
 }
 
 /// Shared handle for invalidating the current savepoint.
-pub(crate) struct Savepoints(Area);
+pub(crate) struct Savepoints(ResumeFile);
 
 impl Savepoints {
     /// Invalidates the last savepoint.
-    pub(crate) fn lose(&self) {
+    pub(crate) fn invalidate(&self) {
         self.0.set(header::LOST, self.0.get(header::SEQUENCE));
     }
 }
@@ -147,7 +147,7 @@ pub(crate) struct Resume {
     sequence: u64,
     undo_bytes: u64,
     undo_backed: u64,
-    events: [Written; 2],
+    events: [EventArea; 2],
     /// The area that events go to.
     area: usize,
     /// The last generation in that area, and the number of its events written.
@@ -162,7 +162,7 @@ pub(crate) struct Resume {
 
 /// Fill level of an event area.
 #[derive(Clone, Copy, Default)]
-struct Written {
+struct EventArea {
     words: u64,
     backed_bytes: u64,
     /// The last generation in it.
@@ -175,16 +175,16 @@ impl Resume {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
         file.set_len(layout::FILE_BYTES)?;
-        let area = Area::new(file)?;
-        area.give_space(0, layout::UNDO_AT)?;
+        let area = ResumeFile::new(file)?;
+        area.allocate_range(0, layout::UNDO_AT)?;
         // Unique among all processes that have used this pool.
-        let sequence = changed(&area.file)?;
+        let sequence = ctime_ns(&area.file)?;
         Ok(Resume {
             file: Arc::new(Savepoints(area)),
             sequence,
             undo_bytes: 0,
             undo_backed: 0,
-            events: [Written::default(); 2],
+            events: [EventArea::default(); 2],
             area: 0,
             generation: (0, 0),
             lost_upto: 0,
@@ -193,7 +193,7 @@ impl Resume {
         })
     }
 
-    fn file(&self) -> &Area {
+    fn file(&self) -> &ResumeFile {
         &self.file.0
     }
 
@@ -204,7 +204,7 @@ impl Resume {
     #[inline]
     pub(crate) fn save(&mut self, mem: &Mem, at: Offset, len: usize) -> Result<()> {
         let needs = 8 + (len as u64).next_multiple_of(8);
-        if self.undo_bytes + needs > self.undo_backed && !self.back_undo(needs) {
+        if self.undo_bytes + needs > self.undo_backed && !self.grow_undo(needs) {
             return Ok(());
         }
         let old = mem.bytes(at, len)?;
@@ -219,38 +219,38 @@ impl Resume {
 
     /// Grows the undo log. On failure, invalidates the savepoint and returns false.
     #[cold]
-    fn back_undo(&mut self, needs: u64) -> bool {
+    fn grow_undo(&mut self, needs: u64) -> bool {
         let is_lost = self.file().get(header::LOST) == self.sequence;
-        let wanted = (self.undo_bytes + needs).next_multiple_of(BACKED_BYTES);
+        let wanted = (self.undo_bytes + needs).next_multiple_of(GROWTH_STEP_BYTES);
         let backed = self.undo_backed;
-        if !is_lost && self.back(layout::UNDO_AT, backed, wanted, layout::UNDO_BYTES_MAX) {
+        if !is_lost && self.grow_region(layout::UNDO_AT, backed, wanted, layout::UNDO_BYTES_MAX) {
             self.undo_backed = wanted;
             return true;
         }
-        self.file.lose();
+        self.file.invalidate();
         false
     }
 
     /// Grows the allocation at `at` from `backed` to `len` bytes. Returns false if that fails or
     /// exceeds `most`.
-    fn back(&mut self, at: u64, backed: u64, len: u64, most: u64) -> bool {
+    fn grow_region(&mut self, at: u64, backed: u64, len: u64, most: u64) -> bool {
         if len > most {
             return false;
         }
-        let given = self.file().give_space(at + backed, len - backed);
-        self.is_short = given.and_then(|()| self.file().note_changed()).is_err();
+        let given = self.file().allocate_range(at + backed, len - backed);
+        self.is_short = given.and_then(|()| self.file().record_ctime()).is_err();
         !self.is_short
     }
 
     /// Invalidates the events up to generation `epoch`. Until that generation is checkpointed, a
     /// restart replays the log.
-    pub(crate) fn lose_upto(&mut self, epoch: u64) {
-        self.file.lose();
+    pub(crate) fn invalidate_upto(&mut self, epoch: u64) {
+        self.file.invalidate();
         (self.lost_upto, self.generation) = (epoch, (0, 0));
     }
 
     /// Appends the allocation events of generation `epoch` that are not yet written.
-    fn note(&mut self, epoch: u64, events: &[u64]) {
+    fn append_events(&mut self, epoch: u64, events: &[u64]) {
         if self.generation.0 != epoch {
             if events.is_empty() {
                 return;
@@ -264,15 +264,15 @@ impl Resume {
 
     fn push(&mut self, epoch: u64, words: &[u64]) {
         let area = self.area;
-        let Written { words: before, backed_bytes, .. } = self.events[area];
+        let EventArea { words: before, backed_bytes, .. } = self.events[area];
         let end = 8 * (before + words.len() as u64);
         if self.lost_upto == epoch {
             return;
         }
         if end > backed_bytes {
-            let wanted = end.next_multiple_of(BACKED_BYTES);
+            let wanted = end.next_multiple_of(GROWTH_STEP_BYTES);
             let at = layout::EVENTS_AT[area];
-            if !self.back(at, backed_bytes, wanted, layout::EVENTS_BYTES_MAX) {
+            if !self.grow_region(at, backed_bytes, wanted, layout::EVENTS_BYTES_MAX) {
                 self.lost_upto = epoch;
                 return;
             }
@@ -302,7 +302,7 @@ impl Resume {
         }
         compiler_fence(Ordering::SeqCst);
         if mem.store_word(layout::MARK_AT, sequence).is_err() {
-            return self.file.lose();
+            return self.file.invalidate();
         }
         self.file().set(header::SEQUENCE, sequence);
         // The undo log belongs to the previous savepoint, and is now obsolete.
@@ -312,7 +312,7 @@ impl Resume {
     }
 
     /// Switches to the other event area if its events are checkpointed.
-    fn turn(&mut self, committed_epoch: u64) -> bool {
+    fn switch_area(&mut self, committed_epoch: u64) -> bool {
         let next = 1 - self.area;
         if self.events[next].epoch > committed_epoch {
             return false;
@@ -327,13 +327,13 @@ impl Resume {
 
 /// Slab records as the previous process left them, by number; `None` if unchanged since the
 /// checkpoint.
-pub(crate) type Slabs = Vec<Option<Record>>;
+pub(crate) type Slabs = Vec<Option<SlabRecord>>;
 
 /// Maximum number of extents added and truncated again between two savepoints.
-const EXTENTS_CUT: u64 = 64;
+const TRUNCATED_EXTENTS_MAX: u64 = 64;
 
 /// The parsed contents of a resume file.
-struct Left {
+struct SavedState {
     words: [u64; state::WORDS],
     membership: Vec<u8>,
     /// Undo records since the savepoint, newest first: offset and old bytes.
@@ -343,13 +343,13 @@ struct Left {
 }
 
 /// Returns a file's ctime, in ns.
-fn changed(file: &File) -> io::Result<u64> {
+fn ctime_ns(file: &File) -> io::Result<u64> {
     let about = file.metadata()?;
     Ok((about.ctime() as u64).wrapping_mul(1_000_000_000).wrapping_add(about.ctime_nsec() as u64))
 }
 
 /// Returns the pool's device and inode, and the resume file's inode.
-fn files(pool: &Path, own: &File) -> io::Result<[u64; 3]> {
+fn file_ids(pool: &Path, own: &File) -> io::Result<[u64; 3]> {
     let (pool, own) = (std::fs::metadata(pool)?, own.metadata()?);
     Ok([pool.dev(), pool.ino(), own.ino()])
 }
@@ -361,20 +361,20 @@ fn files(pool: &Path, own: &File) -> io::Result<[u64; 3]> {
 /// Any I/O error.
 #[cfg(debug_assertions)]
 #[doc(hidden)]
-pub fn pass_off(pool: &Path) -> io::Result<()> {
-    let area = Area::new(OpenOptions::new().read(true).write(true).open(resume_path(pool))?)?;
+pub fn adopt_resume_copy(pool: &Path) -> io::Result<()> {
+    let area = ResumeFile::new(OpenOptions::new().read(true).write(true).open(resume_path(pool))?)?;
     header::FILES
         .into_iter()
-        .zip(files(pool, &area.file)?)
+        .zip(file_ids(pool, &area.file)?)
         .for_each(|(at, word)| area.set(at, word));
-    area.note_changed()
+    area.record_ctime()
 }
 
 impl Store {
     /// Enables resuming after a restart on the same boot. Returns whether that is possible: the
     /// pool must be on tmpfs. Call between entries.
-    pub fn keep_resumable(&mut self, boot_id: [u8; 16]) -> bool {
-        self.leave_nothing();
+    pub fn enable_resume(&mut self, boot_id: [u8; 16]) -> bool {
+        self.disable_resume();
         let Some(pool) = self.heap.mem.media().path().map(Path::to_path_buf) else { return false };
         if boot_id == [0; 16] || !self.is_in_memory() {
             return false;
@@ -386,18 +386,18 @@ impl Store {
         let begun = begun.and_then(|()| {
             std::fs::rename(&new, &path)?;
             // Renaming changed the ctime.
-            self.heap.resume.as_ref().map_or(Ok(()), |resume| resume.file().note_changed())
+            self.heap.resume.as_ref().map_or(Ok(()), |resume| resume.file().record_ctime())
         });
         if begun.is_err() {
-            self.leave_nothing();
+            self.disable_resume();
             let _ = std::fs::remove_file(new);
         }
         begun.is_ok()
     }
 
-    fn leave_nothing(&mut self) {
+    fn disable_resume(&mut self) {
         self.heap.resume = None;
-        self.heap.alloc.hold_freed(None);
+        self.heap.alloc.defer_frees(None);
     }
 
     fn begin_resumable(
@@ -408,10 +408,10 @@ impl Store {
     ) -> io::Result<()> {
         allocate(&OpenOptions::new().write(true).open(pool)?, layout::MARK_AT, PAGE)?;
         for (epoch, events) in &self.sealed {
-            resume.note(*epoch, events);
+            resume.append_events(*epoch, events);
         }
         let file = resume.file();
-        for (at, word) in header::FILES.into_iter().zip(files(pool, &file.file)?) {
+        for (at, word) in header::FILES.into_iter().zip(file_ids(pool, &file.file)?) {
             file.set(at, word);
         }
         file.write(header::UUID, &self.uuid());
@@ -419,7 +419,7 @@ impl Store {
         file.set(header::CEILING, self.ceiling);
         file.set(header::VERSION, layout::VERSION);
         file.set(header::MAGIC, layout::MAGIC);
-        self.heap.alloc.hold_freed(Some(Arc::clone(&resume.file)));
+        self.heap.alloc.defer_frees(Some(Arc::clone(&resume.file)));
         self.heap.resume = Some(resume);
         self.savepoint();
         Ok(())
@@ -438,7 +438,7 @@ impl Store {
     /// Marks the start of an entry. No savepoint is taken until it ends.
     #[inline]
     pub fn begin_entry(&mut self) {
-        self.is_amid_entry = !self.is_on_trial();
+        self.is_amid_entry = !self.is_speculating();
     }
 
     /// Marks the end of an entry and takes a savepoint.
@@ -451,7 +451,7 @@ impl Store {
     /// Takes a savepoint, unless an entry or a speculative execution is in progress.
     #[inline]
     fn savepoint(&mut self) {
-        if self.heap.resume.is_some() && !self.is_amid_entry && !self.is_on_trial() {
+        if self.heap.resume.is_some() && !self.is_amid_entry && !self.is_speculating() {
             self.set_savepoint();
         }
     }
@@ -459,14 +459,14 @@ impl Store {
     fn set_savepoint(&mut self) {
         if !self.heap.kept.is_empty() {
             // Retried later if the pool is full.
-            let _ = self.enter_kept();
+            let _ = self.record_retained();
         }
-        self.note_events();
+        self.record_events();
         let words = self.resume_words();
-        let version = match (self.has_fifth_engine(), self.has_fourth_engine()) {
-            (true, _) => layout::VERSION_WITH_FIFTH_ENGINE,
-            (_, true) => layout::VERSION_WITH_FOURTH_ENGINE,
-            _ => layout::VERSION_WITH_MORE,
+        let version = match (self.has_engine_v5(), self.has_engine_v4()) {
+            (true, _) => layout::VERSION_WITH_ENGINE_V5,
+            (_, true) => layout::VERSION_WITH_ENGINE_V4,
+            _ => layout::VERSION_WITH_NEW_FEATURES,
         };
         let Some(resume) = &mut self.heap.resume else { return };
         if self.features & !layout::FEATURES != 0 {
@@ -476,26 +476,26 @@ impl Store {
         resume.set_savepoint(&self.heap.mem, words, &self.membership);
         if !self.heap.kept.is_empty() {
             // The next process would not know about these retained blocks.
-            resume.file.lose();
+            resume.file.invalidate();
         }
         self.heap.alloc.release_freed();
     }
 
     /// Writes the new allocation events to the resume file.
-    pub(crate) fn note_events(&mut self) {
+    pub(crate) fn record_events(&mut self) {
         if let Some(resume) = &mut self.heap.resume
             && !self.heap.alloc.is_on_branch
         {
-            resume.note(self.heap.epoch, self.heap.alloc.events());
+            resume.append_events(self.heap.epoch, self.heap.alloc.events());
         }
     }
 
     /// At the end of an epoch, switches to the other event area if its events are checkpointed.
-    pub(crate) fn turn_events(&mut self) {
+    pub(crate) fn switch_event_area(&mut self) {
         self.savepoint();
-        let (words, committed) = (self.resume_words(), self.committed_epoch().0);
+        let (words, committed) = (self.resume_words(), self.checkpointed_epoch().0);
         if let Some(resume) = &mut self.heap.resume
-            && resume.turn(committed)
+            && resume.switch_area(committed)
         {
             // Publish the switch before the area is overwritten.
             resume.set_savepoint(&self.heap.mem, words, &self.membership);
@@ -503,7 +503,7 @@ impl Store {
     }
 
     /// Updates the ceiling: the last epoch that this process may use.
-    pub(crate) fn follow_ceiling(&mut self, ceiling: u64) {
+    pub(crate) fn update_ceiling(&mut self, ceiling: u64) {
         self.ceiling = ceiling;
         if let Some(resume) = &self.heap.resume
             && resume.file().get(header::CEILING) != ceiling
@@ -519,7 +519,7 @@ impl Store {
         for (word, value) in [
             (state::EPOCH, self.heap.epoch),
             (state::ROOT, self.root),
-            (state::CATALOGUE, self.catalogue),
+            (state::CATALOG, self.catalogue),
             (state::TERM, term.0),
             (state::INDEX, index.0),
             (state::CLOCK_MS, self.clock_ms()),
@@ -530,7 +530,7 @@ impl Store {
             (state::EXTENTS, self.heap.alloc.extents()),
             (state::LEAKED[0], pieces),
             (state::LEAKED[1], first_at.unwrap_or(0)),
-            (state::COMMITTED, self.committed_epoch().0),
+            (state::CHECKPOINTED, self.checkpointed_epoch().0),
         ] {
             words[word] = value;
         }
@@ -547,14 +547,14 @@ impl Store {
         let Some(pool) = self.heap.mem.media().path().map(Path::to_path_buf) else {
             return Ok(false);
         };
-        let left = self.is_in_memory().then(|| self.read_left(&pool, boot_id));
+        let left = self.is_in_memory().then(|| self.read_saved_state(&pool, boot_id));
         let Some(left) = left.flatten() else { return Ok(false) };
         let (term, index) = (left.words[state::TERM], left.words[state::INDEX]);
         if term > last.0.0 || index > last.1.0 || index < self.applied().1.0 {
             // A cluster member may have applied an entry before writing it to its own log.
             return Ok(false);
         }
-        let slabs = self.slabs_after(&left).ok().flatten();
+        let slabs = self.replay_slab_events(&left).ok().flatten();
         let root = check_root(&self.heap.mem, left.words[state::ROOT]);
         let (Some((slabs, dead_bytes)), Ok(())) = (slabs, root) else { return Ok(false) };
         // If the saved state crashes this process too, the next one replays the log.
@@ -564,33 +564,33 @@ impl Store {
         for (at, bytes) in &left.undo {
             self.heap.mem.store(*at, bytes)?;
         }
-        self.take_over(left, slabs, dead_bytes)?;
+        self.restore_saved_state(left, slabs, dead_bytes)?;
         Ok(true)
     }
 
     /// Reads the resume file, if it is complete and belongs to this pool.
-    fn read_left(&self, pool: &Path, boot_id: [u8; 16]) -> Option<Left> {
+    fn read_saved_state(&self, pool: &Path, boot_id: [u8; 16]) -> Option<SavedState> {
         let file = OpenOptions::new().read(true).write(true).open(resume_path(pool)).ok()?;
         if file.metadata().ok()?.len() != layout::FILE_BYTES {
             return None;
         }
-        let (own, changed) = (files(pool, &file).ok()?, changed(&file).ok()?);
-        let file = Area::new(file).ok()?;
+        let (own, changed) = (file_ids(pool, &file).ok()?, ctime_ns(&file).ok()?);
+        let file = ResumeFile::new(file).ok()?;
         let mark = self.heap.mem.word(layout::MARK_AT).ok()?;
         let sequence = file.get(header::SEQUENCE);
         let fits = file.get(header::MAGIC) == layout::MAGIC
-            && (layout::VERSION..=layout::VERSION_WITH_FIFTH_ENGINE)
+            && (layout::VERSION..=layout::VERSION_WITH_ENGINE_V5)
                 .contains(&file.get(header::VERSION))
             && file.bytes(header::UUID, 16) == self.uuid()
             && file.bytes(header::BOOT_ID, 16) == boot_id
             && boot_id != [0; 16]
             && header::FILES.map(|at| file.get(at)) == own
-            && file.get(header::CHANGED) == changed
+            && file.get(header::CTIME) == changed
             // The process may have died after writing the next sequence to the pool but before
             // publishing it.
             && mark.wrapping_sub(sequence) <= 1
             // Any later open would have raised the ceiling.
-            && file.get(header::CEILING) == self.committed_ceiling()
+            && file.get(header::CEILING) == self.checkpointed_ceiling()
             && file.get(header::LOST) != sequence;
         if !fits {
             return None;
@@ -598,11 +598,11 @@ impl Store {
         let at = layout::STATE_AT[(sequence % 2) as usize];
         let mut words = [0; state::WORDS];
         words.copy_from_slice(file.words(at, state::WORDS as u64));
-        let committed = self.committed_epoch().0;
+        let committed = self.checkpointed_epoch().0;
         let extents = words[state::EXTENTS];
         if words[state::LOST_UPTO] > committed
-            || words[state::COMMITTED] > committed
-            || words[state::EPOCH] > self.committed_ceiling()
+            || words[state::CHECKPOINTED] > committed
+            || words[state::EPOCH] > self.checkpointed_ceiling()
             || self.heap.mem.media().len() < file_bytes(extents)
         {
             return None;
@@ -610,47 +610,54 @@ impl Store {
         let len = words[state::MEMBERSHIP_LEN] as usize;
         let room = (layout::STATE_AT[1] - layout::STATE_AT[0]) as usize - 8 * state::WORDS;
         let membership = file.bytes(at + 8 * state::WORDS as u64, len.min(room)).to_vec();
-        let generations = generations(&file, &words, committed)?;
-        Some(Left { words, membership, undo: undo(&file, sequence)?, generations })
+        let generations = read_generations(&file, &words, committed)?;
+        Some(SavedState { words, membership, undo: read_undo(&file, sequence)?, generations })
     }
 
     /// Replays the saved events. Returns the slabs changed since the last checkpoint and their dead
     /// bytes, or `None` if the events contradict the checkpoint.
-    fn slabs_after(&self, left: &Left) -> Result<Option<(Slabs, u64)>> {
+    fn replay_slab_events(&self, left: &SavedState) -> Result<Option<(Slabs, u64)>> {
         // Events may refer to extents past the pool's final end.
-        let extents = left.words[state::EXTENTS].max(self.heap.alloc.extents()) + EXTENTS_CUT;
+        let extents =
+            left.words[state::EXTENTS].max(self.heap.alloc.extents()) + TRUNCATED_EXTENTS_MAX;
         let mut slabs: Slabs = vec![None; (extents * SLABS_PER_EXTENT) as usize];
         let mut dead_bytes = 0;
         for (_, events) in &left.generations {
             for (number, &what) in events.iter().enumerate() {
-                record::fetch_ahead(&self.heap.mem, &slabs, events, number);
+                record::prefetch_ahead(&self.heap.mem, &slabs, events, number);
                 let Some((slab, within)) = slab_of(what & OFFSET_MASK) else { return Ok(None) };
                 let Some(place) = slabs.get_mut(slab as usize) else { return Ok(None) };
                 if place.is_none() {
-                    let found = record::read(&self.heap.mem, slab, self.heap.alloc.committed())?;
-                    let nothing = || Record { class: 0, bits: record::no_bits(0), copy: 0 };
+                    let found = record::read(&self.heap.mem, slab, self.heap.alloc.checkpointed())?;
+                    let nothing =
+                        || SlabRecord { class: 0, bits: record::empty_bitmap(0), copy: 0 };
                     *place = Some(found.unwrap_or_else(nothing));
                 }
-                let died = place.as_mut().and_then(|slab| change(slab, what, within));
+                let died = place.as_mut().and_then(|slab| apply_event(slab, what, within));
                 let Some(died) = died else { return Ok(None) };
                 dead_bytes += died;
             }
         }
         let end = (left.words[state::EXTENTS] * SLABS_PER_EXTENT) as usize;
-        let holds_some = |slab: &Record| slab.bits.iter().any(|&word| word != 0);
+        let holds_some = |slab: &SlabRecord| slab.bits.iter().any(|&word| word != 0);
         if slabs.drain(end..).flatten().any(|slab| holds_some(&slab)) {
             return Ok(None);
         }
         Ok(Some((slabs, dead_bytes)))
     }
 
-    fn take_over(&mut self, left: Left, slabs: Slabs, dead_bytes: u64) -> Result<()> {
-        let Left { words, membership, generations, .. } = left;
+    fn restore_saved_state(
+        &mut self,
+        left: SavedState,
+        slabs: Slabs,
+        dead_bytes: u64,
+    ) -> Result<()> {
+        let SavedState { words, membership, generations, .. } = left;
         let word = |word: usize| words[word];
-        (self.root, self.catalogue) = (word(state::ROOT), word(state::CATALOGUE));
+        (self.root, self.catalogue) = (word(state::ROOT), word(state::CATALOG));
         self.heap.alloc.resume(word(state::EXTENTS), [word(state::LIVE_BYTES), dead_bytes], slabs);
-        self.find_newest_snapshot()?;
-        self.heap.alloc.set_kept_bytes(word(state::KEPT_BYTES));
+        self.load_snapshot_state()?;
+        self.heap.alloc.set_retained_bytes(word(state::KEPT_BYTES));
         let [pieces, first_at] = state::LEAKED.map(word);
         self.heap.alloc.leaked = Leaked { pieces, first_at: (first_at != 0).then_some(first_at) };
         self.features = word(state::FEATURES) as u32;
@@ -665,13 +672,13 @@ impl Store {
 
 /// Applies the event `what`, for the block at offset `within`, to a slab record. Returns the bytes
 /// that died, or `None` if the event is invalid.
-fn change(slab: &mut Record, what: u64, within: u64) -> Option<u64> {
+fn apply_event(slab: &mut SlabRecord, what: u64, within: u64) -> Option<u64> {
     if what & event::TAG == event::FORMAT {
         slab.class = (what >> 48) as u8;
         if slab.class as usize >= CLASS_BYTES.len() {
             return None;
         }
-        slab.bits = record::no_bits(slab.class);
+        slab.bits = record::empty_bitmap(slab.class);
         return Some(0);
     }
     let index = record::index_of(slab.class, within)?;
@@ -691,7 +698,7 @@ fn change(slab: &mut Record, what: u64, within: u64) -> Option<u64> {
 }
 
 /// Reads the undo records since savepoint `sequence`, newest first.
-fn undo(file: &Area, sequence: u64) -> Option<Vec<(Offset, Vec<u8>)>> {
+fn read_undo(file: &ResumeFile, sequence: u64) -> Option<Vec<(Offset, Vec<u8>)>> {
     let mut undo = Vec::new();
     if file.get(header::UNDO_SEQUENCE) != sequence {
         // The process died right after publishing that savepoint.
@@ -712,8 +719,8 @@ fn undo(file: &Area, sequence: u64) -> Option<Vec<(Offset, Vec<u8>)>> {
 }
 
 /// Reads the allocation events of the generations after `committed`.
-fn generations(
-    file: &Area,
+fn read_generations(
+    file: &ResumeFile,
     words: &[u64; state::WORDS],
     committed: u64,
 ) -> Option<Vec<(u64, Vec<u64>)>> {

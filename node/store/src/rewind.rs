@@ -16,7 +16,7 @@ use crate::pool::{Store, Superblock};
 
 /// The writer's in-memory state at the end of an epoch.
 #[derive(Clone, Debug)]
-pub(crate) struct Checkpoint {
+pub(crate) struct SealState {
     root: u64,
     catalogue: u64,
     applied: (Term, LogIndex),
@@ -28,20 +28,20 @@ pub(crate) struct Checkpoint {
     kept: Vec<Offset>,
 }
 
-impl Checkpoint {
+impl SealState {
     /// The state of a checkpoint.
-    pub(crate) fn of(committed: &Superblock) -> Checkpoint {
+    pub(crate) fn of(committed: &Superblock) -> SealState {
         let Superblock { root, applied, clock_ms, limit_bytes, features, live_bytes, .. } =
             *committed;
         let (catalogue, kept) = (committed.snapshots, Vec::new());
-        Checkpoint { root, catalogue, applied, clock_ms, limit_bytes, features, live_bytes, kept }
+        SealState { root, catalogue, applied, clock_ms, limit_bytes, features, live_bytes, kept }
     }
 }
 
 impl Store {
     /// Captures the current state, at the end of an epoch.
-    pub(crate) fn checkpoint(&self) -> Checkpoint {
-        Checkpoint {
+    pub(crate) fn seal_state(&self) -> SealState {
+        SealState {
             root: self.root,
             catalogue: self.catalogue,
             applied: self.applied(),
@@ -60,11 +60,11 @@ impl Store {
 
     /// Clears the transient state of an aborted operation. Its writes remain until the speculation
     /// is undone or the pool is rewound.
-    pub fn break_off(&mut self) {
+    pub fn abort_operation(&mut self) {
         self.entered = None;
         self.heap.shared_upto = 0;
         self.heap.left.clear();
-        self.set_agreed(false);
+        self.set_applying_committed(false);
     }
 
     /// Undoes all writes since the last epoch ended, except the membership. Pinned roots stay
@@ -75,12 +75,12 @@ impl Store {
     /// reopened.
     pub fn rewind(&mut self) -> Result<()> {
         if let Some(resume) = &mut self.heap.resume {
-            resume.lose_upto(self.heap.epoch);
+            resume.invalidate_upto(self.heap.epoch);
         }
-        self.break_off();
+        self.abort_operation();
         self.is_amid_entry = false;
         self.undo_generation()?;
-        self.bury_sealed_generations()?;
+        self.retire_sealed_generations()?;
         let last = self.last_seal.clone();
         (self.root, self.catalogue) = (last.root, last.catalogue);
         (self.limit_bytes, self.features) = (last.limit_bytes, last.features);
@@ -88,9 +88,9 @@ impl Store {
         self.set_clock_ms(last.clock_ms);
         self.heap.kept = last.kept;
         self.heap.alloc.set_live_bytes(last.live_bytes);
-        self.heap.alloc.set_kept_bytes(0);
+        self.heap.alloc.set_retained_bytes(0);
         self.fruitless = None;
-        self.find_newest_snapshot()
+        self.load_snapshot_state()
     }
 
     /// No reader pins the current generation, so its blocks are freed immediately.
@@ -105,7 +105,7 @@ impl Store {
 
     /// Readers may pin the generations that ended since the last epoch, so their blocks are retired
     /// normally. Older blocks that died in them are revived.
-    fn bury_sealed_generations(&mut self) -> Result<()> {
+    fn retire_sealed_generations(&mut self) -> Result<()> {
         let (mut born, mut revived) = (BTreeSet::new(), Vec::new());
         for (_, events) in &mut self.sealed {
             events.retain(|what| {
@@ -121,6 +121,6 @@ impl Store {
             });
         }
         revived.into_iter().try_for_each(|block| self.heap.alloc.revive(block))?;
-        born.into_iter().try_for_each(|block| self.heap.alloc.unkeep_dead(block).map(drop))
+        born.into_iter().try_for_each(|block| self.heap.alloc.release_retained(block).map(drop))
     }
 }

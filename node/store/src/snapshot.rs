@@ -13,14 +13,14 @@
 //! This metadata lives in blocks that no snapshot references, under a catalog that is checkpointed
 //! with the data root.
 
-use crate::alloc::room::SLABS_FOR_SNAPSHOTS;
+use crate::alloc::space::SLABS_FOR_SNAPSHOTS;
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset, expect};
-use crate::keyspace::{Pile, View};
+use crate::keyspace::{DropList, View};
 use crate::layout::pool::snapshot::{
-    CATALOGUE_LEN, DROPPED, EPOCH, GARBAGE, GARBAGE_ALIVE, GARBAGE_EPOCH, GARBAGE_LEN,
-    GARBAGE_OLDER, GARBAGE_PAGES, GARBAGE_TREES, INDEX, KEPT, KEPT_BYTES, LEN, LIVE_BYTES,
-    NAME_MAX, NEWEST, OLDER, PAGE_ENTRIES, PAGE_LEN, PAGE_NEXT, PAGES, ROOT, TAKEN_MS,
+    CATALOG_LEN, DROPPED, EPOCH, GARBAGE, GARBAGE_ALIVE, GARBAGE_EPOCH, GARBAGE_LEN, GARBAGE_OLDER,
+    GARBAGE_PAGES, GARBAGE_TREES, INDEX, KEPT, KEPT_BYTES, LEN, LIVE_BYTES, NAME_MAX, NEWEST,
+    OLDER, PAGE_ENTRIES, PAGE_LEN, PAGE_NEXT, PAGES, ROOT, TAKEN_MS,
 };
 use crate::layout::pool::{BIRTH_MASK, OFFSET_MASK, dropped, kind};
 use crate::persist::Mem;
@@ -74,13 +74,13 @@ struct NextOlder {
 }
 
 /// Garbage blocks collected per step; about the cost of freeing one tree node.
-const SORTED_AT_ONCE: usize = 32;
+const GARBAGE_BLOCKS_PER_STEP: usize = 32;
 /// Prefetch distance for garbage blocks, which are scattered across the pool.
-const SORTED_AHEAD: usize = 8;
+const PREFETCH_DISTANCE: usize = 8;
 
 /// Cached summary of the catalog, to avoid walking it.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Chains {
+pub(crate) struct CatalogSummary {
     /// Snapshots, dropped ones included.
     pub(crate) snapshots: u64,
     /// Snapshots that were dropped while garbage needed them.
@@ -92,14 +92,14 @@ pub(crate) struct Chains {
     is_of_rollback: bool,
 }
 
-fn words(mem: &Mem, block: Offset, word: usize) -> Result<u64> {
+fn read_word(mem: &Mem, block: Offset, word: usize) -> Result<u64> {
     mem.word(Cell::new(block, word).at)
 }
 
 fn link(mem: &Mem, at: Offset) -> Result<Link> {
     name_of(mem, at)?;
     let dropped = expect(mem, at, kind::SNAPSHOT, "a snapshot")?.aux == DROPPED;
-    Ok(Link { at, epoch: words(mem, at, EPOCH)?, root: words(mem, at, ROOT)?, dropped })
+    Ok(Link { at, epoch: read_word(mem, at, EPOCH)?, root: read_word(mem, at, ROOT)?, dropped })
 }
 
 fn name_of(mem: &Mem, at: Offset) -> Result<&[u8]> {
@@ -117,9 +117,9 @@ fn links(mem: &Mem, catalogue: Offset) -> Result<Vec<Link>> {
     if catalogue == 0 {
         return Ok(links);
     }
-    mem.verify(catalogue, CATALOGUE_LEN)?;
-    expect(mem, catalogue, kind::CATALOGUE, "the catalogue of snapshots")?;
-    let mut at = words(mem, catalogue, NEWEST)?;
+    mem.verify(catalogue, CATALOG_LEN)?;
+    expect(mem, catalogue, kind::CATALOG, "the catalogue of snapshots")?;
+    let mut at = read_word(mem, catalogue, NEWEST)?;
     while at != 0 {
         let found = link(mem, at)?;
         // Epochs must decrease, so that a corrupt chain cannot loop.
@@ -127,7 +127,7 @@ fn links(mem: &Mem, catalogue: Offset) -> Result<Vec<Link>> {
             return Err(StoreError::corrupt("snapshots out of order", at));
         }
         links.push(found);
-        at = words(mem, at, OLDER)?;
+        at = read_word(mem, at, OLDER)?;
     }
     Ok(links)
 }
@@ -145,10 +145,10 @@ impl View<'_> {
             .map(|Link { at, .. }| {
                 Ok(Snapshot {
                     name: name_of(mem, at)?.to_vec(),
-                    taken_ms: words(mem, at, TAKEN_MS)?,
-                    index: words(mem, at, INDEX)?,
-                    live_bytes: words(mem, at, LIVE_BYTES)?,
-                    kept_blocks: words(mem, at, KEPT)?,
+                    taken_ms: read_word(mem, at, TAKEN_MS)?,
+                    index: read_word(mem, at, INDEX)?,
+                    live_bytes: read_word(mem, at, LIVE_BYTES)?,
+                    kept_blocks: read_word(mem, at, KEPT)?,
                 })
             })
             .collect()
@@ -159,8 +159,8 @@ impl View<'_> {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the catalog is corrupt.
-    pub fn snapshots_kept_bytes(&self) -> Result<u64> {
-        if self.catalogue == 0 { Ok(0) } else { words(self.mem, self.catalogue, KEPT_BYTES) }
+    pub fn snapshots_retained_bytes(&self) -> Result<u64> {
+        if self.catalogue == 0 { Ok(0) } else { read_word(self.mem, self.catalogue, KEPT_BYTES) }
     }
 }
 
@@ -188,11 +188,11 @@ impl Store {
         if self.position(name)?.is_some() {
             return Ok(SnapshotOutcome::Exists);
         }
-        self.enter_kept()?;
+        self.record_retained()?;
         // Seal the current blocks, so that they are never modified in place again.
         self.end_generation();
         let epoch = self.heap.epoch - 1;
-        let catalogue = self.own_catalogue()?;
+        let catalogue = self.own_catalog()?;
         let newest = Cell::new(catalogue, NEWEST);
         let at = self.heap.make(kind::SNAPSHOT, 0, name.len() as u32, LEN + name.len())?;
         for (word, value) in [
@@ -211,7 +211,7 @@ impl Store {
         self.heap.set(newest, at)?;
         self.chains.snapshots += 1;
         self.heap.keep_upto = epoch;
-        self.hold_slabs();
+        self.update_snapshot_reserve();
         Ok(SnapshotOutcome::Done)
     }
 
@@ -235,10 +235,10 @@ impl Store {
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn drop_snapshot(&mut self, name: &[u8]) -> Result<SnapshotOutcome> {
         let Some(position) = self.position(name)? else { return Ok(SnapshotOutcome::NoSuch) };
-        match self.enter_kept() {
+        match self.record_retained() {
             // The newest snapshot stays in the chain, so its unrecorded blocks can wait for space.
             Err(StoreError::Full) if position > 0 || self.chains.is_of_rollback => {}
-            Err(StoreError::Full) => self.release_unentered()?,
+            Err(StoreError::Full) => self.release_unrecorded()?,
             entered => entered?,
         }
         if self.chains.is_of_rollback {
@@ -257,13 +257,13 @@ impl Store {
 
     /// Frees the unrecorded retained blocks when the newest snapshot is dropped, except those
     /// visible to the next older one.
-    fn release_unentered(&mut self) -> Result<()> {
+    fn release_unrecorded(&mut self) -> Result<()> {
         let older = self.links()?.get(1).map_or(0, |older| older.epoch);
         for block in std::mem::take(&mut self.heap.kept) {
             if self.heap.mem.word(block)? & BIRTH_MASK <= older {
                 self.heap.kept.push(block);
             } else {
-                let freed = self.heap.alloc.unkeep_dead(block).map(drop);
+                let freed = self.heap.alloc.release_retained(block).map(drop);
                 self.or_leak(freed, block)?;
             }
         }
@@ -283,26 +283,26 @@ impl Store {
         if later > 0 && !drop_later {
             return Ok(SnapshotOutcome::Later(later as u64));
         }
-        self.enter_kept()?;
+        self.record_retained()?;
         let target = links[position];
         for _ in 0..position {
             self.unlink(0, target.epoch)?;
         }
         self.revive_garbage(target.epoch)?;
-        self.release_kept_of_newest()?;
-        self.abandon(target)?;
+        self.revive_newest_dead_list()?;
+        self.abandon_live_root(target)?;
         self.chains.is_of_rollback = self.has_garbage();
         Ok(SnapshotOutcome::Done)
     }
 
     /// Replaces the live root with the newest snapshot's. The old root is freed later.
-    fn abandon(&mut self, target: Link) -> Result<()> {
+    fn abandon_live_root(&mut self, target: Link) -> Result<()> {
         let abandoned = std::mem::replace(&mut self.root, target.root);
         if abandoned == 0 || abandoned == target.root {
             return Ok(());
         }
-        let at = self.leave_garbage(0, target.epoch, target.epoch)?;
-        let pile = Pile::abandoned(Cell::new(at, GARBAGE_TREES), target.epoch);
+        let at = self.queue_garbage(0, target.epoch, target.epoch)?;
+        let pile = DropList::abandoned(Cell::new(at, GARBAGE_TREES), target.epoch);
         self.drop_tree(pile, abandoned, dropped::ROOT)
     }
 
@@ -311,23 +311,23 @@ impl Store {
     /// # Errors
     /// [`StoreError::Corrupt`] if the catalog or a snapshot is corrupt. Then no checkpointed block
     /// may be overwritten, since any snapshot may reference it, and no checkpoint may be written.
-    pub(crate) fn find_newest_snapshot(&mut self) -> Result<()> {
-        self.heap.keep_upto = self.committed_epoch().0;
+    pub(crate) fn load_snapshot_state(&mut self) -> Result<()> {
+        self.heap.keep_upto = self.checkpointed_epoch().0;
         let links = self.links()?;
         self.heap.keep_upto = links.first().map_or(0, |newest| newest.epoch);
-        self.chains = Chains {
+        self.chains = CatalogSummary {
             snapshots: links.len() as u64,
             dropped: links.iter().filter(|link| link.dropped).count() as u64,
-            ..Chains::default()
+            ..CatalogSummary::default()
         };
         if self.count_garbage().is_err() {
             // Garbage collection will report the corruption.
             self.chains.is_of_rollback = true;
         }
-        self.hold_slabs();
+        self.update_snapshot_reserve();
         if self.catalogue != 0 {
-            let kept_bytes = words(&self.heap.mem, self.catalogue, KEPT_BYTES)?;
-            self.heap.alloc.set_kept_bytes(kept_bytes);
+            let kept_bytes = read_word(&self.heap.mem, self.catalogue, KEPT_BYTES)?;
+            self.heap.alloc.set_retained_bytes(kept_bytes);
         }
         Ok(())
     }
@@ -338,7 +338,7 @@ impl Store {
         }
         let mem = &self.heap.mem;
         let most = mem.media().len() / GARBAGE_LEN as u64;
-        let mut at = words(mem, self.catalogue, GARBAGE)?;
+        let mut at = read_word(mem, self.catalogue, GARBAGE)?;
         while at != 0 {
             mem.verify(at, GARBAGE_LEN)?;
             expect(mem, at, kind::GARBAGE, "garbage of a snapshot")?;
@@ -347,8 +347,8 @@ impl Store {
                 return Err(StoreError::corrupt("garbage of snapshots that leads to itself", at));
             }
             self.chains.is_of_rollback |=
-                words(mem, at, GARBAGE_ALIVE)? | words(mem, at, GARBAGE_TREES)? != 0;
-            at = words(mem, at, GARBAGE_OLDER)?;
+                read_word(mem, at, GARBAGE_ALIVE)? | read_word(mem, at, GARBAGE_TREES)? != 0;
+            at = read_word(mem, at, GARBAGE_OLDER)?;
         }
         Ok(())
     }
@@ -366,10 +366,10 @@ impl Store {
         Ok(None)
     }
 
-    fn own_catalogue(&mut self) -> Result<Offset> {
+    fn own_catalog(&mut self) -> Result<Offset> {
         self.catalogue = match self.catalogue {
-            0 => self.heap.make_zeroed(kind::CATALOGUE, 0, 0, CATALOGUE_LEN)?,
-            at => self.heap.own_unseen(at, CATALOGUE_LEN)?,
+            0 => self.heap.make_zeroed(kind::CATALOG, 0, 0, CATALOG_LEN)?,
+            at => self.heap.own_unshared(at, CATALOG_LEN)?,
         };
         let kept_bytes = self.heap.alloc.usage().kept_bytes;
         self.heap.set(Cell::new(self.catalogue, KEPT_BYTES), kept_bytes)?;
@@ -378,11 +378,11 @@ impl Store {
 
     /// Owns the snapshots down to `position`; returns the cell that points to that one.
     fn own_link(&mut self, position: usize) -> Result<Cell> {
-        let mut cell = Cell::new(self.own_catalogue()?, NEWEST);
+        let mut cell = Cell::new(self.own_catalog()?, NEWEST);
         for step in 0..=position {
             let at = self.heap.get(cell)?;
             let len = LEN + name_of(&self.heap.mem, at)?.len();
-            let owned = self.heap.own_unseen_at(cell, len)?;
+            let owned = self.heap.own_unshared_at(cell, len)?;
             if step < position {
                 cell = Cell::new(owned, OLDER);
             }
@@ -391,13 +391,13 @@ impl Store {
     }
 
     /// Moves the catalog and its snapshots, if any is in a slab being compacted.
-    pub(crate) fn evacuate_snapshots(&mut self) -> Result<()> {
+    pub(crate) fn compact_snapshots(&mut self) -> Result<()> {
         let links = self.links()?;
-        let is_leaving = |&at: &Offset| self.heap.alloc.is_leaving(at);
+        let is_leaving = |&at: &Offset| self.heap.alloc.is_compacting(at);
         if let Some(last) = links.iter().rposition(|link| is_leaving(&link.at)) {
             self.own_link(last)?;
         } else if self.catalogue != 0 && is_leaving(&self.catalogue) {
-            self.own_catalogue()?;
+            self.own_catalog()?;
         }
         Ok(())
     }
@@ -413,35 +413,36 @@ impl Store {
             self.heap.get(Cell::new(at, PAGES))?,
         );
         if pages != 0 {
-            self.leave_garbage(pages, epoch, alive_upto)?;
+            self.queue_garbage(pages, epoch, alive_upto)?;
         }
         let len = LEN + name_of(&self.heap.mem, at)?.len();
         let is_dropped = link(&self.heap.mem, at)?.dropped;
         self.heap.set(cell, older)?;
-        self.heap.free_unseen(at, len)?;
+        self.heap.free_unshared(at, len)?;
         self.chains.snapshots -= 1;
         self.chains.dropped -= u64::from(is_dropped);
         if position == 0 {
             let mem = &self.heap.mem;
             self.heap.keep_upto = if older == 0 { 0 } else { link(mem, older)?.epoch };
         }
-        self.hold_slabs();
+        self.update_snapshot_reserve();
         Ok(())
     }
 
     /// Whether any snapshots or snapshot garbage exist.
-    pub(crate) fn keeps_anything(&self) -> bool {
+    pub(crate) fn has_snapshots_or_garbage(&self) -> bool {
         self.heap.keep_upto > 0 || self.has_garbage()
     }
 
     /// Reserves slabs for dropping snapshots, while snapshots or their garbage exist.
-    fn hold_slabs(&mut self) {
-        self.heap.alloc.held_slabs = if self.keeps_anything() { SLABS_FOR_SNAPSHOTS } else { 0 };
+    fn update_snapshot_reserve(&mut self) {
+        self.heap.alloc.held_slabs =
+            if self.has_snapshots_or_garbage() { SLABS_FOR_SNAPSHOTS } else { 0 };
     }
 
     /// Lengths of the blocks that an entry may allocate to record retained blocks, drop snapshots
     /// and queue their garbage.
-    pub(crate) fn catalogue_lengths(&self) -> Vec<usize> {
+    pub(crate) fn catalog_block_lengths(&self) -> Vec<usize> {
         let mut lengths = Vec::new();
         if self.catalogue == 0 {
             return lengths;
@@ -451,15 +452,15 @@ impl Store {
             let name = name_of(&self.heap.mem, link.at).map_or(0, <[u8]>::len);
             lengths.extend([LEN + name, GARBAGE_LEN]);
         }
-        lengths.extend([CATALOGUE_LEN, GARBAGE_LEN]);
+        lengths.extend([CATALOG_LEN, GARBAGE_LEN]);
         let pages = self.heap.kept.len() / PAGE_ENTRIES + 3;
         lengths.extend(std::iter::repeat_n(PAGE_LEN, pages));
         lengths
     }
 
     /// Queues garbage for collection. Returns its block.
-    fn leave_garbage(&mut self, pages: u64, epoch: u64, alive_upto: u64) -> Result<Offset> {
-        let head = Cell::new(self.own_catalogue()?, GARBAGE);
+    fn queue_garbage(&mut self, pages: u64, epoch: u64, alive_upto: u64) -> Result<Offset> {
+        let head = Cell::new(self.own_catalog()?, GARBAGE);
         let at = self.heap.make(kind::GARBAGE, 0, 0, GARBAGE_LEN)?;
         for (word, value) in [
             (GARBAGE_OLDER, self.heap.get(head)?),
@@ -482,9 +483,9 @@ impl Store {
         if self.catalogue == 0 {
             return Ok(());
         }
-        let mut cell = Cell::new(self.own_catalogue()?, GARBAGE);
+        let mut cell = Cell::new(self.own_catalog()?, GARBAGE);
         while self.heap.get(cell)? != 0 {
-            let at = self.heap.own_unseen_at(cell, GARBAGE_LEN)?;
+            let at = self.heap.own_unshared_at(cell, GARBAGE_LEN)?;
             expect(&self.heap.mem, at, kind::GARBAGE, "garbage of a snapshot")?;
             let alive = Cell::new(at, GARBAGE_ALIVE);
             if self.heap.get(Cell::new(at, GARBAGE_EPOCH))? > epoch && self.heap.get(alive)? == 0 {
@@ -496,7 +497,7 @@ impl Store {
     }
 
     /// Revives the blocks retained by the newest snapshot, for a rollback to it.
-    fn release_kept_of_newest(&mut self) -> Result<()> {
+    fn revive_newest_dead_list(&mut self) -> Result<()> {
         let cell = self.own_link(0)?;
         let at = self.heap.get(cell)?;
         let (epoch, pages) =
@@ -504,7 +505,7 @@ impl Store {
         self.heap.set(Cell::new(at, PAGES), 0)?;
         self.heap.set(Cell::new(at, KEPT), 0)?;
         if pages != 0 {
-            self.leave_garbage(pages, epoch, epoch)?;
+            self.queue_garbage(pages, epoch, epoch)?;
         }
         Ok(())
     }
@@ -514,29 +515,31 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Full`]: some blocks remain unrecorded.
-    pub(crate) fn enter_kept(&mut self) -> Result<()> {
+    pub(crate) fn record_retained(&mut self) -> Result<()> {
         if self.heap.kept.is_empty() {
             return Ok(());
         }
         let newest = self.own_snapshot(0)?;
         while let Some(&block) = self.heap.kept.last() {
             // Recording frees no block visible to a snapshot, so the list only shrinks.
-            self.enter(newest, block)?;
+            self.push_retained(newest, block)?;
             self.heap.kept.pop();
         }
         Ok(())
     }
 
     /// Updates the catalog before a checkpoint. Anything that does not fit waits for the next one.
-    pub(crate) fn settle_catalogue(&mut self) -> Result<()> {
-        self.enter_kept()?;
-        if !self.keeps_anything() {
+    pub(crate) fn update_catalog(&mut self) -> Result<()> {
+        self.record_retained()?;
+        if !self.has_snapshots_or_garbage() {
             // Blocks that leaked, or went unrecorded in a crash, would otherwise stay counted.
-            self.heap.alloc.set_kept_bytes(0);
+            self.heap.alloc.set_retained_bytes(0);
         }
         let kept_bytes = self.heap.alloc.usage().kept_bytes;
-        if self.catalogue != 0 && words(&self.heap.mem, self.catalogue, KEPT_BYTES)? != kept_bytes {
-            self.own_catalogue()?;
+        if self.catalogue != 0
+            && read_word(&self.heap.mem, self.catalogue, KEPT_BYTES)? != kept_bytes
+        {
+            self.own_catalog()?;
         }
         Ok(())
     }
@@ -548,9 +551,9 @@ impl Store {
     }
 
     /// Adds a retained block to the dead list of the owned snapshot at `at`.
-    fn enter(&mut self, at: Offset, block: Offset) -> Result<()> {
+    fn push_retained(&mut self, at: Offset, block: Offset) -> Result<()> {
         let pages = Cell::new(at, PAGES);
-        let (mut page, mut count) = self.own_counted_page_of_kept(pages)?.unwrap_or_default();
+        let (mut page, mut count) = self.own_dead_list_page(pages)?.unwrap_or_default();
         if page == 0 || count == PAGE_ENTRIES {
             let next = page;
             page = self.heap.make(kind::KEPT, 0, 0, PAGE_LEN)?;
@@ -568,15 +571,15 @@ impl Store {
     /// Owns the first page of a snapshot's dead list, if any. A corrupt page is leaked with its
     /// blocks and all later pages. Returning an error instead would make retained blocks queue in
     /// memory forever.
-    fn own_counted_page_of_kept(&mut self, pages: Cell) -> Result<Option<(Offset, usize)>> {
+    fn own_dead_list_page(&mut self, pages: Cell) -> Result<Option<(Offset, usize)>> {
         let at = self.heap.get(pages)?;
         if at == 0 {
             return Ok(None);
         }
-        let owned = self.heap.own_unseen_at(pages, PAGE_LEN);
+        let owned = self.heap.own_unshared_at(pages, PAGE_LEN);
         match owned.and_then(|page| Ok((page, page_count(&self.heap.mem, page)?))) {
             Err(StoreError::Corrupt(_)) => {
-                self.heap.alloc.leaked.note(at);
+                self.heap.alloc.leaked.record(at);
                 self.heap.set(pages, 0)?;
                 Ok(None)
             }
@@ -587,16 +590,16 @@ impl Store {
     /// Whether snapshot garbage awaits collection.
     pub(crate) fn has_garbage(&self) -> bool {
         self.catalogue != 0
-            && words(&self.heap.mem, self.catalogue, GARBAGE).is_ok_and(|newest| newest != 0)
+            && read_word(&self.heap.mem, self.catalogue, GARBAGE).is_ok_and(|newest| newest != 0)
     }
 
     /// Collects some garbage blocks, or frees one node of an abandoned tree. After a rollback the
     /// oldest garbage goes first, because abandoned trees reference blocks that later garbage
     /// frees. Otherwise the order is irrelevant, and the newest is cheapest to find.
-    pub(crate) fn sort_garbage(&mut self) -> Result<()> {
-        let mut cell = Cell::new(self.own_catalogue()?, GARBAGE);
+    pub(crate) fn collect_garbage(&mut self) -> Result<()> {
+        let mut cell = Cell::new(self.own_catalog()?, GARBAGE);
         let at = loop {
-            let at = self.heap.own_unseen_at(cell, GARBAGE_LEN)?;
+            let at = self.heap.own_unshared_at(cell, GARBAGE_LEN)?;
             expect(&self.heap.mem, at, kind::GARBAGE, "garbage of a snapshot")?;
             let older = Cell::new(at, GARBAGE_OLDER);
             if !self.chains.is_of_rollback || self.heap.get(older)? == 0 {
@@ -607,30 +610,34 @@ impl Store {
         let epoch = self.heap.get(Cell::new(at, GARBAGE_EPOCH))?;
         let trees = Cell::new(at, GARBAGE_TREES);
         if self.heap.get(trees)? != 0 {
-            self.ensure_notes(false)?;
-            return self.free_next(Pile::abandoned(trees, epoch)).map(drop);
+            self.ensure_drop_list_space(false)?;
+            return self.free_next(DropList::abandoned(trees, epoch)).map(drop);
         }
         let pages = Cell::new(at, GARBAGE_PAGES);
         if self.heap.get(pages)? != 0 {
-            return self.sort_pages(pages, epoch, self.heap.get(Cell::new(at, GARBAGE_ALIVE))?);
+            return self.collect_dead_list(
+                pages,
+                epoch,
+                self.heap.get(Cell::new(at, GARBAGE_ALIVE))?,
+            );
         }
         let older = self.heap.get(Cell::new(at, GARBAGE_OLDER))?;
         self.heap.set(cell, older)?;
-        self.heap.free_unseen(at, GARBAGE_LEN)?;
+        self.heap.free_unshared(at, GARBAGE_LEN)?;
         self.chains.garbage = self.chains.garbage.saturating_sub(1);
         self.chains.is_of_rollback &= self.has_garbage();
-        self.hold_slabs();
+        self.update_snapshot_reserve();
         Ok(())
     }
 
     /// Whether any dropped snapshots are still in the chain and can now be unlinked.
-    pub(crate) fn has_unlinking(&self) -> bool {
+    pub(crate) fn has_pending_unlink(&self) -> bool {
         self.chains.dropped > 0 && !self.chains.is_of_rollback
     }
 
     /// Unlinks one snapshot that was dropped while garbage still needed it.
     pub(crate) fn unlink_dropped(&mut self) -> Result<()> {
-        self.enter_kept()?;
+        self.record_retained()?;
         match self.links()?.iter().position(|link| link.dropped) {
             Some(position) => self.unlink(position, 0),
             None => Ok(()),
@@ -638,17 +645,17 @@ impl Store {
     }
 
     /// Collects some blocks from the dead list of the dropped snapshot of `epoch`.
-    fn sort_pages(&mut self, pages: Cell, epoch: u64, alive_upto: u64) -> Result<()> {
+    fn collect_dead_list(&mut self, pages: Cell, epoch: u64, alive_upto: u64) -> Result<()> {
         let older = self.links()?.into_iter().enumerate().find(|(_, link)| link.epoch < epoch);
         let mut older =
             older.map(|(position, link)| NextOlder { position, epoch: link.epoch, owned: None });
-        for _ in 0..SORTED_AT_ONCE {
+        for _ in 0..GARBAGE_BLOCKS_PER_STEP {
             // Pop the block only after handling it, which may run out of space. A corrupt block is
             // leaked.
-            let block = self.last_kept(pages)?;
-            let sorted = self.sort(block, &mut older, alive_upto);
+            let block = self.peek_retained(pages)?;
+            let sorted = self.collect_block(block, &mut older, alive_upto);
             self.or_leak(sorted, block)?;
-            self.take_last_kept(pages)?;
+            self.pop_retained(pages)?;
             if self.heap.get(pages)? == 0 {
                 break;
             }
@@ -657,12 +664,12 @@ impl Store {
     }
 
     /// Owns the first page of the list at `pages`, and returns its last block.
-    fn last_kept(&mut self, pages: Cell) -> Result<Offset> {
-        let page = self.heap.own_unseen_at(pages, PAGE_LEN)?;
+    fn peek_retained(&mut self, pages: Cell) -> Result<Offset> {
+        let page = self.heap.own_unshared_at(pages, PAGE_LEN)?;
         match page_count(&self.heap.mem, page)? {
             0 => Err(StoreError::corrupt("an empty page of kept blocks", page)),
             count => {
-                if let Some(ahead) = count.checked_sub(1 + SORTED_AHEAD) {
+                if let Some(ahead) = count.checked_sub(1 + PREFETCH_DISTANCE) {
                     let block = self.heap.get(page_entry(page, ahead))?;
                     self.heap.alloc.prefetch_slab(block);
                     self.heap.mem.prefetch(block);
@@ -673,7 +680,7 @@ impl Store {
     }
 
     /// Removes the last block from the first page. Does not allocate.
-    fn take_last_kept(&mut self, pages: Cell) -> Result<()> {
+    fn pop_retained(&mut self, pages: Cell) -> Result<()> {
         let page = self.heap.get(pages)?;
         let count = page_count(&self.heap.mem, page)?;
         if count > 1 {
@@ -681,12 +688,12 @@ impl Store {
         }
         let next = self.heap.get(Cell::new(page, PAGE_NEXT))?;
         self.heap.set(pages, next)?;
-        self.heap.free_unseen(page, PAGE_LEN)
+        self.heap.free_unshared(page, PAGE_LEN)
     }
 
     /// Revives or frees a dropped snapshot's block, or passes it to `older`, the next older
     /// snapshot.
-    fn sort(
+    fn collect_block(
         &mut self,
         block: Offset,
         older: &mut Option<NextOlder>,
@@ -697,42 +704,44 @@ impl Store {
         self.heap.mem.verify(block, bytes as usize)?;
         let birth = self.heap.mem.word(block)? & BIRTH_MASK;
         if birth <= alive_upto {
-            return self.heap.alloc.unkeep_alive(block);
+            return self.heap.alloc.revive_retained(block);
         }
         let Some(older) = older.as_mut().filter(|older| birth <= older.epoch) else {
-            return self.heap.alloc.unkeep_dead(block).map(drop);
+            return self.heap.alloc.release_retained(block).map(drop);
         };
         let at = match older.owned {
             Some(at) => at,
             None => *older.owned.insert(self.own_snapshot(older.position)?),
         };
-        self.enter(at, block)
+        self.push_retained(at, block)
     }
 
     /// Lists the catalog's own blocks with their lengths, the snapshot roots and the retained
     /// blocks, for `check`.
-    pub(crate) fn catalogue_parts(&self) -> Result<Parts> {
-        let mut parts = Parts::default();
+    pub(crate) fn catalog_parts(&self) -> Result<CatalogParts> {
+        let mut parts = CatalogParts::default();
         if self.catalogue == 0 {
             return Ok(parts);
         }
         let mem = &self.heap.mem;
-        parts.blocks.push((self.catalogue, CATALOGUE_LEN));
+        parts.blocks.push((self.catalogue, CATALOG_LEN));
         for link in self.links()? {
             parts.blocks.push((link.at, LEN + name_of(mem, link.at)?.len()));
             parts.roots.push(link.root);
-            parts.add_pages(mem, words(mem, link.at, PAGES)?, 0)?;
+            parts.add_pages(mem, read_word(mem, link.at, PAGES)?, 0)?;
         }
-        let mut at = words(mem, self.catalogue, GARBAGE)?;
+        let mut at = read_word(mem, self.catalogue, GARBAGE)?;
         while at != 0 {
             mem.verify(at, GARBAGE_LEN)?;
             expect(mem, at, kind::GARBAGE, "garbage of a snapshot")?;
             parts.blocks.push((at, GARBAGE_LEN));
-            let alive_upto = words(mem, at, GARBAGE_ALIVE)?;
+            let alive_upto = read_word(mem, at, GARBAGE_ALIVE)?;
             parts.garbage = true;
-            parts.trees.push((words(mem, at, GARBAGE_TREES)?, words(mem, at, GARBAGE_EPOCH)?));
-            parts.add_pages(mem, words(mem, at, GARBAGE_PAGES)?, alive_upto)?;
-            at = words(mem, at, GARBAGE_OLDER)?;
+            parts
+                .trees
+                .push((read_word(mem, at, GARBAGE_TREES)?, read_word(mem, at, GARBAGE_EPOCH)?));
+            parts.add_pages(mem, read_word(mem, at, GARBAGE_PAGES)?, alive_upto)?;
+            at = read_word(mem, at, GARBAGE_OLDER)?;
         }
         Ok(parts)
     }
@@ -740,7 +749,7 @@ impl Store {
 
 /// Everything reachable from a catalog.
 #[derive(Default)]
-pub(crate) struct Parts {
+pub(crate) struct CatalogParts {
     pub(crate) blocks: Vec<(Offset, usize)>,
     pub(crate) roots: Vec<u64>,
     /// Retained blocks that are not live.
@@ -751,7 +760,7 @@ pub(crate) struct Parts {
     pub(crate) trees: Vec<(u64, u64)>,
 }
 
-impl Parts {
+impl CatalogParts {
     fn add_pages(&mut self, mem: &Mem, mut page: u64, alive_upto: u64) -> Result<()> {
         while page != 0 {
             for index in 0..page_count(mem, page)? {
@@ -761,7 +770,7 @@ impl Parts {
                 }
             }
             self.blocks.push((page, PAGE_LEN));
-            page = words(mem, page, PAGE_NEXT)? & OFFSET_MASK;
+            page = read_word(mem, page, PAGE_NEXT)? & OFFSET_MASK;
         }
         Ok(())
     }

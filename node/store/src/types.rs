@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_row_stands_at_its_number() {
+    fn rows_are_indexed_by_discriminant() {
         assert!(TYPES.iter().enumerate().all(|(at, row)| row.0 as usize == at));
         assert!(ENCODINGS.iter().enumerate().all(|(at, row)| row.0 as usize == at));
     }

@@ -6,7 +6,7 @@ use crate::layout::pool::{OFFSET_BITS, OFFSET_MASK};
 use crate::persist::Mem;
 
 /// Maximum buffer capacity retained between speculations.
-const KEPT_BYTES: usize = 256 << 10;
+const RETAINED_CAPACITY_BYTES: usize = 256 << 10;
 
 /// Undo records: the old bytes, then a word with their offset and length. Read from the end.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl Undo {
     }
 
     /// Restores all saved bytes, newest first.
-    pub(crate) fn put_back(&self, mem: &Mem) -> Result<()> {
+    pub(crate) fn restore(&self, mem: &Mem) -> Result<()> {
         let mut notes = &self.notes[..];
         while let Some((before, word)) = notes.split_last_chunk() {
             let word = u64::from_le_bytes(*word);
@@ -43,6 +43,6 @@ impl Undo {
     pub(crate) fn end(&mut self) {
         self.is_on = false;
         self.notes.clear();
-        self.notes.shrink_to(KEPT_BYTES);
+        self.notes.shrink_to(RETAINED_CAPACITY_BYTES);
     }
 }

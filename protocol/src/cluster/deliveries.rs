@@ -1,7 +1,7 @@
 //! Deliveries to blocked clients, sent by a shard's leader to the client's node. These are the
-//! payloads of [`Ask::Enqueue`](super::forward::Ask::Enqueue),
-//! [`Ask::Withdraw`](super::forward::Ask::Withdraw) and
-//! [`Ask::Deliveries`](super::forward::Ask::Deliveries), and of their replies.
+//! payloads of [`PeerRequest::Enqueue`](super::forward::PeerRequest::Enqueue),
+//! [`PeerRequest::Withdraw`](super::forward::PeerRequest::Withdraw) and
+//! [`PeerRequest::Deliveries`](super::forward::PeerRequest::Deliveries), and of their replies.
 //!
 //! ```text
 //! acknowledgement    0   8  up to this log index
@@ -35,7 +35,7 @@ use crate::ids::{LogIndex, NodeId, Term};
 /// A node's cumulative acknowledgement of deliveries: those for wait ids below `below`, up to log
 /// index `upto`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Received {
+pub struct DeliveryAck {
     /// The last acknowledged log index.
     pub upto: LogIndex,
     /// The first wait id that may still be missing a delivery.
@@ -46,7 +46,7 @@ pub struct Received {
 /// term, and for a node whose state it had dropped. Clients of an earlier queue are no longer
 /// enqueued.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LineId {
+pub struct WaitQueueId {
     /// The leader's term.
     pub term: Term,
     /// Sequence number within the term, from 1.
@@ -55,9 +55,9 @@ pub struct LineId {
 
 /// A blocked client's registration in a wait queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlaceInLine {
+pub struct QueuePosition {
     /// The wait queue.
-    pub line: LineId,
+    pub line: WaitQueueId,
     /// Any delivery for the client comes after this log index.
     pub since: LogIndex,
     /// The client's operation with each `$` resolved to an id; empty if it had none.
@@ -66,7 +66,7 @@ pub struct PlaceInLine {
 
 /// The result delivered to a blocked client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum DeliveryResult {
     /// The reply to its operation.
     Reply(Bytes),
     /// Its keys have migrated to another shard.
@@ -75,12 +75,12 @@ pub enum Found {
     Ids(Bytes),
 }
 
-impl Received {
+impl DeliveryAck {
     /// Encoded size.
     pub const BYTES: usize = 16;
 
     /// Acknowledges everything.
-    pub const ALL: Received = Received { upto: LogIndex(u64::MAX), below: u64::MAX };
+    pub const ALL: DeliveryAck = DeliveryAck { upto: LogIndex(u64::MAX), below: u64::MAX };
 
     /// Whether the delivery of entry `index` to `wait` is acknowledged.
     #[must_use]
@@ -90,8 +90,8 @@ impl Received {
 
     /// Encodes the acknowledgement.
     #[must_use]
-    pub fn encode(&self) -> [u8; Received::BYTES] {
-        let mut bytes = [0; Received::BYTES];
+    pub fn encode(&self) -> [u8; DeliveryAck::BYTES] {
+        let mut bytes = [0; DeliveryAck::BYTES];
         bytes[..8].copy_from_slice(&self.upto.0.to_le_bytes());
         bytes[8..].copy_from_slice(&self.below.to_le_bytes());
         bytes
@@ -99,12 +99,12 @@ impl Received {
 
     /// Consumes an acknowledgement from the front of `rest`. Returns `None` if it is too short.
     #[must_use]
-    pub fn take(rest: &mut Bytes) -> Option<Received> {
-        Some(Received { upto: LogIndex(take_u64(rest)?), below: take_u64(rest)? })
+    pub fn take(rest: &mut Bytes) -> Option<DeliveryAck> {
+        Some(DeliveryAck { upto: LogIndex(take_u64(rest)?), below: take_u64(rest)? })
     }
 }
 
-impl LineId {
+impl WaitQueueId {
     /// Encodes the id.
     #[must_use]
     pub fn encode(&self) -> [u8; 16] {
@@ -116,12 +116,12 @@ impl LineId {
 
     /// Consumes an id from the front of `rest`. Returns `None` if it is too short.
     #[must_use]
-    pub fn take(rest: &mut Bytes) -> Option<LineId> {
-        Some(LineId { term: Term(take_u64(rest)?), number: take_u64(rest)? })
+    pub fn take(rest: &mut Bytes) -> Option<WaitQueueId> {
+        Some(WaitQueueId { term: Term(take_u64(rest)?), number: take_u64(rest)? })
     }
 }
 
-impl PlaceInLine {
+impl QueuePosition {
     /// Encodes the position.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -134,28 +134,28 @@ impl PlaceInLine {
 
     /// Decodes a position. Returns `None` if it is malformed.
     #[must_use]
-    pub fn decode(mut bytes: Bytes) -> Option<PlaceInLine> {
-        let line = LineId::take(&mut bytes)?;
-        Some(PlaceInLine { line, since: LogIndex(take_u64(&mut bytes)?), op: bytes })
+    pub fn decode(mut bytes: Bytes) -> Option<QueuePosition> {
+        let line = WaitQueueId::take(&mut bytes)?;
+        Some(QueuePosition { line, since: LogIndex(take_u64(&mut bytes)?), op: bytes })
     }
 }
 
-impl Found {
+impl DeliveryResult {
     /// Returns the payload size in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         match self {
-            Found::Reply(bytes) | Found::Ids(bytes) => bytes.len(),
-            Found::Elsewhere => 0,
+            DeliveryResult::Reply(bytes) | DeliveryResult::Ids(bytes) => bytes.len(),
+            DeliveryResult::Elsewhere => 0,
         }
     }
 
     /// Appends the encoded result.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (kind, bytes) = match self {
-            Found::Reply(reply) => (1, &reply[..]),
-            Found::Elsewhere => (2, &[][..]),
-            Found::Ids(op) => (3, &op[..]),
+            DeliveryResult::Reply(reply) => (1, &reply[..]),
+            DeliveryResult::Elsewhere => (2, &[][..]),
+            DeliveryResult::Ids(op) => (3, &op[..]),
         };
         out.push(kind);
         out.extend_from_slice(bytes);
@@ -163,13 +163,13 @@ impl Found {
 
     /// Decodes a result. Returns `None` if it is malformed.
     #[must_use]
-    pub fn decode(mut bytes: Bytes) -> Option<Found> {
+    pub fn decode(mut bytes: Bytes) -> Option<DeliveryResult> {
         let kind = *bytes.first()?;
         bytes.advance(1);
         match kind {
-            1 => Some(Found::Reply(bytes)),
-            2 if bytes.is_empty() => Some(Found::Elsewhere),
-            3 => Some(Found::Ids(bytes)),
+            1 => Some(DeliveryResult::Reply(bytes)),
+            2 if bytes.is_empty() => Some(DeliveryResult::Elsewhere),
+            3 => Some(DeliveryResult::Ids(bytes)),
             _ => None,
         }
     }
@@ -177,9 +177,9 @@ impl Found {
 
 /// A batch of deliveries for one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct DeliveryPage {
     /// The wait queue of the node's clients. Its number is 0 if the sender is not the leader.
-    pub line: LineId,
+    pub line: WaitQueueId,
     /// The leader, if known.
     pub leader: Option<NodeId>,
     /// The log index after which the page is complete.
@@ -187,10 +187,10 @@ pub struct Page {
     /// The last log index covered.
     pub upto: LogIndex,
     /// Wait ids and their results, in log order.
-    pub deliveries: Vec<(u64, Found)>,
+    pub deliveries: Vec<(u64, DeliveryResult)>,
 }
 
-impl Page {
+impl DeliveryPage {
     /// Encodes the page.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -209,18 +209,18 @@ impl Page {
 
     /// Decodes a page. Returns `None` if it is malformed.
     #[must_use]
-    pub fn decode(mut bytes: Bytes) -> Option<Page> {
+    pub fn decode(mut bytes: Bytes) -> Option<DeliveryPage> {
         let rest = &mut bytes;
-        let (line, leader) = (LineId::take(rest)?, take_u64(rest)?);
+        let (line, leader) = (WaitQueueId::take(rest)?, take_u64(rest)?);
         let (since, upto) = (LogIndex(take_u64(rest)?), LogIndex(take_u64(rest)?));
         let mut deliveries = Vec::new();
         while !rest.is_empty() {
             let wait = take_u64(rest)?;
             let len = usize::try_from(take_u64(rest)?).ok().filter(|len| *len <= rest.len())?;
-            deliveries.push((wait, Found::decode(rest.split_to(len))?));
+            deliveries.push((wait, DeliveryResult::decode(rest.split_to(len))?));
         }
         let leader = Some(NodeId(leader)).filter(|leader| leader.0 != 0);
-        Some(Page { line, leader, since, upto, deliveries })
+        Some(DeliveryPage { line, leader, since, upto, deliveries })
     }
 }
 
@@ -234,54 +234,55 @@ fn take_u64(rest: &mut Bytes) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn page() -> Page {
+    fn page() -> DeliveryPage {
         let deliveries = vec![
-            (7, Found::Reply(Bytes::from_static(b"+x\r\n"))),
-            (8, Found::Elsewhere),
-            (9, Found::Ids(Bytes::from_static(b"op"))),
+            (7, DeliveryResult::Reply(Bytes::from_static(b"+x\r\n"))),
+            (8, DeliveryResult::Elsewhere),
+            (9, DeliveryResult::Ids(Bytes::from_static(b"op"))),
         ];
-        let line = LineId { term: Term(3), number: 2 };
+        let line = WaitQueueId { term: Term(3), number: 2 };
         let (since, upto) = (LogIndex(5), LogIndex(11));
-        Page { line, leader: Some(NodeId(4)), since, upto, deliveries }
+        DeliveryPage { line, leader: Some(NodeId(4)), since, upto, deliveries }
     }
 
     /// Pins the wire format, which other builds depend on.
     #[test]
-    fn all_read_back_and_lie_as_the_table_says() {
+    fn payloads_round_trip_in_the_documented_layout() {
         let bytes = page().encode();
         assert_eq!(bytes[..16], *b"\x03\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0");
         assert_eq!(bytes[40..61], *b"\x07\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x01+x\r\n");
-        assert_eq!(Page::decode(bytes), Some(page()));
-        let nobody = Page { leader: None, deliveries: Vec::new(), ..page() };
-        assert_eq!(Page::decode(nobody.encode()), Some(nobody));
+        assert_eq!(DeliveryPage::decode(bytes), Some(page()));
+        let nobody = DeliveryPage { leader: None, deliveries: Vec::new(), ..page() };
+        assert_eq!(DeliveryPage::decode(nobody.encode()), Some(nobody));
         let (since, op) = (LogIndex(6), Bytes::from_static(b"op"));
-        let place = PlaceInLine { line: LineId { term: Term(3), number: 2 }, since, op };
-        assert_eq!(PlaceInLine::decode(place.encode()), Some(place));
-        let received = Received { upto: LogIndex(9), below: 70 };
+        let place = QueuePosition { line: WaitQueueId { term: Term(3), number: 2 }, since, op };
+        assert_eq!(QueuePosition::decode(place.encode()), Some(place));
+        let received = DeliveryAck { upto: LogIndex(9), below: 70 };
         let mut rest = Bytes::copy_from_slice(&received.encode());
-        assert_eq!(Received::take(&mut rest), Some(received));
-        assert_eq!((Received::take(&mut rest), rest.len()), (None, 0));
+        assert_eq!(DeliveryAck::take(&mut rest), Some(received));
+        assert_eq!((DeliveryAck::take(&mut rest), rest.len()), (None, 0));
     }
 
     #[test]
-    fn what_is_cut_short_or_unknown_is_refused() {
+    fn truncated_or_unknown_input_is_rejected() {
         let bytes = page().encode();
-        let whole = (0..bytes.len()).filter(|len| Page::decode(bytes.slice(..*len)).is_some());
+        let whole =
+            (0..bytes.len()).filter(|len| DeliveryPage::decode(bytes.slice(..*len)).is_some());
         assert_eq!(whole.count(), 3, "it may end before each delivery");
         let mut odd = bytes.to_vec();
         odd[56] = 4;
-        assert_eq!(Page::decode(odd.into()), None);
+        assert_eq!(DeliveryPage::decode(odd.into()), None);
         let mut long = bytes.to_vec();
         long[48..56].copy_from_slice(&[0xff; 8]);
-        assert_eq!(Page::decode(long.into()), None);
+        assert_eq!(DeliveryPage::decode(long.into()), None);
     }
 
     #[test]
-    fn a_node_has_what_earlier_waits_were_given_by_earlier_entries() {
-        let received = Received { upto: LogIndex(9), below: 70 };
+    fn an_ack_covers_earlier_waits_and_entries() {
+        let received = DeliveryAck { upto: LogIndex(9), below: 70 };
         for (wait, index, wanted) in [(69, 9, true), (70, 9, false), (69, 10, false)] {
             assert_eq!(received.covers(wait, LogIndex(index)), wanted, "{wait} {index}");
         }
-        assert!(Received::ALL.covers(u64::MAX - 1, LogIndex(u64::MAX)));
+        assert!(DeliveryAck::ALL.covers(u64::MAX - 1, LogIndex(u64::MAX)));
     }
 }

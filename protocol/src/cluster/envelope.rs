@@ -34,13 +34,13 @@ pub const VERSION: u16 = 1;
 /// The feature bits that this build supports. A sender sets those needed to read a message
 /// correctly, and only for peers whose Hello advertises them.
 pub const FEATURES: u64 = ENGINE_2
-    | TELLS_CLIENT_ADDRESS
-    | CARRIES_MESSAGES
-    | KEEPS_DELIVERIES
+    | FEATURE_CLIENT_ADDRESS
+    | FEATURE_PUBSUB
+    | FEATURE_DELIVERIES
     | ENGINE_3
     | ENGINE_4
     | ENGINE_5
-    | TELLS_READ_INDEX;
+    | FEATURE_READ_INDEX;
 /// The engine can apply entries of version 2. A leader proposes none until every member advertises
 /// this.
 pub const ENGINE_2: u64 = 1;
@@ -50,16 +50,16 @@ pub const ENGINE_3: u64 = 64;
 pub const ENGINE_4: u64 = 128;
 /// The engine can apply entries of version 5.
 pub const ENGINE_5: u64 = 2048;
-/// The node supports [`Ask::ReadIndex`](super::forward::Ask::ReadIndex) and
-/// [`Ask::Uses`](super::forward::Ask::Uses).
-pub const TELLS_READ_INDEX: u64 = 1024;
+/// The node supports [`PeerRequest::ReadIndex`](super::forward::PeerRequest::ReadIndex) and
+/// [`PeerRequest::Uses`](super::forward::PeerRequest::Uses).
+pub const FEATURE_READ_INDEX: u64 = 1024;
 /// A Hello may append the sender's client address to its peer address, after a space.
-pub const TELLS_CLIENT_ADDRESS: u64 = 2;
+pub const FEATURE_CLIENT_ADDRESS: u64 = 2;
 /// The node accepts [`Kind::Messages`], on a dedicated connection.
-pub const CARRIES_MESSAGES: u64 = 16;
-/// The node supports [`Ask::Enqueue`](super::forward::Ask::Enqueue) and related requests, and
+pub const FEATURE_PUBSUB: u64 = 16;
+/// The node supports [`PeerRequest::Enqueue`](super::forward::PeerRequest::Enqueue) and related requests, and
 /// replies that list the unexecuted commands ([`NUMBERED`](super::forward::NUMBERED)).
-pub const KEEPS_DELIVERIES: u64 = 32;
+pub const FEATURE_DELIVERIES: u64 = 32;
 /// Size of an envelope.
 pub const BYTES: usize = 88;
 /// Maximum head size: enough for a heartbeat of 10,000 groups or an append of 40,000 entries.
@@ -344,7 +344,7 @@ impl Envelope {
     ///
     /// # Errors
     /// [`EnvelopeError::Cluster`], [`EnvelopeError::From`], [`EnvelopeError::To`].
-    pub fn check_way(
+    pub fn check_addressing(
         &self,
         cluster: ClusterId,
         from: NodeId,
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_back_what_was_written_where_the_table_says() {
+    fn round_trips_in_the_documented_layout() {
         let bytes = sample().encode();
         assert_eq!(Envelope::decode(&bytes), Ok(sample()));
         assert_eq!(&bytes[..8], b"CRNP\x01\x00\x86\x00");
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_identify_the_invalid_field() {
         assert_eq!(changed(0, b"HTTP"), Err(EnvelopeError::Magic { found: *b"HTTP" }));
         assert_eq!(changed(4, &[2, 0]), Err(EnvelopeError::Version { found: 2 }));
         assert_eq!(changed(6, &[99]), Err(EnvelopeError::Kind { number: 99 }));
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_refused_with_both_named_whatever_else_it_says() {
+    fn a_version_mismatch_is_reported_first_with_both_versions() {
         let mut bytes = sample().encode();
         bytes[4..6].copy_from_slice(&7u16.to_le_bytes());
         let error = Envelope::decode(&bytes).expect_err("newer");
@@ -498,32 +498,32 @@ mod tests {
     }
 
     #[test]
-    fn a_message_must_come_from_and_go_to_whom_it_says() {
+    fn cluster_sender_and_recipient_are_checked() {
         let (ours, me) = (ClusterId([0xc1; 16]), NodeId(9));
         let from = sample().from;
-        assert_eq!(sample().check_way(ours, from, me), Ok(()));
+        assert_eq!(sample().check_addressing(ours, from, me), Ok(()));
         let wanted = ClusterId([2; 16]);
         let found = ours;
         let refused = Err(EnvelopeError::Cluster { found, wanted });
-        assert_eq!(sample().check_way(wanted, from, me), refused);
+        assert_eq!(sample().check_addressing(wanted, from, me), refused);
         let hello = Envelope { kind: Kind::Hello, ..sample() };
-        assert_eq!(hello.check_way(wanted, from, me), refused);
-        assert_eq!(hello.check_way(ClusterId::NONE, from, me), Ok(()));
+        assert_eq!(hello.check_addressing(wanted, from, me), refused);
+        assert_eq!(hello.check_addressing(ClusterId::NONE, from, me), Ok(()));
         let stranger = Envelope { cluster: ClusterId::NONE, ..hello };
-        assert_eq!(stranger.check_way(ours, from, me), Ok(()));
+        assert_eq!(stranger.check_addressing(ours, from, me), Ok(()));
         let refusal = Envelope { kind: Kind::Refused, ..sample() };
-        assert_eq!(refusal.check_way(wanted, from, me), Ok(()));
+        assert_eq!(refusal.check_addressing(wanted, from, me), Ok(()));
         let append = Envelope { cluster: ClusterId::NONE, ..sample() };
-        assert!(append.check_way(ours, from, me).is_err());
+        assert!(append.check_addressing(ours, from, me).is_err());
         assert!(matches!(
-            sample().check_way(ours, NodeId(1), me),
+            sample().check_addressing(ours, NodeId(1), me),
             Err(EnvelopeError::From { wanted: NodeId(1), .. })
         ));
         assert!(matches!(
-            sample().check_way(ours, from, NodeId(8)),
+            sample().check_addressing(ours, from, NodeId(8)),
             Err(EnvelopeError::To { wanted: NodeId(8), .. })
         ));
         let to_anyone = Envelope { to: NodeId(0), ..sample() };
-        assert_eq!(to_anyone.check_way(ours, from, NodeId(8)), Ok(()));
+        assert_eq!(to_anyone.check_addressing(ours, from, NodeId(8)), Ok(()));
     }
 }

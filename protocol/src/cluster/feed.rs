@@ -1,5 +1,5 @@
 //! A shard's change feed, for nodes without a replica of the shard: the payload of the reply to
-//! [`Ask::Feed`](super::forward::Ask::Feed).
+//! [`PeerRequest::Feed`](super::forward::PeerRequest::Feed).
 //!
 //! ```text
 //! bytes       field
@@ -25,7 +25,7 @@ const HEADER_BYTES: usize = 29;
 
 /// The kind of a feed item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum FeedItemKind {
     /// A keyspace event in this database.
     Event(u64),
     /// A key was changed by this client session; 0 if by no particular client.
@@ -38,9 +38,9 @@ pub enum What {
 
 /// One item of the change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Item<'a> {
+pub struct FeedItem<'a> {
     /// The item's kind.
-    pub what: What,
+    pub what: FeedItemKind,
     /// The event class, a bit defined by the engine.
     pub class: u32,
     /// The log entry that caused it.
@@ -51,14 +51,16 @@ pub struct Item<'a> {
     pub rest: &'a [u8],
 }
 
-impl Item<'_> {
+impl FeedItem<'_> {
     /// Appends the encoded item.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (what, number) = match self.what {
-            What::Event(db) => (1, db),
-            What::Changed(session) => (2, session),
-            What::AllChanged(db) => (3, db.map_or(0, |db| db + 1)),
-            What::Published(is_sharded, tenant) => (4 + u8::from(is_sharded), tenant.unwrap_or(0)),
+            FeedItemKind::Event(db) => (1, db),
+            FeedItemKind::Changed(session) => (2, session),
+            FeedItemKind::AllChanged(db) => (3, db.map_or(0, |db| db + 1)),
+            FeedItemKind::Published(is_sharded, tenant) => {
+                (4 + u8::from(is_sharded), tenant.unwrap_or(0))
+            }
         };
         out.push(what);
         out.extend_from_slice(&self.class.to_le_bytes());
@@ -75,13 +77,13 @@ impl Item<'_> {
 
 /// One page of the change feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page<'a> {
+pub struct FeedPage<'a> {
     /// The log index after which the page is complete.
     pub since: LogIndex,
     /// The last log index covered.
     pub upto: LogIndex,
     /// The items, in order.
-    pub items: Vec<Item<'a>>,
+    pub items: Vec<FeedItem<'a>>,
 }
 
 /// Encodes a page's header.
@@ -93,37 +95,37 @@ pub fn encode_head(since: LogIndex, upto: LogIndex) -> [u8; 16] {
     head
 }
 
-impl<'a> Page<'a> {
+impl<'a> FeedPage<'a> {
     /// Decodes a page. Returns `None` if it is malformed.
     #[must_use]
-    pub fn decode(bytes: &'a [u8]) -> Option<Page<'a>> {
+    pub fn decode(bytes: &'a [u8]) -> Option<FeedPage<'a>> {
         let mut rest = bytes;
         let (since, upto) = (index(&mut rest)?, index(&mut rest)?);
         let mut items = Vec::new();
         while !rest.is_empty() {
             items.push(item(&mut rest)?);
         }
-        Some(Page { since, upto, items })
+        Some(FeedPage { since, upto, items })
     }
 }
 
-fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
+fn item<'a>(rest: &mut &'a [u8]) -> Option<FeedItem<'a>> {
     let mut header = take(rest, HEADER_BYTES)?;
     let [what] = *array(&mut header)?;
     let class = u32::from_le_bytes(*array(&mut header)?);
     let index = index(&mut header)?;
     let number = u64::from_le_bytes(*array(&mut header)?);
     let what = match what {
-        1 => What::Event(number),
-        2 => What::Changed(number),
-        3 => What::AllChanged(number.checked_sub(1)),
-        4 | 5 => What::Published(what == 5, crate::database::tenant(number)),
+        1 => FeedItemKind::Event(number),
+        2 => FeedItemKind::Changed(number),
+        3 => FeedItemKind::AllChanged(number.checked_sub(1)),
+        4 | 5 => FeedItemKind::Published(what == 5, crate::database::tenant(number)),
         _ => return None,
     };
     let [name, behind] =
         [u32::from_le_bytes(*array(&mut header)?), u32::from_le_bytes(*array(&mut header)?)];
     let (name, behind) = (take(rest, name as usize)?, take(rest, behind as usize)?);
-    Some(Item { what, class, index, name, rest: behind })
+    Some(FeedItem { what, class, index, name, rest: behind })
 }
 
 fn index(rest: &mut &[u8]) -> Option<LogIndex> {
@@ -147,14 +149,14 @@ mod tests {
     use super::*;
 
     fn page() -> Vec<u8> {
-        let item = |what, name, rest| Item { what, class: 2, index: LogIndex(9), name, rest };
+        let item = |what, name, rest| FeedItem { what, class: 2, index: LogIndex(9), name, rest };
         let mut bytes = encode_head(LogIndex(3), LogIndex(9)).to_vec();
         for item in [
-            item(What::Event(5), b"set", b"key"),
-            item(What::Changed(77), b"key", b""),
-            item(What::AllChanged(Some(0)), b"", b""),
-            item(What::Published(false, None), b"news", b"hello"),
-            item(What::Published(true, Some(0xc000_4001)), b"", b""),
+            item(FeedItemKind::Event(5), b"set", b"key"),
+            item(FeedItemKind::Changed(77), b"key", b""),
+            item(FeedItemKind::AllChanged(Some(0)), b"", b""),
+            item(FeedItemKind::Published(false, None), b"news", b"hello"),
+            item(FeedItemKind::Published(true, Some(0xc000_4001)), b"", b""),
         ] {
             item.encode(&mut bytes);
         }
@@ -163,12 +165,12 @@ mod tests {
 
     /// Pins the wire format, which other builds depend on.
     #[test]
-    fn a_page_reads_back_and_lies_as_the_table_says() {
+    fn a_page_round_trips_in_the_documented_layout() {
         let bytes = page();
         assert_eq!(bytes[..16], *b"\x03\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0");
         let event = b"\x01\x02\0\0\0\x09\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x03\0\0\0\x03\0\0\0setkey";
         assert_eq!(bytes[16..51], *event);
-        let read = Page::decode(&bytes).expect("well-formed");
+        let read = FeedPage::decode(&bytes).expect("well-formed");
         assert_eq!((read.since, read.upto, read.items.len()), (LogIndex(3), LogIndex(9), 5));
         let mut again = encode_head(read.since, read.upto).to_vec();
         read.items.iter().for_each(|item| item.encode(&mut again));
@@ -176,15 +178,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_short_or_unknown_is_refused() {
+    fn truncated_or_unknown_input_is_rejected() {
         let bytes = page();
-        let whole = (0..bytes.len()).filter(|len| Page::decode(&bytes[..*len]).is_some()).count();
+        let whole =
+            (0..bytes.len()).filter(|len| FeedPage::decode(&bytes[..*len]).is_some()).count();
         assert_eq!(whole, 5, "it may end before each item");
         let mut odd = bytes.clone();
         odd[16] = 6;
-        assert_eq!(Page::decode(&odd), None);
+        assert_eq!(FeedPage::decode(&odd), None);
         let mut long = bytes;
         long[16 + 21..16 + 25].copy_from_slice(&[0xff; 4]);
-        assert_eq!(Page::decode(&long), None);
+        assert_eq!(FeedPage::decode(&long), None);
     }
 }

@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 
-use super::deliveries::{LineId, Received};
+use super::deliveries::{DeliveryAck, WaitQueueId};
 use super::message::{Forward, ForwardKind};
-use super::{read_index, several};
+use super::{multi_batch, read_index};
 use crate::ids::{LogIndex, NodeId, ShardId};
 
 /// The batch is one transaction, whose replies are returned individually.
@@ -22,62 +22,62 @@ const IN_STEP: u32 = 32;
 const KEEP_PIECE: u32 = 64;
 /// Reads do not update access metadata. Older builds ignore this flag.
 const NO_TOUCH: u32 = 128;
-/// [`Ask::Remove`]. Echoed if supported; the reply's payload is the reason for a failure.
+/// [`PeerRequest::Remove`]. Echoed if supported; the reply's payload is the reason for a failure.
 pub const REMOVE: u32 = 256;
 /// With `IN_STEP`: confirm leadership first. Older builds reply without confirming.
 const PROVEN: u32 = 512;
-/// [`Ask::Report`]. Echoed if supported.
+/// [`PeerRequest::Report`]. Echoed if supported.
 pub const REPORT: u32 = 1 << 16;
-/// [`Ask::ReadIndex`]. Sent only to nodes that support it, and echoed.
+/// [`PeerRequest::ReadIndex`]. Sent only to nodes that support it, and echoed.
 pub const READ_INDEX: u32 = 1 << 17;
-/// [`Ask::Uses`]. Sent only to nodes that support it.
+/// [`PeerRequest::Uses`]. Sent only to nodes that support it.
 const USES: u32 = 1 << 18;
-/// [`Ask::Users`].
+/// [`PeerRequest::Users`].
 const USERS: u32 = 1 << 19;
 
-/// [`Ask::Wait`] and [`Ask::StillWait`]. Echoed if supported. Older builds execute the operation
+/// [`PeerRequest::Wait`] and [`PeerRequest::StillWait`]. Echoed if supported. Older builds execute the operation
 /// normally and keep no wait queue.
 pub const WAIT: u32 = 1 << 20;
-/// [`Ask::Leave`]. Echoed if supported.
+/// [`PeerRequest::Leave`]. Echoed if supported.
 pub const LEAVE: u32 = 1 << 21;
 
-/// [`Ask::Standing`]. Echoed if supported.
+/// [`PeerRequest::Standing`]. Echoed if supported.
 pub const STANDING: u32 = 1 << 22;
-/// [`Ask::Order`]. Echoed if supported.
+/// [`PeerRequest::Order`]. Echoed if supported.
 pub const ORDER: u32 = 1 << 23;
 
-/// [`Ask::Backup`]. Echoed if supported.
+/// [`PeerRequest::Backup`]. Echoed if supported.
 pub const BACKUP: u32 = 1 << 24;
 
-/// [`Ask::Feed`]. Echoed if supported.
+/// [`PeerRequest::Feed`]. Echoed if supported.
 pub const FEED: u32 = 1 << 25;
 
-/// [`Ask::Several`]. Echoed if supported.
+/// [`PeerRequest::Several`]. Echoed if supported.
 pub const SEVERAL: u32 = 1 << 26;
 
-/// [`Ask::Enqueue`] and [`Ask::Withdraw`]. Sent only to nodes that support it, and echoed.
+/// [`PeerRequest::Enqueue`] and [`PeerRequest::Withdraw`]. Sent only to nodes that support it, and echoed.
 pub const ENQUEUE: u32 = 1 << 27;
-/// [`Ask::Deliveries`]. Sent only to nodes that support it, and echoed.
+/// [`PeerRequest::Deliveries`]. Sent only to nodes that support it, and echoed.
 pub const DELIVERIES: u32 = 1 << 28;
 
-/// [`Ask::Artifacts`]. Echoed if supported.
+/// [`PeerRequest::Artifacts`]. Echoed if supported.
 pub const ARTIFACTS: u32 = 1 << 29;
 
-/// [`Ask::Stuck`]. Echoed if supported.
+/// [`PeerRequest::Stuck`]. Echoed if supported.
 pub const STUCK: u32 = 1 << 30;
 
-/// [`Ask::Recency`]. Echoed if supported.
+/// [`PeerRequest::Recency`]. Echoed if supported.
 pub const RECENCY: u32 = 1 << 31;
 
 /// Reply flag: the transaction was aborted without being proposed.
-pub const BROKEN: u32 = 1;
+pub const WATCH_ABORTED: u32 = 1;
 /// Reply flag: the payload is the first chunk, preceded by the ticket for fetching the next.
 pub const MORE: u32 = 2;
 /// Reply flag: some commands were not executed, because another shard owns their keys.
 pub const ELSEWHERE: u32 = 4;
 /// With `ELSEWHERE`: the payload starts with the count of those commands (u32) and their zero-based
 /// indexes (u32 each). Only for nodes whose Hello has
-/// [`KEEPS_DELIVERIES`](super::envelope::KEEPS_DELIVERIES).
+/// [`FEATURE_DELIVERIES`](super::envelope::FEATURE_DELIVERIES).
 pub const NUMBERED: u32 = 8;
 /// Reply flag: the batch was rejected before it was logged, so the outcome of an earlier attempt is
 /// still unknown.
@@ -87,7 +87,7 @@ pub const TIMED: u32 = 128;
 
 /// Commands of a client, to be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Commands {
+pub struct ForwardedCommands {
     /// Whether any of them writes.
     pub kind: ForwardKind,
     /// The client's connection.
@@ -137,12 +137,12 @@ impl BackupStep {
 
 /// A request from another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum PeerRequest {
     /// Execute commands.
-    Commands(Commands),
-    /// Execute several clients' batches independently. The reply has each outcome ([`several`]),
+    Commands(ForwardedCommands),
+    /// Execute several clients' batches independently. The reply has each outcome ([`multi_batch`]),
     /// and is sent once all are done.
-    Several(Vec<Commands>),
+    Several(Vec<ForwardedCommands>),
     /// Return the read index of these shards, regardless of the envelope's shard ([`read_index`]).
     ReadIndex(Vec<ShardId>),
     /// Record accesses to keys that a follower has read. The format is in
@@ -198,7 +198,7 @@ pub enum Ask {
     /// Run an operator's resharding or placement command, given as text. The reply has `count` 1
     /// and the reason if it was rejected, and otherwise the result.
     Order(Bytes),
-    /// Serve an encoded [`Question`](super::artifacts::Question). Served by any node.
+    /// Serve an encoded [`ArtifactRequest`](super::artifacts::ArtifactRequest). Served by any node.
     Artifacts(Bytes),
     /// Return whether the replica fails to apply the operation at this log position, or is past it.
     /// Served by any replica. The reply's `count` says which, and its payload is the last applied
@@ -221,7 +221,7 @@ pub enum Ask {
         /// The step to perform.
         step: BackupStep,
     },
-    /// Long-poll the change feed: the reply is a [`Page`](super::feed::Page), sent when there are
+    /// Long-poll the change feed: the reply is a [`DeliveryPage`](super::feed::FeedPage), sent when there are
     /// items or after a short timeout. Its `count` is 1 if it starts at the current position
     /// instead of the requested one. A follower records the subscription, in case it becomes
     /// leader.
@@ -232,9 +232,9 @@ pub enum Ask {
         upto: Option<LogIndex>,
     },
     /// Execute a blocked client's operation, and retry it whenever it may succeed. The session is
-    /// the wait id. The reply has `count` 1 with a [`Found`](super::deliveries::Found), or 0 with
-    /// the client's [`PlaceInLine`](super::deliveries::PlaceInLine).
-    Enqueue(Commands, Received),
+    /// the wait id. The reply has `count` 1 with a [`DeliveryResult`](super::deliveries::DeliveryResult), or 0 with
+    /// the client's [`QueuePosition`](super::deliveries::QueuePosition).
+    Enqueue(ForwardedCommands, DeliveryAck),
     /// Cancel a wait, or resolve one whose outcome is unknown. The reply has `count` 1 with the
     /// delivery, 0 if there was and will be none, and 2 if that can no longer be determined.
     Withdraw {
@@ -244,18 +244,18 @@ pub enum Ask {
         since: LogIndex,
     },
     /// Long-poll the deliveries for the requester's clients: the reply is a
-    /// [`Page`](super::deliveries::Page), sent when there are any or after a short timeout.
+    /// [`DeliveryPage`](super::deliveries::DeliveryPage), sent when there are any or after a short timeout.
     Deliveries {
         /// The id of any of the requester's waits.
         wait: u64,
         /// The deliveries already received.
-        received: Received,
+        received: DeliveryAck,
         /// The last wait queue id that the requester saw. A change is reported immediately.
-        line: LineId,
+        line: WaitQueueId,
     },
-    /// The legacy form of [`Ask::Enqueue`]. The reply has `count` 1 with the result, or 0 if the
+    /// The legacy form of [`PeerRequest::Enqueue`]. The reply has `count` 1 with the result, or 0 if the
     /// client was enqueued; its node then learns the result from the log.
-    Wait(Commands),
+    Wait(ForwardedCommands),
     /// Keepalive for the requester's blocked clients. The reply's `count` identifies their list; a
     /// change means that they were dropped in between.
     StillWait {
@@ -281,7 +281,7 @@ pub fn index_of(payload: &Bytes) -> Option<LogIndex> {
     payload.first_chunk().map(|bytes| LogIndex(u64::from_le_bytes(*bytes)))
 }
 
-/// The payload that answers [`Ask::InStep`]: the entry's index, then the shard's voters, in eight bytes each.
+/// The payload that answers [`PeerRequest::InStep`]: the entry's index, then the shard's voters, in eight bytes each.
 #[must_use]
 pub fn encode_in_step(upto: LogIndex, voters: &[NodeId]) -> Bytes {
     let numbers = std::iter::once(upto.0).chain(voters.iter().map(|node| node.0));
@@ -296,8 +296,8 @@ pub fn decode_voters(payload: &[u8]) -> Option<Vec<NodeId>> {
     Some(voters.iter().map(|bytes| NodeId(u64::from_le_bytes(*bytes))).collect())
 }
 
-impl From<Ask> for Forward {
-    fn from(ask: Ask) -> Forward {
+impl From<PeerRequest> for Forward {
+    fn from(ask: PeerRequest) -> Forward {
         let note = |session, flags, payload| Forward {
             kind: ForwardKind::Write,
             session,
@@ -309,7 +309,7 @@ impl From<Ask> for Forward {
         };
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         match ask {
-            Ask::Commands(commands) => Forward {
+            PeerRequest::Commands(commands) => Forward {
                 kind: commands.kind,
                 session: commands.session,
                 sequence: 0,
@@ -320,89 +320,96 @@ impl From<Ask> for Forward {
                 count: commands.count,
                 payload: commands.steps,
             },
-            Ask::Several(all) => {
-                Forward { count: 0, ..note(0, SEVERAL, several::encode_commands(all)) }
+            PeerRequest::Several(all) => {
+                Forward { count: 0, ..note(0, SEVERAL, multi_batch::encode_commands(all)) }
             }
-            Ask::ReadIndex(shards) => Forward {
+            PeerRequest::ReadIndex(shards) => Forward {
                 kind: ForwardKind::Read,
                 count: 0,
                 ..note(0, READ_INDEX, read_index::encode_shards(&shards))
             },
-            Ask::Uses(uses) => Forward { count: 0, ..note(0, USES, uses) },
-            Ask::Users { changes } => {
+            PeerRequest::Uses(uses) => Forward { count: 0, ..note(0, USES, uses) },
+            PeerRequest::Users { changes } => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(changes, USERS, Bytes::new()) }
             }
-            Ask::Watch { session, keys, is_first } => {
+            PeerRequest::Watch { session, keys, is_first } => {
                 note(session, WATCH | flag(is_first, FORGET), keys)
             }
-            Ask::Forget { session } => note(session, FORGET, Bytes::new()),
-            Ask::NextPiece { ticket } => note(ticket, NEXT_PIECE, Bytes::new()),
-            Ask::KeepPiece { ticket } => note(ticket, KEEP_PIECE, Bytes::new()),
-            Ask::InStep { upto, is_proven } => {
+            PeerRequest::Forget { session } => note(session, FORGET, Bytes::new()),
+            PeerRequest::NextPiece { ticket } => note(ticket, NEXT_PIECE, Bytes::new()),
+            PeerRequest::KeepPiece { ticket } => note(ticket, KEEP_PIECE, Bytes::new()),
+            PeerRequest::InStep { upto, is_proven } => {
                 note(0, IN_STEP | flag(is_proven, PROVEN), index_bytes(upto))
             }
-            Ask::Feed { classes, upto } => Forward {
+            PeerRequest::Feed { classes, upto } => Forward {
                 kind: ForwardKind::Read,
                 count: 0,
                 ..note(classes.into(), FEED, index_bytes(upto))
             },
-            Ask::Remove { node } => note(node.0, REMOVE, Bytes::new()),
-            Ask::Enqueue(commands, received) => {
-                let forward = Forward::from(Ask::Commands(commands));
+            PeerRequest::Remove { node } => note(node.0, REMOVE, Bytes::new()),
+            PeerRequest::Enqueue(commands, received) => {
+                let forward = Forward::from(PeerRequest::Commands(commands));
                 let payload = [&received.encode()[..], &forward.payload].concat().into();
                 Forward { flags: forward.flags | ENQUEUE, payload, ..forward }
             }
-            Ask::Withdraw { wait, since } => {
+            PeerRequest::Withdraw { wait, since } => {
                 Forward { count: 0, ..note(wait, ENQUEUE, index_bytes(Some(since))) }
             }
-            Ask::Deliveries { wait, received, line } => {
+            PeerRequest::Deliveries { wait, received, line } => {
                 let payload = [received.encode(), line.encode()].concat();
                 Forward { count: 0, ..note(wait, DELIVERIES, payload.into()) }
             }
-            Ask::Wait(commands) => {
-                let forward = Forward::from(Ask::Commands(commands));
+            PeerRequest::Wait(commands) => {
+                let forward = Forward::from(PeerRequest::Commands(commands));
                 Forward { flags: forward.flags | WAIT, ..forward }
             }
-            Ask::StillWait { session } => Forward { count: 0, ..note(session, WAIT, Bytes::new()) },
-            Ask::Leave { session } => note(session, LEAVE, Bytes::new()),
-            Ask::Standing => {
+            PeerRequest::StillWait { session } => {
+                Forward { count: 0, ..note(session, WAIT, Bytes::new()) }
+            }
+            PeerRequest::Leave { session } => note(session, LEAVE, Bytes::new()),
+            PeerRequest::Standing => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, STANDING, Bytes::new()) }
             }
-            Ask::Order(order) => Forward { count: 0, ..note(0, ORDER, order) },
-            Ask::Artifacts(question) => Forward { count: 0, ..note(0, ARTIFACTS, question) },
-            Ask::Stuck(at) => Forward { kind: ForwardKind::Read, count: 0, ..note(0, STUCK, at) },
-            Ask::Recency { since_ms, from } => Forward {
+            PeerRequest::Order(order) => Forward { count: 0, ..note(0, ORDER, order) },
+            PeerRequest::Artifacts(question) => {
+                Forward { count: 0, ..note(0, ARTIFACTS, question) }
+            }
+            PeerRequest::Stuck(at) => {
+                Forward { kind: ForwardKind::Read, count: 0, ..note(0, STUCK, at) }
+            }
+            PeerRequest::Recency { since_ms, from } => Forward {
                 kind: ForwardKind::Read,
                 count: 0,
                 ..note(since_ms, RECENCY, from.to_le_bytes().to_vec().into())
             },
-            Ask::Backup { id, step } => {
+            PeerRequest::Backup { id, step } => {
                 Forward { count: 0, ..note(step as u64, BACKUP, id.to_vec().into()) }
             }
-            Ask::Report => {
+            PeerRequest::Report => {
                 Forward { kind: ForwardKind::Read, count: 0, ..note(0, REPORT, Bytes::new()) }
             }
         }
     }
 }
 
-impl From<Forward> for Ask {
-    fn from(forward: Forward) -> Ask {
+impl From<Forward> for PeerRequest {
+    fn from(forward: Forward) -> PeerRequest {
         let Forward { kind, session, resp, flags, count, mut payload, .. } = forward;
         let has = |flag| flags & flag != 0;
         match () {
-            () if has(DELIVERIES) => Ask::Deliveries {
+            () if has(DELIVERIES) => PeerRequest::Deliveries {
                 wait: session,
-                received: Received::take(&mut payload).unwrap_or_default(),
-                line: LineId::take(&mut payload).unwrap_or_default(),
+                received: DeliveryAck::take(&mut payload).unwrap_or_default(),
+                line: WaitQueueId::take(&mut payload).unwrap_or_default(),
             },
-            () if has(ENQUEUE) && count == 0 => {
-                Ask::Withdraw { wait: session, since: index_of(&payload).unwrap_or_default() }
-            }
+            () if has(ENQUEUE) && count == 0 => PeerRequest::Withdraw {
+                wait: session,
+                since: index_of(&payload).unwrap_or_default(),
+            },
             () if has(ENQUEUE) => {
-                let received = Received::take(&mut payload).unwrap_or_default();
-                Ask::Enqueue(
-                    Commands {
+                let received = DeliveryAck::take(&mut payload).unwrap_or_default();
+                PeerRequest::Enqueue(
+                    ForwardedCommands {
                         kind,
                         session,
                         resp,
@@ -415,45 +422,51 @@ impl From<Forward> for Ask {
                     received,
                 )
             }
-            () if has(READ_INDEX) => Ask::ReadIndex(read_index::decode_shards(&payload)),
-            () if has(USES) => Ask::Uses(payload),
-            () if has(USERS) => Ask::Users { changes: session },
-            () if has(REPORT) => Ask::Report,
-            () if has(STANDING) => Ask::Standing,
-            () if has(ARTIFACTS) => Ask::Artifacts(payload),
-            () if has(STUCK) => Ask::Stuck(payload),
-            () if has(RECENCY) => Ask::Recency {
+            () if has(READ_INDEX) => PeerRequest::ReadIndex(read_index::decode_shards(&payload)),
+            () if has(USES) => PeerRequest::Uses(payload),
+            () if has(USERS) => PeerRequest::Users { changes: session },
+            () if has(REPORT) => PeerRequest::Report,
+            () if has(STANDING) => PeerRequest::Standing,
+            () if has(ARTIFACTS) => PeerRequest::Artifacts(payload),
+            () if has(STUCK) => PeerRequest::Stuck(payload),
+            () if has(RECENCY) => PeerRequest::Recency {
                 since_ms: session,
                 from: payload.first_chunk().copied().map_or(0, u64::from_le_bytes),
             },
-            () if has(ORDER) => Ask::Order(payload),
+            () if has(ORDER) => PeerRequest::Order(payload),
             // A malformed list is treated as empty, and gets no outcomes.
             () if has(SEVERAL) => {
-                Ask::Several(several::decode_commands(&payload).unwrap_or_default())
+                PeerRequest::Several(multi_batch::decode_commands(&payload).unwrap_or_default())
             }
-            () if has(BACKUP) => Ask::Backup {
+            () if has(BACKUP) => PeerRequest::Backup {
                 id: payload.first_chunk().copied().unwrap_or_default(),
                 step: BackupStep::of(session),
             },
-            () if has(NEXT_PIECE) => Ask::NextPiece { ticket: session },
-            () if has(KEEP_PIECE) => Ask::KeepPiece { ticket: session },
-            () if has(REMOVE) => Ask::Remove { node: NodeId(session) },
-            () if has(IN_STEP) => Ask::InStep { upto: index_of(&payload), is_proven: has(PROVEN) },
+            () if has(NEXT_PIECE) => PeerRequest::NextPiece { ticket: session },
+            () if has(KEEP_PIECE) => PeerRequest::KeepPiece { ticket: session },
+            () if has(REMOVE) => PeerRequest::Remove { node: NodeId(session) },
+            () if has(IN_STEP) => {
+                PeerRequest::InStep { upto: index_of(&payload), is_proven: has(PROVEN) }
+            }
             // The high bits are unused.
-            () if has(FEED) => Ask::Feed { classes: session as u32, upto: index_of(&payload) },
-            () if has(WATCH) => Ask::Watch { session, keys: payload, is_first: has(FORGET) },
-            () if has(FORGET) => Ask::Forget { session },
-            () if has(LEAVE) => Ask::Leave { session },
-            () if has(WAIT) && count == 0 => Ask::StillWait { session },
+            () if has(FEED) => {
+                PeerRequest::Feed { classes: session as u32, upto: index_of(&payload) }
+            }
+            () if has(WATCH) => {
+                PeerRequest::Watch { session, keys: payload, is_first: has(FORGET) }
+            }
+            () if has(FORGET) => PeerRequest::Forget { session },
+            () if has(LEAVE) => PeerRequest::Leave { session },
+            () if has(WAIT) && count == 0 => PeerRequest::StillWait { session },
             () if has(WAIT) => {
                 let flags = flags & !WAIT;
                 let forward = Forward { kind, session, sequence: 0, resp, flags, count, payload };
-                match Ask::from(forward) {
-                    Ask::Commands(commands) => Ask::Wait(commands),
+                match PeerRequest::from(forward) {
+                    PeerRequest::Commands(commands) => PeerRequest::Wait(commands),
                     other => other,
                 }
             }
-            () => Ask::Commands(Commands {
+            () => PeerRequest::Commands(ForwardedCommands {
                 kind,
                 session,
                 resp,
@@ -482,8 +495,8 @@ mod tests {
 
     /// Pins the flag values, which earlier builds depend on.
     #[test]
-    fn every_request_travels_under_the_flags_it_always_had() {
-        let commands = Commands {
+    fn request_flags_are_stable() {
+        let commands = ForwardedCommands {
             kind: ForwardKind::Read,
             session: 7,
             resp: 3,
@@ -493,52 +506,56 @@ mod tests {
             count: 2,
             steps: Bytes::from_static(b"steps"),
         };
-        let plain =
-            Commands { is_alone: false, is_guarded: false, touches: true, ..commands.clone() };
+        let plain = ForwardedCommands {
+            is_alone: false,
+            is_guarded: false,
+            touches: true,
+            ..commands.clone()
+        };
         let waiting = plain.clone();
         let (session, keys) = (9, Bytes::from_static(b"keys"));
         let upto = Some(LogIndex(5));
-        let received = Received { upto: LogIndex(5), below: 8 };
-        let line = LineId { term: Term(3), number: 4 };
+        let received = DeliveryAck { upto: LogIndex(5), below: 8 };
+        let line = WaitQueueId { term: Term(3), number: 4 };
         let rows = [
-            (Ask::Commands(commands), 1 | 2 | 128, 7),
-            (Ask::Commands(plain), 0, 7),
-            (Ask::Watch { session, keys: keys.clone(), is_first: false }, 4, 9),
-            (Ask::Watch { session, keys, is_first: true }, 4 | 8, 9),
-            (Ask::Forget { session }, 8, 9),
-            (Ask::NextPiece { ticket: 3 }, 16, 3),
-            (Ask::KeepPiece { ticket: 3 }, 64, 3),
-            (Ask::InStep { upto: None, is_proven: false }, 32, 0),
-            (Ask::InStep { upto, is_proven: true }, 32 | 512, 0),
-            (Ask::Remove { node: NodeId(4) }, 256, 4),
-            (Ask::Report, 1 << 16, 0),
-            (Ask::ReadIndex(vec![ShardId(3), ShardId(0)]), 1 << 17, 0),
-            (Ask::Uses(Bytes::from_static(b"one use.")), 1 << 18, 0),
-            (Ask::Users { changes: 9 }, 1 << 19, 9),
-            (Ask::Standing, 1 << 22, 0),
-            (Ask::Artifacts(Bytes::from_static(b"question")), 1 << 29, 0),
-            (Ask::Order(Bytes::from_static(b"shards 16")), 1 << 23, 0),
-            (Ask::Backup { id: [7; 16], step: BackupStep::Begin }, 1 << 24, 1),
-            (Ask::Backup { id: [7; 16], step: BackupStep::Next }, 1 << 24, 2),
-            (Ask::Backup { id: [7; 16], step: BackupStep::Keep }, 1 << 24, 3),
-            (Ask::Backup { id: [7; 16], step: BackupStep::End }, 1 << 24, 4),
-            (Ask::Backup { id: [7; 16], step: BackupStep::BeginBehind }, 1 << 24, 5),
-            (Ask::Stuck(Bytes::from_static(b"twelve bytes")), 1 << 30, 0),
-            (Ask::Recency { since_ms: 7, from: 8 }, 1 << 31, 7),
-            (Ask::Feed { classes: 1 << 31, upto }, 1 << 25, 1 << 31),
-            (Ask::Feed { classes: 3, upto: None }, 1 << 25, 3),
-            (Ask::Several(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),
-            (Ask::Enqueue(waiting.clone(), received), 1 << 27, 7),
-            (Ask::Withdraw { wait: 9, since: LogIndex(5) }, 1 << 27, 9),
-            (Ask::Deliveries { wait: 9, received, line }, 1 << 28, 9),
-            (Ask::Wait(waiting), 1 << 20, 7),
-            (Ask::StillWait { session }, 1 << 20, 9),
-            (Ask::Leave { session }, 1 << 21, 9),
+            (PeerRequest::Commands(commands), 1 | 2 | 128, 7),
+            (PeerRequest::Commands(plain), 0, 7),
+            (PeerRequest::Watch { session, keys: keys.clone(), is_first: false }, 4, 9),
+            (PeerRequest::Watch { session, keys, is_first: true }, 4 | 8, 9),
+            (PeerRequest::Forget { session }, 8, 9),
+            (PeerRequest::NextPiece { ticket: 3 }, 16, 3),
+            (PeerRequest::KeepPiece { ticket: 3 }, 64, 3),
+            (PeerRequest::InStep { upto: None, is_proven: false }, 32, 0),
+            (PeerRequest::InStep { upto, is_proven: true }, 32 | 512, 0),
+            (PeerRequest::Remove { node: NodeId(4) }, 256, 4),
+            (PeerRequest::Report, 1 << 16, 0),
+            (PeerRequest::ReadIndex(vec![ShardId(3), ShardId(0)]), 1 << 17, 0),
+            (PeerRequest::Uses(Bytes::from_static(b"one use.")), 1 << 18, 0),
+            (PeerRequest::Users { changes: 9 }, 1 << 19, 9),
+            (PeerRequest::Standing, 1 << 22, 0),
+            (PeerRequest::Artifacts(Bytes::from_static(b"question")), 1 << 29, 0),
+            (PeerRequest::Order(Bytes::from_static(b"shards 16")), 1 << 23, 0),
+            (PeerRequest::Backup { id: [7; 16], step: BackupStep::Begin }, 1 << 24, 1),
+            (PeerRequest::Backup { id: [7; 16], step: BackupStep::Next }, 1 << 24, 2),
+            (PeerRequest::Backup { id: [7; 16], step: BackupStep::Keep }, 1 << 24, 3),
+            (PeerRequest::Backup { id: [7; 16], step: BackupStep::End }, 1 << 24, 4),
+            (PeerRequest::Backup { id: [7; 16], step: BackupStep::BeginBehind }, 1 << 24, 5),
+            (PeerRequest::Stuck(Bytes::from_static(b"twelve bytes")), 1 << 30, 0),
+            (PeerRequest::Recency { since_ms: 7, from: 8 }, 1 << 31, 7),
+            (PeerRequest::Feed { classes: 1 << 31, upto }, 1 << 25, 1 << 31),
+            (PeerRequest::Feed { classes: 3, upto: None }, 1 << 25, 3),
+            (PeerRequest::Several(vec![waiting.clone(), waiting.clone()]), 1 << 26, 0),
+            (PeerRequest::Enqueue(waiting.clone(), received), 1 << 27, 7),
+            (PeerRequest::Withdraw { wait: 9, since: LogIndex(5) }, 1 << 27, 9),
+            (PeerRequest::Deliveries { wait: 9, received, line }, 1 << 28, 9),
+            (PeerRequest::Wait(waiting), 1 << 20, 7),
+            (PeerRequest::StillWait { session }, 1 << 20, 9),
+            (PeerRequest::Leave { session }, 1 << 21, 9),
         ];
         for (ask, flags, session) in rows {
             let forward = Forward::from(ask.clone());
             assert_eq!((forward.flags, forward.session), (flags, session), "{ask:?}");
-            assert_eq!(Ask::from(forward), ask);
+            assert_eq!(PeerRequest::from(forward), ask);
         }
     }
 }

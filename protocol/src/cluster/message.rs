@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::envelope::Kind;
-use crate::checksum::Summed;
+use crate::checksum::ChecksummedBytes;
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 
 /// A Raft vote: the term, the candidate, and whether a majority granted it.
@@ -49,7 +49,7 @@ pub struct Entry {
     /// The entry's type.
     pub kind: EntryKind,
     /// The bytes as stored in the log.
-    pub payload: Summed,
+    pub payload: ChecksummedBytes,
 }
 
 /// A node and its address.
@@ -78,7 +78,7 @@ pub struct Hello {
     pub class: u8,
     /// The sender's advertised peer address, HOST:PORT; may be empty. Followed by a space and its
     /// client address for peers that support
-    /// [`TELLS_CLIENT_ADDRESS`](super::envelope::TELLS_CLIENT_ADDRESS).
+    /// [`FEATURE_CLIENT_ADDRESS`](super::envelope::FEATURE_CLIENT_ADDRESS).
     pub address: String,
 }
 
@@ -112,7 +112,7 @@ pub struct Introduce {
 /// A proposal to bootstrap a cluster. Sent by the founding node, or back to it as a query by a node
 /// that has accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct BootstrapRequest {
     /// The new cluster's id.
     pub cluster: ClusterId,
     /// Number of shards.
@@ -123,7 +123,7 @@ pub struct Found {
 
 /// The reply to a bootstrap proposal: whether the receiver accepts being an initial member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Founded {
+pub struct BootstrapReply {
     /// The cluster that the receiver belongs to or has accepted. Another id, or none, is a
     /// rejection.
     pub cluster: ClusterId,
@@ -164,7 +164,7 @@ pub enum Joined {
 
 /// One group's part of a heartbeat, equivalent to an empty AppendEntries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Beat {
+pub struct GroupHeartbeat {
     /// The group.
     pub shard: ShardId,
     /// The leader's vote.
@@ -183,12 +183,12 @@ pub struct Heartbeat {
     /// The sender's wall clock, for detecting clock skew.
     pub now_ms: u64,
     /// One heartbeat per group.
-    pub groups: Vec<Beat>,
+    pub groups: Vec<GroupHeartbeat>,
 }
 
 /// One group's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BeatAnswer {
+pub struct GroupHeartbeatReply {
     /// The group.
     pub shard: ShardId,
     /// The local replica's reply; `None` if this node has no replica of the group.
@@ -203,7 +203,7 @@ pub struct HeartbeatReply {
     /// The responder's wall clock.
     pub now_ms: u64,
     /// One reply per group, in request order.
-    pub groups: Vec<BeatAnswer>,
+    pub groups: Vec<GroupHeartbeatReply>,
 }
 
 /// Entries for a follower.
@@ -422,7 +422,7 @@ pub struct Messages {
 
 /// Acknowledges a chunk of the pub/sub stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MessagesTaken {
+pub struct MessagesAck {
     /// Whether the chunk arrived in sequence. If not, it was dropped, and the sender must start a
     /// new stream.
     pub in_step: bool,
@@ -479,7 +479,7 @@ messages! {
     Request {
         Hello(Hello),
         Introduce(Introduce),
-        Found(Found),
+        Found(BootstrapRequest),
         Join(Join),
         Heartbeat(Heartbeat),
         Append(AppendEntries),
@@ -500,7 +500,7 @@ messages! {
     Reply {
         Hello(Hello),
         Introduce(Introduce),
-        Found(Founded),
+        Found(BootstrapReply),
         Join(Joined),
         Heartbeat(HeartbeatReply),
         Append(AppendReply),
@@ -512,7 +512,7 @@ messages! {
         SnapshotEnd(SnapshotProgress),
         Forward(Forwarded),
         ReadIndex(ReadIndex),
-        Messages(MessagesTaken),
+        Messages(MessagesAck),
         Refused(Refused),
     }
 }

@@ -14,9 +14,9 @@ pub mod envelope;
 pub mod feed;
 pub mod forward;
 pub mod message;
+pub mod multi_batch;
 pub mod pubsub;
 pub mod read_index;
-pub mod several;
 pub mod wire;
 
 pub use envelope::{Envelope, EnvelopeError, Kind};

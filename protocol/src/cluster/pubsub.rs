@@ -21,11 +21,11 @@ const PART_BYTES_MAX: usize = 512 << 20;
 const HEADER_BYTES: usize = 9;
 /// Marks a tenant's item. Builds without tenant support are never members of a cluster that has
 /// tenants.
-const OF_TENANT: u8 = 8;
+const TENANT_FLAG: u8 = 8;
 
 /// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum SubscriptionKind {
     /// A channel.
     Channel,
     /// A channel pattern.
@@ -34,9 +34,10 @@ pub enum Subject {
     ShardChannel,
 }
 
-impl Subject {
+impl SubscriptionKind {
     /// All kinds.
-    pub const ALL: [Subject; 3] = [Subject::Channel, Subject::Pattern, Subject::ShardChannel];
+    pub const ALL: [SubscriptionKind; 3] =
+        [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::ShardChannel];
 }
 
 /// A channel that a message is published to.
@@ -52,7 +53,7 @@ pub struct Channel<'a> {
 
 /// An item of the pub/sub stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Item {
+pub enum PubSubItem {
     /// A published message.
     Message {
         /// The tenant that has the channel.
@@ -69,7 +70,7 @@ pub enum Item {
         /// Their tenant.
         tenant: Option<u64>,
         /// The kind of subscription.
-        subject: Subject,
+        subject: SubscriptionKind,
         /// The channel or pattern.
         name: Bytes,
         /// Number of subscribers, possibly 0.
@@ -77,17 +78,17 @@ pub enum Item {
     },
 }
 
-/// Encodes an [`Item::Message`].
+/// Encodes an [`PubSubItem::Message`].
 #[must_use]
 pub fn encode_message(channel: Channel<'_>, payload: &[u8]) -> Bytes {
     encode(1 + u8::from(channel.is_sharded), channel.tenant, channel.name, payload.len(), payload)
 }
 
-/// Encodes an [`Item::Subscribers`].
+/// Encodes an [`PubSubItem::Subscribers`].
 #[must_use]
 pub fn encode_subscribers(
     tenant: Option<u64>,
-    subject: Subject,
+    subject: SubscriptionKind,
     name: &[u8],
     count: usize,
 ) -> Bytes {
@@ -99,7 +100,7 @@ pub fn encode_subscribers(
 fn encode(what: u8, tenant: Option<u64>, name: &[u8], second: usize, payload: &[u8]) -> Bytes {
     let mut bytes =
         Vec::with_capacity(HEADER_BYTES + size_of::<u32>() + name.len() + payload.len());
-    bytes.push(what | tenant.map_or(0, |_| OF_TENANT));
+    bytes.push(what | tenant.map_or(0, |_| TENANT_FLAG));
     bytes.extend_from_slice(&(name.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&(second as u32).to_le_bytes());
     bytes.extend(tenant.into_iter().flat_map(|tenant| (tenant as u32).to_le_bytes()));
@@ -122,11 +123,11 @@ impl std::error::Error for Malformed {}
 
 /// An incremental decoder of the pub/sub stream.
 #[derive(Debug, Default)]
-pub struct Items {
+pub struct PubSubDecoder {
     held: BytesMut,
 }
 
-impl Items {
+impl PubSubDecoder {
     /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.held.extend_from_slice(bytes);
@@ -136,13 +137,13 @@ impl Items {
     ///
     /// # Errors
     /// [`Malformed`]: the rest of the stream is unreadable too.
-    pub fn next_item(&mut self) -> Result<Option<Item>, Malformed> {
+    pub fn next_item(&mut self) -> Result<Option<PubSubItem>, Malformed> {
         let Some(header) = self.held.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         let word = |at: usize| {
             u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
         };
-        let (what, name_len, second) = (header[0] & !OF_TENANT, word(1) as usize, word(5));
-        let tenant_len = if header[0] & OF_TENANT == 0 { 0 } else { size_of::<u32>() };
+        let (what, name_len, second) = (header[0] & !TENANT_FLAG, word(1) as usize, word(5));
+        let tenant_len = if header[0] & TENANT_FLAG == 0 { 0 } else { size_of::<u32>() };
         let payload_len = if what <= 2 { second as usize } else { 0 };
         if !(1..=5).contains(&what) || name_len.max(payload_len) > PART_BYTES_MAX {
             return Err(Malformed);
@@ -155,10 +156,10 @@ impl Items {
         let name = self.held.split_to(name_len).freeze();
         let payload = self.held.split_to(payload_len).freeze();
         Ok(Some(match what {
-            1 | 2 => Item::Message { tenant, is_sharded: what == 2, channel: name, payload },
+            1 | 2 => PubSubItem::Message { tenant, is_sharded: what == 2, channel: name, payload },
             _ => {
-                let subject = Subject::ALL[usize::from(what) - 3];
-                Item::Subscribers { tenant, subject, name, count: second }
+                let subject = SubscriptionKind::ALL[usize::from(what) - 3];
+                PubSubItem::Subscribers { tenant, subject, name, count: second }
             }
         }))
     }
@@ -168,42 +169,42 @@ impl Items {
 mod tests {
     use super::*;
 
-    fn samples() -> Vec<Item> {
+    fn samples() -> Vec<PubSubItem> {
         let name = |text: &'static str| Bytes::from_static(text.as_bytes());
-        let message = |is_sharded: bool, channel, payload| Item::Message {
+        let message = |is_sharded: bool, channel, payload| PubSubItem::Message {
             tenant: is_sharded.then_some(0xc000_4001),
             is_sharded,
             channel: name(channel),
             payload: name(payload),
         };
-        let subscribers = |subject| Item::Subscribers {
+        let subscribers = |subject| PubSubItem::Subscribers {
             tenant: None,
             subject,
             name: name("news"),
             count: 70_000,
         };
-        let all = Subject::ALL.into_iter().map(subscribers);
+        let all = SubscriptionKind::ALL.into_iter().map(subscribers);
         [message(false, "news", "hello"), message(true, "", "")].into_iter().chain(all).collect()
     }
 
-    fn encoded(item: &Item) -> Bytes {
+    fn encoded(item: &PubSubItem) -> Bytes {
         match item {
-            Item::Message { tenant, is_sharded, channel, payload } => encode_message(
+            PubSubItem::Message { tenant, is_sharded, channel, payload } => encode_message(
                 Channel { tenant: *tenant, is_sharded: *is_sharded, name: channel },
                 payload,
             ),
-            Item::Subscribers { tenant, subject, name, count } => {
+            PubSubItem::Subscribers { tenant, subject, name, count } => {
                 encode_subscribers(*tenant, *subject, name, *count as usize)
             }
         }
     }
 
     #[test]
-    fn items_read_back_however_they_are_cut() {
+    fn items_round_trip_in_any_chunk_size() {
         let bytes: Vec<u8> = samples().iter().flat_map(encoded).collect();
         assert_eq!(bytes[..9], *b"\x01\x04\0\0\0\x05\0\0\0");
         for piece in [1, 2, 7, bytes.len()] {
-            let (mut items, mut read) = (Items::default(), Vec::new());
+            let (mut items, mut read) = (PubSubDecoder::default(), Vec::new());
             for piece in bytes.chunks(piece) {
                 items.push(piece);
                 while let Some(item) = items.next_item().expect("well-formed") {
@@ -216,9 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_item_is_refused_before_it_is_waited_for() {
+    fn a_malformed_header_is_rejected_without_waiting_for_the_body() {
         let first = |bytes: &[u8]| {
-            let mut items = Items::default();
+            let mut items = PubSubDecoder::default();
             items.push(bytes);
             items.next_item()
         };

@@ -1,4 +1,4 @@
-//! The payloads of [`Ask::ReadIndex`](super::forward::Ask::ReadIndex) and its reply.
+//! The payloads of [`PeerRequest::ReadIndex`](super::forward::PeerRequest::ReadIndex) and its reply.
 //!
 //! The request lists shards (u32 each). The reply has the term, index and time for each (u64 each),
 //! or zeros if the node cannot provide them. All are little-endian.
@@ -54,7 +54,7 @@ mod tests {
 
     /// Pins the wire format, which other builds depend on.
     #[test]
-    fn questions_and_answers_read_back() {
+    fn requests_and_replies_round_trip() {
         assert_eq!(encode_shards(&[ShardId(1), ShardId(258)])[..], [1, 0, 0, 0, 2, 1, 0, 0]);
         assert_eq!(decode_shards(&[7, 0, 0, 0, 1]), [ShardId(7)]);
         let applied = LogId { term: Term(2), index: LogIndex(3) };

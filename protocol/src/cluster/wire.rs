@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::envelope::{self, Envelope, EnvelopeError, HEAD_BYTES_MAX, Kind, PAYLOAD_BYTES_MAX};
 use super::message::*;
-use crate::checksum::{LONG_BYTES, Summed};
+use crate::checksum::{ChecksummedBytes, PRECOMPUTE_BYTES_MIN};
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 
 /// Maximum size of a string field, such as an address, zone or reason.
@@ -97,7 +97,7 @@ impl From<EnvelopeError> for WireError {
 
 /// The addressing fields of an envelope, which do not derive from the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub struct Addressing {
     /// The sender's cluster.
     pub cluster: ClusterId,
     /// The sender.
@@ -110,10 +110,10 @@ pub struct Stamp {
     pub shard: ShardId,
 }
 
-impl Stamp {
+impl Addressing {
     /// Returns the addressing of the reply to `envelope`.
     #[must_use]
-    pub fn answering(envelope: &Envelope, cluster: ClusterId, me: NodeId) -> Self {
+    pub fn reply_to(envelope: &Envelope, cluster: ClusterId, me: NodeId) -> Self {
         let Envelope { from, request_id, shard, .. } = *envelope;
         Self { cluster, from: me, to: from, request_id, shard }
     }
@@ -123,7 +123,7 @@ impl Stamp {
 ///
 /// # Errors
 /// [`WireError::TooLong`].
-pub fn encode_request(stamp: &Stamp, request: &Request) -> Result<Vec<Bytes>, WireError> {
+pub fn encode_request(stamp: &Addressing, request: &Request) -> Result<Vec<Bytes>, WireError> {
     let mut out = Out::new(stamp, request.kind(), false);
     request.put_body(&mut out)?;
     out.finish()
@@ -133,7 +133,7 @@ pub fn encode_request(stamp: &Stamp, request: &Request) -> Result<Vec<Bytes>, Wi
 ///
 /// # Errors
 /// [`WireError::TooLong`].
-pub fn encode_reply(stamp: &Stamp, reply: &Reply) -> Result<Vec<Bytes>, WireError> {
+pub fn encode_reply(stamp: &Addressing, reply: &Reply) -> Result<Vec<Bytes>, WireError> {
     let mut out = Out::new(stamp, reply.kind(), true);
     reply.put_body(&mut out)?;
     out.finish()
@@ -165,7 +165,7 @@ fn unexpected(envelope: &Envelope) -> WireError {
     WireError::Unexpected { kind: envelope.kind, is_reply: envelope.is_reply }
 }
 
-fn crc_of(head: &[u8], payload: &[Summed]) -> u32 {
+fn crc_of(head: &[u8], payload: &[ChecksummedBytes]) -> u32 {
     payload.iter().fold(crc32fast::hash(head), |crc, piece| piece.update(crc))
 }
 
@@ -173,7 +173,7 @@ fn crc_of(head: &[u8], payload: &[Summed]) -> u32 {
 struct Out {
     envelope: Envelope,
     bytes: Head,
-    payload: Vec<Summed>,
+    payload: Vec<ChecksummedBytes>,
 }
 
 struct Head(Vec<u8>);
@@ -186,8 +186,8 @@ impl Writer for Head {
 }
 
 impl Out {
-    fn new(stamp: &Stamp, kind: Kind, is_reply: bool) -> Out {
-        let Stamp { cluster, from, to, request_id, shard } = *stamp;
+    fn new(stamp: &Addressing, kind: Kind, is_reply: bool) -> Out {
+        let Addressing { cluster, from, to, request_id, shard } = *stamp;
         let envelope = Envelope {
             kind,
             is_reply,
@@ -233,7 +233,7 @@ fn checked_len(kind: Kind, part: &'static str, len: usize, limit: usize) -> Resu
 }
 
 /// Returns the buffers to send, coalescing the small ones.
-fn join_small(head: Vec<u8>, payload: Vec<Summed>) -> Vec<Bytes> {
+fn join_small(head: Vec<u8>, payload: Vec<ChecksummedBytes>) -> Vec<Bytes> {
     let mut pieces = Vec::with_capacity(1 + payload.len().min(16));
     let mut open = head;
     for piece in payload {
@@ -272,7 +272,7 @@ fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
     });
     let crc = match &body {
         // Reuse the checksums of large entries, computed during decoding.
-        Ok(body) if bytes.len() >= LONG_BYTES => {
+        Ok(body) if bytes.len() >= PRECOMPUTE_BYTES_MIN => {
             let mut payload = Vec::new();
             body.gather(&mut payload);
             crc_of(head, &payload)
@@ -290,7 +290,7 @@ trait Field: Sized {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError>;
     fn take<D: Decoder<Context = Bytes>>(from: &mut D) -> Result<Self, DecodeError>;
     /// Adds the payload, in the order in which [`Field::take`] takes it.
-    fn gather(&self, _: &mut Vec<Summed>) {}
+    fn gather(&self, _: &mut Vec<ChecksummedBytes>) {}
 }
 
 macro_rules! primitives {
@@ -330,7 +330,7 @@ macro_rules! record {
                 $(let $field = Field::take(_from)?;)*
                 Ok($ty { $($field),* })
             }
-            fn gather(&self, _payload: &mut Vec<Summed>) {
+            fn gather(&self, _payload: &mut Vec<ChecksummedBytes>) {
                 $(self.$field.gather(_payload);)*
             }
         })+
@@ -363,7 +363,7 @@ macro_rules! choice {
                     _ => Err(DecodeError::Other(concat!("no such ", stringify!($ty)))),
                 }
             }
-            fn gather(&self, _payload: &mut Vec<Summed>) {
+            fn gather(&self, _payload: &mut Vec<ChecksummedBytes>) {
                 #[allow(unused_variables)] // Most variants have no payload.
                 match self {
                     $(Self::$variant $(($one))? $({ $($field),+ })? => {
@@ -389,7 +389,7 @@ impl<T: Field> Field for Option<T> {
         if bool::decode(from)? { T::take(from).map(Some) } else { Ok(None) }
     }
 
-    fn gather(&self, payload: &mut Vec<Summed>) {
+    fn gather(&self, payload: &mut Vec<ChecksummedBytes>) {
         self.iter().for_each(|value| value.gather(payload));
     }
 }
@@ -413,7 +413,7 @@ impl<T: Field> Field for Vec<T> {
         Ok(list)
     }
 
-    fn gather(&self, payload: &mut Vec<Summed>) {
+    fn gather(&self, payload: &mut Vec<ChecksummedBytes>) {
         self.iter().for_each(|value| value.gather(payload));
     }
 }
@@ -457,22 +457,22 @@ impl Field for Bytes {
         Ok(rest.split_to(len))
     }
 
-    fn gather(&self, payload: &mut Vec<Summed>) {
-        payload.push(Summed::on_demand(self.clone()));
+    fn gather(&self, payload: &mut Vec<ChecksummedBytes>) {
+        payload.push(ChecksummedBytes::on_demand(self.clone()));
     }
 }
 
 /// Payload, as [`Bytes`].
-impl Field for Summed {
+impl Field for ChecksummedBytes {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
         (self.len() as u64).encode(to)
     }
 
     fn take<D: Decoder<Context = Bytes>>(from: &mut D) -> Result<Self, DecodeError> {
-        <Bytes as Field>::take(from).map(Summed::new)
+        <Bytes as Field>::take(from).map(ChecksummedBytes::new)
     }
 
-    fn gather(&self, payload: &mut Vec<Summed>) {
+    fn gather(&self, payload: &mut Vec<ChecksummedBytes>) {
         payload.push(self.clone());
     }
 }
@@ -505,12 +505,12 @@ record! {
     Member { node, address }
     Hello { node, cluster, versions, features, boot_id, class, address }
     Introduce { member, expect, shards, cluster, met }
-    Found { cluster, shards, members }
-    Founded { cluster }
+    BootstrapRequest { cluster, shards, members }
+    BootstrapReply { cluster }
     Join { member, capacity_bytes, zone, kept }
-    Beat { shard, vote, prev, commit }
+    GroupHeartbeat { shard, vote, prev, commit }
     Heartbeat { sequence, now_ms, groups }
-    BeatAnswer { shard, outcome }
+    GroupHeartbeatReply { shard, outcome }
     HeartbeatReply { sequence, now_ms, groups }
     AppendEntries { vote, prev, commit, entries }
     VoteRequest { vote, last, leadership_transfer }
@@ -522,7 +522,7 @@ record! {
     SnapshotProgress { vote, next_chunk, installed }
     Forward { kind, session, sequence, resp, flags, count, payload }
     Messages { stream, sequence, payload }
-    MessagesTaken { in_step }
+    MessagesAck { in_step }
     Refused { code, text }
 }
 

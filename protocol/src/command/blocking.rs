@@ -1,8 +1,8 @@
 //! Maps blocking commands to non-blocking operations that every build supports.
 //!
 //! `BLPOP k l 5` is attempted as `LMPOP 2 k l LEFT`. When one of its keys may be ready, it is
-//! retried for that key alone ([`narrowed`]). Only the operation is logged and sent to other nodes;
-//! its reply is converted to the command's format ([`Shape`]).
+//! retried for that key alone ([`encode_for_key`]). Only the operation is logged and sent to other nodes;
+//! its reply is converted to the command's format ([`ReplyShape`]).
 //!
 //! XREAD and XREADGROUP block only with BLOCK. They are attempted unchanged, since the engine
 //! ignores that option.
@@ -22,18 +22,18 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// A parsed blocking command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attempt {
+pub struct BlockingRequest {
     /// The encoded non-blocking operation to attempt.
     pub op: Vec<u8>,
     /// The timeout; `None` blocks indefinitely.
     pub longest: Option<Duration>,
     /// How to convert the operation's reply.
-    pub shape: Shape,
+    pub shape: ReplyShape,
 }
 
 /// How the operation's reply is converted to the blocking command's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum ReplyShape {
     /// Unchanged.
     Same,
     /// `[key, [element]]` becomes `[key, element]`.
@@ -46,29 +46,37 @@ pub enum Shape {
 ///
 /// # Errors
 /// Those that Redis reports before it accesses any key. The operation reports the others.
-pub fn read(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<Result<Attempt, WireError>> {
+pub fn parse_blocking(
+    spec: &Spec,
+    db: u64,
+    argv: Argv<'_>,
+) -> Option<Result<BlockingRequest, WireError>> {
     use CommandId::*;
     let bytes = argv.total_bytes();
     if spec.answered_by == AnsweredBy::Attempt && bytes > REQUEST_BYTES_MAX {
         return Some(Err(too_long(bytes)));
     }
     Some(match spec.id {
-        BLPop => pop(db, argv, (LMPop, b"LEFT"), Shape::KeyAndElement),
-        BRPop => pop(db, argv, (LMPop, b"RIGHT"), Shape::KeyAndElement),
-        BZPopMin => pop(db, argv, (ZMPop, b"MIN"), Shape::KeyAndMember),
-        BZPopMax => pop(db, argv, (ZMPop, b"MAX"), Shape::KeyAndMember),
-        BLMPop => pop_several(db, argv, LMPop),
-        BZMPop => pop_several(db, argv, ZMPop),
-        BLMove => moved(db, argv, LMove, 5),
-        BLMoveM => moved(db, argv, LMoveM, 5),
-        BRPopLPush => moved(db, argv, RPopLPush, 3),
+        BLPop => parse_pop(db, argv, (LMPop, b"LEFT"), ReplyShape::KeyAndElement),
+        BRPop => parse_pop(db, argv, (LMPop, b"RIGHT"), ReplyShape::KeyAndElement),
+        BZPopMin => parse_pop(db, argv, (ZMPop, b"MIN"), ReplyShape::KeyAndMember),
+        BZPopMax => parse_pop(db, argv, (ZMPop, b"MAX"), ReplyShape::KeyAndMember),
+        BLMPop => parse_mpop(db, argv, LMPop),
+        BZMPop => parse_mpop(db, argv, ZMPop),
+        BLMove => parse_move(db, argv, LMove, 5),
+        BLMoveM => parse_move(db, argv, LMoveM, 5),
+        BRPopLPush => parse_move(db, argv, RPopLPush, 3),
         XRead | XReadGroup => {
-            let longest = patience(argv)?;
+            let longest = block_timeout(argv)?;
             if bytes > REQUEST_BYTES_MAX {
                 return Some(Err(too_long(bytes)));
             }
             let words: Vec<&[u8]> = argv.iter().collect();
-            Ok(Attempt { op: encoded(spec.id, db, &words), longest, shape: Shape::Same })
+            Ok(BlockingRequest {
+                op: encoded(spec.id, db, &words),
+                longest,
+                shape: ReplyShape::Same,
+            })
         }
         _ => return None,
     })
@@ -77,10 +85,10 @@ pub fn read(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<Result<Attempt, Wire
 /// Whether this request may block.
 #[must_use]
 #[inline]
-pub fn may_wait(spec: &Spec, argv: Argv<'_>) -> bool {
+pub fn may_block(spec: &Spec, argv: Argv<'_>) -> bool {
     match spec.answered_by {
         AnsweredBy::Attempt => true,
-        _ => reads_streams(spec.id) && patience(argv).is_some(),
+        _ => reads_streams(spec.id) && block_timeout(argv).is_some(),
     }
 }
 
@@ -99,7 +107,7 @@ fn too_long(bytes: usize) -> WireError {
 
 /// Returns the BLOCK timeout of XREAD or XREADGROUP; `Some(None)` blocks indefinitely. Returns
 /// `None` if BLOCK is absent or invalid: the command reports that itself, after any earlier error.
-fn patience(argv: Argv<'_>) -> Option<Option<Duration>> {
+fn block_timeout(argv: Argv<'_>) -> Option<Option<Duration>> {
     let (_, at) = read_options(argv).find(|(option, _)| *option == "BLOCK")?;
     let millis = parse_i64(argv.get(at + 1)?).and_then(|n| u64::try_from(n).ok())?;
     Some((millis > 0).then(|| Duration::from_millis(millis)))
@@ -129,33 +137,33 @@ pub(super) fn read_options(argv: Argv<'_>) -> impl Iterator<Item = (&'static str
 }
 
 /// key [key ...] timeout
-fn pop(
+fn parse_pop(
     db: u64,
     argv: Argv<'_>,
     (command, end): (CommandId, &[u8]),
-    shape: Shape,
-) -> Result<Attempt, WireError> {
+    shape: ReplyShape,
+) -> Result<BlockingRequest, WireError> {
     let last = argv.len() - 1;
     let longest = timeout(&argv[last])?;
     let count = IntText::unsigned(last as u64 - 1);
     let mut words = vec![command.spec().name.as_bytes(), count.as_bytes()];
     words.extend(argv.iter().take(last).skip(1));
     words.push(end);
-    Ok(Attempt { op: encoded(command, db, &words), longest, shape })
+    Ok(BlockingRequest { op: encoded(command, db, &words), longest, shape })
 }
 
 /// timeout numkeys key [key ...] end [COUNT count]
-fn pop_several(db: u64, argv: Argv<'_>, command: CommandId) -> Result<Attempt, WireError> {
+fn parse_mpop(db: u64, argv: Argv<'_>, command: CommandId) -> Result<BlockingRequest, WireError> {
     // As in Redis, errors in the other arguments take precedence.
     let longest = timeout(&argv[1])
-        .or_else(|refusal| check_rest(argv.slice_from(2), command).and(Err(refusal)))?;
+        .or_else(|refusal| check_mpop_args(argv.slice_from(2), command).and(Err(refusal)))?;
     let name = command.spec().name.as_bytes();
     let words: Vec<&[u8]> = std::iter::once(name).chain(argv.iter().skip(2)).collect();
-    Ok(Attempt { op: encoded(command, db, &words), longest, shape: Shape::Same })
+    Ok(BlockingRequest { op: encoded(command, db, &words), longest, shape: ReplyShape::Same })
 }
 
 /// Validates the arguments of BLMPOP or BZMPOP, starting at `numkeys`.
-fn check_rest(argv: Argv<'_>, command: CommandId) -> Result<(), WireError> {
+fn check_mpop_args(argv: Argv<'_>, command: CommandId) -> Result<(), WireError> {
     let ends = if command == CommandId::LMPop { ["LEFT", "RIGHT"] } else { ["MIN", "MAX"] };
     let positive =
         |text: &[u8]| parse_i64(text).and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0);
@@ -177,12 +185,12 @@ fn check_rest(argv: Argv<'_>, command: CommandId) -> Result<(), WireError> {
 }
 
 /// source destination [end end] timeout [option ...]
-fn moved(
+fn parse_move(
     db: u64,
     argv: Argv<'_>,
     command: CommandId,
     timeout_at: usize,
-) -> Result<Attempt, WireError> {
+) -> Result<BlockingRequest, WireError> {
     let is_end =
         |word: &[u8]| word.eq_ignore_ascii_case(b"LEFT") || word.eq_ignore_ascii_case(b"RIGHT");
     if !argv.iter().take(timeout_at).skip(3).all(is_end) {
@@ -192,7 +200,7 @@ fn moved(
     let name = command.spec().name.as_bytes();
     let mut words: Vec<&[u8]> = std::iter::once(name).chain(argv.iter().skip(1)).collect();
     words.remove(timeout_at);
-    Ok(Attempt { op: encoded(command, db, &words), longest, shape: Shape::Same })
+    Ok(BlockingRequest { op: encoded(command, db, &words), longest, shape: ReplyShape::Same })
 }
 
 fn encoded(command: CommandId, db: u64, words: &[&[u8]]) -> Vec<u8> {
@@ -226,7 +234,7 @@ fn beyond_double(text: &[u8]) -> Option<f64> {
 }
 
 /// Returns the positions of the keys that `op` blocks on.
-pub fn awaited<'a>(op: &OpRef<'a>) -> impl Iterator<Item = usize> + use<'a> {
+pub fn blocking_key_positions<'a>(op: &OpRef<'a>) -> impl Iterator<Item = usize> + use<'a> {
     let reads = reads_streams(op.command);
     let found = keys::keys_and_flags(op.command.spec(), op.argv());
     found.filter(move |(_, flags)| reads || flags.contains(KeyFlags::DELETE)).map(|(at, _)| at)
@@ -234,7 +242,7 @@ pub fn awaited<'a>(op: &OpRef<'a>) -> impl Iterator<Item = usize> + use<'a> {
 
 /// How many elements a key must have before `op` takes any.
 #[must_use]
-pub fn least_len(op: &OpRef<'_>) -> u64 {
+pub fn required_len(op: &OpRef<'_>) -> u64 {
     let argv = op.argv();
     let is_exact = op.command == CommandId::LMoveM
         && argv.get(5).is_some_and(|word| word.eq_ignore_ascii_case(b"EXACTLY"));
@@ -248,8 +256,8 @@ pub fn moved_count(argv: Argv<'_>) -> u64 {
 }
 
 /// Appends `op` restricted to the key at position `at`.
-pub fn narrowed(op: &OpRef<'_>, at: usize, out: &mut Vec<u8>) {
-    let (argv, last) = (op.argv(), awaited(op).last().unwrap_or(at));
+pub fn encode_for_key(op: &OpRef<'_>, at: usize, out: &mut Vec<u8>) {
+    let (argv, last) = (op.argv(), blocking_key_positions(op).last().unwrap_or(at));
     if !matches!(op.command, CommandId::LMPop | CommandId::ZMPop) {
         return encode_op(out, op.command, op.db, argv);
     }
@@ -260,19 +268,19 @@ pub fn narrowed(op: &OpRef<'_>, at: usize, out: &mut Vec<u8>) {
 
 /// Whether an encoded reply is null.
 #[must_use]
-pub fn is_nothing(reply: &[u8]) -> bool {
+pub fn is_null_reply(reply: &[u8]) -> bool {
     matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
-impl Shape {
+impl ReplyShape {
     /// Converts the operation's reply to the command's, and appends it.
     pub fn write(self, reply: &[u8], out: &mut Vec<u8>) {
         let (from, to): (&[u8], &[u8]) = match self {
-            Shape::Same => (b"", b""),
-            Shape::KeyAndElement => (b"*1\r\n", b"*2\r\n"),
-            Shape::KeyAndMember => (b"*1\r\n*2\r\n", b"*3\r\n"),
+            ReplyShape::Same => (b"", b""),
+            ReplyShape::KeyAndElement => (b"*1\r\n", b"*2\r\n"),
+            ReplyShape::KeyAndMember => (b"*1\r\n*2\r\n", b"*3\r\n"),
         };
-        let parts = reply.strip_prefix(b"*2\r\n").filter(|_| self != Shape::Same);
+        let parts = reply.strip_prefix(b"*2\r\n").filter(|_| self != ReplyShape::Same);
         let parts = parts.and_then(|rest| {
             let (key, rest) = rest.split_at(bulk_len(rest)?);
             Some((key, rest.strip_prefix(from)?))
@@ -301,12 +309,13 @@ mod tests {
     use super::super::{TABLE, resolve};
     use super::*;
 
-    fn tried(command: &str) -> Result<(String, Option<u64>, Shape), String> {
+    fn tried(command: &str) -> Result<(String, Option<u64>, ReplyShape), String> {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from(&words[..]);
         let spec = resolve(argv).expect("a command");
-        let attempt = read(spec, 3, argv).expect("a blocking one");
-        let Attempt { op, longest, shape } = attempt.map_err(|error| error.text().into_owned())?;
+        let attempt = parse_blocking(spec, 3, argv).expect("a blocking one");
+        let BlockingRequest { op, longest, shape } =
+            attempt.map_err(|error| error.text().into_owned())?;
         let op = OpRef::decode(&op).expect("encoded here");
         assert_eq!(op.db, 3);
         let words: Vec<_> = op.argv().iter().map(String::from_utf8_lossy).collect();
@@ -314,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_timeout_is_told_last() {
+    fn a_bad_timeout_is_reported_last() {
         for (command, wanted) in [
             ("BLMPOP -1 0 l LEFT", "ERR numkeys should be greater than 0"),
             ("BLMPOP x 2 l LEFT", "ERR syntax error"),
@@ -328,16 +337,16 @@ mod tests {
     }
 
     #[test]
-    fn each_is_tried_as_what_it_does_at_once() {
+    fn each_command_maps_to_its_non_blocking_form() {
         let rows = [
-            ("BLPOP a b 0", "lmpop 2 a b LEFT", None, Shape::KeyAndElement),
-            ("BRPOP a 1.5", "lmpop 1 a RIGHT", Some(1500), Shape::KeyAndElement),
-            ("BZPOPMIN a b 1", "zmpop 2 a b MIN", Some(1000), Shape::KeyAndMember),
-            ("BZPOPMAX a 0", "zmpop 1 a MAX", None, Shape::KeyAndMember),
-            ("BLMPOP 2 1 a LEFT COUNT 7", "lmpop 1 a LEFT COUNT 7", Some(2000), Shape::Same),
-            ("BZMPOP 0 2 a b MIN", "zmpop 2 a b MIN", None, Shape::Same),
-            ("BLMOVE a b left RIGHT 0", "lmove a b left RIGHT", None, Shape::Same),
-            ("BRPOPLPUSH a b 0.0001", "rpoplpush a b", Some(1), Shape::Same),
+            ("BLPOP a b 0", "lmpop 2 a b LEFT", None, ReplyShape::KeyAndElement),
+            ("BRPOP a 1.5", "lmpop 1 a RIGHT", Some(1500), ReplyShape::KeyAndElement),
+            ("BZPOPMIN a b 1", "zmpop 2 a b MIN", Some(1000), ReplyShape::KeyAndMember),
+            ("BZPOPMAX a 0", "zmpop 1 a MAX", None, ReplyShape::KeyAndMember),
+            ("BLMPOP 2 1 a LEFT COUNT 7", "lmpop 1 a LEFT COUNT 7", Some(2000), ReplyShape::Same),
+            ("BZMPOP 0 2 a b MIN", "zmpop 2 a b MIN", None, ReplyShape::Same),
+            ("BLMOVE a b left RIGHT 0", "lmove a b left RIGHT", None, ReplyShape::Same),
+            ("BRPOPLPUSH a b 0.0001", "rpoplpush a b", Some(1), ReplyShape::Same),
         ];
         for (command, op, longest, shape) in rows {
             assert_eq!(tried(command), Ok((op.to_owned(), longest, shape)), "{command}");
@@ -345,14 +354,14 @@ mod tests {
     }
 
     #[test]
-    fn every_row_that_may_wait_says_what_is_tried() {
+    fn every_blocking_row_has_an_operation() {
         let mut found = 0;
         for spec in TABLE {
             let words = vec![&b"1"[..]; usize::from(spec.arity.unsigned_abs()).max(2)];
-            let attempt = read(spec, 0, Argv::from(&words[..]));
+            let attempt = parse_blocking(spec, 0, Argv::from(&words[..]));
             let waits = spec.answered_by == AnsweredBy::Attempt;
             assert_eq!(attempt.is_some(), waits, "{}", spec.name);
-            let Some(Ok(Attempt { op, .. })) = attempt else { continue };
+            let Some(Ok(BlockingRequest { op, .. })) = attempt else { continue };
             let tried = OpRef::decode(&op).expect("encoded here").command.spec();
             let refused_when_full = |spec: &Spec| spec.flags.contains(Flags::DENYOOM);
             assert_eq!(refused_when_full(spec), refused_when_full(tried), "{}", spec.name);
@@ -363,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_waited_for_where_block_says_so() {
+    fn stream_reads_block_only_with_the_block_option() {
         for (command, wanted) in [
             ("XREAD BLOCK 0 STREAMS a b $ 0", Some(None)),
             ("XREAD COUNT 1 block 1500 STREAMS a $", Some(Some(1500))),
@@ -378,14 +387,15 @@ mod tests {
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             let argv = Argv::from(&words[..]);
             let spec = resolve(argv).expect("a command");
-            let attempt = read(spec, 3, argv).map(|attempt| attempt.expect("it is short"));
-            assert_eq!(may_wait(spec, argv), attempt.is_some(), "{command}");
+            let attempt =
+                parse_blocking(spec, 3, argv).map(|attempt| attempt.expect("it is short"));
+            assert_eq!(may_block(spec, argv), attempt.is_some(), "{command}");
             let longest = attempt.as_ref().map(|attempt| attempt.longest);
             let longest = longest.map(|longest| longest.map(|longest| longest.as_millis()));
             assert_eq!(longest, wanted, "{command}");
-            let Some(Attempt { op, .. }) = attempt else { continue };
+            let Some(BlockingRequest { op, .. }) = attempt else { continue };
             let op = OpRef::decode(&op).expect("encoded here");
-            let mut keys = awaited(&op).map(|at| op.argv().get(at));
+            let mut keys = blocking_key_positions(&op).map(|at| op.argv().get(at));
             assert!(keys.all(|key| matches!(key, Some(b"a" | b"b"))), "{command}");
         }
     }
@@ -419,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_is_tried_by_itself() {
+    fn an_operation_can_be_restricted_to_one_key() {
         let rows = [
             ("LMPOP 3 a b c LEFT COUNT 2", 3, "LMPOP 1 b LEFT COUNT 2", &[2, 3, 4][..]),
             ("ZMPOP 1 a MIN", 2, "ZMPOP 1 a MIN", &[2]),
@@ -430,9 +440,9 @@ mod tests {
             let argv = Argv::from(&words[..]);
             let op = encoded(resolve(argv).expect("a command").id, 1, &words);
             let op = OpRef::decode(&op).expect("encoded here");
-            assert_eq!(awaited(&op).collect::<Vec<_>>(), keys);
+            assert_eq!(blocking_key_positions(&op).collect::<Vec<_>>(), keys);
             let mut one = Vec::new();
-            narrowed(&op, at, &mut one);
+            encode_for_key(&op, at, &mut one);
             let one = OpRef::decode(&one).expect("encoded here");
             let words: Vec<_> = one.argv().iter().map(String::from_utf8_lossy).collect();
             assert_eq!((words.join(" ").as_str(), one.db), (wanted, 1));
@@ -442,19 +452,21 @@ mod tests {
     #[test]
     fn replies_get_the_shape_of_the_command() {
         let rows = [
-            (Shape::KeyAndElement, "*2|$1|k|*1|$2|ab|", "*2|$1|k|$2|ab|"),
-            (Shape::KeyAndMember, "*2|$1|k|*1|*2|$1|m|$1|5|", "*3|$1|k|$1|m|$1|5|"),
-            (Shape::KeyAndMember, "*2|$1|k|*1|*2|$1|m|,5|", "*3|$1|k|$1|m|,5|"),
-            (Shape::KeyAndElement, "*2|$4|*1||*1|$0||", "*2|$4|*1||$0||"),
-            (Shape::Same, "*2|$1|k|*1|$1|a|", "*2|$1|k|*1|$1|a|"),
-            (Shape::KeyAndElement, "*-1|", "*-1|"),
-            (Shape::KeyAndMember, "-WRONGTYPE no|", "-WRONGTYPE no|"),
+            (ReplyShape::KeyAndElement, "*2|$1|k|*1|$2|ab|", "*2|$1|k|$2|ab|"),
+            (ReplyShape::KeyAndMember, "*2|$1|k|*1|*2|$1|m|$1|5|", "*3|$1|k|$1|m|$1|5|"),
+            (ReplyShape::KeyAndMember, "*2|$1|k|*1|*2|$1|m|,5|", "*3|$1|k|$1|m|,5|"),
+            (ReplyShape::KeyAndElement, "*2|$4|*1||*1|$0||", "*2|$4|*1||$0||"),
+            (ReplyShape::Same, "*2|$1|k|*1|$1|a|", "*2|$1|k|*1|$1|a|"),
+            (ReplyShape::KeyAndElement, "*-1|", "*-1|"),
+            (ReplyShape::KeyAndMember, "-WRONGTYPE no|", "-WRONGTYPE no|"),
         ];
         for (shape, reply, wanted) in rows {
             let (reply, mut out) = (reply.replace('|', "\r\n"), Vec::new());
             shape.write(reply.as_bytes(), &mut out);
             assert_eq!(String::from_utf8_lossy(&out), wanted.replace('|', "\r\n"));
         }
-        assert!(is_nothing(b"*-1\r\n") && is_nothing(b"_\r\n") && !is_nothing(b"$0\r\n\r\n"));
+        assert!(
+            is_null_reply(b"*-1\r\n") && is_null_reply(b"_\r\n") && !is_null_reply(b"$0\r\n\r\n")
+        );
     }
 }

@@ -38,7 +38,7 @@ fn arguments(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize,
 }
 
 /// Iterates over the numeric database arguments. The engine rejects all others.
-pub fn named(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize, u64)> {
+pub fn numeric_args(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize, u64)> {
     arguments(command, argv)
         .filter_map(|(at, text)| Some((at, database::parse(text, CLASSIC).ok()?)))
 }
@@ -84,15 +84,15 @@ pub fn with_numbers(
 }
 
 /// Whether a command names a database that older builds do not have.
-pub(super) fn names_newer(command: CommandId, argv: Argv<'_>) -> bool {
-    named(command, argv).any(|(_, db)| database::is_newer(db))
+pub(super) fn references_extended_db(command: CommandId, argv: Argv<'_>) -> bool {
+    numeric_args(command, argv).any(|(_, db)| database::is_extended(db))
 }
 
 /// Rewrites the arguments for a user with this home. Returns `None` if they need no change.
 #[must_use]
-pub fn from_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option<Vec<Vec<u8>>> {
+pub fn rewrite_for_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option<Vec<Vec<u8>>> {
     let is_relative = |(_, db): &(usize, u64)| *db < CLASSIC;
-    let mut relative = named(command, argv).filter(is_relative).peekable();
+    let mut relative = numeric_args(command, argv).filter(is_relative).peekable();
     let words = || argv.iter().map(<[u8]>::to_vec).collect::<Vec<_>>();
     match command {
         CommandId::FlushAll => {
@@ -147,12 +147,12 @@ mod tests {
     fn at_home(line: &str) -> Option<String> {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from(&words[..]);
-        let words = from_home(42, resolve(argv).unwrap().id, argv)?;
+        let words = rewrite_for_home(42, resolve(argv).unwrap().id, argv)?;
         Some(String::from_utf8(words.join(&b' ')).unwrap())
     }
 
     #[test]
-    fn a_user_with_a_home_names_its_relatives() {
+    fn database_arguments_are_relative_to_the_home() {
         for (sent, executed) in [
             ("MOVE k 0", Some("MOVE k 42")),
             ("SWAPDB 0 1", Some("SWAPDB 42 4294967338")),

@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn info_names_what_is_there_and_null_for_the_rest() {
+    fn info_returns_null_for_unknown_commands() {
         let Ok(Value::Array(items)) = ask(&["command", "info", "get", "nosuch"]) else { panic!() };
         assert!(
             matches!(&items[0], Value::Array(row) if row[1] == Value::Int(2) && row.len() == 10)

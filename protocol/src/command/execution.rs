@@ -253,7 +253,7 @@ pub enum Timing {
 impl Timing {
     /// Whether the command need not wait for earlier replies.
     #[must_use]
-    pub const fn is_at_once(self) -> bool {
+    pub const fn is_immediate(self) -> bool {
         match self {
             Self::AtOnce | Self::AtOnceUnqueued => true,
             Self::InTurn | Self::InTurnUnqueued => false,

@@ -1,6 +1,6 @@
 //! Which arguments of a request are keys, from its row's key specifications.
 
-use super::spec::{Begin, ByOption, Find, KeyFlags, KeySpec, Spec, When};
+use super::spec::{ArgCondition, Begin, ByOption, Find, KeyFlags, KeySpec, Spec};
 use crate::number::parse_u64;
 use crate::resp::Argv;
 
@@ -105,15 +105,17 @@ fn sort_destination(argv: Argv<'_>) -> Option<usize> {
 /// The flags of a key once the arguments are known.
 fn actual_flags(keys: &KeySpec, argv: Argv<'_>) -> KeyFlags {
     let Some(ByOption { cases, otherwise }) = keys.by_option else { return keys.flags };
-    let found = cases.iter().find(|(when, _)| is_so(*when, argv));
+    let found = cases.iter().find(|(when, _)| condition_holds(*when, argv));
     found.map_or(otherwise, |(_, flags)| *flags)
 }
 
-fn is_so(when: When, argv: Argv<'_>) -> bool {
+fn condition_holds(when: ArgCondition, argv: Argv<'_>) -> bool {
     let is = |arg: &[u8], word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
     match when {
-        When::Given { option, from } => argv.iter().skip(from.into()).any(|arg| is(arg, option)),
-        When::Only { words, from } => {
+        ArgCondition::Given { option, from } => {
+            argv.iter().skip(from.into()).any(|arg| is(arg, option))
+        }
+        ArgCondition::Only { words, from } => {
             let mut at = usize::from(from);
             while let Some(arg) = argv.get(at) {
                 let known = words.iter().find(|(word, _)| is(arg, word));
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stand_behind_the_word_that_is_an_option() {
+    fn keys_follow_their_keyword() {
         let half = Find::Range { last: -1, step: 1, limit: 2 };
         let others = &[("COUNT", 1), ("GROUP", 2)];
         let streams = Begin::Keyword { word: "STREAMS", from: 1, first: 1, others };
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn old_clients_are_told_the_span() {
+    fn legacy_key_ranges_are_derived_from_key_specs() {
         let span = |name: &[u8]| first_last_step(lookup(name).unwrap().keys);
         assert_eq!(span(b"get"), (1, 1, 1));
         assert_eq!(span(b"mset"), (1, -1, 2));

@@ -86,7 +86,7 @@ pub(super) fn hsetex(argv: Argv<'_>) -> bool {
 
 /// The XADD options introduced in engine version 3. They precede the id; later arguments are data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Add {
+pub struct XAddNewerOptions {
     /// Whether KEEPREF, DELREF or ACKED is given.
     pub asks_groups: bool,
     /// The half-open argument range of IDMP or IDMPAUTO, for an idempotent producer.
@@ -95,11 +95,11 @@ pub struct Add {
     pub id: usize,
 }
 
-impl Add {
+impl XAddNewerOptions {
     /// Reads the options of XADD.
     #[must_use]
-    pub fn of(argv: Argv<'_>) -> Add {
-        let (mut add, mut args) = (Add::default(), Args::new(argv, 2));
+    pub fn of(argv: Argv<'_>) -> XAddNewerOptions {
+        let (mut add, mut args) = (XAddNewerOptions::default(), Args::new(argv, 2));
         while let Some(word) = args.peek() {
             let at = args.position();
             if is_one_of(word, &REFERENCES) {
@@ -123,7 +123,7 @@ impl Add {
 }
 
 pub(super) fn xadd(argv: Argv<'_>) -> bool {
-    let add = Add::of(argv);
+    let add = XAddNewerOptions::of(argv);
     add.asks_groups || add.producer.is_some()
 }
 
@@ -131,7 +131,7 @@ pub(super) fn xadd(argv: Argv<'_>) -> bool {
 const REFERENCES: [&str; 3] = ["KEEPREF", "DELREF", "ACKED"];
 
 /// XTRIM with KEEPREF, DELREF or ACKED.
-pub(super) fn asks_groups(argv: Argv<'_>) -> bool {
+pub(super) fn has_reference_option(argv: Argv<'_>) -> bool {
     argv.iter().skip(2).any(|word| is_one_of(word, &REFERENCES))
 }
 
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_names_of_consumers_wait_for_the_fourth_engine() {
+    fn long_consumer_names_need_engine_version_4() {
         for command in [
             "XGROUP CREATECONSUMER s g NAME",
             "XCLAIM s g NAME 0 1-1",

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_http_are_known_and_are_no_commands() {
+    fn http_lines_are_detected_and_are_not_commands() {
         let is_http = |words: &[&str]| {
             let args: Vec<&[u8]> = words.iter().map(|w| w.as_bytes()).collect();
             is_http(Argv::from(&args[..]))

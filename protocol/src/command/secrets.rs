@@ -1,5 +1,5 @@
 //! Redaction of secret arguments, such as passwords. Code that exposes requests (SLOWLOG) must use
-//! [`shown`].
+//! [`redacted_args`].
 
 use super::resolve;
 use super::spec::Spec;
@@ -50,7 +50,7 @@ fn covers(spec: &Spec, argv: Argv<'_>, position: usize) -> bool {
 }
 
 /// Returns the request's arguments with secrets redacted.
-pub fn shown<'a>(spec: &'static Spec, argv: Argv<'a>) -> impl Iterator<Item = &'a [u8]> {
+pub fn redacted_args<'a>(spec: &'static Spec, argv: Argv<'a>) -> impl Iterator<Item = &'a [u8]> {
     argv.iter().enumerate().map(
         move |(position, arg)| {
             if covers(spec, argv, position) { REDACTED } else { arg }
@@ -67,7 +67,7 @@ mod tests {
     fn shown_text(name: &str, request: &str) -> String {
         let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
         let spec = lookup_full(name.as_bytes()).expect("a row");
-        let shown: Vec<&[u8]> = shown(spec, Argv::from(&words[..])).collect();
+        let shown: Vec<&[u8]> = redacted_args(spec, Argv::from(&words[..])).collect();
         String::from_utf8(shown.join(&b' ')).expect("text")
     }
 
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_within_a_command_keeps_its_secrets() {
+    fn nested_commands_are_redacted() {
         let begins = |arg: &Arg| arg.name == "command" && !arg.multiple;
         let rows = TABLE.iter().filter(|spec| spec.docs.args.iter().any(begins));
         let named: Vec<&str> = rows
@@ -127,7 +127,7 @@ mod tests {
 
     /// Ensures that new commands declare their secrets.
     #[test]
-    fn a_row_with_a_password_says_where_it_is() {
+    fn rows_with_passwords_declare_their_secrets() {
         fn has_password(args: &[Arg]) -> bool {
             let is = |text: &str| {
                 let text = text.to_ascii_lowercase();

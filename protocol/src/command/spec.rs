@@ -242,14 +242,14 @@ pub enum Find {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ByOption {
     /// Conditions and their flags. The first match wins.
-    pub cases: &'static [(When, KeyFlags)],
+    pub cases: &'static [(ArgCondition, KeyFlags)],
     /// The flags if no condition matches.
     pub otherwise: KeyFlags,
 }
 
 /// A condition on a request's trailing arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum ArgCondition {
     /// This option is among them.
     Given {
         /// The option.
@@ -758,7 +758,7 @@ impl Spec {
 
     /// A command that targets the running script, and so does not wait for it.
     #[must_use]
-    pub const fn about_scripts(id: CommandId, name: &'static str, arity: i16) -> Self {
+    pub const fn script_control(id: CommandId, name: &'static str, arity: i16) -> Self {
         Self::new(id, name, arity, AnsweredBy::Read, Shards::One).flags(Flags::NONE)
     }
 
@@ -912,7 +912,7 @@ impl Spec {
     #[must_use]
     #[inline]
     pub fn engine_version_in(&self, db: u64, argv: Argv<'_>) -> u16 {
-        let of_database = match database::is_newer(db) {
+        let of_database = match database::is_extended(db) {
             false => 0,
             true if database::is_allocated(db) => database::NAMES_VERSION,
             true => database::ENGINE_VERSION,
@@ -1049,7 +1049,7 @@ impl Spec {
 
     /// Marks a command that uses access metadata.
     #[must_use]
-    pub const fn about_use(mut self) -> Self {
+    pub const fn uses_access_metadata(mut self) -> Self {
         self.is_about_use = true;
         self
     }
@@ -1102,7 +1102,7 @@ impl Spec {
     /// Whether it is internal maintenance on the shard that it is proposed to. Any other command is
     /// rejected by a shard that does not own its keys or database.
     #[must_use]
-    pub const fn is_upkeep(&self) -> bool {
+    pub const fn is_maintenance(&self) -> bool {
         self.is_internal() && !self.is_for_client
     }
 

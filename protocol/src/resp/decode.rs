@@ -124,7 +124,7 @@ impl Frames {
     #[must_use]
     #[inline(always)]
     pub fn argv<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
-        self.whole(i, buf).slice_from(self.requests[i].hidden.into())
+        self.full_argv(i, buf).slice_from(self.requests[i].hidden.into())
     }
 
     /// Makes [`Frames::argv`] skip the first `prefix_len` arguments of each request. At least one
@@ -132,7 +132,7 @@ impl Frames {
     #[inline]
     pub fn hide_prefixes(&mut self, buf: &[u8], prefix_len: impl Fn(Argv<'_>) -> usize) {
         for i in 0..self.requests.len() {
-            self.requests[i].hidden = u8::try_from(prefix_len(self.whole(i, buf))).unwrap_or(0);
+            self.requests[i].hidden = u8::try_from(prefix_len(self.full_argv(i, buf))).unwrap_or(0);
         }
     }
 
@@ -152,7 +152,7 @@ impl Frames {
     /// When there is no request `i`.
     #[must_use]
     #[inline(always)]
-    pub fn whole<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
+    pub fn full_argv<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
         let start = i.checked_sub(1).map_or(0, |before| self.requests[before].end as usize);
         let Request { end, inline, .. } = self.requests[i];
         let bytes = if inline { &self.unescaped } else { buf };
@@ -196,7 +196,7 @@ impl Pending {
 }
 
 /// The result of trying to decode one request.
-enum Step {
+enum DecodeStep {
     /// A request that ends at this offset.
     Complete(usize),
     /// An empty line or array that ends at this offset. It gets no reply.
@@ -240,8 +240,8 @@ impl RequestDecoder {
         let mut start = 0;
         while start < buf.len() && frames.len() < max_requests {
             match self.request(buf, start, frames) {
-                Ok(Step::Complete(end) | Step::Empty(end)) => start = end,
-                Ok(Step::Incomplete) => break,
+                Ok(DecodeStep::Complete(end) | DecodeStep::Empty(end)) => start = end,
+                Ok(DecodeStep::Incomplete) => break,
                 Err(error) => {
                     self.failed = Some(error);
                     return Err(error);
@@ -270,24 +270,24 @@ impl RequestDecoder {
         buf: &[u8],
         start: usize,
         frames: &mut Frames,
-    ) -> Result<Step, ProtocolError> {
+    ) -> Result<DecodeStep, ProtocolError> {
         if buf[start] != b'*' {
             return self.inline(&buf[start..], frames).map(|step| step.at(start));
         }
         if self.pending.is_fresh() {
             let first = frames.spans.len();
-            if let Some(end) = plain(&self.limits, buf, start, &mut frames.spans) {
+            if let Some(end) = multibulk_fast_path(&self.limits, buf, start, &mut frames.spans) {
                 frames.finish(false);
-                return Ok(Step::Complete(end));
+                return Ok(DecodeStep::Complete(end));
             }
             frames.spans.truncate(first);
-            return self.fresh(buf, start, frames);
+            return self.start_multibulk(buf, start, frames);
         }
         // A pending request is always at the front, so its spans are right as they are.
         debug_assert_eq!(start, 0, "the caller drops what was consumed");
         let step = multibulk(&self.limits, &mut self.pending, buf, 0, &mut self.spans)?;
-        if !matches!(step, Step::Incomplete) {
-            if matches!(step, Step::Complete(_)) {
+        if !matches!(step, DecodeStep::Incomplete) {
+            if matches!(step, DecodeStep::Complete(_)) {
                 frames.spans.extend_from_slice(&self.spans);
                 frames.finish(false);
             }
@@ -300,19 +300,19 @@ impl RequestDecoder {
 
     /// Decodes a new request. Its spans go directly into `frames`, and move to the decoder only if
     /// it is incomplete.
-    fn fresh(
+    fn start_multibulk(
         &mut self,
         buf: &[u8],
         start: usize,
         frames: &mut Frames,
-    ) -> Result<Step, ProtocolError> {
+    ) -> Result<DecodeStep, ProtocolError> {
         let first = frames.spans.len();
         let mut state = Pending::default();
         let step = multibulk(&self.limits, &mut state, buf, start, &mut frames.spans)?;
         match step {
-            Step::Complete(_) => frames.finish(false),
-            Step::Empty(_) => {}
-            Step::Incomplete => {
+            DecodeStep::Complete(_) => frames.finish(false),
+            DecodeStep::Empty(_) => {}
+            DecodeStep::Incomplete => {
                 self.pending = state;
                 let found = frames.spans.drain(first..);
                 self.spans.extend(found.map(|s| s.relative_to(start as u32)));
@@ -321,7 +321,7 @@ impl RequestDecoder {
         Ok(step)
     }
 
-    fn inline(&mut self, buf: &[u8], frames: &mut Frames) -> Result<Step, ProtocolError> {
+    fn inline(&mut self, buf: &[u8], frames: &mut Frames) -> Result<DecodeStep, ProtocolError> {
         // Otherwise both sides would hang: the peer waiting for a handshake reply, and we for a
         // newline.
         if buf.starts_with(&TLS_HANDSHAKE) {
@@ -335,7 +335,7 @@ impl RequestDecoder {
                 return Err(ProtocolError::InlineTooLong);
             }
             self.pending.at = buf.len();
-            return Ok(Step::Incomplete);
+            return Ok(DecodeStep::Incomplete);
         };
         let newline = self.pending.at + found;
         self.pending = Pending::default();
@@ -347,14 +347,14 @@ impl RequestDecoder {
             return Err(ProtocolError::UnbalancedQuotes);
         }
         if frames.spans.len() == first {
-            return Ok(Step::Empty(newline + 1));
+            return Ok(DecodeStep::Empty(newline + 1));
         }
         frames.finish(true);
-        Ok(Step::Complete(newline + 1))
+        Ok(DecodeStep::Complete(newline + 1))
     }
 }
 
-impl Step {
+impl DecodeStep {
     fn at(self, start: usize) -> Self {
         match self {
             Self::Complete(end) => Self::Complete(start + end),
@@ -367,14 +367,19 @@ impl Step {
 /// Fast path for a complete request whose numbers have at most three digits. `None` is not an
 /// error: the caller falls back to [`multibulk`], and `spans` may have grown.
 #[inline]
-fn plain(limits: &Limits, buf: &[u8], start: usize, spans: &mut Vec<Span>) -> Option<usize> {
-    let (count, mut at) = plain_number(buf, start, b'*')?;
+fn multibulk_fast_path(
+    limits: &Limits,
+    buf: &[u8],
+    start: usize,
+    spans: &mut Vec<Span>,
+) -> Option<usize> {
+    let (count, mut at) = parse_short_header(buf, start, b'*')?;
     if count == 0 || count > limits.max_args {
         return None;
     }
     spans.reserve(count);
     for _ in 0..count {
-        let (len, from) = plain_number(buf, at, b'$')?;
+        let (len, from) = parse_short_header(buf, at, b'$')?;
         let end = from + len;
         at = end + 2;
         if at > buf.len() || len > limits.max_bulk_bytes || at - start > limits.max_query_bytes {
@@ -387,7 +392,7 @@ fn plain(limits: &Limits, buf: &[u8], start: usize, spans: &mut Vec<Span>) -> Op
 
 /// A line of `kind` and one to three digits at `at`: the number, and where the line ends.
 #[inline(always)]
-fn plain_number(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
+fn parse_short_header(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let digit = |b: u8| usize::from(b.wrapping_sub(b'0'));
     match *buf.get(at..)? {
         [k, a @ b'0'..=b'9', b'\r', b'\n', ..] if k == kind => Some((digit(a), at + 4)),
@@ -409,15 +414,15 @@ fn multibulk(
     buf: &[u8],
     start: usize,
     spans: &mut Vec<Span>,
-) -> Result<Step, ProtocolError> {
+) -> Result<DecodeStep, ProtocolError> {
     let request = &buf[start..];
     if state.args_left == 0 {
         let Some(line) = next_line(limits, state, request, ProtocolError::MultibulkCountTooLong)?
         else {
-            return Ok(Step::Incomplete);
+            return Ok(DecodeStep::Incomplete);
         };
         state.args_left = match arg_count(limits, line)? {
-            0 => return Ok(Step::Empty(start + state.at)),
+            0 => return Ok(DecodeStep::Empty(start + state.at)),
             count => count,
         };
     }
@@ -428,7 +433,7 @@ fn multibulk(
                 let Some(line) =
                     next_line(limits, state, request, ProtocolError::BulkCountTooLong)?
                 else {
-                    return Ok(Step::Incomplete);
+                    return Ok(DecodeStep::Incomplete);
                 };
                 let len = bulk_len(limits, line)?;
                 if state.at + len + 2 > limits.max_query_bytes {
@@ -441,7 +446,7 @@ fn multibulk(
         let end = state.at + len;
         if request.len() < end + 2 {
             state.bulk = Some(len);
-            return Ok(Step::Incomplete);
+            return Ok(DecodeStep::Incomplete);
         }
         spans.push(Span { start: (start + state.at) as u32, end: (start + end) as u32 });
         state.bulk = None;
@@ -449,7 +454,7 @@ fn multibulk(
         state.at = end + 2;
         state.line = state.at;
     }
-    Ok(Step::Complete(start + state.at))
+    Ok(DecodeStep::Complete(start + state.at))
 }
 
 /// The line at `state.line`, its CR and LF left out; `None` when it is not complete. Moves past it.
@@ -561,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_worded_as_redis_words_them() {
+    fn protocol_errors_match_redis() {
         let long = |head: &str| format!("{head}{}", "1".repeat(70_000));
         let rows = [
             ("*x\r\n", "invalid multibulk length"),
@@ -590,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_held_shorter() {
+    fn unauthenticated_clients_have_lower_limits() {
         let check = |bytes: &str| feed(Limits::UNAUTHENTICATED, bytes.as_bytes(), 3).1;
         assert_eq!(check("*11\r\n"), Err(ProtocolError::UnauthenticatedMultibulk));
         assert_eq!(check("*1\r\n$16385\r\n"), Err(ProtocolError::UnauthenticatedBulk));
@@ -606,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_before_a_refusal_are_kept_and_the_decoder_stays_failed() {
+    fn requests_before_an_error_are_kept_and_the_decoder_stays_failed() {
         let mut decoder = RequestDecoder::new(Limits::AUTHENTICATED);
         let mut frames = Frames::new();
         let buf = b"PING\r\n*1\r\n+x\r\nPING\r\n";
@@ -617,7 +622,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_stop_where_they_are_told() {
+    fn decoding_stops_at_max_requests() {
         let mut decoder = RequestDecoder::new(Limits::AUTHENTICATED);
         let mut frames = Frames::new();
         let buf = b"a\r\nb\r\nc\r\n";

@@ -268,7 +268,7 @@ impl<'a> Writer<'a> {
 fn reserve(out: &mut Vec<u8>, more_bytes: usize) {
     #[cold]
     fn grow(out: &mut Vec<u8>, len_bytes: usize) {
-        fuel::hold(len_bytes);
+        fuel::check_size(len_bytes);
         let capacity = len_bytes.max(2 * out.capacity()).min(fuel::bytes_left());
         out.reserve_exact(capacity - out.len());
     }
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_look_as_each_protocol_wants_them() {
+    fn replies_encode_in_both_protocols() {
         type Row = (fn(&mut Writer<'_>), &'static str, &'static str);
         let rows: [Row; 24] = [
             (|w| w.ok(), "+OK|", "+OK|"),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_written_reply_is_taken_back() {
+    fn a_partial_reply_can_be_truncated() {
         let mut out = b"+OK\r\n".to_vec();
         let mut w = Writer::new(&mut out, Proto::Resp2);
         let start = w.position();

@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_writes_is_read_back_however_it_arrives() {
+    fn replies_round_trip_in_any_chunk_size() {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes, Proto::Resp3);
         samples().iter().for_each(|value| value.encode(&mut writer));
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn malformed_replies_are_rejected() {
         let limits =
             Limits { max_bulk_bytes: 100, max_args: 10, max_depth: 3, ..Limits::default() };
         let long = format!("+{}", "x".repeat(70_000));
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_take_no_memory() {
+    fn declared_lengths_allocate_nothing() {
         let mut decoder = ValueDecoder::new(Limits::default());
         let claim = b"*1048576\r\n".repeat(100);
         assert_eq!(decoder.decode(&claim), Ok((claim.len(), None)));

@@ -19,11 +19,11 @@ use tokio::net::TcpStream;
 use super::{ask, info, keys, programs, start};
 
 /// Time limit for turning the cache over three times. The table shows the turnover reached.
-const TURNING: Duration = Duration::from_secs(120);
-const PATIENCE: Duration = Duration::from_secs(20);
-const ROOM: &str = "8gb";
+const TURNOVER_TIMEOUT: Duration = Duration::from_secs(120);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+const AMPLE_MEMORY: &str = "8gb";
 /// Key count for rows without eviction: about as many as fit in 128 MB.
-const ROOMY_KEYS: u64 = 700_000;
+const AMPLE_MEMORY_KEYS: u64 = 700_000;
 const SCRIPT: &str =
     "redis.call('HSET', KEYS[1], 'f', ARGV[1]) return redis.call('EXPIRE', KEYS[1], 1000)";
 
@@ -87,10 +87,10 @@ const ROWS: [Row; 14] = [
         ..SET_EX
     },
     Row { name: "synced", memory: "128mb", medium: Medium::File, ..SET_EX },
-    Row { name: "with room: SET EX", memory: ROOM, ..SET_EX },
+    Row { name: "with room: SET EX", memory: AMPLE_MEMORY, ..SET_EX },
     Row {
         name: "with room: GETEX",
-        memory: ROOM,
+        memory: AMPLE_MEMORY,
         mix: &[(0, "SET KEY VALUE EX 1000"), (100, "GETEX KEY EX 1000")],
         keys: (0, 1e5, 0.0),
         ..SET_EX
@@ -149,7 +149,7 @@ pub(crate) fn measure() {
             row.measure(server.name, server.address, &[server.pid], &mut table);
         }
     }
-    for memory in ["128mb", ROOM].into_iter().filter(|_| is_wanted("writes: three nodes")) {
+    for memory in ["128mb", AMPLE_MEMORY].into_iter().filter(|_| is_wanted("writes: three nodes")) {
         let scratch = Scratch::new(Medium::Memory);
         let mut cluster = Cluster::plan(scratch.path());
         cluster.set("memory", memory);
@@ -185,13 +185,13 @@ impl Row {
             };
             load::run(address, pids, open, shape)
         };
-        let (start, has_room) = (Instant::now(), self.memory == ROOM);
+        let (start, has_room) = (Instant::now(), self.memory == AMPLE_MEMORY);
         let filling = if has_room { self } else { Row { keys: SET_EX.keys, ..self } };
         let turned = loop {
             run(filling, &[(1, self.mix[0].1)], self.sizes[0], Duration::from_millis(500));
             let turned = info(address, "evicted_keys") as f64 / keys(address) as f64;
-            let is_filled = has_room && (self.keys.0 == 0 || keys(address) >= ROOMY_KEYS);
-            if is_filled || turned >= 3.0 || start.elapsed() > TURNING {
+            let is_filled = has_room && (self.keys.0 == 0 || keys(address) >= AMPLE_MEMORY_KEYS);
+            if is_filled || turned >= 3.0 || start.elapsed() > TURNOVER_TIMEOUT {
                 break turned;
             }
         };
@@ -266,7 +266,7 @@ impl Client for Writer {
                 let Some(end) = reply_end(&self.bytes[at..]).map(|len| at + len) else {
                     self.bytes.reserve(16 << 10);
                     let read =
-                        tokio::time::timeout(PATIENCE, self.stream.read_buf(&mut self.bytes));
+                        tokio::time::timeout(REPLY_TIMEOUT, self.stream.read_buf(&mut self.bytes));
                     if read.await?? == 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }

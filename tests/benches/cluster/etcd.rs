@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_tests::bench::value;
-use cairn_tests::ports::{self, PEERS_ABOVE};
+use cairn_tests::ports::{self, PEER_PORT_OFFSET};
 use cairn_tests::process;
 use cairn_tests::rng::Rng;
 use h2::client::SendRequest;
@@ -43,8 +43,9 @@ impl Etcd {
     /// If they fail to start.
     pub fn start(program: &Path, dir: &Path) -> Etcd {
         let first = ports::claim(3);
-        let addresses =
-            |port| [0, PEERS_ABOVE].map(|above| SocketAddr::from(([127, 0, 0, 1], port + above)));
+        let addresses = |port| {
+            [0, PEER_PORT_OFFSET].map(|above| SocketAddr::from(([127, 0, 0, 1], port + above)))
+        };
         let ports: Vec<[SocketAddr; 2]> = (first..first + 3).map(addresses).collect();
         let peers = ports.iter().zip(0..).map(|([_, peer], at)| format!("n{at}=http://{peer}"));
         let peers = peers.collect::<Vec<_>>().join(",");
@@ -106,7 +107,7 @@ fn post(address: SocketAddr, path: &str) -> io::Result<Value> {
 }
 
 /// Maximum retries of a failed call.
-const TRIES: u32 = 5;
+const RETRIES: u32 = 5;
 
 /// A connection that runs a batch's calls concurrently.
 struct Grpc {
@@ -140,7 +141,7 @@ impl Client for Grpc {
             for (answer, (method, body)) in sent.into_iter().zip(&calls) {
                 let mut len = answer.await;
                 // etcd times requests out under load. A retried request counts once.
-                for _ in 0..TRIES {
+                for _ in 0..RETRIES {
                     if len.is_ok() {
                         break;
                     }

@@ -50,14 +50,14 @@ fn main() {
     for (name, medium) in [("three-memory", Medium::Memory), ("three-file", Medium::File)] {
         if is_wanted(name) {
             println!("\n{name}: three nodes. {}\n", conditions(medium));
-            three(medium, seed);
+            three_nodes(medium, seed);
         }
     }
     let old = std::env::var_os("CAIRN_OLD").map(PathBuf::from);
     for (name, medium) in [("lone-memory", Medium::Memory), ("lone-file", Medium::File)] {
         let Some(old) = old.as_deref().filter(|_| is_wanted(name)) else { continue };
         println!("\n{name}: a node by itself. {}\n", conditions(medium));
-        lone(medium, old, seed);
+        standalone(medium, old, seed);
     }
     if old.is_none() && is_wanted("lone") {
         println!("\nlone: skipped, for CAIRN_OLD names no binary to compare with");
@@ -148,7 +148,7 @@ fn table(beside: &[&str]) -> Table {
     Table::new(&heading)
 }
 
-fn three(medium: Medium, seed: u64) {
+fn three_nodes(medium: Medium, seed: u64) {
     let Some(redis) = tools::find("redis-server", REDIS_REMEDY) else { return };
     let Some(etcd) = tools::find("etcd", ETCD_REMEDY) else { return };
     let dirs = [Scratch::new(medium), Scratch::new(medium), Scratch::new(medium)];
@@ -201,7 +201,7 @@ fn three(medium: Medium, seed: u64) {
     get.print();
 }
 
-fn lone(medium: Medium, old: &Path, seed: u64) {
+fn standalone(medium: Medium, old: &Path, seed: u64) {
     let dirs = [Scratch::new(medium), Scratch::new(medium)];
     let options = |dir: &Scratch| {
         NodeOptions::new(dir.path()).set("durability", "always").set("memory", "1gb")

@@ -3,7 +3,7 @@
 //!
 //! - each row of `rows.rs`, with 50 clients and pipelines of 1 and 16;
 //! - `hand-over`: delivery of pushed elements to clients blocked in BRPOP;
-//! - `long`: SET and GET of 1 and 4 MiB by four clients, and a fifth client's latency for small
+//! - `measure_large_values`: SET and GET of 1 and 4 MiB by four clients, and a fifth client's latency for small
 //!   GETs.
 //!
 //! `cargo bench -p cairn-tests --bench coordination`; `CAIRN_BENCH_ROUNDS` (3), `CAIRN_BENCH_ONLY`
@@ -36,8 +36,8 @@ const PIPELINES: [(u64, u64); 2] = [(1, 40_000), (16, 400_000)];
 /// Elements delivered per measurement.
 const ELEMENTS: usize = 5_000;
 /// Clients with large values, and the MiB that each transfers per measurement.
-const LONG_CLIENTS: u64 = 4;
-const LONG_MIB: usize = 96;
+const LARGE_CLIENTS: u64 = 4;
+const LARGE_MIB: usize = 96;
 /// Time for a server to block the clients that sent BRPOP.
 const SETTLE: Duration = Duration::from_micros(300);
 
@@ -52,19 +52,21 @@ fn main() {
             let turns = sets / weight / (CLIENTS * pipeline);
             let name = format!("{} P{pipeline}", row.name);
             if is_wanted(&name) {
-                table.add(&name, &servers, |server| ask(server, row, pipeline, turns));
+                table.add(&name, &servers, |server| measure_row(server, row, pipeline, turns));
             }
         }
     }
     for clients in [1, 50].into_iter().filter(|_| is_wanted("hand-over")) {
-        table.add(&format!("hand-over, {clients}"), &servers, |server| hand_over(server, clients));
+        table.add(&format!("hand-over, {clients}"), &servers, |server| {
+            measure_delivery(server, clients)
+        });
     }
     let waits_ms = RefCell::new(BTreeMap::<_, Vec<f64>>::new());
     for (command, mib) in [("SET", 1), ("SET", 4), ("GET", 1), ("GET", 4)] {
         let name = format!("long {command}, {mib} MiB");
         if is_wanted(&name) {
             table.add(&name, &servers, |server| {
-                let (sample, p99_ms) = long(server, command, mib);
+                let (sample, p99_ms) = measure_large_values(server, command, mib);
                 waits_ms.borrow_mut().entry((name.clone(), server.name)).or_default().push(p99_ms);
                 sample
             });
@@ -78,14 +80,14 @@ fn main() {
 
 /// Commands that a client sends at once.
 #[derive(Default)]
-struct Turn {
+struct Pipeline {
     bytes: Vec<u8>,
     commands: usize,
 }
 
-impl Turn {
-    fn of(commands: impl Iterator<Item = Vec<Vec<u8>>>) -> Turn {
-        let mut turn = Turn::default();
+impl Pipeline {
+    fn of(commands: impl Iterator<Item = Vec<Vec<u8>>>) -> Pipeline {
+        let mut turn = Pipeline::default();
         for command in commands {
             push_request(&mut turn.bytes, &command);
             turn.commands += 1;
@@ -94,29 +96,31 @@ impl Turn {
     }
 }
 
-fn ask(server: &Server, row: &Row, pipeline: u64, turns: u64) -> Sample {
+fn measure_row(server: &Server, row: &Row, pipeline: u64, turns: u64) -> Sample {
     let requests = CLIENTS * turns * pipeline;
     let sha = row.prepare(server.address, requests);
     let turn = |turn: u64| {
-        Turn::of((turn * pipeline..(turn + 1) * pipeline).flat_map(|n| row.commands(n, &sha)))
+        Pipeline::of((turn * pipeline..(turn + 1) * pipeline).flat_map(|n| row.commands(n, &sha)))
     };
-    let all: Vec<Turn> = (0..CLIENTS * turns).map(turn).collect();
-    let clients = all.chunks(turns as usize).map(|turns| converse(server.address, turns.iter()));
+    let all: Vec<Pipeline> = (0..CLIENTS * turns).map(turn).collect();
+    let clients =
+        all.chunks(turns as usize).map(|turns| send_pipelines(server.address, turns.iter()));
     Sample::of(server, requests, || run_all(clients)).1
 }
 
 /// Measures large values. Also returns the p99 latency of concurrent small GETs, in ms.
-fn long(server: &Server, command: &str, mib: usize) -> (Sample, f64) {
+fn measure_large_values(server: &Server, command: &str, mib: usize) -> (Sample, f64) {
     let turn = |command: &str, client: u64| {
         let value = (command == "SET").then(|| vec![b'v'; mib << 20]);
         let words = [command.into(), format!("long:{client}").into()].into_iter().chain(value);
-        Turn::of([words.collect()].into_iter())
+        Pipeline::of([words.collect()].into_iter())
     };
-    let turns = |command| (0..LONG_CLIENTS).map(|client| turn(command, client)).collect::<Vec<_>>();
-    run_all([converse(server.address, turns("SET").iter())]);
-    let (turns, count, is_over) = (turns(command), LONG_MIB / mib, AtomicBool::new(false));
+    let turns =
+        |command| (0..LARGE_CLIENTS).map(|client| turn(command, client)).collect::<Vec<_>>();
+    run_all([send_pipelines(server.address, turns("SET").iter())]);
+    let (turns, count, is_over) = (turns(command), LARGE_MIB / mib, AtomicBool::new(false));
     let clients =
-        turns.iter().map(|turn| converse(server.address, std::iter::repeat_n(turn, count)));
+        turns.iter().map(|turn| send_pipelines(server.address, std::iter::repeat_n(turn, count)));
     let address = server.address;
     std::thread::scope(|scope| {
         let short = scope.spawn(|| {
@@ -130,7 +134,7 @@ fn long(server: &Server, command: &str, mib: usize) -> (Sample, f64) {
             took_ms.sort_by(f64::total_cmp);
             took_ms[took_ms.len() * 99 / 100]
         });
-        let ((), sample) = Sample::of(server, LONG_CLIENTS * count as u64, || run_all(clients));
+        let ((), sample) = Sample::of(server, LARGE_CLIENTS * count as u64, || run_all(clients));
         is_over.store(true, Ordering::Relaxed);
         (sample, short.join().expect("it ends"))
     })
@@ -144,7 +148,10 @@ fn run_all(clients: impl IntoIterator<Item = impl Future<Output = io::Result<()>
 }
 
 /// Sends each pipeline after the previous one is answered. No reply may be an error or null.
-async fn converse(address: SocketAddr, turns: impl Iterator<Item = &Turn>) -> io::Result<()> {
+async fn send_pipelines(
+    address: SocketAddr,
+    turns: impl Iterator<Item = &Pipeline>,
+) -> io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let mut replies = Vec::with_capacity(64 << 10);
@@ -169,7 +176,7 @@ async fn converse(address: SocketAddr, turns: impl Iterator<Item = &Turn>) -> io
 }
 
 /// Blocks clients on a list, then times pushing and delivering one element to each.
-fn hand_over(server: &Server, clients: usize) -> Sample {
+fn measure_delivery(server: &Server, clients: usize) -> Sample {
     let open = || Conn::open(server.address).expect("it listens");
     open().call(&["FLUSHALL"]).expect("answered");
     let (mut waiting, mut pusher): (Vec<Conn>, Conn) =

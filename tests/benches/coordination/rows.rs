@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use cairn_tests::bench::{Collection, VALUE_BYTES, pour};
+use cairn_tests::bench::{Collection, VALUE_BYTES, send_pipelined};
 use cairn_tests::resp::Conn;
 
 /// `redis.lock.Lock.LUA_RELEASE_SCRIPT` of redis-py.
@@ -126,7 +126,8 @@ impl Row {
         let mut conn = Conn::open(address).expect("it listens");
         let mut call = |words: &[&str]| conn.call(words).expect("answered").text();
         let fill = |pattern: &str, count| {
-            pour(address, (0..count).map(|number| words(pattern, number, ""))).expect("taken");
+            send_pipelined(address, (0..count).map(|number| words(pattern, number, "")))
+                .expect("taken");
         };
         assert_eq!(call(&["FLUSHALL"]), "OK");
         match self.data {
@@ -138,11 +139,12 @@ impl Row {
                 let degrees = |number: u64| (number % 100_000) as f64 / 10_000.0;
                 let place =
                     |n| format!("GEOADD places {} {} {n}", degrees(n * 7919), degrees(n * n));
-                pour(address, (0..PLACES).map(|n| words(&place(n), n, ""))).expect("taken");
+                send_pipelined(address, (0..PLACES).map(|n| words(&place(n), n, "")))
+                    .expect("taken");
             }
             Data::Unread => {
                 assert_eq!(call(&["XGROUP", "CREATE", "events", "all", "0", "MKSTREAM"]), "OK");
-                // These replies have two lines, which `pour` does not take.
+                // These replies have two lines, which `send_pipelined` does not take.
                 let add = "for n = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'field', n) end";
                 for _ in 0..requests.div_ceil(1000) {
                     call(&["EVAL", add, "1", "events", "1000"]);

@@ -5,23 +5,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairn_tests::bench::{key, pour, rounds, seconds, value};
+use cairn_tests::bench::{key, rounds, seconds, send_pipelined, value};
 use cairn_tests::node::Node;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 
-use crate::{Figures, spread, timed, words};
+use crate::{Figures, format_latencies, timed, words};
 
 const DB: u64 = 100;
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Sets the keys with these numbers.
 fn fill(node: &Node, db: u64, numbers: impl Iterator<Item = u64>, generation: u64) {
     let sets = numbers.map(|n| vec![b"SET".to_vec(), key(n), value(n, generation)]);
     let requests = std::iter::once(words(&format!("SELECT {db}"))).chain(sets);
-    pour(node.address(), requests).expect("the node takes the keys");
+    send_pipelined(node.address(), requests).expect("the node takes the keys");
 }
 
 fn selected(address: SocketAddr, db: u64) -> Conn {
@@ -65,7 +65,7 @@ fn under_load(node: &Node, count: u64, work: impl FnOnce()) -> Vec<f64> {
 /// The memory in use, once nothing is left to be freed.
 fn settled(node: &Node) -> u64 {
     let mut last = 0;
-    let rests = eventually(PATIENCE, || {
+    let rests = eventually(TIMEOUT, || {
         sleep(Duration::from_millis(500));
         let now = node.number("used_memory");
         node.number("lazyfree_pending_objects") == 0 && std::mem::replace(&mut last, now) == now
@@ -93,7 +93,7 @@ pub fn large(node: Node, count: u64, figures: &mut Figures) {
 
     let rounds = rounds(20) as u32;
     let alone = under_load(&node, count, || sleep(5 * rounds * PAUSE));
-    figures.add("another database's GET, beside writes", spread(alone));
+    figures.add("another database's GET, beside writes", format_latencies(alone));
     let mut times = [const { Vec::new() }; 5];
     let beside = under_load(&node, count, || {
         let mut step = |n: usize, line: &str| {
@@ -111,18 +111,21 @@ pub fn large(node: Node, count: u64, figures: &mut Figures) {
         }
     });
     let names = ["SNAPSHOT", "BRANCH", "ROLLBACK", "FORGET of a branch", "DROP"];
-    names.into_iter().zip(times).for_each(|(name, times)| figures.add(name, spread(times)));
-    figures.add("the GET meanwhile", spread(beside));
+    names
+        .into_iter()
+        .zip(times)
+        .for_each(|(name, times)| figures.add(name, format_latencies(times)));
+    figures.add("the GET meanwhile", format_latencies(beside));
     let beside = under_load(&node, 1000, || {
         let (took, start) = (timed(&mut conn, "CAIRN.DB FORGET").1, Instant::now());
         figures.add("FORGET of the database", format!("{took:.0} us"));
-        assert!(eventually(PATIENCE, || {
+        assert!(eventually(TIMEOUT, || {
             sleep(PAUSE);
             node.number("used_memory") < whole / 20
         }));
         figures.add("its memory is free after, s", format!("{:.1}", start.elapsed().as_secs_f64()));
     });
-    figures.add("the GET meanwhile", spread(beside));
+    figures.add("the GET meanwhile", format_latencies(beside));
 }
 
 /// Merges of a branch's changes into an origin that has changed a thousand other keys.
@@ -144,7 +147,7 @@ pub fn merge(node: Node, count: u64, figures: &mut Figures) {
             timed(&mut conn, &format!("CAIRN.IN {branch} CAIRN.DB FORGET"));
             took
         });
-        figures.add(&format!("MERGE of {changed} changed keys"), spread(times.collect()));
+        figures.add(&format!("MERGE of {changed} changed keys"), format_latencies(times.collect()));
     }
 }
 
@@ -165,11 +168,11 @@ pub fn churn(node: Node, count: u64, figures: &mut Figures) {
         }
     });
     figures.add(&format!("snapshots in {length:?}, ten kept"), times.len().to_string());
-    figures.add("each", spread(times));
-    figures.add("another database's GET", spread(beside));
+    figures.add("each", format_latencies(times));
+    figures.add("another database's GET", format_latencies(beside));
     figures.add("MiB of the pool + of the process, by sixths", used.join(", "));
     let (used, taken) = (settled(&node) >> 20, node.number("pool_used_bytes") >> 20);
     figures.add("MiB at rest", format!("{used} in slabs of {taken}"));
-    assert!(eventually(PATIENCE, || node.number("evacuation_running") == 0));
+    assert!(eventually(TIMEOUT, || node.number("evacuation_running") == 0));
     figures.add("passes of evacuation that ended", node.info("evacuation_passes"));
 }

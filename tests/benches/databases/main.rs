@@ -60,7 +60,7 @@ fn timed(conn: &mut Conn, line: &str) -> (Reply, f64) {
 }
 
 /// Formats the median, p99 and maximum of latencies in microseconds.
-fn spread(mut times: Vec<f64>) -> String {
+fn format_latencies(mut times: Vec<f64>) -> String {
     times.sort_by(f64::total_cmp);
     let at = |percent: usize| times[(times.len() - 1) * percent / 100];
     format!("{:.0} us, p99 {:.0}, longest {:.0}", at(50), at(99), at(100))

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use cairn_tests::bench::{key_counts, load, median, pour};
+use cairn_tests::bench::{key_counts, load, median, send_pipelined};
 use cairn_tests::node::Node;
 use cairn_tests::process::cpu_seconds;
 use cairn_tests::rng::Rng;
 use cairn_tests::{bench, http};
 
-use crate::{Figures, spread, timed, words};
+use crate::{Figures, format_latencies, timed, words};
 
 const FIRST: u64 = 16;
 const KEYS: u64 = 10;
@@ -21,7 +21,7 @@ pub fn databases(node: Node, count: u64, figures: &mut Figures) {
     let pairs: String = (0..KEYS).map(|n| format!(" state:{n} 0123456789abcdef")).collect();
     let requests = (FIRST..FIRST + count).map(|db| words(&format!("CAIRN.IN {db} MSET{pairs}")));
     let start = Instant::now();
-    pour(node.address(), requests).expect("the node takes the keys");
+    send_pipelined(node.address(), requests).expect("the node takes the keys");
     figures.add("made a second", format!("{:.0}", count as f64 / start.elapsed().as_secs_f64()));
     assert_eq!(node.number("databases"), count);
     let bytes = (node.number("used_memory") - before[0]) / count;
@@ -52,15 +52,15 @@ pub fn databases(node: Node, count: u64, figures: &mut Figures) {
     }
 
     let mut conn = node.connect();
-    figures.add("INFO", spread((0..100).map(|_| timed(&mut conn, "INFO").1).collect()));
+    figures.add("INFO", format_latencies((0..100).map(|_| timed(&mut conn, "INFO").1).collect()));
     let listed = (0..100).map(|_| timed(&mut conn, "CAIRN.DB LIST 0").1);
-    figures.add("a page of the list", spread(listed.collect()));
+    figures.add("a page of the list", format_latencies(listed.collect()));
     let status = (0..20).map(|_| {
         let start = Instant::now();
         assert_eq!(http::get(node.console(), "/api/status", &[]).expect("answered").status, 200);
         start.elapsed().as_secs_f64() * 1e6
     });
-    figures.add("the console's status", spread(status.collect()));
+    figures.add("the console's status", format_latencies(status.collect()));
     restart(node, &format!("CAIRN.IN {} GET state:0", FIRST + count - 1), figures);
 }
 
@@ -68,13 +68,16 @@ pub fn names(node: Node, count: u64, figures: &mut Figures) {
     let name = |n: u64| format!("user:{n:07}");
     let (before, start) = (node.number("used_memory"), Instant::now());
     // This write gives the name its number, and leaves no database.
-    pour(node.address(), (0..count).map(|n| words(&format!("CAIRN.IN {} DEL k", name(n)))))
-        .expect("the node takes the names");
+    send_pipelined(
+        node.address(),
+        (0..count).map(|n| words(&format!("CAIRN.IN {} DEL k", name(n)))),
+    )
+    .expect("the node takes the names");
     figures.add("made a second", format!("{:.0}", count as f64 / start.elapsed().as_secs_f64()));
     let bytes = (node.number("used_memory") - before) as f64 / count as f64;
     figures.add("bytes a name of 12 bytes", format!("{bytes:.1}"));
     let both = (0..count).flat_map(|n| [name(n), (FIRST + n).to_string()]);
-    pour(node.address(), both.map(|db| words(&format!("CAIRN.IN {db} SET k v"))))
+    send_pipelined(node.address(), both.map(|db| words(&format!("CAIRN.IN {db} SET k v"))))
         .expect("the node takes the keys");
     assert_eq!(node.number("databases"), 2 * count);
     let mut conn = node.connect();
@@ -139,7 +142,9 @@ pub fn users(node: Node, count: u64, figures: &mut Figures) {
         for first in 0..ADMINS {
             let (address, own) = (node.address(), (first..count).step_by(ADMINS as usize));
             let requests = own.map(move |n| words(&rules(n)));
-            scope.spawn(move || pour(address, requests).expect("the node takes the users"));
+            scope.spawn(move || {
+                send_pipelined(address, requests).expect("the node takes the users")
+            });
         }
     });
     figures.add("made a second", format!("{:.0}", count as f64 / start.elapsed().as_secs_f64()));
@@ -153,8 +158,8 @@ pub fn users(node: Node, count: u64, figures: &mut Figures) {
         let n = rng.below(count);
         logins.push(timed(&mut agent, &format!("AUTH agent{n} token{n}")).1);
     }
-    figures.add("ACL SETUSER", spread(changes));
-    figures.add("a first AUTH, after a change of users", spread(logins));
+    figures.add("ACL SETUSER", format_latencies(changes));
+    figures.add("a first AUTH, after a change of users", format_latencies(logins));
     let node = restart(node, "AUTH agent0 token0", figures);
     figures.add("the process's own memory then, MiB", (node.anonymous_bytes() >> 20).to_string());
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use cairn_protocol::slot::slot_of;
 use cairn_tests::bench::{self, Table, median};
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout};
 use cairn_tests::load::{self, Command, Sample, Shape};
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::peer::Peer;
@@ -24,7 +24,7 @@ use cairn_tests::{ports, tools};
 
 const KEYS: u64 = 100_000;
 const CONNECTIONS: u64 = 50;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const REDIS_SHARDS: usize = 6;
 const SLOTS: usize = 16384;
 
@@ -97,7 +97,7 @@ impl Row {
         for (address, keys) in self.clients.targets() {
             let set =
                 |number: &u64| vec![b"SET".to_vec(), load::key(*number), bench::value(*number, 0)];
-            bench::pour(address, keys.iter().map(set)).expect("all keys are taken");
+            bench::send_pipelined(address, keys.iter().map(set)).expect("all keys are taken");
         }
     }
 
@@ -117,13 +117,13 @@ impl Row {
 }
 
 #[derive(Default)]
-struct Field {
+struct Contestants {
     rows: Vec<Row>,
     /// Processes, each with its directory.
     running: Vec<(Box<dyn Any>, Scratch)>,
 }
 
-impl Field {
+impl Contestants {
     fn add(&mut self, name: &str, is_old: bool, clients: Clients, pids: &[u32]) {
         let (name, pids, samples) = (name.to_owned(), pids.to_vec(), Default::default());
         let row = Row { name, is_old, clients, pids, samples };
@@ -156,8 +156,8 @@ impl Field {
                 self.add(LEADER, is_old, Clients::ByRole(all, "master"), &pids);
                 self.add(FOLLOWER, is_old, Clients::ByRole(all, "slave"), &pids);
             } else {
-                await_spread(all[0], shards, PATIENCE);
-                assert!(eventually(PATIENCE, || is_even(all[0])), "{:#}", layout(all[0]));
+                await_sharded(all[0], shards, TIMEOUT);
+                assert!(eventually(TIMEOUT, || is_balanced(all[0])), "{:#}", layout(all[0]));
                 let direct = Clients::OfCluster(SocketAddr::new(all[0].ip(), direct));
                 self.add(&any_client(shards), is_old, Clients::At(all[0]), &pids);
                 self.add(&cluster_client(shards), is_old, direct, &pids);
@@ -204,7 +204,7 @@ impl Field {
             call_ok(*address, &["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
                 && !call_ok(*address, &["INFO", "replication"]).text().contains("status:down")
         };
-        assert!(eventually(PATIENCE, || peers.iter().all(is_ready)), "Redis Cluster does not form");
+        assert!(eventually(TIMEOUT, || peers.iter().all(is_ready)), "Redis Cluster does not form");
         let pids: Vec<u32> = peers.iter().map(|(_, pid)| *pid).collect();
         self.add(REDIS, false, Clients::OfCluster(peers[0].0), &pids);
     }
@@ -248,7 +248,7 @@ fn cluster_client(shards: usize) -> String {
 }
 
 /// Whether each shard has three voters, and no leader has a reason to move.
-fn is_even(address: SocketAddr) -> bool {
+fn is_balanced(address: SocketAddr) -> bool {
     let (layout, mut led) = (layout(address), BTreeMap::<String, usize>::new());
     let shards = &layout["shards"].as_array().expect("shards")[1..];
     shards.iter().for_each(|shard| *led.entry(shard["leader"].to_string()).or_default() += 1);
@@ -272,7 +272,7 @@ fn print_table(title: &str, rows: impl Iterator<Item = (String, [String; LOADS.l
 }
 
 pub fn run() {
-    let (mut field, rounds) = (Field::default(), bench::rounds(5).max(1));
+    let (mut field, rounds) = (Contestants::default(), bench::rounds(5).max(1));
     field.start_cairn(binary(), false);
     if let Some(old) = std::env::var_os("CAIRN_OLD") {
         field.start_cairn(Path::new(&old), true);

@@ -1,7 +1,7 @@
 //! The cost of sharding, and the effect of adding a node.
 //!
 //! `cargo bench -p cairn-tests --bench shards`; `CAIRN_BENCH_KEYS` (1,000,000), `CAIRN_BENCH_ONLY`
-//! (`spread`, `restart`, `ports`, `grow` or [`cost`]).
+//! (`reshard`, `restart`, `ports`, `grow` or [`cost`]).
 
 mod cost;
 
@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cairn_tests::bench::{Table, conditions, is_wanted};
-use cairn_tests::cluster::{Cluster, SECRET, await_spread, call_ok, layout};
+use cairn_tests::cluster::{Cluster, SECRET, await_sharded, call_ok, layout};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{cpu_seconds, eventually};
 use cairn_tests::resp::Conn;
@@ -20,17 +20,17 @@ use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::{ports, tools};
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const CLIENTS: u64 = 4;
 /// Duration of the baseline measurement.
-const AT_REST: Duration = Duration::from_secs(5);
+const BASELINE: Duration = Duration::from_secs(5);
 
 fn main() {
     println!("{}\n", conditions(Medium::Memory));
     let keys = std::env::var("CAIRN_BENCH_KEYS").unwrap_or_else(|_| "1000000".into());
     let keys: u64 = keys.parse().expect("CAIRN_BENCH_KEYS is a number");
     if is_wanted("spread") {
-        spread(keys);
+        reshard(keys);
     }
     if is_wanted("restart") {
         restart(keys);
@@ -47,7 +47,7 @@ fn main() {
 }
 
 /// Clients that overwrite keys, one command at a time.
-struct Writing {
+struct Writers {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
     longest_us: Arc<AtomicU64>,
@@ -55,8 +55,8 @@ struct Writing {
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Writing {
-    fn begin(addresses: &[SocketAddr], keys: u64) -> Writing {
+impl Writers {
+    fn begin(addresses: &[SocketAddr], keys: u64) -> Writers {
         let (stop, count, longest_us): (Arc<AtomicBool>, Arc<AtomicU64>, Arc<AtomicU64>) =
             Default::default();
         let write = |number: u64| {
@@ -77,7 +77,7 @@ impl Writing {
             })
         };
         let threads = (0..CLIENTS).map(write).collect();
-        Writing { stop, count, longest_us, since: Instant::now(), threads }
+        Writers { stop, count, longest_us, since: Instant::now(), threads }
     }
 
     /// Returns writes per second and the maximum latency in ms since the last call.
@@ -100,18 +100,18 @@ fn with_keys(scratch: &Scratch, keys: u64, shards: &str) -> Node {
 }
 
 /// Reshards from 1 to 16 shards under write load.
-fn spread(keys: u64) {
+fn reshard(keys: u64) {
     let scratch = Scratch::new(Medium::Memory);
     let node = with_keys(&scratch, keys, "1");
     call_ok(node.address(), &["DEBUG", "POPULATE", &keys.to_string(), "key", "100"]);
-    let mut writing = Writing::begin(&[node.address()], keys);
+    let mut writing = Writers::begin(&[node.address()], keys);
     std::thread::sleep(Duration::from_secs(1));
     writing.lap();
-    std::thread::sleep(AT_REST);
+    std::thread::sleep(BASELINE);
     let (before, _) = writing.lap();
     let start = Instant::now();
     call_ok(node.address(), &["CAIRN.CLUSTER", "SHARDS", "16"]);
-    await_spread(node.address(), 16, PATIENCE);
+    await_sharded(node.address(), 16, TIMEOUT);
     let (took, (during, longest_ms)) = (start.elapsed(), writing.lap());
     writing.end();
     println!(
@@ -126,7 +126,7 @@ fn spread(keys: u64) {
 fn restart(keys: u64) {
     let scratch = Scratch::new(Medium::Memory);
     let node = with_keys(&scratch, 16 * keys, "16");
-    await_spread(node.address(), 16, PATIENCE);
+    await_sharded(node.address(), 16, TIMEOUT);
     let (address, mut done) = (node.address(), 0);
     while done < 16 * keys {
         let upto = (done + 1000).min(16 * keys);
@@ -166,8 +166,8 @@ fn ports() {
     let direct = ports::claim(3);
     (0..3).for_each(|at| cluster.set_for(at, "direct-port", &(direct + at as u16).to_string()));
     let cluster = cluster.started();
-    await_spread(many.address(), 16, PATIENCE);
-    await_spread(cluster.node(0).address(), 6, PATIENCE);
+    await_sharded(many.address(), 16, TIMEOUT);
+    await_sharded(cluster.node(0).address(), 6, TIMEOUT);
     let nodes: Vec<u32> = (0..3).map(|at| cluster.node(at).pid()).collect();
     let cases = [
         ("a lone node, 1 shard", one.address().port(), vec![one.pid()], false),
@@ -208,7 +208,7 @@ fn grow() {
     }
     let mut cluster = cluster.started();
     let address = cluster.node(0).address();
-    await_spread(address, 12, PATIENCE);
+    await_sharded(address, 12, TIMEOUT);
     let fill = |keys: std::ops::Range<usize>| {
         let mut conn = Conn::open(address).expect("it listens");
         let value = "v".repeat(VALUE_BYTES);
@@ -221,16 +221,16 @@ fn grow() {
         }
     };
     fill(0..500_000);
-    let mut writing = Writing::begin(&cluster.addresses(), 20_000);
+    let mut writing = Writers::begin(&cluster.addresses(), 20_000);
     std::thread::sleep(Duration::from_secs(1));
     writing.lap();
-    std::thread::sleep(AT_REST);
+    std::thread::sleep(BASELINE);
     let (before, _) = writing.lap();
     let port = ports::claim(1);
     let fourth = cluster.options(0).in_dir(&scratch.path().join("node-3"));
     let fourth =
         fourth.set("port", &port.to_string()).set("expect", "0").set("cluster-secret", SECRET);
-    cluster.add(fourth.set("peer-port", &(port + ports::PEERS_ABOVE).to_string()));
+    cluster.add(fourth.set("peer-port", &(port + ports::PEER_PORT_OFFSET).to_string()));
     let start = Instant::now();
     cluster.up(3);
     let has_its_share = || {
@@ -243,7 +243,7 @@ fn grow() {
         }
         on.len() == 4 && on.values().all(|count| *count == 3)
     };
-    assert!(eventually(PATIENCE, has_its_share), "{:#}", layout(address));
+    assert!(eventually(TIMEOUT, has_its_share), "{:#}", layout(address));
     let (took, (during, longest_ms)) = (start.elapsed(), writing.lap());
     writing.end();
     fill(500_000..650_000);

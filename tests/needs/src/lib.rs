@@ -43,25 +43,28 @@ fn probe(name: &str) -> (bool, &'static str) {
     match name {
         "chromium" => (has("chromium"), "chromium"),
         "direct_io" => (
-            holds(r#"stat -f -c %T "${TMPDIR:-/tmp}" | grep -E 'ext|xfs'"#),
+            shell_succeeds(r#"stat -f -c %T "${TMPDIR:-/tmp}" | grep -E 'ext|xfs'"#),
             "TMPDIR on ext4 or xfs",
         ),
         "disk" => (
-            holds(r#"stat -f -c %T "${TMPDIR:-/tmp}" | grep -vE 'tmpfs|ramfs'"#),
+            shell_succeeds(r#"stat -f -c %T "${TMPDIR:-/tmp}" | grep -vE 'tmpfs|ramfs'"#),
             "TMPDIR on a disk",
         ),
         "ext4" => (false, "loop devices, mkfs.ext4 and fsfreeze"),
-        "faketime" => {
-            (holds("test -f /usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1"), "faketime")
-        }
-        "ipv6" => (holds("grep -E '^0{31}1 ' /proc/net/if_inet6"), "the address ::1"),
+        "faketime" => (
+            shell_succeeds("test -f /usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1"),
+            "faketime",
+        ),
+        "ipv6" => (shell_succeeds("grep -E '^0{31}1 ' /proc/net/if_inet6"), "the address ::1"),
         "mount" => (false, "the right to mount"),
         "namespaces" => (false, "ip, and the right to make network namespaces"),
         "overlayfs" => (false, "overlayfs"),
         "promtool" => (has("promtool"), "promtool"),
         "python" => (false, "packages from pip"),
         "recordings" => (
-            holds("cd -P ../../../shared && ls json/replies.jsonl.gz search/replies.jsonl.gz"),
+            shell_succeeds(
+                "cd -P ../../../shared && ls json/replies.jsonl.gz search/replies.jsonl.gz",
+            ),
             "the recordings in ../shared",
         ),
         "redis" => (has("redis-server"), "redis-server"),
@@ -77,10 +80,10 @@ fn probe(name: &str) -> (bool, &'static str) {
 }
 
 fn has(program: &str) -> bool {
-    holds(&format!("command -v {program}"))
+    shell_succeeds(&format!("command -v {program}"))
 }
 
-fn holds(condition: &str) -> bool {
+fn shell_succeeds(condition: &str) -> bool {
     let mut shell = Command::new("sh");
     shell.args(["-c", condition]).current_dir(env!("CARGO_MANIFEST_DIR"));
     shell.output().expect("a shell").status.success()

@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const CHUNKS: usize = 4;
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The interval between heartbeats.
-const BEAT: Duration = Duration::from_millis(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 
 fn main() {
     let mut calls =
@@ -135,7 +135,7 @@ fn heartbeats(from: &SharedTransport) -> Vec<Duration> {
         let outcome = runtime.block_on(from.call(call(Class::Heartbeat, Request::Heartbeat(beat))));
         outcome.expect("an answer");
         times.push(start.elapsed());
-        std::thread::sleep(BEAT);
+        std::thread::sleep(HEARTBEAT_INTERVAL);
     }
     times
 }

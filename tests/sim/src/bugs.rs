@@ -5,16 +5,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_node::shard::replica::Replica;
-use cairn_protocol::cluster::forward::Commands;
+use cairn_protocol::cluster::forward::ForwardedCommands;
 use cairn_protocol::cluster::message::{Forwarded, LogId};
 use cairn_protocol::cluster::read_index::{ReadIndex, decode_answers, encode_answers};
 use cairn_protocol::fence::Fence;
-use cairn_protocol::once::ONCE_BYTES;
-use cairn_protocol::op::{OpRef, set_once};
+use cairn_protocol::once::DEDUP_ID_BYTES;
+use cairn_protocol::op::{OpRef, set_dedup_id};
 use cairn_store::layout::log::{kind, record};
 use cairn_store::layout::pool::{SUPERBLOCK, SUPERBLOCK_AT};
 use cairn_store::log::medium::{LogFile, LogMedium};
-use cairn_store::pool::{Copy, Superblock};
+use cairn_store::pool::{Superblock, SuperblockCopy};
 
 /// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub fn forget_epochs(pool: &mut [u8]) {
     for at in SUPERBLOCK_AT {
         let Some(bytes) = pool.get_mut(at as usize..at as usize + SUPERBLOCK) else { continue };
         // Leave a torn copy unchanged.
-        if let Ok(Copy::Good(says)) = Superblock::decode(bytes, Path::new("simulated")) {
+        if let Ok(SuperblockCopy::Good(says)) = Superblock::decode(bytes, Path::new("simulated")) {
             let epoch = says.epoch;
             bytes.copy_from_slice(&Superblock { ceiling: epoch, ..*says }.encode());
         }
@@ -74,21 +74,21 @@ pub fn forget_epochs(pool: &mut [u8]) {
 }
 
 /// Strips the dedup ids from a forwarded batch.
-pub fn without_names(commands: Commands) -> Commands {
-    change_each(commands, |op| set_once(op, 0, None))
+pub fn without_dedup_ids(commands: ForwardedCommands) -> ForwardedCommands {
+    change_each(commands, |op| set_dedup_id(op, 0, None))
 }
 
 /// Gives the fenced operations of a forwarded batch the token that every shard accepts.
-pub fn without_fences(commands: Commands) -> Commands {
+pub fn without_fences(commands: ForwardedCommands) -> ForwardedCommands {
     change_each(commands, |op| {
         if let Some(read) = OpRef::decode(op).ok().filter(|read| read.fence().is_some()) {
-            let end = op.len() - read.once().map_or(0, |_| ONCE_BYTES);
+            let end = op.len() - read.dedup_id().map_or(0, |_| DEDUP_ID_BYTES);
             op[end - 8..end].copy_from_slice(&Fence::RESET.to_bytes());
         }
     })
 }
 
-fn change_each(commands: Commands, change: impl Fn(&mut Vec<u8>)) -> Commands {
+fn change_each(commands: ForwardedCommands, change: impl Fn(&mut Vec<u8>)) -> ForwardedCommands {
     let (mut steps, mut rest) = (Vec::new(), &commands.steps[..]);
     while let Some((&[source, len @ ..], tail)) = rest.split_first_chunk::<5>() {
         let mut op = tail[..u32::from_le_bytes(len) as usize].to_vec();
@@ -96,11 +96,11 @@ fn change_each(commands: Commands, change: impl Fn(&mut Vec<u8>)) -> Commands {
         change(&mut op);
         steps.extend([&[source][..], &(op.len() as u32).to_le_bytes(), &op].concat());
     }
-    Commands { steps: steps.into(), ..commands }
+    ForwardedCommands { steps: steps.into(), ..commands }
 }
 
 /// Replaces a read index with the follower's own applied index, if `bug` calls for it.
-pub fn misled(told: Forwarded, bug: Bug, follower: &Replica) -> Forwarded {
+pub fn falsify_read_index(told: Forwarded, bug: Bug, follower: &Replica) -> Forwarded {
     let Forwarded::Done { count, flags, payload } = told else { return told };
     let own = LogId { term: follower.term(), index: follower.applied() };
     let mislead = |answer: ReadIndex| match (bug, own.index < answer.applied.index) {
@@ -128,8 +128,8 @@ impl VoteLoser {
 }
 
 impl LogMedium for VoteLoser {
-    fn place(&self) -> String {
-        self.0.place()
+    fn location(&self) -> String {
+        self.0.location()
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

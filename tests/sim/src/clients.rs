@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::Touch;
-use cairn_node::routing::Way;
+use cairn_node::routing::ShardRoute;
 use cairn_node::routing::client::ShardClient;
-use cairn_node::routing::several::Asker;
+use cairn_node::routing::multi_shard::Fanout;
 use cairn_node::routing::staging::run_staged;
 use cairn_node::routing::target::{self, Target};
 use cairn_node::shard::batch::{Batch, Submission};
@@ -23,9 +23,9 @@ use super::invariants::Violation;
 use super::member::Member;
 use super::trace::Event;
 use super::workloads::Workload;
-use super::world::{World, mortal, on_behalf_of};
+use super::world::{World, on_behalf_of, run_on_member};
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The read happens in a dry run, and only the write is logged. No other write may come between
 /// them.
@@ -63,7 +63,7 @@ impl History {
     }
 
     /// Discards a write that was not executed.
-    fn take_back(&self, value: Value) {
+    fn discard(&self, value: Value) {
         self.0.lock().open.remove(&value);
     }
 
@@ -77,7 +77,7 @@ impl History {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Does {
+enum OperationKind {
     Read,
     Write,
     /// Writes and returns the old value.
@@ -119,9 +119,15 @@ pub async fn run(world: Arc<World>, history: History, client: u64, until: u64) {
         let member = member.unwrap_or(&members[at]).clone();
         node = Some(member.machine.id);
         let key = world.draw(world.plan().keys);
-        let does =
-            world.draw_with(|rng| *rng.pick(&[Does::Read, Does::Read, Does::Write, Does::Swap]));
-        let does = if world.is_quiet() { Does::Read } else { does };
+        let does = world.draw_with(|rng| {
+            *rng.pick(&[
+                OperationKind::Read,
+                OperationKind::Read,
+                OperationKind::Write,
+                OperationKind::Swap,
+            ])
+        });
+        let does = if world.is_quiet() { OperationKind::Read } else { does };
         operate(&world, &history, &member, client, key, does).await;
     }
 }
@@ -130,7 +136,7 @@ pub async fn run(world: Arc<World>, history: History, client: u64, until: u64) {
 pub async fn settle(world: Arc<World>, history: History, client: u64) -> bool {
     let Some(leader) = world.leader() else { return false };
     for key in 0..world.plan().keys {
-        for does in [Does::Swap, Does::Read] {
+        for does in [OperationKind::Swap, OperationKind::Read] {
             if !operate(&world, &history, &leader, client, key, does).await {
                 return false;
             }
@@ -146,20 +152,20 @@ async fn operate(
     member: &Arc<Member>,
     client: u64,
     key: u64,
-    does: Does,
+    does: OperationKind,
 ) -> bool {
     let value = history.next_value();
     let command = match does {
-        Does::Read => format!("GET k{key}"),
-        Does::Write => format!("SET k{key} {}{}", text(value), tail(world)),
-        Does::Swap if world.plan().workload == Some(Workload::Scripts) => {
+        OperationKind::Read => format!("GET k{key}"),
+        OperationKind::Write => format!("SET k{key} {}{}", text(value), tail(world)),
+        OperationKind::Swap if world.plan().workload == Some(Workload::Scripts) => {
             format!("EVAL {SWAP} 1 k{key} {}{}", text(value), tail(world))
         }
-        Does::Swap => format!("SET k{key} {}{} GET", text(value), tail(world)),
+        OperationKind::Swap => format!("SET k{key} {}{} GET", text(value), tail(world)),
     };
-    world.note(Event::Asked(client, format!("{command} of {}", member.machine.id)));
+    world.record(Event::Asked(client, format!("{command} of {}", member.machine.id)));
     let invoked = world.now();
-    if does != Does::Read {
+    if does != OperationKind::Read {
         history.begin(Operation::write(client, key, value, invoked, 0));
     }
     let answer = call(world, member, value, &command).await;
@@ -168,7 +174,7 @@ async fn operate(
         Answer::Reply(reply, _) => reply.trim_end().replace("\r\n", " "),
         Answer::Unknown => "nothing".to_owned(),
     };
-    world.note(Event::Answered(client, told));
+    world.record(Event::Answered(client, told));
     world.count("operations");
     let (reply, shard) = match answer {
         Answer::Unknown => {
@@ -182,23 +188,25 @@ async fn operate(
                 || reply.starts_with("-TRYAGAIN")
                     && world.plan().workload == Some(Workload::Staged) =>
         {
-            history.take_back(value);
+            history.discard(value);
             world.count("operations refused");
             return false;
         }
         Answer::Reply(reply, shard) => (reply, shard),
     };
     let operation = match (does, reply.as_str()) {
-        (Does::Write, "+OK\r\n") => Operation::write(client, key, value, invoked, returned),
-        (Does::Read, reply) if state(reply).is_some() => {
+        (OperationKind::Write, "+OK\r\n") => {
+            Operation::write(client, key, value, invoked, returned)
+        }
+        (OperationKind::Read, reply) if state(reply).is_some() => {
             Operation::read(client, key, state(reply).flatten(), invoked, returned)
         }
-        (Does::Swap, reply) if state(reply).is_some() => {
+        (OperationKind::Swap, reply) if state(reply).is_some() => {
             let saw = state(reply).flatten();
             Operation::swap(client, key, (saw, value), invoked, returned)
         }
         _ => {
-            world.violated(Violation {
+            world.report_violation(Violation {
                 invariant: "every answer is one of Redis's",
                 what: format!("{command} was answered {reply:?}"),
             });
@@ -207,9 +215,9 @@ async fn operate(
     };
     world.invariants(shard, |all| match does {
         // A standalone node has no lease to check. The linearizability check covers its reads.
-        Does::Read if world.plan().is_lone() => {}
-        Does::Read => all.fresh_reads.answer(value),
-        _ => all.acknowledged.note(text(value)),
+        OperationKind::Read if world.plan().is_standalone() => {}
+        OperationKind::Read => all.fresh_reads.record_reply(value),
+        _ => all.acknowledged.record(text(value)),
     });
     history.answered(operation);
     true
@@ -251,7 +259,7 @@ pub(crate) async fn call(
     };
     let is_staged = spec.is_write() && world.plan().workload == Some(Workload::Staged);
     // A new cluster refuses staging until it knows every member's version.
-    if is_staged && member.group.read().store().has_fourth_engine() {
+    if is_staged && member.group.read().store().has_engine_v4() {
         world.count("writes staged");
         return stage(world, member, session, fill).await;
     }
@@ -268,7 +276,10 @@ async fn stage(world: &World, member: &Member, session: u64, fill: impl Fn(&mut 
     let (mut submission, mut reply) = (Submission::new(), Vec::new());
     let mut way = ShardClient::new(member.shards.first(), session, &member.stats, &mut submission);
     fill(&mut way.batch());
-    match mortal(world, member, PATIENCE, run_staged(&mut way)).await.filter(|_| !way.is_lost()) {
+    match run_on_member(world, member, REPLY_TIMEOUT, run_staged(&mut way))
+        .await
+        .filter(|_| !way.is_lost())
+    {
         Some(Ok(())) => drop(way.batch().take_replies(&mut reply)),
         Some(Err(refusal)) => Writer::new(&mut reply, Proto::Resp2).error(&refusal),
         None => return Answer::Unknown,
@@ -286,7 +297,7 @@ pub(crate) async fn submit(
 ) -> Answer {
     let (shards, stats) = (&member.shards, &*member.stats);
     let (proto, touch) = (Proto::Resp2, Touch::Use);
-    let asker = Asker {
+    let asker = Fanout {
         shards,
         stats,
         session,
@@ -299,20 +310,21 @@ pub(crate) async fn submit(
     };
     let ask = async {
         loop {
-            let (table, first) = (shards.table(), Way::Here(Arc::clone(shards.first())));
-            let way = table.way(table.holder(unit)).unwrap_or(&first);
+            let (table, first) = (shards.table(), ShardRoute::Here(Arc::clone(shards.first())));
+            let way = table.route(table.holder(unit)).unwrap_or(&first);
             world.invariants(way.shard(), |all| {
-                all.fresh_reads.ask(session, all.acknowledged.count())
+                all.fresh_reads.record_request(session, all.acknowledged.count())
             });
             let asked = asker.ask(way, &fill).await.ok()?;
             if !asked.is_elsewhere {
                 return Some(Answer::of(asked.reply, way.shard()));
             }
-            table.note_elsewhere(unit, way.shard());
+            table.record_misroute(unit, way.shard());
             world.count("keys that were elsewhere");
             world.sleep_us(world.draw(50_000)).await;
         }
     };
-    let answer = mortal(world, member, PATIENCE, on_behalf_of(world, session, ask)).await;
+    let answer =
+        run_on_member(world, member, REPLY_TIMEOUT, on_behalf_of(world, session, ask)).await;
     answer.flatten().unwrap_or(Answer::Unknown)
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use cairn_node::shard::batch::Batch;
 use cairn_protocol::command::{AnsweredBy, resolve};
-use cairn_protocol::once::{Once, SenderKind, WINDOW_US};
+use cairn_protocol::once::{DedupId, SenderKind, WINDOW_US};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
 
 use crate::clients::{Answer, History, submit};
-use crate::host::Hosted;
+use crate::host::HostedReplica;
 use crate::invariants::Violation;
 use crate::workloads::next_member;
 use crate::world::World;
@@ -18,7 +18,7 @@ use crate::world::World;
 const PIPELINE: [&str; 4] =
     ["INCR {}n", "GET {}n", "RPUSH {}l x", "EVAL return(redis.call('INCR',KEYS[1])) 1 {}n"];
 
-fn fill(batch: &mut Batch, tag: &str, once: Option<Once>) {
+fn fill(batch: &mut Batch, tag: &str, once: Option<DedupId>) {
     for (command, step) in PIPELINE.iter().zip(0..) {
         let command = command.replace("{}", tag);
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
@@ -28,7 +28,7 @@ fn fill(batch: &mut Batch, tag: &str, once: Option<Once>) {
             AnsweredBy::Read if once.is_none() => batch.push_read(spec, 0, argv, false),
             _ => batch.push_write(spec, 0, argv, false),
         }
-        batch.name_last(once.map(|once| Once { step, ..once }));
+        batch.set_last_dedup_id(once.map(|once| DedupId { step, ..once }));
     }
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names
             time_us = (member.group.wall_ms() * 1000).max(time_us + 1);
         }
         let (kind, tag) = (SenderKind::Client, format!("{{{sender}}}"));
-        let once = Once { kind, sender, time_us, is_binding: true, ..Once::default() };
+        let once = DedupId { kind, sender, time_us, is_binding: true, ..DedupId::default() };
         let fill = |batch: &mut Batch| fill(batch, &tag, names.then_some(once));
         let unit = Unit::of(0, tag.as_bytes());
         let reply = match submit(&world, &member, history.next_value(), unit, fill).await {
@@ -55,8 +55,9 @@ pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names
             |line: &str| line.starts_with("-CLUSTERDOWN") || line.starts_with("-TRYAGAIN");
         // Simulated clock skew exceeds the dedup window, and a newly started node uses its own
         // clock.
-        let is_late =
-            |it: &Arc<Hosted>| it.group.read().store().clock_ms() * 1000 > time_us + WINDOW_US;
+        let is_late = |it: &Arc<HostedReplica>| {
+            it.group.read().store().clock_ms() * 1000 > time_us + WINDOW_US
+        };
         let is_excused = |reply: &str| {
             reply.contains("-OOM")
                 || names && reply.contains("-TOOLATE") && world.replicas().iter().any(is_late)
@@ -71,8 +72,10 @@ pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names
             None if names => repeats = true,
             Some(reply) if !is_excused(&reply) => {
                 let what = format!("{tag} was answered {reply:?}, and not {wanted:?}");
-                return world
-                    .violated(Violation { invariant: "each command is executed once", what });
+                return world.report_violation(Violation {
+                    invariant: "each command is executed once",
+                    what,
+                });
             }
             _ => (sender, done, repeats) = (history.next_value(), 0, false),
         }

@@ -10,8 +10,8 @@ use cairn_node::cluster::shards::ReplicaHost;
 use cairn_node::ops::config::Durability;
 use cairn_node::ops::metrics::Metrics;
 use cairn_node::raft::runtime::{self, Executor, PausePoint};
-use cairn_node::shard::commits::Commits;
-use cairn_node::shard::recovery::{self, Options, Pair};
+use cairn_node::shard::checkpoints::Checkpoints;
+use cairn_node::shard::recovery::{self, Options, PoolAndLog};
 use cairn_node::shard::replica::{Replica, ReplicaConfig};
 use cairn_node::shard::start::start;
 use cairn_protocol::ids::ShardId;
@@ -22,7 +22,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::bugs::Bug;
-use super::invariants::Reading;
+use super::invariants::ReadAttempt;
 use super::invariants::Violation;
 use super::machine::{CAPACITY_BYTES, Machine};
 use super::world::{Trap, World};
@@ -38,7 +38,7 @@ pub struct Host {
     pub metrics: Arc<Metrics>,
     world: Arc<World>,
     log: Arc<Log>,
-    replicas: Mutex<Vec<Arc<Hosted>>>,
+    replicas: Mutex<Vec<Arc<HostedReplica>>>,
 }
 
 impl Host {
@@ -54,11 +54,11 @@ impl Host {
 
     /// Returns all replicas since the node started. Removed ones are kept, since routers may sleep
     /// on their timers.
-    pub fn replicas(&self) -> Vec<Arc<Hosted>> {
+    pub fn replicas(&self) -> Vec<Arc<HostedReplica>> {
         self.replicas.lock().clone()
     }
 
-    fn replica(&self, shard: ShardId) -> Option<Arc<Hosted>> {
+    fn replica(&self, shard: ShardId) -> Option<Arc<HostedReplica>> {
         self.replicas().into_iter().rfind(|replica| replica.group.shard() == shard)
     }
 
@@ -69,12 +69,15 @@ impl Host {
         let [clock, ticks] = [machine.clock(), ticks].map(Arc::clone);
         let executor = Executor::simulated_with(clock, ticks, world.draw(u64::MAX));
         let (log, looked_at) = (Arc::clone(&self.log), Mutex::default());
-        executor.set_machine(Box::new(Surroundings { shard, log, world, machine, looked_at }));
+        executor.set_machine(Box::new(SimEnvironment { shard, log, world, machine, looked_at }));
         executor
     }
 
     fn forget(&self, shard: ShardId) {
-        self.log.forget(shard).and_then(|()| self.log.flush()).expect("a simulated disk works");
+        self.log
+            .remove_shard(shard)
+            .and_then(|()| self.log.flush())
+            .expect("a simulated disk works");
     }
 }
 
@@ -83,7 +86,7 @@ impl ReplicaHost for Host {
         self.machine.pools().contains_key(&shard)
     }
 
-    fn begin(
+    fn start_replica(
         &self,
         shard: ShardId,
         member: Option<recovery::Member>,
@@ -95,7 +98,7 @@ impl ReplicaHost for Host {
             self.forget(shard);
         }
         let joins = matches!(config, ReplicaConfig::Member { first: None, .. });
-        let location = machine.home(shard, joins && shard != ShardId::FIRST);
+        let location = machine.pool_location(shard, joins && shard != ShardId::FIRST);
         let new_uuid = [machine.id.0 as u8; 16];
         let pool =
             location.open(&PoolOptions { capacity_bytes, new_hash_key: HASH_KEY, new_uuid })?;
@@ -103,11 +106,13 @@ impl ReplicaHost for Host {
         let log = (Arc::clone(&self.log), Recovered { shards, ..Recovered::default() });
         let (dir, durability) = (Path::new("simulated"), Durability::Always);
         let options = Options { dir, shard, durability, capacity_bytes, member };
-        let recovery =
-            recovery::resume(&options, Pair { location, pool, log, log_medium: Medium::File })?;
+        let recovery = recovery::resume(
+            &options,
+            PoolAndLog { location, pool, log, log_medium: Medium::File },
+        )?;
 
         let executor = self.new_executor(shard);
-        let stats = [self.metrics.shard(), self.metrics.shard()];
+        let stats = [self.metrics.register_thread(), self.metrics.register_thread()];
         let (group, committer, _) = start(
             recovery,
             Arc::clone(&executor),
@@ -116,16 +121,17 @@ impl ReplicaHost for Host {
             stats,
             Box::new(|_| ()),
         )?;
-        let commits = Commits::new(Arc::clone(&group), committer);
+        let commits = Checkpoints::new(Arc::clone(&group), committer);
         let (start, (committed, has_left)) = (machine.starts(), Default::default());
-        let replica = Arc::new(Hosted { machine, start, group, executor, committed, has_left });
-        self.world.spawn(Arc::clone(&replica).commit_for_ever(Arc::clone(&self.world), commits));
+        let replica =
+            Arc::new(HostedReplica { machine, start, group, executor, committed, has_left });
+        self.world.spawn(Arc::clone(&replica).checkpoint_loop(Arc::clone(&self.world), commits));
         self.replicas.lock().push(Arc::clone(&replica));
         self.world.invariants(shard, |all| all.forget(self.machine.id));
         Ok(Arc::clone(&replica.group))
     }
 
-    fn end(&self, group: Arc<Replica>) -> BoxFuture<'_, ()> {
+    fn remove_replica(&self, group: Arc<Replica>) -> BoxFuture<'_, ()> {
         let replica = self.replica(group.shard()).expect("it was begun here");
         group.stop("the replica has left".to_owned());
         replica.has_left.store(true, Ordering::Relaxed);
@@ -136,14 +142,14 @@ impl ReplicaHost for Host {
 
     fn remove_pools(&self, is_over: &dyn Fn(ShardId) -> bool) {
         for shard in self.machine.pools().into_keys().filter(|shard| is_over(*shard)) {
-            self.world.tell(format!("{} leaves shard {shard}", self.machine.id));
+            self.world.record_action(format!("{} leaves shard {shard}", self.machine.id));
             self.world.count("replicas that have left");
             self.machine.remove_pool(shard);
             self.forget(shard);
         }
     }
 
-    fn finish_ends(&self) {}
+    fn finish_removals(&self) {}
 
     fn replayed_entries(&self) -> u64 {
         0
@@ -151,7 +157,7 @@ impl ReplicaHost for Host {
 }
 
 /// A replica on its machine.
-pub struct Hosted {
+pub struct HostedReplica {
     /// The machine.
     pub machine: Arc<Machine>,
     start: u64,
@@ -163,15 +169,15 @@ pub struct Hosted {
     has_left: AtomicBool,
 }
 
-impl Hosted {
+impl HostedReplica {
     /// Whether the node is running and still hosts this replica.
-    pub fn runs(&self) -> bool {
-        self.machine.runs(self.start) && !self.has_left.load(Ordering::Relaxed)
+    pub fn is_running(&self) -> bool {
+        self.machine.is_running(self.start) && !self.has_left.load(Ordering::Relaxed)
     }
 
     /// Whether it has runnable tasks and its machine is not paused.
     pub fn is_ready(&self, now: u64) -> bool {
-        self.executor.has_ready() && self.machine.stands_until() <= now
+        self.executor.has_ready() && self.machine.paused_until() <= now
     }
 
     /// When its next timer is due, in the world's time.
@@ -180,21 +186,21 @@ impl Hosted {
         let counted = self.machine.ticks().load(Ordering::Relaxed);
         // Timers are late by the duration of undetected pauses.
         let late = counted.saturating_sub(self.executor.now().nanos());
-        Some(self.machine.world_time(due.nanos() + late).max(self.machine.stands_until()))
+        Some(self.machine.world_time(due.nanos() + late).max(self.machine.paused_until()))
     }
 
     /// Checkpoints the pool periodically until the machine fails.
-    async fn commit_for_ever(self: Arc<Self>, world: Arc<World>, mut commits: Commits) {
+    async fn checkpoint_loop(self: Arc<Self>, world: Arc<World>, mut commits: Checkpoints) {
         loop {
-            world.sleep_us(world.plan().disk.commit_us(&world)).await;
-            world.while_standing(&self.machine).await;
-            if !self.runs() || world.is_over() {
+            world.sleep_us(world.plan().disk.checkpoint_us(&world)).await;
+            world.wait_while_paused(&self.machine).await;
+            if !self.is_running() || world.is_over() {
                 return;
             }
             let Some(sealed) = commits.seal() else { continue };
             // Other tasks run while the pages are written.
             world.sleep_us(world.plan().disk.delay_us(&world)).await;
-            if !self.runs() {
+            if !self.is_running() {
                 return;
             }
             let published = commits.publish(sealed);
@@ -208,13 +214,13 @@ impl Hosted {
     }
 
     /// Returns the number of checkpoints since the replica started.
-    pub fn committed(&self) -> u64 {
+    pub fn checkpoint_count(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)
     }
 }
 
 /// The simulation around a replica's executor.
-struct Surroundings {
+struct SimEnvironment {
     shard: ShardId,
     log: Arc<Log>,
     world: Arc<World>,
@@ -223,7 +229,7 @@ struct Surroundings {
     looked_at: Mutex<BTreeMap<u64, [u64; 2]>>,
 }
 
-impl runtime::Machine for Surroundings {
+impl runtime::Machine for SimEnvironment {
     fn work(&self) {
         self.log.write_next();
     }
@@ -238,60 +244,64 @@ impl runtime::Machine for Surroundings {
         match at {
             PausePoint::BeforeStep => {
                 let pause = self.world.step_trap.pass(self.machine.id);
-                return pause.map_or(Duration::ZERO, |pause| self.stand_still(pause));
+                return pause.map_or(Duration::ZERO, |pause| self.pause_machine(pause));
             }
             PausePoint::BeforeRead => {}
-            PausePoint::AfterRead { by_lease } => self.note_reading(by_lease),
-            PausePoint::AfterFollowerRead => self.note_follower_reading(),
+            PausePoint::AfterRead { by_lease } => self.record_read(by_lease),
+            PausePoint::AfterFollowerRead => self.record_follower_read(),
         }
-        if self.world.plan().bug == Some(Bug::LeaseLookedAtBefore) && self.look_only_before(at) {
+        if self.world.plan().bug == Some(Bug::LeaseLookedAtBefore)
+            && self.rewind_clock_after_read(at)
+        {
             return Duration::ZERO;
         }
         let trap = (at == PausePoint::BeforeRead).then(|| self.world.spring_trap(self.machine.id));
         if let Some(pause) = trap.flatten() {
             return match pause {
-                Trap::Seen(pause) => self.stand_still(pause),
-                Trap::Unseen(pause) => self.stop(pause),
+                Trap::Seen(pause) => self.pause_machine(pause),
+                Trap::Unseen(pause) => self.pause_machine_and_clock(pause),
             };
         }
         let pause = self.world.draw_pause();
         if !pause.is_zero() && self.world.draw(2) == 0 {
-            return self.stand_still(pause);
+            return self.pause_machine(pause);
         }
         pause
     }
 }
 
-impl Surroundings {
-    fn stand_still(&self, pause: Duration) -> Duration {
+impl SimEnvironment {
+    fn pause_machine(&self, pause: Duration) -> Duration {
         let nanos = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
-        self.machine.stand_until(self.world.now() + nanos);
+        self.machine.pause_until(self.world.now() + nanos);
         pause
     }
 
     /// Pauses the machine and its clock, as a hypervisor does.
-    fn stop(&self, pause: Duration) -> Duration {
+    fn pause_machine_and_clock(&self, pause: Duration) -> Duration {
         let now = self.world.now();
-        self.machine.hold_clock(now, now + pause.as_nanos() as u64);
-        self.stand_still(pause);
+        self.machine.freeze_clock(now, now + pause.as_nanos() as u64);
+        self.pause_machine(pause);
         Duration::from_micros(1)
     }
 
     /// Records that the state was just read for a client.
-    fn note_reading(&self, by_lease: bool) {
+    fn record_read(&self, by_lease: bool) {
         let replica = self.world.member(self.machine.id).and_then(|it| it.host.replica(self.shard));
-        let (Some(operation), Some(replica)) = (self.world.asking(), replica) else { return };
+        let (Some(operation), Some(replica)) = (self.world.current_operation(), replica) else {
+            return;
+        };
         let applied = replica.group.read().store().applied().1;
-        let reading = Reading { node: self.machine.id, applied, by_lease };
+        let reading = ReadAttempt { node: self.machine.id, applied, by_lease };
         self.world.invariants(self.shard, |all| {
-            all.fresh_reads.read(operation, reading, all.acknowledged.count());
+            all.fresh_reads.record_read(operation, reading, all.acknowledged.count());
         });
     }
 
     /// Records a follower read, and checks that it is not ahead of the leader. A history would show
     /// that only by chance.
-    fn note_follower_reading(&self) {
-        self.note_reading(false);
+    fn record_follower_read(&self) {
+        self.record_read(false);
         self.world.count("reads at followers");
         let own = self.world.member(self.machine.id).and_then(|it| it.host.replica(self.shard));
         let leader = self.world.leader_of(self.shard).filter(|it| it.group.lease().is_some());
@@ -300,14 +310,15 @@ impl Surroundings {
         if read > applied {
             let what =
                 format!("{} has read entry {read}, the leader has {applied}", self.machine.id);
-            self.world.violated(Violation { invariant: "no read is ahead of the leader", what });
+            self.world
+                .report_violation(Violation { invariant: "no read is ahead of the leader", what });
         }
     }
 
     /// Injected bug: rewinds the clock for the lease check after a read to its value before the
     /// read. Returns whether it did.
-    fn look_only_before(&self, at: PausePoint) -> bool {
-        let Some(operation) = self.world.asking() else { return false };
+    fn rewind_clock_after_read(&self, at: PausePoint) -> bool {
+        let Some(operation) = self.world.current_operation() else { return false };
         let (clock, ticks) = (self.machine.clock(), self.machine.ticks());
         match at {
             PausePoint::BeforeRead => {

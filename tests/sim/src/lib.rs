@@ -3,7 +3,7 @@
 //! The product's Raft groups, logs and pools run on storage that loses unsynced writes
 //! ([`machine`]) and a network that drops, delays and duplicates messages ([`network`]). A single
 //! thread steps them ([`host`]) in simulated time ([`world`]). [`nemesis`] injects random faults
-//! and [`scenes`] scripted ones, while [`clients`] read and write and [`invariants`] are checked at
+//! and [`scenarios`] scripted ones, while [`clients`] read and write and [`invariants`] are checked at
 //! every step. The seed determines everything, so failures are reproducible ([`plan`], [`trace`]).
 //! [`bugs`] are injected to test the checkers. In some runs an operator adds [`shards`], so that
 //! keys and replicas migrate during the faults. Others interrupt cluster-wide [`operations`].
@@ -23,7 +23,7 @@ pub mod nemesis;
 pub mod network;
 pub mod operations;
 pub mod plan;
-pub mod scenes;
+pub mod scenarios;
 pub mod shards;
 pub mod trace;
 pub mod workloads;
@@ -42,8 +42,8 @@ use cairn_tests::rng::Rng;
 use self::clients::History;
 use self::invariants::Violation;
 use self::machine::Machine;
-use self::network::Weather;
-use self::plan::Plan;
+use self::network::LinkQuality;
+use self::plan::RunPlan;
 use self::world::World;
 
 /// Time allowed for recovery after faults stop.
@@ -72,16 +72,16 @@ pub(crate) fn new_machine(world: &World, id: NodeId, address: String) -> Arc<Mac
 }
 
 /// Runs a plan to its end.
-pub fn run(plan: Plan) -> Outcome {
+pub fn run(plan: RunPlan) -> Outcome {
     // The router gathers commands per thread. Those of a dead node must not reach the next run.
     std::thread::spawn(|| run_here(plan)).join().expect("a run catches its panics")
 }
 
-fn run_here(plan: Plan) -> Outcome {
+fn run_here(plan: RunPlan) -> Outcome {
     let keeps_events = plan.keeps_events;
     let world = World::new(plan);
     let history = History::default();
-    let ran = catch_unwind(AssertUnwindSafe(|| live(&world, &history)));
+    let ran = catch_unwind(AssertUnwindSafe(|| run_phases(&world, &history)));
     let violation = match ran {
         Ok(()) => world.violation(),
         Err(panic) => Some(panicked(&*panic)),
@@ -93,7 +93,7 @@ fn run_here(plan: Plan) -> Outcome {
     });
     let mut counts = world.counts();
     counts.extend(world.links.lock().counts().iter().map(|(what, count)| (*what, *count)));
-    world.judge_each(|_, invariants| {
+    world.check_each_shard(|_, invariants| {
         let mut add = |what, count: usize| *counts.entry(what).or_default() += count as u64;
         add("shards", 1);
         add("terms in which somebody led", invariants.terms_led());
@@ -109,7 +109,7 @@ fn run_here(plan: Plan) -> Outcome {
     };
     // After a panic, locks may never be released.
     if failure.is_none() {
-        world.wind_up();
+        world.shut_down();
     }
     Outcome { digest, events, counts, failure }
 }
@@ -121,7 +121,7 @@ fn panicked(panic: &(dyn std::any::Any + Send)) -> Violation {
 }
 
 /// Runs the phases: bootstrap, faults, recovery and final checks.
-fn live(world: &Arc<World>, history: &History) {
+fn run_phases(world: &Arc<World>, history: &History) {
     let plan = world.plan().clone();
     let ids: Vec<NodeId> = (1..=plan.members).map(NodeId).collect();
     for id in &ids {
@@ -149,28 +149,28 @@ fn live(world: &Arc<World>, history: &History) {
         }
     }
     world.spawn(nemesis::run(Arc::clone(world), until));
-    world.spawn(nemesis::tend(Arc::clone(world), until));
+    world.spawn(nemesis::restart_failed(Arc::clone(world), until));
     if let Some(scene) = plan.scene {
-        world.spawn(scenes::run(Arc::clone(world), scene, until));
+        world.spawn(scenarios::run(Arc::clone(world), scene, until));
     }
     world.run_until(until, |_| false);
 
     nemesis::heal(world);
     world.set_quiet(false);
-    world.links.lock().set_weather(Weather::fair());
+    world.links.lock().set_quality(LinkQuality::reliable());
     for machine in world.machines() {
         machine.set_fuse(-1);
         machine.set_pool_fuse(-1);
-        machine.stand_until(0);
+        machine.pause_until(0);
         machine.wake_watchers();
         if !machine.is_up() {
             world.start_node(&machine);
         }
     }
     recover(world, history);
-    judge(world, history);
-    if let Some(Err(violation)) = world.leader().map(|leader| jobs.lock().judge(&leader)) {
-        world.violated(violation);
+    run_final_checks(world, history);
+    if let Some(Err(violation)) = world.leader().map(|leader| jobs.lock().check(&leader)) {
+        world.report_violation(violation);
     }
 }
 
@@ -193,7 +193,7 @@ fn recover(world: &Arc<World>, history: &History) {
             task.sleep(Duration::from_millis(100)).await;
         }
     });
-    world.run_until(end, |world| settled.load(Ordering::Relaxed) && is_in_step(world));
+    world.run_until(end, |world| settled.load(Ordering::Relaxed) && is_caught_up(world));
     if world.now() >= end && world.violation().is_none() {
         let stands: Vec<String> = world
             .replicas()
@@ -209,7 +209,7 @@ fn recover(world: &Arc<World>, history: &History) {
                 )
             })
             .collect();
-        world.violated(Violation {
+        world.report_violation(Violation {
             invariant: "all is well once nothing goes wrong any more",
             what: format!(
                 "after {RECOVERY:?} {}:\n{}\n{}",
@@ -227,8 +227,8 @@ fn recover(world: &Arc<World>, history: &History) {
 }
 
 /// Whether every replica has applied its leader's whole log.
-fn is_in_step(world: &World) -> bool {
-    let has_all = |replica: &Arc<host::Hosted>| {
+fn is_caught_up(world: &World) -> bool {
+    let has_all = |replica: &Arc<host::HostedReplica>| {
         let (shard, (term, index)) =
             (replica.group.shard(), replica.group.read().store().applied());
         let last = world.leader_of(shard).and_then(|leader| leader.group.log().last(shard));
@@ -238,19 +238,22 @@ fn is_in_step(world: &World) -> bool {
 }
 
 /// Runs the checks that need the complete run.
-fn judge(world: &Arc<World>, history: &History) {
+fn run_final_checks(world: &Arc<World>, history: &History) {
     if world.violation().is_some() {
         return;
     }
-    world.look_at_disks();
+    world.check_disks();
     for machine in world.machines() {
-        if let Err(violation) = machine.look_at_durable_pools() {
-            return world.violated(violation);
+        if let Err(violation) = machine.check_durable_pools() {
+            return world.report_violation(violation);
         }
         (0..machine.installs()).for_each(|_| world.count("pools of peers installed"));
     }
-    world.judge_each(|_, invariants| invariants.judge());
+    world.check_each_shard(|_, invariants| invariants.check_replies());
     if let Err(violation) = linearize::check(&history.operations()) {
-        world.violated(Violation { invariant: "linearizability", what: violation.to_string() });
+        world.report_violation(Violation {
+            invariant: "linearizability",
+            what: violation.to_string(),
+        });
     }
 }

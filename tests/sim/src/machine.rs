@@ -9,16 +9,16 @@ use std::task::Waker;
 
 use cairn_node::shard::pool_file::{Applied, PoolLocation};
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_store::log::crash_disk::{self, CrashDisk, Stash, Sync, Unit};
+use cairn_store::log::crash_disk::{self, CrashDisk, DiskSnapshot, SyncKind, Unit};
 use cairn_store::log::{Log, LogKind, LogOptions, Recovered};
 use cairn_store::media::{CrashMedia, Granularity};
 use cairn_store::persist::Mem;
-use cairn_store::{Committer, Head, Import, Imported, Opened, PoolOptions, Store};
+use cairn_store::{Checkpointer, Head, Import, Imported, Opened, PoolOptions, Store};
 use cairn_tests::rng::Rng;
 use parking_lot::Mutex;
 
 use super::bugs::{Bug, VoteLoser, forget_epochs};
-use super::invariants::{Violation, whole_pools};
+use super::invariants::{Violation, pool_integrity};
 
 /// Capacity of each pool.
 pub const CAPACITY_BYTES: u64 = 16 << 20;
@@ -27,7 +27,7 @@ const SEGMENT_BYTES: u64 = 16 << 10;
 
 /// How a node crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum CrashKind {
     /// Any unsynced data may be lost.
     PowerLoss,
     /// The process is killed; its writes survive.
@@ -63,8 +63,8 @@ fn convert<A, B>(
 }
 
 /// The contents of storage at a power failure.
-struct Left {
-    disk: Stash,
+struct CrashImage {
+    disk: DiskSnapshot,
     pools: BTreeMap<ShardId, Pool<Vec<u8>>>,
 }
 
@@ -77,7 +77,7 @@ pub struct Machine {
     kind: LogKind,
     bug: Option<Bug>,
     hardware: Mutex<Hardware>,
-    left: Mutex<Option<Left>>,
+    left: Mutex<Option<CrashImage>>,
     /// The shards whose pools were removed at some time.
     given_up: Mutex<BTreeSet<ShardId>>,
     powered: AtomicBool,
@@ -94,7 +94,7 @@ pub struct Machine {
     clock: Arc<AtomicU64>,
     /// CPU tick counter, in nanoseconds. It keeps running while the clock is frozen.
     ticks: Arc<AtomicU64>,
-    held: Mutex<Held>,
+    held: Mutex<FrozenTime>,
     /// Clock drift, in parts per million.
     fast_ppm: i64,
     ahead_nanos: AtomicU64,
@@ -106,14 +106,14 @@ pub struct Machine {
 
 /// The time for which a hypervisor has frozen the machine's clock.
 #[derive(Debug, Default)]
-struct Held {
+struct FrozenTime {
     /// Total duration of all freezes but the last.
     before: u64,
     /// The last freeze, in ticks.
     last: Range<u64>,
 }
 
-impl Held {
+impl FrozenTime {
     /// Returns the total frozen time before `ticks`.
     fn until(&self, ticks: u64) -> u64 {
         self.before + ticks.clamp(self.last.start, self.last.end) - self.last.start
@@ -129,7 +129,7 @@ impl Machine {
         bug: Option<Bug>,
         mut rng: Rng,
     ) -> Arc<Machine> {
-        let ignored = (bug == Some(Bug::SyncIgnored)).then_some(Sync::Batch);
+        let ignored = (bug == Some(Bug::SyncIgnored)).then_some(SyncKind::Batch);
         let hardware =
             Hardware { disk: CrashDisk::new(ignored, Unit::of(kind)), pools: BTreeMap::new() };
         let fast_ppm = rng.below(100_001) as i64 - 50_000;
@@ -157,7 +157,7 @@ impl Machine {
             rng: Mutex::new(rng),
             itself: Weak::clone(itself),
         });
-        machine.watch(&machine.hardware.lock());
+        machine.install_hooks(&machine.hardware.lock());
         machine
     }
 
@@ -177,10 +177,10 @@ impl Machine {
     }
 
     /// Freezes the clock between two world times.
-    pub fn hold_clock(&self, from: u64, until: u64) {
+    pub fn freeze_clock(&self, from: u64, until: u64) {
         let mut held = self.held.lock();
         let last = self.local(from)..self.local(until);
-        *held = Held { before: held.until(last.start), last };
+        *held = FrozenTime { before: held.until(last.start), last };
     }
 
     /// Converts world time to ticks, which equal the clock unless it was frozen.
@@ -198,7 +198,7 @@ impl Machine {
     }
 
     /// Makes the clock jump forward.
-    pub fn leap(&self, nanos: u64) {
+    pub fn jump_clock(&self, nanos: u64) {
         self.ahead_nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
@@ -223,7 +223,7 @@ impl Machine {
     }
 
     /// Whether incarnation `start` of the node is running.
-    pub fn runs(&self, start: u64) -> bool {
+    pub fn is_running(&self, start: u64) -> bool {
         self.is_up() && self.starts() == start
     }
 
@@ -233,12 +233,12 @@ impl Machine {
     }
 
     /// Pauses the machine until the given world time.
-    pub fn stand_until(&self, world: u64) {
+    pub fn pause_until(&self, world: u64) {
         self.stands_until.store(world, Ordering::Relaxed);
     }
 
     /// Returns the world time at which the pause ends.
-    pub fn stands_until(&self) -> u64 {
+    pub fn paused_until(&self) -> u64 {
         self.stands_until.load(Ordering::Relaxed)
     }
 
@@ -267,17 +267,17 @@ impl Machine {
     }
 
     /// Crashes the node immediately.
-    pub fn end(&self, end: End) {
+    pub fn crash(&self, end: CrashKind) {
         if !self.powered.swap(false, Ordering::Relaxed) {
             return;
         }
         let mut hardware = self.hardware.lock();
         match end {
-            End::PowerLoss => *self.left.lock() = Some(Left::of(&hardware)),
+            CrashKind::PowerLoss => *self.left.lock() = Some(CrashImage::of(&hardware)),
             // Copy the disk, so that leftover tasks of the dead node cannot write to it.
-            End::Kill => hardware.disk = hardware.disk.stash_now().whole(),
+            CrashKind::Kill => hardware.disk = hardware.disk.snapshot_now().after_kill(),
         }
-        self.watch(&hardware);
+        self.install_hooks(&hardware);
     }
 
     /// Whether the log kind is durable across power loss. Only then may that fault be injected.
@@ -286,7 +286,7 @@ impl Machine {
     }
 
     /// Installs the persist point hooks on all storage.
-    fn watch(&self, hardware: &Hardware) {
+    fn install_hooks(&self, hardware: &Hardware) {
         let point = |point: fn(&Machine)| {
             let itself = Weak::clone(&self.itself);
             move || itself.upgrade().iter().for_each(|machine| point(machine))
@@ -315,7 +315,7 @@ impl Machine {
         if fuse.fetch_sub(1, Ordering::Relaxed) == 0 {
             self.powered.store(false, Ordering::Relaxed);
             let hardware = self.hardware.lock();
-            *self.left.lock() = Some(Left::of(&hardware));
+            *self.left.lock() = Some(CrashImage::of(&hardware));
         }
     }
 
@@ -325,8 +325,8 @@ impl Machine {
         self.set_pool_fuse(-1);
         if let Some(left) = self.left.lock().take() {
             let mut hardware = self.hardware.lock();
-            *hardware = left.come_back(&mut self.rng.lock(), self.bug);
-            self.watch(&hardware);
+            *hardware = left.restore(&mut self.rng.lock(), self.bug);
+            self.install_hooks(&hardware);
         }
         self.powered.store(true, Ordering::Relaxed);
         self.starts.fetch_add(1, Ordering::Relaxed) + 1
@@ -349,7 +349,7 @@ impl Machine {
     }
 
     /// Whether it had a replica of the shard, and has none now.
-    pub fn has_given_up(&self, shard: ShardId) -> bool {
+    pub fn has_removed(&self, shard: ShardId) -> bool {
         self.given_up.lock().contains(&shard) && !self.hardware.lock().pools.contains_key(&shard)
     }
 
@@ -357,18 +357,18 @@ impl Machine {
     ///
     /// # Errors
     /// The first corruption found.
-    pub fn look_at_pools(&self) -> Result<(), Violation> {
-        self.pools().values().try_for_each(|pool| whole_pools::look(self.id, mem(pool)))
+    pub fn check_pools(&self) -> Result<(), Violation> {
+        self.pools().values().try_for_each(|pool| pool_integrity::check_pool(self.id, mem(pool)))
     }
 
     /// Checks the pools as a power failure would leave them now.
     ///
     /// # Errors
     /// The first corruption found.
-    pub fn look_at_durable_pools(&self) -> Result<(), Violation> {
+    pub fn check_durable_pools(&self) -> Result<(), Violation> {
         self.pools().values().filter(|_| self.survives_power_loss()).try_for_each(|pool| {
             let left = CrashMedia::from_image(&pool.crash(), CAPACITY_BYTES, Granularity::Page, 1);
-            whole_pools::look(self.id, mem(&Arc::new(left)))
+            pool_integrity::check_pool(self.id, mem(&Arc::new(left)))
         })
     }
 
@@ -383,7 +383,7 @@ impl Machine {
             Some(Bug::VoteNotSynced) => VoteLoser::over(disk.medium(LogKind::FileEverySec)),
             _ => disk.medium(self.kind),
         };
-        Log::open_by_hand(medium, &self.log_options()).map_err(|error| error.to_string())
+        Log::open_without_threads(medium, &self.log_options()).map_err(|error| error.to_string())
     }
 
     fn log_options(&self) -> LogOptions {
@@ -400,22 +400,26 @@ impl Machine {
     pub fn durable_log(&self) -> Result<Log, String> {
         let stash = match &*self.left.lock() {
             Some(left) => left.disk.clone(),
-            None => self.hardware.lock().disk.stash_now(),
+            None => self.hardware.lock().disk.snapshot_now(),
         };
         let medium = match self.kind {
             LogKind::File => stash.durable().medium(self.kind),
             // An in-memory log is only guaranteed to outlive the process.
-            _ => stash.whole().medium(self.kind),
+            _ => stash.after_kill().medium(self.kind),
         };
-        let opened = Log::open_by_hand(medium, &self.log_options());
+        let opened = Log::open_without_threads(medium, &self.log_options());
         opened.map(|(log, _)| log).map_err(|error| error.to_string())
     }
 
     /// Returns the location of a shard's pool. `is_filling` applies only to a new pool.
-    pub fn home(self: &Arc<Self>, shard: ShardId, is_filling: bool) -> Arc<dyn PoolLocation> {
+    pub fn pool_location(
+        self: &Arc<Self>,
+        shard: ShardId,
+        is_filling: bool,
+    ) -> Arc<dyn PoolLocation> {
         let new = || Pool { own: self.new_media(), incoming: None, note: None, is_filling };
         self.hardware.lock().pools.entry(shard).or_insert_with(new);
-        Arc::new(SimHome(Arc::clone(self), shard))
+        Arc::new(SimPoolLocation(Arc::clone(self), shard))
     }
 
     fn new_media(&self) -> Arc<CrashMedia> {
@@ -423,19 +427,19 @@ impl Machine {
     }
 }
 
-impl Left {
-    fn of(hardware: &Hardware) -> Left {
-        Left {
-            disk: hardware.disk.stash_now(),
+impl CrashImage {
+    fn of(hardware: &Hardware) -> CrashImage {
+        CrashImage {
+            disk: hardware.disk.snapshot_now(),
             pools: convert(&hardware.pools, |media| media.crash()),
         }
     }
 
-    fn come_back(mut self, rng: &mut Rng, bug: Option<Bug>) -> Hardware {
+    fn restore(mut self, rng: &mut Rng, bug: Option<Bug>) -> Hardware {
         if bug == Some(Bug::EpochReused) {
             self.pools.values_mut().for_each(|pool| forget_epochs(&mut pool.own));
         }
-        let ignored = (bug == Some(Bug::SyncIgnored)).then_some(Sync::Batch);
+        let ignored = (bug == Some(Bug::SyncIgnored)).then_some(SyncKind::Batch);
         let disk = self.disk.image(&mut crash_disk::Rng(rng.bits()), ignored);
         let pools = convert(&self.pools, |bytes| {
             Arc::new(CrashMedia::from_image(bytes, CAPACITY_BYTES, Granularity::Page, rng.bits()))
@@ -445,9 +449,9 @@ impl Left {
 }
 
 /// The pool of a shard on a machine.
-struct SimHome(Arc<Machine>, ShardId);
+struct SimPoolLocation(Arc<Machine>, ShardId);
 
-impl SimHome {
+impl SimPoolLocation {
     /// Runs `work` on the files, unless the replica was removed.
     fn with<T>(&self, work: impl FnOnce(&mut Pool<Arc<CrashMedia>>) -> T) -> Option<T> {
         self.0.hardware.lock().pools.get_mut(&self.1).map(work)
@@ -458,19 +462,19 @@ fn mem(media: &Arc<CrashMedia>) -> Arc<Mem> {
     Arc::new(Mem::new(Box::new(Arc::clone(media))))
 }
 
-impl PoolLocation for SimHome {
-    fn place(&self) -> String {
+impl PoolLocation for SimPoolLocation {
+    fn describe(&self) -> String {
         format!("the pool of shard {} at node {}", self.1, self.0.id)
     }
 
-    fn open(&self, options: &PoolOptions) -> Result<(Store, Committer, Opened), String> {
+    fn open(&self, options: &PoolOptions) -> Result<(Store, Checkpointer, Opened), String> {
         let opened = Store::open(mem(&self.0.pools()[&self.1]), options);
         // Inject failures only after a new pool is initialized.
-        self.0.watch(&self.0.hardware.lock());
+        self.0.install_hooks(&self.0.hardware.lock());
         opened.map_err(|error| error.to_string())
     }
 
-    fn arrive(&self, head: Head, options: &PoolOptions) -> Result<Import, String> {
+    fn begin_import(&self, head: Head, options: &PoolOptions) -> Result<Import, String> {
         let there = self.with(|pool| pool.incoming.clone()).flatten();
         if let Some(there) = there {
             let resumed = Import::resume_on(mem(&there), head.clone(), options);
@@ -480,14 +484,14 @@ impl PoolLocation for SimHome {
         }
         let media = self.0.new_media();
         if self.0.bug == Some(Bug::SnapshotHalf) {
-            media.lose_flush_every(2);
+            media.skip_flush_every(2);
         }
         self.with(|pool| pool.incoming = Some(Arc::clone(&media)));
-        self.0.watch(&self.0.hardware.lock());
+        self.0.install_hooks(&self.0.hardware.lock());
         Import::begin_on(mem(&media), head, options).map_err(|error| error.to_string())
     }
 
-    fn discard_arriving(&self) {
+    fn discard_incoming(&self) {
         self.with(|pool| pool.incoming = None);
     }
 
@@ -495,7 +499,7 @@ impl PoolLocation for SimHome {
         Ok(())
     }
 
-    fn put(&self, imported: Imported) -> Result<(), String> {
+    fn install(&self, imported: Imported) -> Result<(), String> {
         self.with(|pool| pool.note = Some(imported.head().applied()));
         self.0.point();
         if !self.0.is_up() {
@@ -504,26 +508,26 @@ impl PoolLocation for SimHome {
         let arrived =
             self.with(|pool| pool.incoming.take()).flatten().ok_or("nothing has arrived")?;
         // The bug does not affect later checkpoints.
-        arrived.lose_no_more();
+        arrived.stop_skipping();
         self.with(|pool| pool.own = arrived);
         self.0.installs.fetch_add(1, Ordering::Relaxed);
         self.0.point();
         Ok(())
     }
 
-    fn has_brought(&self, applied: Applied) -> bool {
+    fn is_installed_snapshot(&self, applied: Applied) -> bool {
         self.with(|pool| pool.note).flatten() == Some(applied)
     }
 
-    fn forget(&self) {
+    fn clear_install_marker(&self) {
         self.with(|pool| pool.note = None);
     }
 
-    fn is_filling(&self) -> bool {
+    fn is_in_initial_sync(&self) -> bool {
         self.with(|pool| pool.is_filling) == Some(true)
     }
 
-    fn end_filling(&self) {
+    fn end_initial_sync(&self) {
         self.with(|pool| pool.is_filling = false);
     }
 }

@@ -5,9 +5,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_engine::{Eviction, EvictionPolicy};
-use cairn_node::background::moving::Mover;
-use cairn_node::cluster::shards::{Adopt, Attend, Keeper, Lose, ReplicaHost, Settings};
-use cairn_node::ops::metrics::Shard as Stats;
+use cairn_node::background::migration::Migrator;
+use cairn_node::cluster::shards::{
+    OnReplicaDrop, OnReplicaStart, ReplicaHost, Settings, ShardManager, SpawnReplicaTasks,
+};
+use cairn_node::ops::metrics::ThreadMetrics as Stats;
 use cairn_node::raft::timeouts::Timeouts;
 use cairn_node::routing::Shards;
 use cairn_node::routing::remote::RemoteShard;
@@ -15,22 +17,22 @@ use cairn_node::shard::recovery;
 use cairn_node::shard::replica::{Replica, ReplicaConfig};
 use cairn_node::transport::mem::MemTransport;
 use cairn_node::transport::{BoxFuture, Handler, Incoming, SharedTransport, Transport};
-use cairn_protocol::cluster::forward::{Ask, SEVERAL};
+use cairn_protocol::cluster::forward::{PeerRequest, SEVERAL};
 use cairn_protocol::cluster::message::{Forwarded, Refused};
-use cairn_protocol::cluster::{Reply, Request, several};
+use cairn_protocol::cluster::{Reply, Request, multi_batch};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use futures_util::future::join_all;
 
-use super::bugs::{Bug, misled, without_fences, without_names};
+use super::bugs::{Bug, falsify_read_index, without_dedup_ids, without_fences};
 use super::host::{HASH_KEY, Host};
 use super::machine::{CAPACITY_BYTES, Machine};
 use super::shards::REPLICAS;
 use super::workloads::Workload;
-use super::world::{World, mortal, on_behalf_of};
+use super::world::{World, on_behalf_of, run_on_member};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 /// A clock jump large enough to make a node forget the lease it granted.
-const LEAP_NANOS: u64 = 1_000_000_000;
+const CLOCK_JUMP_NANOS: u64 = 1_000_000_000;
 
 /// A running node.
 pub struct Member {
@@ -47,7 +49,7 @@ pub struct Member {
     /// The route for clients blocked on keys of the first shard.
     pub shard: Arc<RemoteShard>,
     /// Applies and updates the shard map.
-    pub keeper: Arc<Keeper>,
+    pub keeper: Arc<ShardManager>,
     /// Client statistics.
     pub stats: Arc<Stats>,
     transport: MemTransport,
@@ -68,22 +70,22 @@ impl Member {
         let transport = world.network().join(machine.id, &machine.address, CLUSTER);
         let shared: SharedTransport = Arc::new(transport.clone());
         let own = recovery::Member { node: machine.id, hash_key: HASH_KEY };
-        let own = (!world.plan().is_lone()).then_some(own);
-        let group = host.begin(ShardId::FIRST, own, config(world, &shared, first))?;
+        let own = (!world.plan().is_standalone()).then_some(own);
+        let group = host.start_replica(ShardId::FIRST, own, config(world, &shared, first))?;
         if world.plan().bug == Some(Bug::LeaseForgotten) {
-            machine.leap(LEAP_NANOS);
+            machine.jump_clock(CLOCK_JUMP_NANOS);
         }
         if world.plan().workload == Some(Workload::FullCache) {
             group.set_eviction(Eviction { policy: EvictionPolicy::VolatileLru, samples: 5 });
         }
         let shards = Shards::one(Arc::clone(&group));
         let keeper = new_keeper(world, &host, &shards, (shared, own));
-        keeper.begin_known()?;
+        keeper.start_existing_replicas()?;
         let member = Arc::new(Member {
             machine: Arc::clone(machine),
             start: machine.starts(),
             shard: shards.remote(ShardId::FIRST).expect("all nodes have it"),
-            stats: host.metrics.shard(),
+            stats: host.metrics.register_thread(),
             host,
             group,
             shards,
@@ -91,14 +93,14 @@ impl Member {
             transport,
             log_is_writing: AtomicBool::new(false),
         });
-        member.transport.serve(Arc::new(Answers(Arc::clone(world), Arc::downgrade(&member))));
+        member.transport.serve(Arc::new(PeerHandler(Arc::clone(world), Arc::downgrade(&member))));
         if world.plan().shards > 1 {
-            member.spawn(world, async move { keeper.keep().await });
+            member.spawn(world, async move { keeper.run().await });
         }
         if world.plan().workload == Some(Workload::Jobs) {
             let router = Arc::clone(member.shards.first());
-            member.spawn(world, async move { router.keep_line().await });
-            member.spawn(world, Arc::clone(&member.shard).hear_of_waits());
+            member.spawn(world, async move { router.expire_silent_waiters().await });
+            member.spawn(world, Arc::clone(&member.shard).poll_deliveries());
         }
         Ok(member)
     }
@@ -111,13 +113,13 @@ impl Member {
     ) {
         let (member, own) = (Arc::clone(self), Arc::clone(world));
         world.spawn(async move {
-            mortal(&own, &member, Duration::from_secs(3600), task).await;
+            run_on_member(&own, &member, Duration::from_secs(3600), task).await;
         });
     }
 
     /// Whether its machine has not failed since it was started.
-    pub fn runs(&self) -> bool {
-        self.machine.runs(self.start)
+    pub fn is_running(&self) -> bool {
+        self.machine.is_running(self.start)
     }
 
     /// Schedules the next queued log write after a simulated disk delay.
@@ -128,16 +130,16 @@ impl Member {
         let (member, world) = (Arc::clone(self), Arc::clone(world));
         world.clone().spawn(async move {
             world.sleep_us(world.plan().disk.delay_us(&world)).await;
-            world.while_standing(&member.machine).await;
+            world.wait_while_paused(&member.machine).await;
             member.log_is_writing.store(false, Ordering::Relaxed);
-            if member.runs() {
+            if member.is_running() {
                 member.group.log().write_next();
             }
         });
     }
 
     /// Tears the node down. Any further messages from it are lost.
-    pub fn bury(&self) {
+    pub fn tear_down(&self) {
         drop(self.transport.close());
         self.host.replicas().iter().for_each(|replica| replica.executor.abandon());
     }
@@ -148,7 +150,7 @@ fn config(
     transport: &SharedTransport,
     first: Option<Vec<(NodeId, String)>>,
 ) -> ReplicaConfig {
-    if world.plan().is_lone() {
+    if world.plan().is_standalone() {
         return ReplicaConfig::Alone;
     }
     let (keep_bytes, reads) = (world.plan().keep_bytes, world.plan().reads);
@@ -161,75 +163,79 @@ fn new_keeper(
     host: &Arc<Host>,
     shards: &Shards,
     (transport, member): (SharedTransport, Option<recovery::Member>),
-) -> Arc<Keeper> {
+) -> Arc<ShardManager> {
     let (id, address) = (host.machine.id, host.machine.address.clone());
     let (own, peers) = (Arc::clone(world), member.map(|member| (Arc::clone(&transport), member)));
     let configure = Box::new(move |is_seed: bool| {
         config(&own, &transport, is_seed.then(|| vec![(id, address.clone())]))
     });
     let world = Arc::clone(world);
-    let attend: Attend = Box::new(move |router, _| {
+    let attend: SpawnReplicaTasks = Box::new(move |router, _| {
         let Some(member) = world.member(id) else { return };
-        let mover = Mover::new(router, member.shards.clone(), Arc::clone(&member.host.metrics));
-        member.spawn(&world, mover.keep());
+        let mover = Migrator::new(router, member.shards.clone(), Arc::clone(&member.host.metrics));
+        member.spawn(&world, mover.run());
     });
-    let hooks: (Adopt, Attend, Lose) = (Box::new(|_| ()), attend, Box::new(|| ()));
+    let hooks: (OnReplicaStart, SpawnReplicaTasks, OnReplicaDrop) =
+        (Box::new(|_| ()), attend, Box::new(|| ()));
     let settings =
         Settings { capacity_bytes: CAPACITY_BYTES, replicas: REPLICAS, ..Settings::default() };
-    let stats = host.metrics.shard();
-    Keeper::new(Arc::clone(host), shards.clone(), settings, peers, configure, hooks, stats)
+    let stats = host.metrics.register_thread();
+    ShardManager::new(Arc::clone(host), shards.clone(), settings, peers, configure, hooks, stats)
 }
 
 /// Handles requests from peers.
-struct Answers(Arc<World>, Weak<Member>);
+struct PeerHandler(Arc<World>, Weak<Member>);
 
-impl Handler for Answers {
+impl Handler for PeerHandler {
     fn handle(&self, incoming: Incoming) -> BoxFuture<Result<Reply, Refused>> {
         let (world, member) = (Arc::clone(&self.0), self.1.upgrade());
         Box::pin(async move {
             let member = member.ok_or_else(refused)?;
-            world.while_standing(&member.machine).await;
-            let router = member.shards.by_id(incoming.shard).filter(|_| member.runs());
+            world.wait_while_paused(&member.machine).await;
+            let router = member.shards.by_id(incoming.shard).filter(|_| member.is_running());
             let (router, stats) = (router.ok_or_else(refused)?, &member.stats);
             match incoming.request {
                 Request::Forward(forward) => {
                     let (operation, from) = (forward.session, incoming.from);
-                    let serve = |operation: u64, ask: Ask| {
+                    let serve = |operation: u64, ask: PeerRequest| {
                         let ask = match (ask, world.plan().bug) {
-                            (Ask::Commands(commands), Some(Bug::RepetitionUnseen)) => {
-                                Ask::Commands(without_names(commands))
+                            (PeerRequest::Commands(commands), Some(Bug::RepetitionUnseen)) => {
+                                PeerRequest::Commands(without_dedup_ids(commands))
                             }
-                            (Ask::Commands(commands), Some(Bug::FenceIgnored)) => {
-                                Ask::Commands(without_fences(commands))
+                            (PeerRequest::Commands(commands), Some(Bug::FenceIgnored)) => {
+                                PeerRequest::Commands(without_fences(commands))
                             }
                             (ask, _) => ask,
                         };
                         let served = Arc::clone(&router).serve(from, ask, Arc::clone(stats));
                         on_behalf_of(&world, operation, served)
                     };
-                    match Ask::from(forward) {
-                        Ask::Standing => Ok(member.keeper.tell_standing()),
-                        Ask::Order(text) => {
-                            let obeyed = member.keeper.obey_text(&text);
+                    match PeerRequest::from(forward) {
+                        PeerRequest::Standing => Ok(member.keeper.status_reply()),
+                        PeerRequest::Order(text) => {
+                            let obeyed = member.keeper.serve_admin(&text);
                             let longest = Duration::from_secs(3600);
-                            match mortal(&world, &member, longest, obeyed).await {
+                            match run_on_member(&world, &member, longest, obeyed).await {
                                 Some(reply) => reply.ok_or_else(refused),
                                 // A node that has failed answers nothing.
                                 None => std::future::pending().await,
                             }
                         }
-                        Ask::ReadIndex(shards) => {
-                            let told = member.shards.tell_read_indexes(from, &shards).await;
+                        PeerRequest::ReadIndex(shards) => {
+                            let told = member.shards.serve_read_indexes(from, &shards).await;
                             Ok(Reply::Forward(match world.plan().bug.zip(world.member(from)) {
-                                Some((bug, follower)) => misled(told, bug, &follower.group),
+                                Some((bug, follower)) => {
+                                    falsify_read_index(told, bug, &follower.group)
+                                }
                                 None => told,
                             }))
                         }
                         // Serve each batch separately, so that reads are checked per client.
-                        Ask::Several(all) => {
+                        PeerRequest::Several(all) => {
                             let each = all.into_iter();
-                            let each = each.map(|one| serve(one.session, Ask::Commands(one)));
-                            let payload = several::encode_outcomes(&join_all(each).await);
+                            let each =
+                                each.map(|one| serve(one.session, PeerRequest::Commands(one)));
+                            let payload = multi_batch::encode_outcomes(&join_all(each).await);
                             let (count, flags) = (0, SEVERAL);
                             Ok(Reply::Forward(Forwarded::Done { count, flags, payload }))
                         }

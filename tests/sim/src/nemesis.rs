@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use cairn_protocol::ids::NodeId;
 
-use super::host::Hosted;
-use super::machine::{End, Machine};
+use super::host::HostedReplica;
+use super::machine::{CrashKind, Machine};
 use super::member::Member;
-use super::network::Weather;
+use super::network::LinkQuality;
 use super::shards;
-use super::world::{World, mortal};
+use super::world::{World, run_on_member};
 
-const HAND_OVER: Duration = Duration::from_secs(3);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Injects faults until world time `until`.
 pub async fn run(world: Arc<World>, until: u64) {
@@ -21,34 +21,34 @@ pub async fn run(world: Arc<World>, until: u64) {
         if world.now() >= until {
             return;
         }
-        world.look_at_disks();
+        world.check_disks();
         let troubles = world.plan().troubles;
         match world.draw(14) {
-            0..=1 if troubles.network => change_weather(&world),
-            2..=3 if troubles.network => cut_ways(&world),
+            0..=1 if troubles.network => change_link_quality(&world),
+            2..=3 if troubles.network => partition(&world),
             4 if troubles.network => heal(&world),
             5..=6 if troubles.crashes => fail(&world),
             7 if troubles.crashes => light_fuse(&world),
             8 if troubles.crashes => fail_all(&world),
             9 if troubles.crashes && troubles.network => cut_one_and_restart_another(&world),
-            10 if troubles.pauses => stand_still(&world),
-            11 if troubles.members => world.spawn(hand_over(Arc::clone(&world))),
+            10 if troubles.pauses => pause_machine(&world),
+            11 if troubles.members => world.spawn(transfer_leadership(Arc::clone(&world))),
             12..=13 if troubles.members => change_members(&world),
             _ => {}
         }
     }
 }
 
-fn change_weather(world: &World) {
-    let weather = world.draw_with(Weather::draw);
-    world.tell(format!("the weather changes: {weather:?}"));
-    world.links.lock().set_weather(weather);
+fn change_link_quality(world: &World) {
+    let weather = world.draw_with(LinkQuality::draw);
+    world.record_action(format!("the weather changes: {weather:?}"));
+    world.links.lock().set_quality(weather);
     world.count("changes of weather");
 }
 
 /// Heals all partitions.
 pub fn heal(world: &World) {
-    world.tell("all ways are open".into());
+    world.record_action("all ways are open".into());
     world.links.lock().heal();
 }
 
@@ -57,20 +57,20 @@ fn ids(world: &World) -> Vec<NodeId> {
 }
 
 /// The leader of any shard.
-fn some_leader(world: &World) -> Option<Arc<Hosted>> {
+fn some_leader(world: &World) -> Option<Arc<HostedReplica>> {
     world.leader_of(world.pick(world.replicas())?.group.shard())
 }
 
 /// Picks a random machine, favouring leaders.
-fn somebody(world: &World) -> Option<Arc<Machine>> {
+fn pick_victim(world: &World) -> Option<Arc<Machine>> {
     let leader = some_leader(world).filter(|_| world.draw(3) == 0);
     leader.map(|it| Arc::clone(&it.machine)).or_else(|| world.pick(world.machines()))
 }
 
 /// Partitions the network: in two, around one node, in one direction, or into a ring.
-fn cut_ways(world: &World) {
+fn partition(world: &World) {
     let ids = ids(world);
-    let Some(one) = somebody(world).map(|machine| machine.id) else { return };
+    let Some(one) = pick_victim(world).map(|machine| machine.id) else { return };
     let (how, refuses) = (world.draw(5), world.draw(2) == 0);
     let side: Vec<bool> = ids.iter().map(|_| world.draw(2) == 0).collect();
     let mut links = world.links.lock();
@@ -92,22 +92,22 @@ fn cut_ways(world: &World) {
     }
     drop(links);
     let name = ["two parts", "one alone", "one is not heard", "one does not hear", "a ring"];
-    world.tell(format!("ways are closed: {} ({one}), {side:?}", name[how as usize]));
+    world.record_action(format!("ways are closed: {} ({one}), {side:?}", name[how as usize]));
     world.count("cuts");
 }
 
-fn how_to_end(world: &World, machine: &Machine) -> End {
+fn draw_crash_kind(world: &World, machine: &Machine) -> CrashKind {
     match machine.survives_power_loss() && world.draw(4) > 0 {
-        true => End::PowerLoss,
-        false => End::Kill,
+        true => CrashKind::PowerLoss,
+        false => CrashKind::Kill,
     }
 }
 
 /// Crashes a node.
-pub(super) fn end(world: &Arc<World>, machine: &Arc<Machine>) {
-    let how = how_to_end(world, machine);
-    world.tell(format!("{} fails: {how:?}", machine.id));
-    machine.end(how);
+pub(super) fn crash(world: &Arc<World>, machine: &Arc<Machine>) {
+    let how = draw_crash_kind(world, machine);
+    world.record_action(format!("{} fails: {how:?}", machine.id));
+    machine.crash(how);
     world.count("failures");
 }
 
@@ -128,15 +128,15 @@ fn start_later(world: &Arc<World>, machine: Arc<Machine>) {
 }
 
 fn fail(world: &Arc<World>) {
-    let Some(machine) = somebody(world).filter(|machine| machine.is_up()) else { return };
-    end(world, &machine);
+    let Some(machine) = pick_victim(world).filter(|machine| machine.is_up()) else { return };
+    crash(world, &machine);
     start_later(world, machine);
 }
 
 fn fail_all(world: &Arc<World>) {
     for machine in world.machines() {
         if machine.is_up() {
-            end(world, &machine);
+            crash(world, &machine);
             start_later(world, machine);
         }
     }
@@ -145,17 +145,17 @@ fn fail_all(world: &Arc<World>) {
 
 /// Schedules a power failure during a write.
 fn light_fuse(world: &Arc<World>) {
-    let Some(machine) = somebody(world).filter(|machine| machine.is_up()) else { return };
+    let Some(machine) = pick_victim(world).filter(|machine| machine.is_up()) else { return };
     if !machine.survives_power_loss() {
         return;
     }
     machine.set_fuse(world.draw(40) as i64);
-    world.tell(format!("{} will fail as it writes", machine.id));
+    world.record_action(format!("{} will fail as it writes", machine.id));
     world.count("failures in a write");
 }
 
 /// Periodically restarts nodes that are down.
-pub async fn tend(world: Arc<World>, until: u64) {
+pub async fn restart_failed(world: Arc<World>, until: u64) {
     while world.now() < until && !world.is_over() {
         world.sleep_us(50_000).await;
         for machine in world.machines() {
@@ -182,14 +182,14 @@ fn cut_one_and_restart_another(world: &Arc<World>) {
     links.close(cut, leader.machine.id, refuses);
     links.close(leader.machine.id, cut, refuses);
     drop(links);
-    world.tell(format!("{cut} does not see the leader any more"));
+    world.record_action(format!("{cut} does not see the leader any more"));
     world.count("cuts");
     let (task, machine) = (Arc::clone(world), Arc::clone(restarted));
     let after_us = 100_000 + world.draw(400_000);
     world.spawn(async move {
         task.sleep_us(after_us).await;
         if machine.is_up() && !task.is_over() {
-            end(&task, &machine);
+            crash(&task, &machine);
             let start = machine.starts();
             task.sleep_us(1 + task.draw(50_000)).await;
             if !machine.is_up() && machine.starts() == start && !task.is_over() {
@@ -199,22 +199,23 @@ fn cut_one_and_restart_another(world: &Arc<World>) {
     });
 }
 
-fn stand_still(world: &World) {
-    let Some(machine) = somebody(world) else { return };
+fn pause_machine(world: &World) {
+    let Some(machine) = pick_victim(world) else { return };
     let ms = world.draw_with(|rng| {
         let most = *rng.pick(&[50, 500, 2000]);
         1 + rng.below(most)
     });
-    machine.stand_until(world.now() + ms * 1_000_000);
-    world.tell(format!("{} stands still for {ms} ms", machine.id));
+    machine.pause_until(world.now() + ms * 1_000_000);
+    world.record_action(format!("{} stands still for {ms} ms", machine.id));
     world.count("pauses");
 }
 
-async fn hand_over(world: Arc<World>) {
+async fn transfer_leadership(world: Arc<World>) {
     let Some(leader) = some_leader(&world) else { return };
     let Some(member) = world.member(leader.machine.id) else { return };
-    world.tell(format!("{} is to hand over", leader.machine.id));
-    mortal(&world, &member, HAND_OVER, leader.group.hand_over(None)).await;
+    world.record_action(format!("{} is to hand over", leader.machine.id));
+    run_on_member(&world, &member, LEADER_TRANSFER_TIMEOUT, leader.group.transfer_leadership(None))
+        .await;
     world.count("hand-overs");
 }
 
@@ -238,12 +239,12 @@ fn change_members(world: &Arc<World>) {
         None => super::address(id),
     };
     if let Some(machine) = &replaced {
-        machine.end(End::Kill);
+        machine.crash(CrashKind::Kill);
         world.discard(machine);
     }
     let new = super::new_machine(world, id, address);
     world.add(Arc::clone(&new));
-    world.tell(match &replaced {
+    world.record_action(match &replaced {
         Some(old) => format!("{id} with a new disk takes the place of {}", old.id),
         None => format!("{id} wants to come in"),
     });
@@ -261,8 +262,8 @@ async fn join(world: Arc<World>, new: Arc<Machine>, old: Option<NodeId>) {
         let members = leader.group.members();
         let is_in = members.iter().any(|member| member.node == new.id && member.is_voter);
         let is_out = members.iter().all(|member| Some(member.node) != old);
-        if is_in && is_out && is_agreed(&leader) {
-            world.tell(format!("{} is in", new.id));
+        if is_in && is_out && is_log_committed(&leader) {
+            world.record_action(format!("{} is in", new.id));
             world.count("members taken in");
             return world.end_change();
         }
@@ -271,7 +272,7 @@ async fn join(world: Arc<World>, new: Arc<Machine>, old: Option<NodeId>) {
 }
 
 /// Whether the leader's whole log is committed, including membership changes.
-fn is_agreed(leader: &Member) -> bool {
+fn is_log_committed(leader: &Member) -> bool {
     let status = leader.group.status();
     leader.group.leads() && status.committed == status.last
 }

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_node::transport::mem::{Fate, Flight};
+use cairn_node::transport::mem::{Fate, MessageInfo};
 use cairn_protocol::cluster::Kind;
 use cairn_protocol::ids::NodeId;
 use cairn_tests::rng::Rng;
 
 /// Loss, duplication and latency of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct LinkQuality {
     /// Lost messages, per thousand.
     pub lost: u64,
     /// Messages that fail with a connection error, per thousand.
@@ -25,16 +25,16 @@ pub struct Weather {
     pub late: u64,
 }
 
-impl Weather {
+impl LinkQuality {
     /// Returns a fast, lossless network.
-    pub fn fair() -> Weather {
-        Weather { least_us: 50, most_us: 500, ..Weather::default() }
+    pub fn reliable() -> LinkQuality {
+        LinkQuality { least_us: 50, most_us: 500, ..LinkQuality::default() }
     }
 
     /// Draws random conditions.
-    pub fn draw(rng: &mut Rng) -> Weather {
+    pub fn draw(rng: &mut Rng) -> LinkQuality {
         let least_us = *rng.pick(&[20, 100, 1000, 10_000]);
-        Weather {
+        LinkQuality {
             lost: *rng.pick(&[0, 0, 10, 50, 200]),
             cut: *rng.pick(&[0, 0, 10, 50]),
             twice: *rng.pick(&[0, 0, 20, 200]),
@@ -54,7 +54,7 @@ impl Weather {
 /// All links between the nodes.
 #[derive(Debug)]
 pub struct Links {
-    weather: Weather,
+    weather: LinkQuality,
     /// Cut links, as (from, to).
     closed: BTreeSet<(NodeId, NodeId)>,
     /// Links that carry only votes and pre-votes.
@@ -67,7 +67,7 @@ pub struct Links {
 impl Default for Links {
     fn default() -> Links {
         let (closed, muted, counts) = Default::default();
-        Links { weather: Weather::fair(), closed, muted, refuses: false, counts }
+        Links { weather: LinkQuality::reliable(), closed, muted, refuses: false, counts }
     }
 }
 
@@ -84,7 +84,7 @@ impl Links {
     }
 
     /// Sets the quality of all links.
-    pub fn set_weather(&mut self, weather: Weather) {
+    pub fn set_quality(&mut self, weather: LinkQuality) {
         self.weather = weather;
     }
 
@@ -100,7 +100,7 @@ impl Links {
     }
 
     /// Decides the fate of a message between two running nodes.
-    pub fn fate(&mut self, flight: &Flight, rng: &mut Rng) -> Fate {
+    pub fn fate(&mut self, flight: &MessageInfo, rng: &mut Rng) -> Fate {
         let fate = self.draw(flight, rng);
         let what = match fate {
             Fate::Deliver(_) => "delivered",
@@ -115,7 +115,7 @@ impl Links {
         fate
     }
 
-    fn draw(&self, flight: &Flight, rng: &mut Rng) -> Fate {
+    fn draw(&self, flight: &MessageInfo, rng: &mut Rng) -> Fate {
         if self.closed.contains(&(flight.from, flight.to)) {
             return if self.refuses { Fate::Cut } else { Fate::Lost };
         }
@@ -123,7 +123,7 @@ impl Links {
         if !is_vote && self.muted.contains(&(flight.from, flight.to)) {
             return Fate::Lost;
         }
-        let Weather { lost, cut, twice, .. } = self.weather;
+        let LinkQuality { lost, cut, twice, .. } = self.weather;
         let drawn = rng.below(1000);
         if drawn < lost {
             return Fate::Lost;

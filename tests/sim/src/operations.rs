@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_engine::read_shard_map;
-use cairn_node::cluster::shards::Order;
+use cairn_node::cluster::shards::AdminCommand;
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::operation::Action;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use super::clients::{Answer, History, call};
 use super::invariants::Violation;
 use super::member::Member;
-use super::world::{World, mortal};
+use super::world::{World, run_on_member};
 use super::{nemesis, shards};
 
 /// How long a coordinator is paused: its successor has finished by then, and clients have written.
@@ -29,7 +29,7 @@ const SNAPSHOT: &[u8] = b"s";
 
 /// The operation that is interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum OperationKind {
     /// CAIRN.SNAPSHOT CREATE
     Create,
     /// CAIRN.SNAPSHOT DROP
@@ -42,17 +42,24 @@ pub enum Kind {
     FlushDuringMigration,
 }
 
-impl Kind {
+impl OperationKind {
     /// All variants.
-    pub const ALL: [Kind; 5] =
-        [Kind::Create, Kind::Drop, Kind::Rollback, Kind::Flush, Kind::FlushDuringMigration];
+    pub const ALL: [OperationKind; 5] = [
+        OperationKind::Create,
+        OperationKind::Drop,
+        OperationKind::Rollback,
+        OperationKind::Flush,
+        OperationKind::FlushDuringMigration,
+    ];
 
     fn action(self) -> Action {
         match self {
-            Kind::Create => Action::Create(SNAPSHOT.to_vec()),
-            Kind::Drop => Action::Drop(SNAPSHOT.to_vec()),
-            Kind::Rollback => Action::Rollback { name: SNAPSHOT.to_vec(), drops_later: false },
-            Kind::Flush | Kind::FlushDuringMigration => Action::FlushAll,
+            OperationKind::Create => Action::Create(SNAPSHOT.to_vec()),
+            OperationKind::Drop => Action::Drop(SNAPSHOT.to_vec()),
+            OperationKind::Rollback => {
+                Action::Rollback { name: SNAPSHOT.to_vec(), drops_later: false }
+            }
+            OperationKind::Flush | OperationKind::FlushDuringMigration => Action::FlushAll,
         }
     }
 }
@@ -95,13 +102,13 @@ impl StepTrap {
 }
 
 /// Runs all rounds, on a cluster that has just been started.
-pub fn run(world: &Arc<World>, history: &History, (kind, fault): (Kind, Fault)) {
+pub fn run(world: &Arc<World>, history: &History, (kind, fault): (OperationKind, Fault)) {
     let is_over = Arc::<AtomicBool>::default();
     let rounds = Rounds { world: Arc::clone(world), history: history.clone(), kind, fault };
     let done = Arc::clone(&is_over);
     world.spawn(async move {
         if let Err(violation) = rounds.run().await {
-            rounds.world.violated(violation);
+            rounds.world.report_violation(violation);
         }
         done.store(true, Ordering::Relaxed);
     });
@@ -115,7 +122,7 @@ type Reply = Arc<Mutex<Option<Option<std::result::Result<(), String>>>>>;
 struct Rounds {
     world: Arc<World>,
     history: History,
-    kind: Kind,
+    kind: OperationKind,
     fault: Fault,
 }
 
@@ -126,7 +133,7 @@ fn ensure(holds: bool, invariant: &'static str, what: impl FnOnce() -> String) -
 impl Rounds {
     async fn run(&self) -> Result {
         self.add_shards(2).await?;
-        if self.kind == Kind::FlushDuringMigration {
+        if self.kind == OperationKind::FlushDuringMigration {
             for count in 3..5 {
                 self.round(self.world.draw(16), Some(count)).await?;
             }
@@ -145,7 +152,7 @@ impl Rounds {
         let before = self.set_up(shard_count).await?;
         let coordinator = self.wait_for("a coordinator", || world.leader()).await?;
         let (id, origin) = (coordinator.machine.id, world.pick(world.members()).expect("a node"));
-        world.tell(format!(
+        world.record_action(format!(
             "{} asks for {:?}; {id} fails before step {step}",
             origin.machine.id, self.kind
         ));
@@ -159,7 +166,7 @@ impl Rounds {
         let is_interrupted = world.step_trap.0.lock().take().is_none();
         if is_interrupted {
             world.count("operations interrupted");
-            self.strike(&coordinator);
+            self.inject_fault(&coordinator);
         }
 
         if is_asked_elsewhere {
@@ -173,14 +180,14 @@ impl Rounds {
         if !coordinator.machine.is_up() {
             world.start_node(&coordinator.machine);
         }
-        world.while_standing(&coordinator.machine).await;
+        world.wait_while_paused(&coordinator.machine).await;
         let reply = self.wait_for("the reply", || reply.lock().clone()).await?;
         // Steps of the former coordinator may still be in flight.
         world.sleep(Duration::from_millis(500)).await;
 
         let leader = self.idle_coordinator(None).await?;
         let is_done_now = self.is_done(&leader, &after).await?;
-        let changes_keys = !matches!(self.kind, Kind::Create | Kind::Drop);
+        let changes_keys = !matches!(self.kind, OperationKind::Create | OperationKind::Drop);
         ensure(!(changes_keys && is_done && is_done_now), "an operation is executed once", || {
             format!("{:?} has undone the writes that followed it", self.kind)
         })?;
@@ -206,28 +213,28 @@ impl Rounds {
         self.wait_for("all nodes", || is_whole().then_some(())).await?;
         let leader = self.idle_coordinator(None).await?;
         if self.has_snapshot().await? {
-            self.insist(&leader, Action::Drop(SNAPSHOT.to_vec())).await?;
+            self.run_to_completion(&leader, Action::Drop(SNAPSHOT.to_vec())).await?;
         }
-        if matches!(self.kind, Kind::Drop | Kind::Rollback) {
-            self.insist(&leader, Action::FlushAll).await?;
-            self.insist(&leader, Action::Create(SNAPSHOT.to_vec())).await?;
+        if matches!(self.kind, OperationKind::Drop | OperationKind::Rollback) {
+            self.run_to_completion(&leader, Action::FlushAll).await?;
+            self.run_to_completion(&leader, Action::Create(SNAPSHOT.to_vec())).await?;
         }
         let value = self.write_all(&leader).await?;
         if let Some(count) = shard_count {
             self.add_shards(count).await?;
-            let is_moving = || shards::map(&self.world).filter(|map| map.is_moving());
+            let is_moving = || shards::map(&self.world).filter(|map| map.is_migrating());
             self.wait_for("a migration", is_moving).await?;
             self.world.sleep_us(self.world.draw(120_000)).await;
         }
         Ok(value)
     }
 
-    fn strike(&self, coordinator: &Member) {
+    fn inject_fault(&self, coordinator: &Member) {
         let (world, id) = (&self.world, coordinator.machine.id);
-        world.tell(format!("{id}: {:?}", self.fault));
+        world.record_action(format!("{id}: {:?}", self.fault));
         match self.fault {
             Fault::Pause => {}
-            Fault::Kill => nemesis::end(world, &coordinator.machine),
+            Fault::Kill => nemesis::crash(world, &coordinator.machine),
             Fault::Cut => {
                 for other in world.machines().iter().filter(|other| other.id != id) {
                     let mut links = world.links.lock();
@@ -243,15 +250,15 @@ impl Rounds {
         let values = self.read_all(node).await?;
         let (is_kept, is_gone) =
             (values.iter().all(|it| it.contains(value)), values.iter().all(|it| it == "$-1\r\n"));
-        let changes_keys = !matches!(self.kind, Kind::Create | Kind::Drop);
+        let changes_keys = !matches!(self.kind, OperationKind::Create | OperationKind::Drop);
         ensure(
             is_kept || is_gone && changes_keys,
             "an operation is executed once, in all shards",
             || format!("all keys had {value}, and have {values:?}"),
         )?;
         Ok(match self.kind {
-            Kind::Create => self.has_snapshot().await?,
-            Kind::Drop => !self.has_snapshot().await?,
+            OperationKind::Create => self.has_snapshot().await?,
+            OperationKind::Drop => !self.has_snapshot().await?,
             _ => is_gone,
         })
     }
@@ -286,7 +293,13 @@ impl Rounds {
         while shards::map(&self.world).is_none_or(|map| map.shards.len() < count) {
             ensure(self.world.now() < end, "shards can be added", || format!("no {count}"))?;
             let leader = self.wait_for("a leader", || self.world.leader()).await?;
-            mortal(&self.world, &leader, TIMEOUT, leader.keeper.order(Order::Shards(count))).await;
+            run_on_member(
+                &self.world,
+                &leader,
+                TIMEOUT,
+                leader.keeper.submit_admin(AdminCommand::Shards(count)),
+            )
+            .await;
             self.world.sleep_us(10_000).await;
         }
         Ok(())
@@ -296,15 +309,15 @@ impl Rounds {
         let (world, reply) = (Arc::clone(&self.world), Reply::default());
         let told = Arc::clone(&reply);
         self.world.spawn(async move {
-            let done = mortal(&world, &node, 2 * TIMEOUT, node.keeper.operate(action)).await;
-            world.tell(format!("{} answers {done:?}", node.machine.id));
+            let done = run_on_member(&world, &node, 2 * TIMEOUT, node.keeper.operate(action)).await;
+            world.record_action(format!("{} answers {done:?}", node.machine.id));
             *told.lock() = Some(done);
         });
         reply
     }
 
     /// Runs an operation without a fault.
-    async fn insist(&self, node: &Arc<Member>, action: Action) -> Result {
+    async fn run_to_completion(&self, node: &Arc<Member>, action: Action) -> Result {
         let reply = self.ask(Arc::clone(node), action.clone());
         let reply = self.wait_for("the reply", || reply.lock().clone()).await?;
         ensure(reply == Some(Ok(())), "a sound cluster completes operations", || {

@@ -7,14 +7,14 @@ use cairn_store::log::LogKind;
 use cairn_tests::rng::Rng;
 
 use super::bugs::Bug;
-use super::operations::{Fault, Kind};
-use super::scenes::Scene;
+use super::operations::{Fault, OperationKind};
+use super::scenarios::Scenario;
 use super::workloads::Workload;
 use super::world::World;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RunPlan {
     /// The seed of all randomness.
     pub seed: u64,
     /// Initial number of members.
@@ -46,11 +46,11 @@ pub struct Plan {
     /// Maximum interval between faults, in microseconds.
     pub trouble_us: u64,
     /// The enabled faults.
-    pub troubles: Troubles,
+    pub troubles: EnabledFaults,
     /// An additional scripted scenario.
-    pub scene: Option<Scene>,
+    pub scene: Option<Scenario>,
     /// A cluster-wide operation to interrupt at the start, and the fault to use.
-    pub interruption: Option<(Kind, Fault)>,
+    pub interruption: Option<(OperationKind, Fault)>,
     /// The injected bug.
     pub bug: Option<Bug>,
     /// Whether to return the trace.
@@ -59,7 +59,7 @@ pub struct Plan {
 
 /// The fault classes enabled in a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Troubles {
+pub struct EnabledFaults {
     /// Message loss, delay, reordering and duplication, and partitions.
     pub network: bool,
     /// Crashes and restarts.
@@ -70,9 +70,9 @@ pub struct Troubles {
     pub members: bool,
 }
 
-impl Troubles {
-    const NONE: Troubles =
-        Troubles { network: false, crashes: false, pauses: false, members: false };
+impl EnabledFaults {
+    const NONE: EnabledFaults =
+        EnabledFaults { network: false, crashes: false, pauses: false, members: false };
 }
 
 /// Disk latencies.
@@ -100,17 +100,17 @@ impl Disk {
     }
 
     /// Draws the delay until the next checkpoint.
-    pub fn commit_us(&self, world: &World) -> u64 {
+    pub fn checkpoint_us(&self, world: &World) -> u64 {
         self.commit_us / 2 + world.draw(self.commit_us)
     }
 }
 
-impl Plan {
+impl RunPlan {
     /// Derives a plan from a seed.
-    pub fn draw(seed: u64) -> Plan {
+    pub fn draw(seed: u64) -> RunPlan {
         // A separate random stream from the run's.
         let rng = &mut Rng::new(seed ^ 0x706c_616e);
-        Plan {
+        RunPlan {
             seed,
             members: *rng.pick(&[3, 3, 3, 5]),
             shards: 1,
@@ -126,13 +126,13 @@ impl Plan {
             disk: Disk::draw(rng),
             pause_once_in: *rng.pick(&[1 << 40, 200, 20]),
             trouble_us: *rng.pick(&[100_000, 500_000, 2_000_000]),
-            troubles: Troubles {
+            troubles: EnabledFaults {
                 network: !rng.once_in(8),
                 crashes: !rng.once_in(8),
                 pauses: !rng.once_in(4),
                 members: !rng.once_in(3),
             },
-            scene: if rng.once_in(3) { Some(*rng.pick(&Scene::ALL)) } else { None },
+            scene: if rng.once_in(3) { Some(*rng.pick(&Scenario::ALL)) } else { None },
             interruption: None,
             bug: None,
             keeps_events: false,
@@ -140,9 +140,9 @@ impl Plan {
     }
 
     /// Adds resharding to the plan.
-    pub fn spread(self) -> Plan {
+    pub fn sharded(self) -> RunPlan {
         let rng = &mut Rng::new(self.seed ^ 0x7368_6172);
-        Plan {
+        RunPlan {
             shards: *rng.pick(&[2, 3]),
             keys: 4 + rng.below(5),
             // Creating the shards takes about a second.
@@ -153,35 +153,40 @@ impl Plan {
     }
 
     /// Converts the plan to a standalone in-memory node, which has fast paths.
-    pub fn lone(self) -> Plan {
-        Plan {
+    pub fn standalone(self) -> RunPlan {
+        RunPlan {
             members: 1,
             kind: LogKind::Memory,
             // No round trip throttles its clients.
             think_us: self.think_us.max(50_000),
             trouble_us: self.trouble_us / 2,
-            troubles: Troubles { crashes: true, network: false, members: false, ..self.troubles },
+            troubles: EnabledFaults {
+                crashes: true,
+                network: false,
+                members: false,
+                ..self.troubles
+            },
             scene: None,
             ..self
         }
     }
 
     /// Whether the node has no peers, and so no openraft.
-    pub fn is_lone(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         self.members == 1
     }
 
     /// Returns a plan without faults.
-    pub fn calm(seed: u64) -> Plan {
+    pub fn fault_free(seed: u64) -> RunPlan {
         let chaos = Duration::from_secs(2);
-        let (troubles, pause_once_in) = (Troubles::NONE, 1 << 40);
-        Plan { troubles, chaos, pause_once_in, scene: None, ..Plan::draw(seed) }
+        let (troubles, pause_once_in) = (EnabledFaults::NONE, 1 << 40);
+        RunPlan { troubles, chaos, pause_once_in, scene: None, ..RunPlan::draw(seed) }
     }
 
     /// Returns a plan whose only faults interrupt cluster-wide operations.
-    pub fn interrupted(seed: u64, kind: Kind, fault: Fault) -> Plan {
-        let calm = Plan::calm(seed);
-        Plan {
+    pub fn interrupted(seed: u64, kind: OperationKind, fault: Fault) -> RunPlan {
+        let calm = RunPlan::fault_free(seed);
+        RunPlan {
             members: 3,
             shards: 2,
             chaos: Duration::ZERO,
@@ -194,18 +199,18 @@ impl Plan {
     }
 
     /// Returns a plan that only repeats one scenario, with parameters that favour it.
-    pub fn staged(seed: u64, scene: Scene) -> Plan {
+    pub fn for_scenario(seed: u64, scene: Scenario) -> RunPlan {
         let rng = &mut Rng::new(seed ^ 0x7363_656e);
         let (write_us, commit_us) = match scene {
-            Scene::DoubleVote => (2000, 100_000),
+            Scenario::DoubleVote => (2000, 100_000),
             _ => (20, 10_000),
         };
         let (tail_bytes, think_us): (&[u64], &[u64]) = match scene {
             // Few, scattered writes per epoch.
-            Scene::TornCommit => (&[2000], &[20_000, 200_000]),
+            Scenario::TornCommit => (&[2000], &[20_000, 200_000]),
             _ => (&[0, 100, 2000], &[3_000, 20_000]),
         };
-        Plan {
+        RunPlan {
             members: 3,
             kind: LogKind::File,
             chaos: Duration::from_secs(4 + rng.below(3)),
@@ -216,9 +221,9 @@ impl Plan {
             think_us: *rng.pick(think_us),
             disk: Disk { write_us, slow_once_in: 1 << 40, commit_us },
             pause_once_in: 1 << 40,
-            troubles: Troubles::NONE,
+            troubles: EnabledFaults::NONE,
             scene: Some(scene),
-            ..Plan::draw(seed)
+            ..RunPlan::draw(seed)
         }
     }
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::read_shard_map;
-use cairn_node::cluster::shards::Order;
+use cairn_node::cluster::shards::AdminCommand;
 use cairn_protocol::ids::NodeId;
 use cairn_protocol::slot_map::ShardMap;
 
-use super::world::{World, mortal};
+use super::world::{World, run_on_member};
 
 /// Replicas per shard. In a larger cluster, some nodes have no replica of a shard.
 pub const REPLICAS: u16 = 3;
@@ -22,9 +22,14 @@ pub fn map(world: &World) -> Option<ShardMap> {
 pub async fn operate(world: Arc<World>, until: u64) {
     while world.now() < until && !world.is_over() {
         if let Some((leader, order)) = world.leader().zip(next_order(&world)) {
-            let done = mortal(&world, &leader, Duration::from_secs(3), leader.keeper.order(order));
+            let done = run_on_member(
+                &world,
+                &leader,
+                Duration::from_secs(3),
+                leader.keeper.submit_admin(order),
+            );
             if let Some(Ok(done)) = done.await {
-                world.tell(done);
+                world.record_action(done);
                 world.count("orders about shards");
                 world.sleep_us(world.draw(2_000_000)).await;
             }
@@ -33,15 +38,15 @@ pub async fn operate(world: Arc<World>, until: u64) {
     }
 }
 
-fn next_order(world: &World) -> Option<Order> {
-    let Some(map) = map(world) else { return Some(Order::Shards(2)) };
+fn next_order(world: &World) -> Option<AdminCommand> {
+    let Some(map) = map(world) else { return Some(AdminCommand::Shards(2)) };
     if map.shards.len() < world.plan().shards {
-        return Some(Order::Shards(map.shards.len() + 1));
+        return Some(AdminCommand::Shards(map.shards.len() + 1));
     }
     let (shard, placed) = world.pick(&map.shards)?;
     let to = world
         .pick(world.machines().iter().map(|it| it.id).filter(|id| !placed.nodes.contains(id)))?;
-    Some(Order::Move(*shard, *world.pick(&placed.nodes)?, to))
+    Some(AdminCommand::Move(*shard, *world.pick(&placed.nodes)?, to))
 }
 
 /// Whether all replicas are placed as the map says. Only then may a disk be lost permanently.
@@ -55,8 +60,8 @@ pub fn are_placed(world: &World) -> bool {
     let map = read_shard_map(&leader.group.read().store().view()).unwrap_or_default();
     map.shards.iter().all(|(shard, placed)| {
         let Some(leader) = world.leader_of(*shard) else { return false };
-        let voters = leader.group.agreed_voters();
-        leader.group.are_members_agreed()
+        let voters = leader.group.committed_voters();
+        leader.group.is_membership_committed()
             && voters == placed.nodes.iter().copied().collect()
             && voters.iter().filter(|id| exists(id)).count() == usize::from(REPLICAS)
     })
@@ -65,6 +70,6 @@ pub fn are_placed(world: &World) -> bool {
 /// Whether all replica moves and key migrations are complete.
 pub fn are_settled(world: &World) -> bool {
     let has_divided =
-        |map: ShardMap| !map.is_moving() && map.shards_of(0).iter().eq(map.shards.keys());
+        |map: ShardMap| !map.is_migrating() && map.shards_of(0).iter().eq(map.shards.keys());
     map(world).is_none_or(has_divided) && are_placed(world)
 }

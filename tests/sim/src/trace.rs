@@ -5,19 +5,19 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use cairn_node::transport::mem::{Fate, Flight};
+use cairn_node::transport::mem::{Fate, MessageInfo};
 use cairn_protocol::ids::{NodeId, ShardId};
 
 /// Events that are kept.
-const KEPT: usize = 50_000;
+const EVENTS_KEPT: usize = 50_000;
 /// Events that a failure shows.
-const SHOWN: usize = 300;
+const EVENTS_SHOWN: usize = 300;
 
 /// A trace event.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A message was sent, with this fate.
-    Sent(Flight, Fate),
+    Sent(MessageInfo, Fate),
     /// A replica's new state: term, leadership, last log index, applied index.
     Stands(NodeId, ShardId, u64, bool, u64, u64),
     /// A client sent a command.
@@ -57,7 +57,7 @@ impl fmt::Display for Event {
         match self {
             Event::Sent(flight, fate) => {
                 let (way, kind) = (if flight.is_reply { "reply to" } else { "asks" }, flight.kind);
-                let Flight { from, to, shard, .. } = flight;
+                let MessageInfo { from, to, shard, .. } = flight;
                 write!(f, "{from} {way} {to}: {kind:?} of shard {shard}, {fate:?}")
             }
             Event::Stands(node, shard, term, leads, last, applied) => {
@@ -84,11 +84,11 @@ pub struct Trace {
 
 impl Trace {
     /// Records an event at time `nanos`.
-    pub fn note(&mut self, nanos: u64, event: Event) {
+    pub fn record(&mut self, nanos: u64, event: Event) {
         nanos.hash(&mut self.hasher);
         event.digest(&mut self.hasher);
         self.count += 1;
-        if self.last.len() == KEPT {
+        if self.last.len() == EVENTS_KEPT {
             self.last.pop_front();
         }
         self.last.push_back((nanos, event));
@@ -115,7 +115,7 @@ impl Trace {
 /// Prints the last events.
 impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let skip = self.last.len().saturating_sub(SHOWN);
+        let skip = self.last.len().saturating_sub(EVENTS_SHOWN);
         self.lines().skip(skip).try_for_each(|line| writeln!(f, "{line}"))
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_engine::{At, encode_memory};
-use cairn_node::routing::blocking::{Asked, Waited};
+use cairn_engine::{OpEnv, encode_memory};
+use cairn_node::routing::blocking::{BlockingCaller, WaitOutcome};
 use cairn_node::shard::batch::Batch;
 use cairn_protocol::command::{CommandId, blocking};
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -19,12 +19,12 @@ use parking_lot::Mutex;
 use super::clients::{Answer, History, call, submit};
 use super::invariants::Violation;
 use super::member::Member;
-use super::world::{World, mortal};
+use super::world::{World, run_on_member};
 
 const CACHE_BYTES: u64 = 32 << 10;
 const WORKERS: usize = 3;
 /// Time after which a worker gives up on its node.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One kind of work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,8 +117,8 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
     while let Some(member) = next_member(&world, until).await {
         let number = history.next_value();
         // A standalone node resets the limit from its options at each start.
-        has_limit &=
-            !world.plan().is_lone() || member.group.read().store().limit_bytes() == CACHE_BYTES;
+        has_limit &= !world.plan().is_standalone()
+            || member.group.read().store().limit_bytes() == CACHE_BYTES;
         if !has_limit {
             let spec = CommandId::InternalMemory.spec();
             let fill =
@@ -138,7 +138,7 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
         let held_bytes = member.group.read().store().content_bytes();
         if held_bytes > 2 * CACHE_BYTES {
             let what = format!("{} holds {held_bytes} bytes", member.machine.id);
-            world.violated(Violation { invariant: "a cache stays near its limit", what });
+            world.report_violation(Violation { invariant: "a cache stays near its limit", what });
         }
     }
 }
@@ -155,11 +155,11 @@ async fn push_jobs(world: Arc<World>, history: History, jobs: Arc<Mutex<Jobs>>, 
 
 async fn work(world: Arc<World>, history: History, jobs: Arc<Mutex<Jobs>>, until: u64) {
     let words = [&b"BLPOP"[..], b"queue", b"0"];
-    let attempt = blocking::read(CommandId::BLPop.spec(), 0, Argv::from(&words));
+    let attempt = blocking::parse_blocking(CommandId::BLPop.spec(), 0, Argv::from(&words));
     let op = attempt.expect("it may wait").expect("its arguments are right").op;
     while let Some(member) = next_member(&world, until).await {
         let (session, leaves) = (history.next_value(), &AtomicBool::new(false));
-        let asked = Asked { session, proto: Proto::Resp2, leaves, stats: &member.stats };
+        let asked = BlockingCaller { session, proto: Proto::Resp2, leaves, stats: &member.stats };
         let wait = async {
             let waiting = pin!(
                 member.shard.wait_for_key(op.clone(), &asked, || world.count("waits in line"))
@@ -173,9 +173,11 @@ async fn work(world: Arc<World>, history: History, jobs: Arc<Mutex<Jobs>>, until
             }
         };
         jobs.lock().doubted += 1;
-        let Some(Ok(waited)) = mortal(&world, &member, PATIENCE, wait).await else { continue };
+        let Some(Ok(waited)) = run_on_member(&world, &member, WORKER_TIMEOUT, wait).await else {
+            continue;
+        };
         jobs.lock().doubted -= 1;
-        if let Waited::Served(reply) = waited {
+        if let WaitOutcome::Served(reply) = waited {
             jobs.lock().delivered.extend(jobs_in(&reply));
             world.count("jobs delivered");
         }
@@ -196,9 +198,9 @@ impl Jobs {
     ///
     /// # Errors
     /// Lists the duplicated and lost jobs.
-    pub fn judge(&self, member: &Member) -> Result<(), Violation> {
+    pub fn check(&self, member: &Member) -> Result<(), Violation> {
         let (words, mut reply) = ([&b"LRANGE"[..], b"queue", b"0", b"-1"], Vec::new());
-        let (spec, at) = (CommandId::LRange.spec(), At { now_ms: 0, seed: 0 });
+        let (spec, at) = (CommandId::LRange.spec(), OpEnv { now_ms: 0, seed: 0 });
         let mut w = Writer::new(&mut reply, Proto::Resp2);
         member
             .group

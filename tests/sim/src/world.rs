@@ -10,24 +10,24 @@ use std::time::Duration;
 
 use cairn_node::raft::runtime::{Executor, Instant};
 use cairn_node::transport::BoxFuture;
-use cairn_node::transport::mem::{Fate, Flight, MemNetwork, Scheduler};
+use cairn_node::transport::mem::{Fate, MemNetwork, MessageInfo, Scheduler};
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_tests::rng::Rng;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-use super::host::Hosted;
+use super::host::HostedReplica;
 use super::invariants::{Invariants, Violation, leases};
 use super::machine::Machine;
 use super::member::Member;
 use super::network::Links;
 use super::operations::StepTrap;
-use super::plan::Plan;
+use super::plan::RunPlan;
 use super::trace::{Event, Trace};
 
 /// The state of a simulation.
 pub struct World {
-    plan: Plan,
+    plan: RunPlan,
     clock: Arc<AtomicU64>,
     executor: Arc<Executor>,
     rng: Mutex<Rng>,
@@ -64,7 +64,7 @@ pub enum Trap {
 
 impl World {
     /// Creates a world without machines.
-    pub fn new(plan: Plan) -> Arc<World> {
+    pub fn new(plan: RunPlan) -> Arc<World> {
         let clock = Arc::<AtomicU64>::default();
         let mut rng = Rng::new(plan.seed);
         let executor = Executor::simulated(Arc::clone(&clock), rng.bits());
@@ -88,14 +88,14 @@ impl World {
             changing: AtomicBool::new(false),
             over: AtomicBool::new(false),
         });
-        let network = MemNetwork::new(Arc::new(Air(Arc::downgrade(&world))));
+        let network = MemNetwork::new(Arc::new(SimScheduler(Arc::downgrade(&world))));
         // Cannot fail: it is set only here.
         let _ = world.network.set(network);
         world
     }
 
     /// Returns the run's parameters.
-    pub fn plan(&self) -> &Plan {
+    pub fn plan(&self) -> &RunPlan {
         &self.plan
     }
 
@@ -145,13 +145,13 @@ impl World {
     }
 
     /// Records an event in the trace.
-    pub fn note(&self, event: Event) {
-        self.trace.lock().note(self.now(), event);
+    pub fn record(&self, event: Event) {
+        self.trace.lock().record(self.now(), event);
     }
 
     /// Records an action in the trace.
-    pub fn tell(&self, what: String) {
-        self.note(Event::Done(what));
+    pub fn record_action(&self, what: String) {
+        self.record(Event::Done(what));
     }
 
     /// Calls `look` with the trace.
@@ -165,19 +165,22 @@ impl World {
     }
 
     /// Runs a check on each shard that has ever had a replica.
-    pub fn judge_each(
+    pub fn check_each_shard(
         &self,
         mut look: impl FnMut(ShardId, &mut Invariants) -> Result<(), Violation>,
     ) {
         for (shard, invariants) in &mut *self.invariants.lock() {
             if let Err(Violation { invariant, what }) = look(*shard, invariants) {
-                self.violated(Violation { invariant, what: format!("in shard {shard}, {what}") });
+                self.report_violation(Violation {
+                    invariant,
+                    what: format!("in shard {shard}, {what}"),
+                });
             }
         }
     }
 
     /// Reports a violation. Only the first is kept.
-    pub fn violated(&self, violation: Violation) {
+    pub fn report_violation(&self, violation: Violation) {
         self.violation.lock().get_or_insert(violation);
     }
 
@@ -187,7 +190,7 @@ impl World {
     }
 
     /// Returns the client operation being executed.
-    pub fn asking(&self) -> Option<u64> {
+    pub fn current_operation(&self) -> Option<u64> {
         Some(self.asking.load(Ordering::Relaxed)).filter(|operation| *operation != 0)
     }
 
@@ -254,9 +257,9 @@ impl World {
     }
 
     /// Waits while the machine is paused.
-    pub async fn while_standing(&self, machine: &Machine) {
-        while machine.is_up() && machine.stands_until() > self.now() {
-            let until = Instant::from_nanos(machine.stands_until());
+    pub async fn wait_while_paused(&self, machine: &Machine) {
+        while machine.is_up() && machine.paused_until() > self.now() {
+            let until = Instant::from_nanos(machine.paused_until());
             Arc::clone(&self.executor).sleep_until(until).await;
         }
     }
@@ -280,22 +283,26 @@ impl World {
     /// All nodes that run.
     pub fn members(&self) -> Vec<Arc<Member>> {
         let members = self.members.lock();
-        members.values().filter(|member| member.runs()).cloned().collect()
+        members.values().filter(|member| member.is_running()).cloned().collect()
     }
 
     /// Returns the running node with this id.
     pub fn member(&self, id: NodeId) -> Option<Arc<Member>> {
-        self.members.lock().get(&id).filter(|member| member.runs()).cloned()
+        self.members.lock().get(&id).filter(|member| member.is_running()).cloned()
     }
 
     /// All replicas that run.
-    pub fn replicas(&self) -> Vec<Arc<Hosted>> {
+    pub fn replicas(&self) -> Vec<Arc<HostedReplica>> {
         let members = self.members.lock();
-        members.values().flat_map(|member| member.host.replicas()).filter(|it| it.runs()).collect()
+        members
+            .values()
+            .flat_map(|member| member.host.replicas())
+            .filter(|it| it.is_running())
+            .collect()
     }
 
     /// Returns a replica that considers itself the shard's leader.
-    pub fn leader_of(&self, shard: ShardId) -> Option<Arc<Hosted>> {
+    pub fn leader_of(&self, shard: ShardId) -> Option<Arc<HostedReplica>> {
         // Take the highest term: a deposed leader may not know yet.
         let leaders =
             self.replicas().into_iter().filter(|it| it.group.shard() == shard && it.group.leads());
@@ -318,16 +325,18 @@ impl World {
         let first = (machine.id.0 <= self.plan.members).then(|| first.collect());
         machine.power_up();
         machine.set_clock(self.now());
-        if let Err(violation) = machine.look_at_pools() {
-            return self.violated(violation);
+        if let Err(violation) = machine.check_pools() {
+            return self.report_violation(violation);
         }
         match Member::start(self, machine, first) {
             Ok(member) => {
                 self.members.lock().insert(machine.id, member);
-                self.tell(format!("{} starts", machine.id));
+                self.record_action(format!("{} starts", machine.id));
             }
-            Err(_) if !machine.is_up() => self.tell(format!("{} fails as it starts", machine.id)),
-            Err(error) => self.violated(Violation {
+            Err(_) if !machine.is_up() => {
+                self.record_action(format!("{} fails as it starts", machine.id))
+            }
+            Err(error) => self.report_violation(Violation {
                 invariant: "what a failure leaves can be gone on with",
                 what: format!("node {} does not start: {error}", machine.id),
             }),
@@ -343,9 +352,9 @@ impl World {
             (moment, steps) = (self.now(), if self.now() == moment { steps + 1 } else { 0 });
             if steps > STEPS_MAX {
                 let what = "the nodes keep each other busy without any wait".to_owned();
-                return self.violated(Violation { invariant: "time goes on", what });
+                return self.report_violation(Violation { invariant: "time goes on", what });
             }
-            self.bury_the_dead();
+            self.reap_crashed();
             if !self.step() && !self.advance(end) {
                 return;
             }
@@ -357,7 +366,7 @@ impl World {
         let now = self.now();
         let ready = self.replicas().into_iter().filter(|replica| replica.is_ready(now)).map(Some);
         match self.pick(ready.chain(self.executor.has_ready().then_some(None))) {
-            Some(Some(replica)) => replica.group.attend(),
+            Some(Some(replica)) => replica.group.run_due_work(),
             Some(None) => drop(self.executor.run_one()),
             None => return false,
         }
@@ -365,19 +374,19 @@ impl World {
         self.machines.lock().values().for_each(|machine| machine.set_clock(now));
         self.members().iter().for_each(|member| member.write_log(self));
         let replicas = self.replicas();
-        self.judge_each(|shard, invariants| {
+        self.check_each_shard(|shard, invariants| {
             let group = replicas.iter().map(|it| &**it).filter(|it| it.group.shard() == shard);
             for replica in group.clone() {
-                invariants.look(replica)?.into_iter().for_each(|event| self.note(event));
+                invariants.check(replica)?.into_iter().for_each(|event| self.record(event));
             }
-            leases::look(group)
+            leases::check(group)
         });
         true
     }
 
     /// Checks the durability invariant on all disks.
-    pub fn look_at_disks(&self) {
-        self.judge_each(|shard, invariants| invariants.look_at_disks(shard, &self.machines()));
+    pub fn check_disks(&self) {
+        self.check_each_shard(|shard, invariants| invariants.check_disks(shard, &self.machines()));
     }
 
     /// Advances time to the next timer. Returns false if that is not before `end`.
@@ -392,33 +401,34 @@ impl World {
         if next >= end {
             return false;
         }
-        self.executor.fire();
+        self.executor.fire_timers();
         for replica in replicas {
-            if replica.machine.stands_until() <= to {
-                replica.executor.fire();
+            if replica.machine.paused_until() <= to {
+                replica.executor.fire_timers();
             }
         }
         true
     }
 
     /// Tears down nodes whose machines have failed.
-    fn bury_the_dead(&self) {
-        let dead: Vec<_> = self.members.lock().extract_if(.., |_, member| !member.runs()).collect();
+    fn reap_crashed(&self) {
+        let dead: Vec<_> =
+            self.members.lock().extract_if(.., |_, member| !member.is_running()).collect();
         for (id, member) in dead {
-            self.tell(format!("{id} is gone"));
-            member.bury();
+            self.record_action(format!("{id} is gone"));
+            member.tear_down();
             member.machine.wake_watchers();
         }
     }
 
     /// Stops all nodes and tasks, so that nothing leaks.
-    pub fn wind_up(self: &Arc<Self>) {
+    pub fn shut_down(self: &Arc<Self>) {
         const STEPS: usize = 1_000_000;
         self.over.store(true, Ordering::Relaxed);
         for machine in self.machines() {
-            machine.end(super::machine::End::Kill);
+            machine.crash(super::machine::CrashKind::Kill);
         }
-        self.bury_the_dead();
+        self.reap_crashed();
         self.machines.lock().clear();
         for _ in 0..STEPS {
             if self.executor.run_one() {
@@ -426,23 +436,23 @@ impl World {
             }
             let Some(next) = self.executor.next_timer() else { break };
             self.clock.fetch_max(next.nanos(), Ordering::Relaxed);
-            self.executor.fire();
+            self.executor.fire_timers();
         }
         self.executor.abandon();
     }
 }
 
 /// Schedules message delivery.
-struct Air(Weak<World>);
+struct SimScheduler(Weak<World>);
 
-impl Air {
+impl SimScheduler {
     fn world(&self) -> Arc<World> {
         self.0.upgrade().expect("messages are sent in a world")
     }
 }
 
-impl Scheduler for Air {
-    fn fate(&self, flight: &Flight) -> Fate {
+impl Scheduler for SimScheduler {
+    fn fate(&self, flight: &MessageInfo) -> Fate {
         let world = &self.world();
         let is_up = |id| world.machines.lock().get(&id).is_some_and(|machine| machine.is_up());
         let fate = match (is_up(flight.from), is_up(flight.to)) {
@@ -450,7 +460,7 @@ impl Scheduler for Air {
             (true, false) => Fate::Cut,
             (true, true) => world.links.lock().fate(flight, &mut world.rng.lock()),
         };
-        world.note(Event::Sent(*flight, fate));
+        world.record(Event::Sent(*flight, fate));
         fate
     }
 
@@ -481,7 +491,7 @@ pub async fn on_behalf_of<T>(
 
 /// Runs `future` as a task of `member`, suspended while its machine is paused. Returns `None` if
 /// the node crashes or `longest` elapses.
-pub async fn mortal<T>(
+pub async fn run_on_member<T>(
     world: &World,
     member: &Member,
     longest: Duration,
@@ -490,22 +500,22 @@ pub async fn mortal<T>(
     let (mut future, mut late) = (Box::pin(future), Box::pin(world.sleep(longest)));
     loop {
         let outcome = std::future::poll_fn(|cx| {
-            if !member.runs() || late.as_mut().poll(cx).is_ready() {
+            if !member.is_running() || late.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Some(None));
             }
             member.machine.watch_for(cx.waker());
-            if member.machine.stands_until() > world.now() {
+            if member.machine.paused_until() > world.now() {
                 return Poll::Ready(None);
             }
             match future.as_mut().poll(cx) {
                 // Discard the result if the machine failed while producing it.
-                Poll::Ready(outcome) => Poll::Ready(Some(member.runs().then_some(outcome))),
+                Poll::Ready(outcome) => Poll::Ready(Some(member.is_running().then_some(outcome))),
                 Poll::Pending => Poll::Pending,
             }
         });
         match outcome.await {
             Some(outcome) => return outcome,
-            None => world.while_standing(&member.machine).await,
+            None => world.wait_while_paused(&member.machine).await,
         }
     }
 }

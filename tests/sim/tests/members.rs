@@ -19,11 +19,11 @@ use cairn_node::shard::recovery;
 use cairn_node::shard::recovery::Options;
 use cairn_node::shard::replica::{Replica, ReplicaConfig, Role};
 use cairn_node::shard::start;
-use cairn_node::shard::threads::committer::{CommitterThread, Pace};
+use cairn_node::shard::threads::checkpointer::{CheckpointPolicy, CheckpointerThread};
 use cairn_node::shard::threads::driver::DriverThread;
-use cairn_node::transport::mem::{Fate, Flight, MemNetwork, Scheduler};
+use cairn_node::transport::mem::{Fate, MemNetwork, MessageInfo, Scheduler};
 use cairn_node::transport::{BoxFuture, Handler, Incoming, SharedTransport, Transport, refused};
-use cairn_protocol::cluster::forward::Ask;
+use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::{Refused, RefusedCode};
 use cairn_protocol::cluster::{Kind, Reply, Request};
 use cairn_protocol::command::{AnsweredBy, resolve};
@@ -50,7 +50,7 @@ fn take_one(left: &AtomicU64) -> bool {
 struct OnRuntime(Handle, Arc<Cuts>);
 
 impl Scheduler for OnRuntime {
-    fn fate(&self, flight: &Flight) -> Fate {
+    fn fate(&self, flight: &MessageInfo) -> Fate {
         let off = self.1.off.load(Ordering::SeqCst);
         if flight.from.0 == off || flight.to.0 == off {
             return Fate::Cut;
@@ -75,24 +75,24 @@ impl Scheduler for OnRuntime {
     }
 }
 
-struct Answers {
+struct PeerHandler {
     router: Arc<Router>,
     metrics: Metrics,
     /// Remaining number of requests for a reply's next chunk to refuse as unavailable.
     going: Arc<AtomicU64>,
 }
 
-impl Handler for Answers {
+impl Handler for PeerHandler {
     fn handle(&self, incoming: Incoming) -> BoxFuture<Result<Reply, Refused>> {
         match incoming.request {
             Request::Forward(forward) => {
-                let ask = Ask::from(forward);
-                if matches!(ask, Ask::NextPiece { .. }) && take_one(&self.going) {
+                let ask = PeerRequest::from(forward);
+                if matches!(ask, PeerRequest::NextPiece { .. }) && take_one(&self.going) {
                     let going = refused(RefusedCode::Unavailable, "it is going");
                     return Box::pin(std::future::ready(Err(going)));
                 }
                 let router = Arc::clone(&self.router);
-                let served = router.serve(incoming.from, ask, self.metrics.shard());
+                let served = router.serve(incoming.from, ask, self.metrics.register_thread());
                 Box::pin(async move { served.await.map(Reply::Forward) })
             }
             request => self.router.replica().answer(request),
@@ -105,11 +105,11 @@ struct MemberNode {
     group: Arc<Replica>,
     router: Arc<Router>,
     driver_thread: DriverThread,
-    committer_thread: CommitterThread,
+    committer_thread: CheckpointerThread,
     metrics: Metrics,
     /// The stop reasons reported to the process.
     stops: Arc<Mutex<Vec<String>>>,
-    /// See [`Answers`].
+    /// See [`PeerHandler`].
     going: Arc<AtomicU64>,
 }
 
@@ -134,7 +134,7 @@ impl MemberNode {
         };
         let recovery = recovery::recover(options).expect("recovers");
         let metrics = Metrics::new(0);
-        let stats = [metrics.shard(), metrics.shard()];
+        let stats = [metrics.register_thread(), metrics.register_thread()];
         let first = first.then(|| NODES.map(|id| (id, address(id))).to_vec());
         let config = ReplicaConfig::Member {
             transport: shared,
@@ -152,12 +152,12 @@ impl MemberNode {
         let executor = Executor::new();
         let started = start::start(recovery, executor, config, capacity_bytes, stats, on_stop);
         let (group, committer, _) = started.expect("starts");
-        let pace = Pace::new(true, Some(20), None);
+        let pace = CheckpointPolicy::new(true, Some(20), None);
         let committer_thread =
-            CommitterThread::start(Arc::clone(&group), committer, pace).expect("a thread");
+            CheckpointerThread::start(Arc::clone(&group), committer, pace).expect("a thread");
         let going = Arc::<AtomicU64>::default();
         let router = Router::new(Arc::clone(&group));
-        transport.serve(Arc::new(Answers {
+        transport.serve(Arc::new(PeerHandler {
             router: Arc::clone(&router),
             metrics: Metrics::new(0),
             going: Arc::clone(&going),
@@ -179,7 +179,7 @@ impl MemberNode {
     /// Executes commands as one pipeline.
     async fn call_all(&self, commands: &[&str]) -> String {
         let mut submission = Submission::new();
-        let stats = self.metrics.shard();
+        let stats = self.metrics.register_thread();
         let mut way = ShardClient::new(&self.router, 1, &stats, &mut submission);
         push(&mut way.batch(), commands);
         way.run().await;
@@ -216,7 +216,7 @@ fn leader(nodes: &[MemberNode]) -> usize {
 }
 
 /// A group of three members, with their runtime and network.
-struct Three {
+struct ThreeMembers {
     runtime: Runtime,
     network: MemNetwork,
     cuts: Arc<Cuts>,
@@ -224,8 +224,8 @@ struct Three {
     _dirs: [tempfile::TempDir; 3],
 }
 
-impl Three {
-    fn start() -> Three {
+impl ThreeMembers {
+    fn start() -> ThreeMembers {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -242,7 +242,7 @@ impl Three {
             .map(|(id, dir)| MemberNode::start(&network, *id, dir.path(), true))
             .collect();
         leader(&nodes);
-        Three { runtime, network, cuts, nodes, _dirs: dirs }
+        ThreeMembers { runtime, network, cuts, nodes, _dirs: dirs }
     }
 
     fn call(&self, at: usize, command: &str) -> String {
@@ -262,8 +262,8 @@ fn eventually(what: &str, done: impl Fn() -> bool) {
 // Promise: failures.md#a-member-that-stops-by-itself
 #[test]
 #[ignore = "slow"]
-fn a_member_whose_vote_cannot_be_kept_stops_and_says_so() {
-    let Three { runtime: _runtime, network, mut nodes, _dirs, .. } = Three::start();
+fn member_that_cannot_persist_its_vote_stops() {
+    let ThreeMembers { runtime: _runtime, network, mut nodes, _dirs, .. } = ThreeMembers::start();
     let fallen = nodes.remove(leader(&nodes));
     // Let the initial entries be checkpointed and purged.
     std::thread::sleep(Duration::from_millis(300));
@@ -283,7 +283,7 @@ fn a_member_whose_vote_cannot_be_kept_stops_and_says_so() {
 #[test]
 #[ignore = "slow"]
 fn a_member_that_was_halted_says_why_and_then_forwards() {
-    let three = Three::start();
+    let three = ThreeMembers::start();
     let at = leader(&three.nodes);
     assert_eq!(three.call(at, "SET key 1"), "+OK\r\n");
     three.nodes[at].group.halt("damage, for a test".to_owned());
@@ -296,15 +296,15 @@ fn a_member_that_was_halted_says_why_and_then_forwards() {
     eventually("it hears of no other leader", || three.call(at, "SET key 3") == "+OK\r\n");
     assert_eq!(three.call((at + 1) % 3, "GET key"), "$1\r\n3\r\n");
     let watched = [&b"WATCH"[..], b"key"];
-    let told = three.nodes[at].router.watch_there(1, 0, Argv::from(&watched), true);
+    let told = three.nodes[at].router.watch_at_leader(1, 0, Argv::from(&watched), true);
     assert!(three.runtime.block_on(told), "a transaction under WATCH is refused for nothing");
     assert!(three.nodes[at].stops.lock().expect("no panic").is_empty(), "reads are served on");
     three.nodes.into_iter().for_each(MemberNode::stop);
 }
 
 #[test]
-fn three_members_agree_and_outlive_their_leader() {
-    let Three { runtime, network, mut nodes, _dirs, .. } = Three::start();
+fn three_members_replicate_and_survive_failover() {
+    let ThreeMembers { runtime, network, mut nodes, _dirs, .. } = ThreeMembers::start();
     runtime.block_on(async {
         for (at, node) in nodes.iter().enumerate() {
             assert_eq!(node.call(&format!("SET key{at} {at}")).await, "+OK\r\n");
@@ -336,8 +336,8 @@ fn three_members_agree_and_outlive_their_leader() {
 /// was executed, and must not run again.
 // Promise: consistency.md#in-a-cluster
 #[test]
-fn a_write_whose_long_answer_is_cut_off_is_not_executed_again() {
-    let three = Three::start();
+fn write_with_truncated_reply_is_not_executed_again() {
+    let three = ThreeMembers::start();
     let at = leader(&three.nodes);
     let piece = "v".repeat(100_000);
     for _ in 0..20 {
@@ -363,7 +363,7 @@ fn a_write_whose_long_answer_is_cut_off_is_not_executed_again() {
 /// write.
 #[test]
 fn random_reads_of_a_pipeline_differ() {
-    let three = Three::start();
+    let three = ThreeMembers::start();
     let at = leader(&three.nodes);
     let members: Vec<String> = (0..100).map(|member| member.to_string()).collect();
     three.call(at, &format!("SADD set {}", members.join(" ")));
@@ -385,7 +385,7 @@ fn random_reads_of_a_pipeline_differ() {
 #[test]
 #[ignore = "slow"]
 fn reads_of_a_pipeline_do_not_go_backwards() {
-    let three = Three::start();
+    let three = ThreeMembers::start();
     let at = leader(&three.nodes);
     three.call(at, &format!("SET long {}", "v".repeat(300_000)));
     let (stop, through) = (AtomicBool::new(false), (at + 1) % 3);
@@ -411,9 +411,9 @@ fn reads_of_a_pipeline_do_not_go_backwards() {
 // Promise: failures.md#a-member-that-was-away
 #[test]
 #[ignore = "slow"]
-fn a_pool_goes_on_where_it_was_cut_off_although_much_is_written() {
+fn snapshot_transfer_resumes_under_write_load() {
     const PASS: u64 = 3;
-    let three = Three::start();
+    let three = ThreeMembers::start();
     let at = leader(&three.nodes);
     let (behind, group) = (&three.nodes[(at + 1) % 3], &three.nodes[at].group);
     let value = "v".repeat(20_000);

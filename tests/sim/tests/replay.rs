@@ -63,7 +63,7 @@ fn write_a_history(node: &Node, seed: u64, has_panics: bool) -> Conn {
 
 // Promise: consistency.md#durability
 #[test]
-fn a_lone_node_holds_what_the_replay_of_its_log_makes() {
+fn standalone_state_equals_log_replay() {
     for seed in seeds(4) {
         println!("CAIRN_SEED={seed}");
         let scratch = Scratch::new(if seed % 4 == 3 { Medium::File } else { Medium::Memory });

@@ -10,24 +10,24 @@ use std::time::{Duration, Instant};
 
 use cairn_protocol::seeds::{exactly, setting};
 use cairn_sim::bugs::Bug;
-use cairn_sim::operations::{Fault, Kind};
-use cairn_sim::plan::Plan;
-use cairn_sim::scenes::Scene;
+use cairn_sim::operations::{Fault, OperationKind};
+use cairn_sim::plan::RunPlan;
+use cairn_sim::scenarios::Scenario;
 use cairn_sim::workloads::Workload;
 use cairn_sim::{Outcome, run};
 use cairn_store::log::LogKind;
 use cairn_tests::rng;
 
 /// The runs of a test in the full tier. A time limit would give a faster machine other seeds.
-const USUAL: u64 = 10;
+const DEFAULT_RUNS: u64 = 10;
 
-fn wanted() -> Option<u64> {
+fn requested_runs() -> Option<u64> {
     setting("CAIRN_SCHEDULES")
 }
 
 /// The seeds of a test that has `full` runs in the full tier.
 fn seeds(full: u64) -> Vec<u64> {
-    wanted().map_or_else(|| rng::seeds(full), |runs| exactly(runs).collect())
+    requested_runs().map_or_else(|| rng::seeds(full), |runs| exactly(runs).collect())
 }
 
 /// Whether the environment variable is unset or names `what`.
@@ -40,9 +40,9 @@ fn sum(total: &mut BTreeMap<&'static str, u64>, outcome: &Outcome) {
 }
 
 #[test]
-fn a_calm_cluster_elects_once_and_answers_everything() {
+fn fault_free_cluster_elects_once_and_answers_everything() {
     for seed in rng::seeds(3) {
-        let outcome = run(Plan::calm(seed));
+        let outcome = run(RunPlan::fault_free(seed));
         assert!(outcome.failure.is_none(), "{}", outcome.failure.unwrap_or_default());
         let count = |what| outcome.counts.get(what).copied().unwrap_or(0);
         assert_eq!(count("terms in which somebody led"), 1, "seed {seed}");
@@ -55,8 +55,9 @@ fn a_calm_cluster_elects_once_and_answers_everything() {
 /// time.
 fn busy(clients: u64, workload: Option<Workload>) -> BTreeMap<&'static str, u64> {
     let (kind, chaos) = (LogKind::Memory, Duration::from_millis(800));
-    let plan = Plan { members: 3, keys: 8, think_us: 100, kind, chaos, ..Plan::calm(1) };
-    let outcome = run(Plan { clients, workload, ..plan });
+    let plan =
+        RunPlan { members: 3, keys: 8, think_us: 100, kind, chaos, ..RunPlan::fault_free(1) };
+    let outcome = run(RunPlan { clients, workload, ..plan });
     assert_eq!(outcome.failure, None);
     println!("{:?}", outcome.counts);
     outcome.counts
@@ -80,10 +81,10 @@ fn a_busy_writer_costs_less_than_an_append_for_each_follower() {
 #[test]
 #[ignore = "slow"]
 fn two_runs_of_a_seed_are_the_same() {
-    let short = |seed| Plan { chaos: Duration::from_secs(2), ..Plan::draw(seed) }.spread();
-    let spread = fixed(wanted().unwrap_or(1)).into_iter().map(short);
-    for plan in rng::seeds(5).into_iter().map(Plan::draw).chain(spread) {
-        let (seed, plan) = (plan.seed, Plan { keeps_events: true, ..plan });
+    let short = |seed| RunPlan { chaos: Duration::from_secs(2), ..RunPlan::draw(seed) }.sharded();
+    let spread = fixed(requested_runs().unwrap_or(1)).into_iter().map(short);
+    for plan in rng::seeds(5).into_iter().map(RunPlan::draw).chain(spread) {
+        let (seed, plan) = (plan.seed, RunPlan { keeps_events: true, ..plan });
         let (one, other) = (run(plan.clone()), run(plan));
         let differs = one.events.iter().zip(&other.events).find(|(one, other)| one != other);
         assert_eq!(differs, None, "seed {seed}");
@@ -95,13 +96,13 @@ fn two_runs_of_a_seed_are_the_same() {
 fn run_all(
     seeds: fn(u64) -> Vec<u64>,
     usual: u64,
-    plan: impl Fn(u64) -> Plan,
+    plan: impl Fn(u64) -> RunPlan,
 ) -> BTreeMap<&'static str, u64> {
     let start = Instant::now();
     let (mut runs, mut total, mut failures) = (0, BTreeMap::new(), Vec::new());
-    for seed in seeds(wanted().unwrap_or(usual)) {
+    for seed in seeds(requested_runs().unwrap_or(usual)) {
         let keeps_events = std::env::var_os("CAIRN_SEED").is_some();
-        let outcome = run(Plan { keeps_events, ..plan(seed) });
+        let outcome = run(RunPlan { keeps_events, ..plan(seed) });
         outcome.events.iter().for_each(|event| println!("{event}"));
         sum(&mut total, &outcome);
         failures.extend(outcome.failure);
@@ -120,36 +121,36 @@ fn run_all(
 
 // Promise: consistency.md#in-a-cluster
 #[test]
-fn nothing_acknowledged_is_lost_whatever_goes_wrong() {
-    run_all(seeds, 2 * USUAL, Plan::draw);
+fn acknowledged_writes_survive_faults() {
+    run_all(seeds, 2 * DEFAULT_RUNS, RunPlan::draw);
 }
 
 #[test]
 #[ignore = "slow"]
-fn nothing_acknowledged_is_lost_while_keys_move_between_shards() {
+fn acknowledged_writes_survive_migration() {
     // These runs are slow, so the default is a few fixed seeds.
-    let is_chosen = wanted().is_some() || std::env::var_os("CAIRN_SEED").is_some();
+    let is_chosen = requested_runs().is_some() || std::env::var_os("CAIRN_SEED").is_some();
     let seeds: fn(u64) -> Vec<u64> = if is_chosen { seeds } else { |_| vec![66, 48] };
-    run_all(seeds, 2, |seed| Plan::draw(seed).spread());
+    run_all(seeds, 2, |seed| RunPlan::draw(seed).sharded());
 }
 
 // Promise: consistency.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
-fn nothing_is_lost_where_one_promise_counts() {
-    for scene in Scene::ALL.into_iter().filter(|scene| is_named("CAIRN_SCENE", scene)) {
+fn invariants_hold_in_scripted_scenarios() {
+    for scene in Scenario::ALL.into_iter().filter(|scene| is_named("CAIRN_SCENE", scene)) {
         println!("{scene:?}");
-        run_all(seeds, 3, |seed| Plan::staged(seed, scene));
+        run_all(seeds, 3, |seed| RunPlan::for_scenario(seed, scene));
     }
 }
 
 /// Interrupts an operation before each of its steps. The seed selects the fault.
-fn interrupt(kind: Kind) {
+fn interrupt(kind: OperationKind) {
     let plan = |seed: u64| {
-        Plan::interrupted(seed, kind, Fault::ALL[(seed.wrapping_add(kind as u64) % 3) as usize])
+        RunPlan::interrupted(seed, kind, Fault::ALL[(seed.wrapping_add(kind as u64) % 3) as usize])
     };
     let counts = run_all(seeds, 1, plan);
-    let least = if kind == Kind::FlushDuringMigration { 0 } else { 8 };
+    let least = if kind == OperationKind::FlushDuringMigration { 0 } else { 8 };
     assert!(counts.get("operations interrupted").copied().unwrap_or(0) >= least, "{counts:?}");
 }
 
@@ -157,74 +158,74 @@ fn interrupt(kind: Kind) {
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_rollback_is_executed_once_or_not_at_all() {
-    interrupt(Kind::Rollback);
+    interrupt(OperationKind::Rollback);
 }
 
 // Promise: shards.md#operations-on-all-shards
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_flush_is_executed_once_or_not_at_all() {
-    interrupt(Kind::Flush);
-    interrupt(Kind::FlushDuringMigration);
+    interrupt(OperationKind::Flush);
+    interrupt(OperationKind::FlushDuringMigration);
 }
 
 // Promise: shards.md#operations-on-all-shards
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_snapshot_is_in_all_shards_or_in_none() {
-    interrupt(Kind::Create);
-    interrupt(Kind::Drop);
+    interrupt(OperationKind::Create);
+    interrupt(OperationKind::Drop);
 }
 
 // Promise: search.md#the-index-is-part-of-the-data
 #[test]
 #[ignore = "slow"]
-fn replicas_have_the_same_documents_and_indexes_whatever_goes_wrong() {
+fn documents_and_indexes_converge_under_faults() {
     run_with(Workload::Documents, "documents and indexes changed");
 }
 
 // Promise: consistency.md#scripts
 #[test]
 #[ignore = "slow"]
-fn no_write_comes_between_the_commands_of_a_script_whatever_goes_wrong() {
+fn scripts_are_atomic_under_faults() {
     run_with(Workload::Scripts, "writes acknowledged");
 }
 
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
-fn replicas_evict_the_same_keys_whatever_goes_wrong() {
+fn replicas_evict_the_same_keys_under_faults() {
     run_with(Workload::FullCache, "writes into a full cache");
 }
 
 #[test]
 #[ignore = "slow"]
-fn each_job_goes_to_one_waiting_worker_whatever_goes_wrong() {
+fn each_job_goes_to_one_blocked_worker_under_faults() {
     run_with(Workload::Jobs, "waits in line");
 }
 
 // Promise: consistency.md#each-command-once
 #[test]
 #[ignore = "slow"]
-fn each_command_is_executed_once_whatever_goes_wrong() {
+fn execution_is_exactly_once_under_faults() {
     run_with(Workload::Counters, "pipelines counted");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_staged_write_is_done_whole_or_not_at_all_whatever_goes_wrong() {
+fn staged_writes_are_atomic_under_faults() {
     run_with(Workload::Staged, "writes staged");
 }
 
 /// Covers the fast paths: keeping a script's speculative writes, and staging in place.
 #[test]
 #[ignore = "slow"]
-fn a_lone_node_loses_nothing_whatever_goes_wrong() {
+fn standalone_node_loses_nothing_under_faults() {
     use Workload::{Counters, Documents, FullCache, Jobs, Scripts, Staged};
     let mut counts = BTreeMap::new();
     for workload in [Scripts, Staged, Counters, FullCache, Jobs, Documents].map(Some) {
         println!("{workload:?}");
-        let plan = |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) }.lone();
+        let plan = |seed| RunPlan { workload, tail_bytes: 0, ..RunPlan::draw(seed) }.standalone();
         counts.extend(run_all(fixed, 2, plan));
     }
     for path in ["trials kept", "pieces staged in place"] {
@@ -235,21 +236,21 @@ fn a_lone_node_loses_nothing_whatever_goes_wrong() {
 /// In this run a script waits behind the entry that sets the clock back, which openraft refuses.
 #[test]
 #[ignore = "slow"]
-fn a_leader_that_hands_over_does_not_spin() {
-    run_all(|_| vec![9], 1, |seed| Plan { tail_bytes: 0, ..counting(seed) });
+fn leadership_transfer_does_not_spin() {
+    run_all(|_| vec![9], 1, |seed| RunPlan { tail_bytes: 0, ..counting(seed) });
 }
 
 /// Returns a plan with one contended key, so that reads at different nodes closely follow writes.
-fn crowded(seed: u64) -> Plan {
+fn contended(seed: u64) -> RunPlan {
     let chaos = Duration::from_millis(1500);
-    Plan {
+    RunPlan {
         members: 3,
         clients: 8,
         keys: 1,
         tail_bytes: 0,
         think_us: 20_000,
         chaos,
-        ..Plan::calm(seed)
+        ..RunPlan::fault_free(seed)
     }
 }
 
@@ -257,32 +258,33 @@ fn crowded(seed: u64) -> Plan {
 #[test]
 #[ignore = "slow"]
 fn followers_answer_reads_as_their_leader_would() {
-    for seed in fixed(wanted().unwrap_or(2)) {
-        let outcome = run(crowded(seed));
+    for seed in fixed(requested_runs().unwrap_or(2)) {
+        let outcome = run(contended(seed));
         assert_eq!(outcome.failure, None);
         assert!(outcome.counts.get("reads at followers") > Some(&10), "{:?}", outcome.counts);
     }
 }
 
-fn counting(seed: u64) -> Plan {
-    Plan { workload: Some(Workload::Counters), ..Plan::draw(seed) }
+fn counting(seed: u64) -> RunPlan {
+    RunPlan { workload: Some(Workload::Counters), ..RunPlan::draw(seed) }
 }
 
 /// Runs a workload under faults, after checking that without faults it is deterministic and
 /// increments the counter `done`.
 fn run_with(workload: Workload, done: &str) {
     let workload = Some(workload);
-    let [one, other] = [(); 2].map(|()| run(Plan { workload, think_us: 50_000, ..Plan::calm(1) }));
+    let [one, other] =
+        [(); 2].map(|()| run(RunPlan { workload, think_us: 50_000, ..RunPlan::fault_free(1) }));
     assert_eq!((one.failure, one.digest), (None, other.digest));
     assert!(one.counts.get(done).is_some_and(|count| *count > 5), "{:?}", one.counts);
-    run_all(seeds, USUAL, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) });
+    run_all(seeds, DEFAULT_RUNS, |seed| RunPlan { workload, tail_bytes: 0, ..RunPlan::draw(seed) });
 }
 
 /// Runs a plan with an injected bug, and returns the resulting violation.
-fn hunt(bug: Bug, plan: Plan) -> Option<String> {
+fn run_with_bug(bug: Bug, plan: RunPlan) -> Option<String> {
     let seed = plan.seed;
     let keeps_events = std::env::var_os("CAIRN_SEED").is_some();
-    let outcome = run(Plan { bug: Some(bug), keeps_events, ..plan.clone() });
+    let outcome = run(RunPlan { bug: Some(bug), keeps_events, ..plan.clone() });
     outcome.events.iter().for_each(|event| println!("{event}"));
     let failure = outcome.failure?;
     let what = failure.lines().next().unwrap_or_default();
@@ -299,116 +301,119 @@ fn fixed(runs: u64) -> Vec<u64> {
 }
 
 /// Asserts that the invariant `by` catches `bug` within `runs` runs.
-fn is_caught(bug: Bug, runs: u64, by: &str) {
+fn assert_caught(bug: Bug, runs: u64, by: &str) {
     let (start, runs) = (Instant::now(), fixed(runs));
-    let caught = runs.iter().find_map(|seed| hunt(bug, plan(bug, *seed)));
+    let caught = runs.iter().find_map(|seed| run_with_bug(bug, plan(bug, *seed)));
     let what = caught.unwrap_or_else(|| panic!("{bug:?} is not caught in the runs {runs:?}"));
     assert!(what.contains(by), "{bug:?} is caught by something else: {what}");
     println!("{:?}", start.elapsed());
 }
 
 /// Returns the scenario that exposes a bug.
-fn scene(bug: Bug) -> Option<Scene> {
+fn scenario_for(bug: Bug) -> Option<Scenario> {
     match bug {
         // These need no scenario.
         Bug::SyncIgnored | Bug::RepetitionUnseen | Bug::FollowerBehind | Bug::FollowerAhead => None,
         // It has a plan of its own.
         Bug::FenceIgnored => None,
-        Bug::VoteNotSynced => Some(Scene::DoubleVote),
-        Bug::LeaseLookedAtBefore => Some(Scene::LateRead),
-        Bug::LeaseForgotten => Some(Scene::ForgottenLease),
-        Bug::SnapshotHalf => Some(Scene::LostSnapshot),
-        Bug::EpochReused => Some(Scene::TornCommit),
-        Bug::PauseUnseen => Some(Scene::StoppedMachine),
+        Bug::VoteNotSynced => Some(Scenario::DoubleVote),
+        Bug::LeaseLookedAtBefore => Some(Scenario::LateRead),
+        Bug::LeaseForgotten => Some(Scenario::ForgottenLease),
+        Bug::SnapshotHalf => Some(Scenario::LostSnapshot),
+        Bug::EpochReused => Some(Scenario::TornCommit),
+        Bug::PauseUnseen => Some(Scenario::StoppedMachine),
     }
 }
 
 /// Returns a plan that can expose `bug`.
-fn plan(bug: Bug, seed: u64) -> Plan {
+fn plan(bug: Bug, seed: u64) -> RunPlan {
     let any = match bug {
         Bug::RepetitionUnseen => counting,
-        Bug::FollowerBehind | Bug::FollowerAhead => crowded,
-        Bug::FenceIgnored => |seed| Plan::interrupted(seed, Kind::Rollback, Fault::Pause),
-        _ => Plan::draw,
+        Bug::FollowerBehind | Bug::FollowerAhead => contended,
+        Bug::FenceIgnored => {
+            |seed| RunPlan::interrupted(seed, OperationKind::Rollback, Fault::Pause)
+        }
+        _ => RunPlan::draw,
     };
-    scene(bug).map_or_else(|| any(seed), |scene| Plan::staged(seed, scene))
+    scenario_for(bug).map_or_else(|| any(seed), |scene| RunPlan::for_scenario(seed, scene))
 }
 
 #[test]
 fn a_sync_that_is_ignored_is_caught() {
-    is_caught(Bug::SyncIgnored, 30, "applied never beyond durable");
+    assert_caught(Bug::SyncIgnored, 30, "applied never beyond durable");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_repetition_that_is_executed_is_caught() {
-    is_caught(Bug::RepetitionUnseen, 30, "each command is executed once");
+fn a_reexecuted_retry_is_caught() {
+    assert_caught(Bug::RepetitionUnseen, 30, "each command is executed once");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_follower_that_reads_behind_its_leader_is_caught() {
-    is_caught(Bug::FollowerBehind, 10, "current when it was read");
+    assert_caught(Bug::FollowerBehind, 10, "current when it was read");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_follower_that_reads_ahead_of_its_leader_is_caught() {
-    is_caught(Bug::FollowerAhead, 30, "ahead of the leader");
+    assert_caught(Bug::FollowerAhead, 30, "ahead of the leader");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_fencing_token_that_is_ignored_is_caught() {
-    is_caught(Bug::FenceIgnored, 3, "an operation is executed once");
+    assert_caught(Bug::FenceIgnored, 3, "an operation is executed once");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_vote_that_is_not_synced_is_caught() {
-    is_caught(Bug::VoteNotSynced, 10, "election safety");
+    assert_caught(Bug::VoteNotSynced, 10, "election safety");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_lease_that_is_looked_at_before_the_read_only_is_caught() {
-    is_caught(Bug::LeaseLookedAtBefore, 20, "current when it was read");
+fn a_missing_lease_recheck_is_caught() {
+    assert_caught(Bug::LeaseLookedAtBefore, 20, "current when it was read");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_lease_that_a_start_forgets_is_caught() {
-    is_caught(Bug::LeaseForgotten, 10, "while a lease stands");
+fn a_lease_forgotten_on_restart_is_caught() {
+    assert_caught(Bug::LeaseForgotten, 10, "while a lease stands");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_snapshot_that_is_durable_half_is_caught() {
-    is_caught(Bug::SnapshotHalf, 20, "a pool is whole");
+fn a_partly_durable_snapshot_is_caught() {
+    assert_caught(Bug::SnapshotHalf, 20, "a pool is whole");
 }
 
 #[test]
 #[ignore = "slow"]
 fn an_epoch_that_is_used_again_is_caught() {
-    is_caught(Bug::EpochReused, 30, "a pool is whole");
+    assert_caught(Bug::EpochReused, 30, "a pool is whole");
 }
 
 // Promise: consistency.md#reads
 #[test]
 #[ignore = "slow"]
-fn a_pause_that_a_machine_does_not_know_of_is_caught() {
-    is_caught(Bug::PauseUnseen, 20, "while a lease stands");
+fn an_undetected_pause_is_caught() {
+    assert_caught(Bug::PauseUnseen, 20, "while a lease stands");
 }
 
 #[test]
 #[ignore = "takes minutes; CAIRN_SCHEDULES says how many runs of each kind"]
 fn how_often_bugs_are_caught() {
     for bug in Bug::ALL.into_iter().filter(|bug| is_named("CAIRN_BUG", bug)) {
-        let plans: [(&str, &dyn Fn(u64) -> Plan); 2] =
-            [("by chance", &Plan::draw), ("in its scene", &|seed| plan(bug, seed))];
+        let plans: [(&str, &dyn Fn(u64) -> RunPlan); 2] =
+            [("by chance", &RunPlan::draw), ("in its scene", &|seed| plan(bug, seed))];
         for (how, plan) in plans {
-            let (start, runs) = (Instant::now(), fixed(wanted().unwrap_or(100)));
-            let caught = runs.iter().filter(|seed| hunt(bug, plan(**seed)).is_some()).count();
+            let (start, runs) = (Instant::now(), fixed(requested_runs().unwrap_or(100)));
+            let caught =
+                runs.iter().filter(|seed| run_with_bug(bug, plan(**seed)).is_some()).count();
             println!("{bug:?} {how}: in {caught} of {} runs, {:?}", runs.len(), start.elapsed());
             assert!(caught > 0 || how == "by chance", "{bug:?} is not caught");
         }

@@ -309,7 +309,7 @@ fn key_of(rng: &mut Rng, family: &Family) -> Vec<u8> {
 }
 
 /// Bytes that show which generation of a value they belong to, and where in it they stand.
-pub fn long_value(generation: u8, len: usize) -> Vec<u8> {
+pub fn large_value(generation: u8, len: usize) -> Vec<u8> {
     let mut value = vec![0; len.next_multiple_of(8)];
     for (word, at) in value.as_chunks_mut().0.iter_mut().zip(0_u64..) {
         *word = (at << 8 | u64::from(generation)).to_le_bytes();

@@ -122,7 +122,7 @@ impl<'a> Search<'a> {
 
     fn run(mut self) -> bool {
         loop {
-            self.take_what_is_free();
+            self.append_free_operations();
             if self.order.len() == self.operations.len() {
                 return true;
             }
@@ -145,7 +145,7 @@ impl<'a> Search<'a> {
 
     /// Appends the operations that need no backtracking: reads of the current state and, after all
     /// of those, writes that are never read. Any valid order can be rearranged to have them here.
-    fn take_what_is_free(&mut self) {
+    fn append_free_operations(&mut self) {
         let mut event = self.timeline.next[HEAD];
         while let Some(call) = self.timeline.call_from(event) {
             let operation = self.timeline.operation[call];

@@ -11,7 +11,7 @@ use crate::history::{Operation, Value};
 
 /// Returns the smallest non-linearizable subset found, sorted by time. `operations` must be
 /// non-linearizable.
-pub fn least(operations: &[Operation]) -> Vec<Operation> {
+pub fn minimize(operations: &[Operation]) -> Vec<Operation> {
     let values: Vec<Value> = operations.iter().filter_map(|op| op.wrote).collect();
     let (mut kept, _) = reduce(operations.to_vec(), values, without);
     loop {

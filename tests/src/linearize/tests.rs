@@ -137,7 +137,7 @@ fn rows() -> Vec<(&'static str, bool, Vec<Operation>)> {
 }
 
 #[test]
-fn known_histories_are_judged_right() {
+fn known_histories_get_the_right_verdict() {
     for (name, good, history) in rows() {
         assert_eq!(check(&history).is_ok(), good, "{name}");
         assert_eq!(is_linearizable(&history), by_brute_force(&history), "{name}");
@@ -145,7 +145,7 @@ fn known_histories_are_judged_right() {
 }
 
 #[test]
-fn keys_are_judged_apart() {
+fn keys_are_checked_independently() {
     let stale = [write(1, 7, 0, 1), read(2, None, 2, 3)];
     let other: Vec<Operation> = stale.iter().map(|op| Operation { key: 1, ..*op }).collect();
     assert_eq!(check(&[stale[0], other[1]]), Ok(()));
@@ -209,7 +209,7 @@ fn tiny(rng: &mut Rng) -> Vec<Operation> {
 }
 
 #[test]
-fn tiny_histories_are_judged_as_by_trying_every_order() {
+fn tiny_histories_agree_with_brute_force() {
     let (mut good, mut bad) = (0, 0);
     for seed in exactly(setting("CAIRN_SEEDS").unwrap_or(by_tier(500, 20_000))) {
         let history = tiny(&mut Rng::new(seed));
@@ -266,7 +266,7 @@ fn long(rng: &mut Rng, clients: u64, count: u64) -> Vec<Operation> {
 
 /// One stale read among thousands of operations is found, and shrunk to a handful.
 #[test]
-fn long_histories_are_judged_fast_and_shown_short() {
+fn long_histories_are_checked_quickly_and_shrunk() {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
     let mut rng = Rng::new(seed);

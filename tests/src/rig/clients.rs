@@ -13,12 +13,12 @@ use crate::rng::Rng;
 /// How many keys are in use at a time.
 const KEYS: u64 = 6;
 /// Keys rotate at this interval, to bound each key's history.
-const KEYS_FOR: Duration = Duration::from_secs(2);
+const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum think time, so as not to saturate the machine. Test builds are slower than benchmark
 /// builds, and share the machine with other tests.
 const PAUSE_US: u64 = if cfg!(debug_assertions) { 24_000 } else { 6000 };
 /// Reply timeouts. Every third client waits longer than a node retries.
-const PATIENCE: [Duration; 3] =
+const REPLY_TIMEOUTS: [Duration; 3] =
     [Duration::from_secs(12), Duration::from_secs(3), Duration::from_secs(3)];
 
 /// An operation, and the node it was sent to.
@@ -158,7 +158,7 @@ impl Clients {
             let failed = |error: &dyn std::fmt::Display| format!("node {node}: {error}");
             let address = self.shared.address(node);
             let mut conn =
-                Conn::open_within(address, PATIENCE[0]).map_err(|error| failed(&error))?;
+                Conn::open_within(address, REPLY_TIMEOUTS[0]).map_err(|error| failed(&error))?;
             for key in &keys {
                 let invoked = self.shared.now();
                 let reply = conn.call(&["GET", &name(*key)]).map_err(|error| failed(&error))?;
@@ -205,7 +205,7 @@ struct Client {
 }
 
 /// How a request ended.
-enum End {
+enum RequestOutcome {
     Answered(Reply),
     /// It may take effect yet.
     Open,
@@ -244,14 +244,14 @@ impl Client {
         let address = self.shared.address(self.node);
         // The connect timeout is shorter than the reply timeout.
         let conn = Conn::open_within(address, Duration::from_secs(1));
-        let patience = PATIENCE[self.id as usize % PATIENCE.len()];
+        let patience = REPLY_TIMEOUTS[self.id as usize % REPLY_TIMEOUTS.len()];
         self.conn = conn.ok().filter(|c| c.stream().set_read_timeout(Some(patience)).is_ok());
         self.conn.is_some()
     }
 
     fn act(&mut self) {
         let since = self.shared.start.elapsed();
-        let period = (since.as_millis() / KEYS_FOR.as_millis()) as u64;
+        let period = (since.as_millis() / KEY_ROTATION_INTERVAL.as_millis()) as u64;
         let key = period * KEYS + self.rng.below(KEYS);
         match self.rng.below(20) {
             0..=8 => self.write(key),
@@ -261,24 +261,28 @@ impl Client {
         }
     }
 
-    fn call(&mut self, args: &[&str]) -> End {
-        let Some(mut conn) = self.conn.take() else { return End::Refused };
+    fn call(&mut self, args: &[&str]) -> RequestOutcome {
+        let Some(mut conn) = self.conn.take() else { return RequestOutcome::Refused };
         match conn.call(args) {
             Ok(reply) if reply.is_error() => {
                 self.recorded.failed += 1;
                 let text = reply.text();
                 // Only CLUSTERDOWN guarantees that the command was not executed.
-                let end = if text.starts_with("CLUSTERDOWN") { End::Refused } else { End::Open };
+                let end = if text.starts_with("CLUSTERDOWN") {
+                    RequestOutcome::Refused
+                } else {
+                    RequestOutcome::Open
+                };
                 self.recorded.note(text);
                 end
             }
             Ok(reply) => {
                 self.conn = Some(conn);
-                End::Answered(reply)
+                RequestOutcome::Answered(reply)
             }
             Err(_) => {
                 self.recorded.unknown += 1;
-                End::Open
+                RequestOutcome::Open
             }
         }
     }
@@ -293,15 +297,15 @@ impl Client {
         let end = self.call(&["SET", &name(key), &value.to_string()]);
         let operation = Operation::write(self.id, key, value, invoked, self.shared.now());
         match end {
-            End::Answered(_) => self.keep(operation),
-            End::Open => self.keep(operation.unanswered()),
-            End::Refused => {}
+            RequestOutcome::Answered(_) => self.keep(operation),
+            RequestOutcome::Open => self.keep(operation.unanswered()),
+            RequestOutcome::Refused => {}
         }
     }
 
     fn read(&mut self, key: u64) {
         let invoked = self.shared.now();
-        if let End::Answered(reply) = self.call(&["GET", &name(key)])
+        if let RequestOutcome::Answered(reply) = self.call(&["GET", &name(key)])
             && let Some(saw) = state(&reply)
         {
             self.keep(Operation::read(self.id, key, saw, invoked, self.shared.now()));
@@ -315,39 +319,41 @@ impl Client {
         let returned = self.shared.now();
         let blind = Operation::write(self.id, key, value, invoked, returned);
         match end {
-            End::Answered(reply) => {
+            RequestOutcome::Answered(reply) => {
                 let saw = state(&reply).expect("errors are not answers");
                 self.keep(Operation { saw: Some(saw), ..blind });
             }
-            End::Open => self.keep(blind.unanswered()),
-            End::Refused => {}
+            RequestOutcome::Open => self.keep(blind.unanswered()),
+            RequestOutcome::Refused => {}
         }
     }
 
     /// A transaction under WATCH: it replaces what was read, or does nothing.
     fn compare_and_set(&mut self, key: u64) {
         let (name, value) = (name(key), self.shared.value());
-        let End::Answered(_) = self.call(&["WATCH", &name]) else { return };
+        let RequestOutcome::Answered(_) = self.call(&["WATCH", &name]) else { return };
         let read_at = self.shared.now();
-        let End::Answered(reply) = self.call(&["GET", &name]) else { return };
+        let RequestOutcome::Answered(reply) = self.call(&["GET", &name]) else { return };
         let saw = state(&reply).expect("errors are not answers");
         self.keep(Operation::read(self.id, key, saw, read_at, self.shared.now()));
-        let End::Answered(_) = self.call(&["MULTI"]) else { return };
-        let End::Answered(_) = self.call(&["SET", &name, &value.to_string()]) else { return };
+        let RequestOutcome::Answered(_) = self.call(&["MULTI"]) else { return };
+        let RequestOutcome::Answered(_) = self.call(&["SET", &name, &value.to_string()]) else {
+            return;
+        };
         let invoked = self.shared.now();
         let end = self.call(&["EXEC"]);
         let operation = Operation::swap(self.id, key, (saw, value), invoked, self.shared.now());
         match end {
             // A concurrent write aborted the transaction.
-            End::Answered(reply) if reply.is_null() => {}
+            RequestOutcome::Answered(reply) if reply.is_null() => {}
             // A full node refuses the write inside the reply of EXEC.
-            End::Answered(reply) if reply.items()[0].is_error() => {
+            RequestOutcome::Answered(reply) if reply.items()[0].is_error() => {
                 self.recorded.failed += 1;
                 self.recorded.note(format!("in EXEC: {}", reply.items()[0].text()));
             }
-            End::Answered(_) => self.keep(operation),
-            End::Open => self.keep(operation.unanswered()),
-            End::Refused => {}
+            RequestOutcome::Answered(_) => self.keep(operation),
+            RequestOutcome::Open => self.keep(operation.unanswered()),
+            RequestOutcome::Refused => {}
         }
     }
 }

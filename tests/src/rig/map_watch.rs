@@ -14,9 +14,9 @@ use crate::resp::Conn;
 
 /// Poll interval per node. A poll triggers a status exchange, which nodes otherwise do every 200
 /// ms, so it should not be much more frequent.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Reply timeout, after which the watcher reconnects.
-const ANSWER: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Slots of database 0, and the number of databases that are each on a single shard.
 const SLOTS: usize = 16384;
 const DATABASES: usize = 15;
@@ -25,16 +25,16 @@ const DATABASES: usize = 15;
 type Owners = Vec<u64>;
 
 #[derive(Default)]
-struct Heard {
+struct ObservedMaps {
     /// By revision.
     maps: BTreeMap<u64, Owners>,
     wrong: Option<String>,
 }
 
-impl Heard {
+impl ObservedMaps {
     /// Records and checks a node's map. `newest` is the highest revision it has reported since it
     /// started.
-    fn hear(&mut self, node: usize, layout: &Value, newest: &mut u64) -> Result<(), String> {
+    fn observe(&mut self, node: usize, layout: &Value, newest: &mut u64) -> Result<(), String> {
         let revision = layout["revision"].as_u64().ok_or("a map without a revision")?;
         let owners = owners_of(layout).map_err(|why| format!("at epoch {revision} {why}"))?;
         if revision < *newest {
@@ -78,7 +78,7 @@ fn owners_of(layout: &Value) -> Result<Owners, String> {
 /// Watches until it is dropped.
 #[derive(Default)]
 pub struct MapWatch {
-    heard: Arc<Mutex<Heard>>,
+    heard: Arc<Mutex<ObservedMaps>>,
     is_over: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -96,17 +96,17 @@ impl MapWatch {
         self.threads.push(std::thread::spawn(move || {
             let (mut conn, mut newest) = (None, 0);
             while !is_over.load(Ordering::Relaxed) {
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(POLL_INTERVAL);
                 if conn.is_none() {
                     // A node that was started again may have its map from before the last changes.
-                    (conn, newest) = (Conn::open_within(address, ANSWER).ok(), 0);
+                    (conn, newest) = (Conn::open_within(address, REPLY_TIMEOUT).ok(), 0);
                 }
-                let Some(layout) = conn.as_mut().and_then(ask) else {
+                let Some(layout) = conn.as_mut().and_then(fetch_status) else {
                     conn = None;
                     continue;
                 };
                 let mut heard = heard.lock().expect("no watcher panics");
-                if let Err(why) = heard.hear(node, &layout, &mut newest) {
+                if let Err(why) = heard.observe(node, &layout, &mut newest) {
                     heard.wrong.get_or_insert(why);
                 }
             }
@@ -117,7 +117,7 @@ impl MapWatch {
     ///
     /// # Errors
     /// The first inconsistency.
-    pub fn judge(&self) -> Result<usize, String> {
+    pub fn check(&self) -> Result<usize, String> {
         let heard = self.heard.lock().expect("no watcher panics");
         heard.wrong.clone().map_or(Ok(heard.maps.len()), Err)
     }
@@ -134,7 +134,7 @@ impl Drop for MapWatch {
 }
 
 /// Returns a node's CAIRN.CLUSTER STATUS, or `None` on failure.
-pub fn ask(conn: &mut Conn) -> Option<Value> {
+pub fn fetch_status(conn: &mut Conn) -> Option<Value> {
     let reply = conn.call(&["CAIRN.CLUSTER", "STATUS"]).ok()?;
     serde_json::from_slice(reply.bytes()?).ok()
 }
@@ -157,9 +157,9 @@ mod tests {
 
     #[test]
     fn each_epoch_is_one_map_that_has_every_slot_once() {
-        let mut heard = Heard::default();
+        let mut heard = ObservedMaps::default();
         let mut hear = |node, revision, shards: &[_], mut newest| {
-            heard.hear(node, &layout(revision, shards), &mut newest)
+            heard.observe(node, &layout(revision, shards), &mut newest)
         };
         let halves = [(1, [0, 8191]), (2, [8192, 16383])];
         assert_eq!(hear(0, 5, &halves, 4), Ok(()));

@@ -22,10 +22,10 @@ pub struct Minority {
 ///
 /// # Errors
 /// The acknowledged operation, or the lack of attempts.
-pub fn judge_minorities(minorities: &[Minority], records: &[Record]) -> Result<(), String> {
+pub fn check_minorities(minorities: &[Minority], records: &[Record]) -> Result<(), String> {
     let mut asked = 0;
     for minority in minorities {
-        asked += judge_minority(minority, records)?;
+        asked += check_minority(minority, records)?;
     }
     let lasted: u64 = minorities.iter().map(|minority| minority.until - minority.from).sum();
     match asked {
@@ -36,7 +36,7 @@ pub fn judge_minorities(minorities: &[Minority], records: &[Record]) -> Result<(
 
 /// No write may be acknowledged, and no read once the lease has run out. Returns how many writes
 /// were tried.
-fn judge_minority(minority: &Minority, records: &[Record]) -> Result<u64, String> {
+fn check_minority(minority: &Minority, records: &[Record]) -> Result<u64, String> {
     let Minority { nodes, from, until } = minority;
     let lease = LEASE.as_nanos() as u64;
     let mut asked = 0;
@@ -60,9 +60,9 @@ mod tests {
     use crate::history::Operation;
 
     /// The operation at node 2, which is a minority from 1 s to 5 s.
-    fn judged(operation: Operation) -> Result<(), String> {
+    fn check_one(operation: Operation) -> Result<(), String> {
         let minority = Minority { nodes: vec![2], from: SECOND, until: 5 * SECOND };
-        judge_minorities(&[minority], &[Record { operation, node: 2 }])
+        check_minorities(&[minority], &[Record { operation, node: 2 }])
     }
 
     const SECOND: u64 = 1_000_000_000;
@@ -72,14 +72,14 @@ mod tests {
         let write =
             |from: u64, until: u64| Operation::write(1, 0, 7, from * SECOND, until * SECOND);
         let read = |from: u64, until: u64| Operation::read(1, 0, None, from, until);
-        assert!(judged(write(2, 3)).is_err_and(|why| why.contains("had no majority")));
-        assert_eq!(judged(write(2, 6)), Ok(()), "answered when it was none any more");
-        assert_eq!(judged(write(2, 3).unanswered()), Ok(()));
-        assert!(judged(write(0, 3)).is_err_and(|why| why.contains("was ever written to")));
+        assert!(check_one(write(2, 3)).is_err_and(|why| why.contains("had no majority")));
+        assert_eq!(check_one(write(2, 6)), Ok(()), "answered when it was none any more");
+        assert_eq!(check_one(write(2, 3).unanswered()), Ok(()));
+        assert!(check_one(write(0, 3)).is_err_and(|why| why.contains("was ever written to")));
         let lease = LEASE.as_nanos() as u64;
-        let read_late = judged(read(SECOND + lease, 3 * SECOND));
+        let read_late = check_one(read(SECOND + lease, 3 * SECOND));
         assert!(read_late.is_err_and(|why| why.contains("reads nothing")));
-        let read_early = judged(read(SECOND + lease / 2, 3 * SECOND));
+        let read_early = check_one(read(SECOND + lease / 2, 3 * SECOND));
         assert!(read_early.is_err_and(|why| why.contains("was ever written to")));
     }
 }

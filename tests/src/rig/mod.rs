@@ -2,10 +2,10 @@
 //! between them, clients on all nodes, and checkers.
 //!
 //! [`namespaces`] creates the networks, [`switch`] forwards peer traffic, [`clients`] record a
-//! history, and [`faults`] are injected meanwhile. [`scene`] ties these together and checks that
+//! history, and [`faults`] are injected meanwhile. [`scenario`] ties these together and checks that
 //! the history is linearizable, no acknowledged write is lost, no minority acknowledges anything,
 //! and replicas converge. With several shards, [`map_watch`] checks that each slot has one owner in
-//! every map revision, and [`spread`] checks the pools.
+//! every map revision, and [`sharding`] checks the pools.
 //!
 //! [`tenants`] is a separate rig on loopback, which checks indexes, databases and artifacts against
 //! a model.
@@ -15,7 +15,7 @@ pub mod faults;
 pub mod map_watch;
 mod minorities;
 pub mod namespaces;
-pub mod scene;
-pub mod spread;
+pub mod scenario;
+pub mod sharding;
 pub mod switch;
 pub mod tenants;

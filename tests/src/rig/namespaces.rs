@@ -98,7 +98,7 @@ impl Namespaces {
     }
 
     /// Brings a node's client link up or down.
-    pub fn reach(&self, at: usize, reachable: bool) {
+    pub fn set_reachable(&self, at: usize, reachable: bool) {
         let state = if reachable { "up" } else { "down" };
         // The node's end: the addresses of the other one stay.
         ip(&format!("-n {} link set client {state}", self.node(at))).expect("a link of ours");

@@ -21,14 +21,14 @@ use super::namespaces::{Namespaces, PEER_PORT, peer_address, peer_ip};
 use crate::rng::Rng;
 
 /// Interval at which receiving threads check for shutdown.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A flow without replies for this long is dropped. The next datagram recreates it.
-const IDLE: Duration = Duration::from_secs(30);
+const FLOW_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Less than this loses datagrams of a node's bursts.
 const BUFFER_BYTES: usize = 8 << 20;
 
 /// Maximum queueing delay on a slow link.
-const QUEUE: Duration = Duration::from_millis(100);
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// The behaviour of a link in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub struct Link {
     pub delay: Duration,
     /// Maximum extra latency, drawn per datagram, which causes reordering.
     pub jitter: Duration,
-    /// Bandwidth; 0 is unlimited. Datagrams that would queue for longer than [`QUEUE`] are dropped.
+    /// Bandwidth; 0 is unlimited. Datagrams that would queue for longer than [`QUEUE_DELAY_MAX`] are dropped.
     pub bytes_per_ms: u32,
 }
 
@@ -132,7 +132,7 @@ impl Switch {
         let mut threads = vec![std::thread::spawn(move || late.send_delayed())];
         for between in core.doors.keys().copied() {
             let core = Arc::clone(&core);
-            threads.push(std::thread::spawn(move || core.carry(between)));
+            threads.push(std::thread::spawn(move || core.forward_loop(between)));
         }
         Ok(Switch { core, threads })
     }
@@ -185,7 +185,7 @@ fn pairs(nodes: usize) -> impl Iterator<Item = (usize, usize)> {
 /// A socket at `at`'s end with the address of another.
 fn socket(namespaces: &Namespaces, at: usize, address: SocketAddr) -> std::io::Result<UdpSocket> {
     let socket = namespaces.socket(at, address)?;
-    socket.set_read_timeout(Some(LOOK))?;
+    socket.set_read_timeout(Some(POLL_INTERVAL))?;
     set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES)?;
     set_socket_send_buffer_size_force(&socket, BUFFER_BYTES)?;
     Ok(socket)
@@ -193,7 +193,7 @@ fn socket(namespaces: &Namespaces, at: usize, address: SocketAddr) -> std::io::R
 
 impl Core {
     /// Forwards datagrams from one node to another's peer port, and their replies.
-    fn carry(self: Arc<Core>, (from, to): (usize, usize)) {
+    fn forward_loop(self: Arc<Core>, (from, to): (usize, usize)) {
         let door = &self.doors[&(from, to)];
         let across = Exit { socket: Arc::clone(&self.doors[&(to, from)]), to: peer_address(to) };
         let mut flows: HashMap<u16, Flow> = HashMap::new();
@@ -240,7 +240,7 @@ impl Core {
                         heard = Instant::now();
                         core.pass((to, from), &back, &buffer[..len]);
                     }
-                    None if heard.elapsed() > IDLE => return,
+                    None if heard.elapsed() > FLOW_IDLE_TIMEOUT => return,
                     None => {}
                 }
             }
@@ -278,7 +278,7 @@ impl Core {
         if rng.below(1000) < link.lost_in_1000 {
             return;
         }
-        let Some(carried) = self.carried(between, link.bytes_per_ms, datagram.len()) else {
+        let Some(carried) = self.departure_time(between, link.bytes_per_ms, datagram.len()) else {
             return;
         };
         let copies = 1 + u64::from(rng.below(1000) < link.doubled_in_1000);
@@ -293,7 +293,12 @@ impl Core {
 
     /// Returns when a datagram finishes transmission at this bandwidth; `None` if the queue is
     /// full.
-    fn carried(&self, between: (usize, usize), bytes_per_ms: u32, len: usize) -> Option<Instant> {
+    fn departure_time(
+        &self,
+        between: (usize, usize),
+        bytes_per_ms: u32,
+        len: usize,
+    ) -> Option<Instant> {
         let now = Instant::now();
         if bytes_per_ms == 0 {
             return Some(now);
@@ -302,7 +307,7 @@ impl Core {
         let until = busy.entry(between).or_insert(now);
         let takes = Duration::from_secs_f64(len as f64 / f64::from(bytes_per_ms) / 1000.0);
         let carried = (*until).max(now) + takes;
-        if carried > now + QUEUE {
+        if carried > now + QUEUE_DELAY_MAX {
             return None;
         }
         *until = carried;
@@ -322,7 +327,9 @@ impl Core {
                     delayed = self.delayed.lock().expect("no thread panics");
                 }
                 next => {
-                    let pause = next.map_or(LOOK, |Reverse(next)| next.due - now).min(LOOK);
+                    let pause = next
+                        .map_or(POLL_INTERVAL, |Reverse(next)| next.due - now)
+                        .min(POLL_INTERVAL);
                     delayed = self.more.wait_timeout(delayed, pause).expect("no thread panics").0;
                 }
             }

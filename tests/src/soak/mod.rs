@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use model::Model;
-use writer::{Candidates, Orders, Writer};
+use writer::{Candidates, Controls, Writer};
 
 use crate::node::{Node, NodeOptions, binary};
 use crate::process;
@@ -32,7 +32,7 @@ const SPARE_BYTES: u64 = 512 << 20;
 /// Limit on the process's anonymous memory.
 const ANONYMOUS_BYTES: u64 = 256 << 20;
 /// Timeout for reclaiming snapshot space.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Milliseconds of the wall clock, by which keys expire.
 #[allow(clippy::disallowed_methods)] // Expiry times use the node's wall clock.
@@ -67,24 +67,24 @@ pub struct Summary {
 
 /// A snapshot and what each writer's keys may have been when it was taken.
 #[derive(Debug)]
-struct Taken {
+struct Snapshot {
     name: String,
     states: Vec<Candidates>,
 }
 
 /// A snapshot command that was sent.
 #[derive(Debug)]
-struct Sent {
-    what: What,
+struct SentCommand {
+    what: SnapshotCommand,
     acknowledged: bool,
     /// The possible states of the snapshot it creates, by writer.
     states: Vec<Candidates>,
 }
 
-impl Sent {
+impl SentCommand {
     /// Records the possible states of an unacknowledged snapshot, after the writers have stopped.
     fn end(&mut self, writers: &[Writer]) {
-        if matches!(self.what, What::Create(_)) && !self.acknowledged {
+        if matches!(self.what, SnapshotCommand::Create(_)) && !self.acknowledged {
             self.states = writers.iter().map(Writer::end_snapshot).collect();
         }
     }
@@ -92,7 +92,7 @@ impl Sent {
 
 /// A snapshot command. Existing snapshots are given by index.
 #[derive(Clone, Debug)]
-enum What {
+enum SnapshotCommand {
     Create(String),
     Drop(usize),
     RollBack(usize),
@@ -100,7 +100,7 @@ enum What {
 
 /// How a round ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum RoundEnd {
     Kill,
     Stop,
     Quiet,
@@ -114,9 +114,9 @@ pub struct Soak {
     scratch: Scratch,
     options: NodeOptions,
     writers: Vec<Writer>,
-    orders: Orders,
+    orders: Controls,
     /// Oldest first.
-    snapshots: Vec<Taken>,
+    snapshots: Vec<Snapshot>,
     names: u64,
     summary: Summary,
 }
@@ -132,7 +132,7 @@ impl Soak {
             options,
             scratch,
             writers: (0..WRITERS).map(|id| Writer::new(id, seed)).collect(),
-            orders: Orders::default(),
+            orders: Controls::default(),
             snapshots: Vec::new(),
             names: 0,
             summary: Summary::default(),
@@ -153,8 +153,8 @@ impl Soak {
             self.measure(&node);
             tell(&self.summary);
         }
-        node = self.take_back(node);
-        self.sound(node);
+        node = self.roll_back_all(node);
+        self.check_directory(node);
         self.summary
     }
 
@@ -163,15 +163,21 @@ impl Soak {
         let typical_bytes = *self.rng.pick(&[20, 100, 400, 2_000, 9_000]);
         self.orders.typical_bytes.store(typical_bytes, Ordering::Relaxed);
         self.orders.stop.store(false, Ordering::Relaxed);
-        let end = *self.rng.pick(&[End::Kill, End::Kill, End::Kill, End::Stop, End::Quiet]);
+        let end = *self.rng.pick(&[
+            RoundEnd::Kill,
+            RoundEnd::Kill,
+            RoundEnd::Kill,
+            RoundEnd::Stop,
+            RoundEnd::Quiet,
+        ]);
         let (node, sent) = self.load(node, end);
         let node = match node {
-            Ok(node) if end == End::Stop => node.stop().0.start(),
+            Ok(node) if end == RoundEnd::Stop => node.stop().0.start(),
             Ok(node) => node,
             Err(options) => self.restart(&options),
         };
         self.settle(&node, sent);
-        if self.rng.once_in(3) { self.at_rest(node) } else { node }
+        if self.rng.once_in(3) { self.run_idle_command(node) } else { node }
     }
 
     fn restart(&mut self, killed: &NodeOptions) -> Node {
@@ -180,17 +186,21 @@ impl Soak {
     }
 
     /// Runs the writers until `end`, optionally with a snapshot command halfway.
-    fn load(&mut self, node: Node, end: End) -> (Result<Node, NodeOptions>, Option<Sent>) {
-        let what = self.beside_load();
+    fn load(
+        &mut self,
+        node: Node,
+        end: RoundEnd,
+    ) -> (Result<Node, NodeOptions>, Option<SentCommand>) {
+        let what = self.command_under_load();
         let half = Duration::from_micros(self.rng.below(2_000_000));
-        let cut = (end == End::Kill && self.rng.once_in(3)).then(|| self.moment());
+        let cut = (end == RoundEnd::Kill && self.rng.once_in(3)).then(|| self.kill_delay());
         let (address, seed) = (node.address(), self.rng.bits());
         let (writers, orders, taken) = (&self.writers, &self.orders, &self.snapshots);
         let (node, mut sent) = std::thread::scope(|scope| {
             for writer in writers {
                 scope.spawn(move || writer.run(address, orders));
             }
-            scope.spawn(move || writers[0].look_on(address, seed, orders));
+            scope.spawn(move || writers[0].run_reader(address, seed, orders));
             std::thread::sleep(half);
             let (node, sent) = match what {
                 Some(what) => {
@@ -204,7 +214,9 @@ impl Soak {
             }
             orders.stop.store(true, Ordering::Relaxed);
             (
-                node.and_then(|node| if end == End::Kill { Err(node.kill9()) } else { Ok(node) }),
+                node.and_then(
+                    |node| if end == RoundEnd::Kill { Err(node.kill9()) } else { Ok(node) },
+                ),
                 sent,
             )
         });
@@ -216,43 +228,43 @@ impl Soak {
     }
 
     /// Draws a delay from a command to a kill, short enough to race with it.
-    fn moment(&mut self) -> Duration {
+    fn kill_delay(&mut self) -> Duration {
         Duration::from_micros(self.rng.below(3000))
     }
 
     /// Picks a command to run under load. Never a rollback, which would leave the writers' state
     /// unknown.
-    fn beside_load(&mut self) -> Option<What> {
+    fn command_under_load(&mut self) -> Option<SnapshotCommand> {
         match self.rng.below(4) {
-            0 => self.any_taken().map(What::Drop),
+            0 => self.any_snapshot().map(SnapshotCommand::Drop),
             1 | 2 if self.snapshots.len() < SNAPSHOTS => Some(self.create()),
             _ => None,
         }
     }
 
-    fn create(&mut self) -> What {
+    fn create(&mut self) -> SnapshotCommand {
         self.names += 1;
-        What::Create(format!("s{}", self.names))
+        SnapshotCommand::Create(format!("s{}", self.names))
     }
 
-    fn any_taken(&mut self) -> Option<usize> {
+    fn any_snapshot(&mut self) -> Option<usize> {
         let count = self.snapshots.len();
         (count > 0).then(|| self.rng.below(count as u64) as usize)
     }
 
     /// Runs a snapshot command without load, sometimes followed at once by a kill.
-    fn at_rest(&mut self, node: Node) -> Node {
-        let what = match (self.any_taken(), self.rng.below(4)) {
-            (Some(at), 0) => What::Drop(at),
-            (Some(at), 1 | 2) => What::RollBack(at),
+    fn run_idle_command(&mut self, node: Node) -> Node {
+        let what = match (self.any_snapshot(), self.rng.below(4)) {
+            (Some(at), 0) => SnapshotCommand::Drop(at),
+            (Some(at), 1 | 2) => SnapshotCommand::RollBack(at),
             (_, _) if self.snapshots.len() < SNAPSHOTS => self.create(),
             _ => return node,
         };
-        let cut = self.rng.once_in(2).then(|| self.moment());
+        let cut = self.rng.once_in(2).then(|| self.kill_delay());
         self.ask_and_settle(node, what, cut)
     }
 
-    fn ask_and_settle(&mut self, node: Node, what: What, cut: Option<Duration>) -> Node {
+    fn ask_and_settle(&mut self, node: Node, what: SnapshotCommand, cut: Option<Duration>) -> Node {
         let (node, mut sent) = ask(node, what, &self.snapshots, &self.writers, cut);
         sent.end(&self.writers);
         let node = node.unwrap_or_else(|options| self.restart(&options));
@@ -262,7 +274,7 @@ impl Soak {
 
     /// Checks the node against the allowed states, and adopts the one that matches. An
     /// unacknowledged command may or may not have been executed.
-    fn settle(&mut self, node: &Node, sent: Option<Sent>) {
+    fn settle(&mut self, node: &Node, sent: Option<SentCommand>) {
         let mut conn = node.connect();
         let names = listed(&mut conn);
         let found: Vec<_> = self.writers.iter().map(|writer| writer.read_back(&mut conn)).collect();
@@ -274,7 +286,7 @@ impl Soak {
         let mut complaints = Vec::new();
         for done in may_be_done {
             let what = sent.as_ref().map(|sent| &sent.what).filter(|_| *done);
-            match self.judge(what, &names, &found) {
+            match self.match_states(what, &names, &found) {
                 Ok(models) => {
                     self.adopt(models, sent.filter(|_| *done));
                     return;
@@ -287,17 +299,17 @@ impl Soak {
     }
 
     /// Returns each writer's state that matches `found`, assuming that `what` was executed last.
-    fn judge(
+    fn match_states(
         &self,
-        what: Option<&What>,
+        what: Option<&SnapshotCommand>,
         names: &[String],
         found: &[(Model, (u64, u64))],
     ) -> Result<Vec<Model>, String> {
         let mut wanted: Vec<&str> = self.snapshots.iter().map(|taken| &*taken.name).collect();
         match what {
-            Some(What::Create(name)) => wanted.push(name),
-            Some(What::Drop(at)) => drop(wanted.remove(*at)),
-            Some(What::RollBack(at)) => wanted.truncate(at + 1),
+            Some(SnapshotCommand::Create(name)) => wanted.push(name),
+            Some(SnapshotCommand::Drop(at)) => drop(wanted.remove(*at)),
+            Some(SnapshotCommand::RollBack(at)) => wanted.truncate(at + 1),
             None => {}
         }
         if names != wanted {
@@ -305,7 +317,7 @@ impl Soak {
         }
         let judged = found.iter().enumerate().map(|(number, (model, times))| {
             let candidates = match what {
-                Some(What::RollBack(at)) => self.snapshots[*at].states[number].clone(),
+                Some(SnapshotCommand::RollBack(at)) => self.snapshots[*at].states[number].clone(),
                 _ => self.writers[number].candidates(),
             };
             let matched = candidates.matching(model, *times);
@@ -314,14 +326,16 @@ impl Soak {
         judged.collect()
     }
 
-    fn adopt(&mut self, models: Vec<Model>, done: Option<Sent>) {
+    fn adopt(&mut self, models: Vec<Model>, done: Option<SentCommand>) {
         match done {
-            Some(Sent { what: What::Create(name), states, .. }) => {
+            Some(SentCommand { what: SnapshotCommand::Create(name), states, .. }) => {
                 self.summary.taken += 1;
-                self.snapshots.push(Taken { name, states });
+                self.snapshots.push(Snapshot { name, states });
             }
-            Some(Sent { what: What::Drop(at), .. }) => drop(self.snapshots.remove(at)),
-            Some(Sent { what: What::RollBack(at), .. }) => {
+            Some(SentCommand { what: SnapshotCommand::Drop(at), .. }) => {
+                drop(self.snapshots.remove(at))
+            }
+            Some(SentCommand { what: SnapshotCommand::RollBack(at), .. }) => {
                 self.summary.rolled_back += 1;
                 self.snapshots.truncate(at + 1);
                 // The snapshot's state is now known, and must be the same next time.
@@ -361,18 +375,18 @@ impl Soak {
     }
 
     /// Rolls back to each snapshot that is left, from the newest on, and drops it.
-    fn take_back(&mut self, mut node: Node) -> Node {
+    fn roll_back_all(&mut self, mut node: Node) -> Node {
         while let Some(at) = self.snapshots.len().checked_sub(1) {
-            node = self.ask_and_settle(node, What::RollBack(at), None);
-            node = self.ask_and_settle(node, What::Drop(at), None);
+            node = self.ask_and_settle(node, SnapshotCommand::RollBack(at), None);
+            node = self.ask_and_settle(node, SnapshotCommand::Drop(at), None);
         }
         let sorted = || node.info("snapshots_kept_bytes") == "0";
-        assert!(process::eventually(PATIENCE, sorted), "seed {}: never sorted", self.seed);
+        assert!(process::eventually(RECLAIM_TIMEOUT, sorted), "seed {}: never sorted", self.seed);
         node
     }
 
     /// Stops the node gracefully and runs `cairn check --deep`.
-    fn sound(&self, node: Node) {
+    fn check_directory(&self, node: Node) {
         let (_, status) = node.stop();
         assert!(status.success(), "seed {}: {status}", self.seed);
         let mut check = Command::new(binary());
@@ -387,18 +401,18 @@ impl Soak {
 /// still have come.
 fn ask(
     node: Node,
-    what: What,
-    taken: &[Taken],
+    what: SnapshotCommand,
+    taken: &[Snapshot],
     writers: &[Writer],
     cut: Option<Duration>,
-) -> (Result<Node, NodeOptions>, Sent) {
+) -> (Result<Node, NodeOptions>, SentCommand) {
     let words = match &what {
-        What::Create(name) => vec!["CREATE", name],
-        What::Drop(at) => vec!["DROP", &taken[*at].name],
-        What::RollBack(at) => vec!["ROLLBACK", &taken[*at].name, "DROPLATER"],
+        SnapshotCommand::Create(name) => vec!["CREATE", name],
+        SnapshotCommand::Drop(at) => vec!["DROP", &taken[*at].name],
+        SnapshotCommand::RollBack(at) => vec!["ROLLBACK", &taken[*at].name, "DROPLATER"],
     };
     let request: Vec<&str> = std::iter::once("CAIRN.SNAPSHOT").chain(words).collect();
-    let creates = matches!(what, What::Create(_));
+    let creates = matches!(what, SnapshotCommand::Create(_));
     if creates {
         writers.iter().for_each(Writer::begin_snapshot);
     }
@@ -425,7 +439,7 @@ fn ask(
         true => writers.iter().map(Writer::end_snapshot).collect(),
         false => Vec::new(),
     };
-    (node, Sent { what, acknowledged, states })
+    (node, SentCommand { what, acknowledged, states })
 }
 
 /// The names of a node's snapshots, the oldest first.

@@ -117,9 +117,9 @@ impl Change {
                 with("ZADD", key, pairs.collect())
             }
             Change::Remove { key, members } => {
-                let verb = match Kind::of(*key) {
-                    Kind::Hash => "HDEL",
-                    Kind::Set => "SREM",
+                let verb = match KeyType::of(*key) {
+                    KeyType::Hash => "HDEL",
+                    KeyType::Set => "SREM",
                     _ => "ZREM",
                 };
                 with(verb, key, members.clone())
@@ -138,7 +138,7 @@ impl Change {
 
 /// A key's type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum KeyType {
     /// A string.
     Text,
     /// A string that is a number.
@@ -156,21 +156,21 @@ pub enum Kind {
 /// Number of types. Keys this far apart have the same type.
 pub const KINDS: u64 = 6;
 
-impl Kind {
+impl KeyType {
     /// Returns the type of the key with this number.
-    pub fn of(key: u64) -> Kind {
-        use Kind::*;
+    pub fn of(key: u64) -> KeyType {
+        use KeyType::*;
         [Text, Number, Hash, List, Set, Ranked][(key % KINDS) as usize]
     }
 
     fn empty(self) -> Data {
         match self {
-            Kind::Text => Data::Text(Bytes::new()),
-            Kind::Number => Data::Text(b"0".to_vec()),
-            Kind::Hash => Data::Hash(BTreeMap::new()),
-            Kind::List => Data::List(VecDeque::new()),
-            Kind::Set => Data::Set(BTreeSet::new()),
-            Kind::Ranked => Data::Ranked(BTreeMap::new()),
+            KeyType::Text => Data::Text(Bytes::new()),
+            KeyType::Number => Data::Text(b"0".to_vec()),
+            KeyType::Hash => Data::Hash(BTreeMap::new()),
+            KeyType::List => Data::List(VecDeque::new()),
+            KeyType::Set => Data::Set(BTreeSet::new()),
+            KeyType::Ranked => Data::Ranked(BTreeMap::new()),
         }
     }
 }
@@ -231,7 +231,7 @@ impl Model {
     }
 
     fn apply_within(&mut self, key: u64, change: &Change) {
-        let empty = || Entry { data: Arc::new(Kind::of(key).empty()), deadline_ms: None };
+        let empty = || Entry { data: Arc::new(KeyType::of(key).empty()), deadline_ms: None };
         let entry = self.0.entry(key).or_insert_with(empty);
         change_data(Arc::make_mut(&mut entry.data), change);
         if entry.data.is_empty() {
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_notices_what_differs_and_allows_what_may() {
+    fn comparison_finds_differences_and_tolerates_expiry() {
         let rows = [
             (vec![set("a", None)], vec![set("a", None)], true),
             (vec![set("a", None)], vec![set("b", None)], false),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::model::{Bytes, Change, Data, Entry, KINDS, Kind, Model};
+use super::model::{Bytes, Change, Data, Entry, KINDS, KeyType, Model};
 use super::now_ms;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(3);
 
 /// Controls shared by all writers.
 #[derive(Debug, Default)]
-pub struct Orders {
+pub struct Controls {
     /// End after the pipeline that is under way.
     pub stop: AtomicBool,
     /// Approximate string length.
@@ -108,7 +108,7 @@ impl Writer {
     }
 
     /// Writes until it is told to stop or the connection breaks.
-    pub fn run(&self, address: SocketAddr, orders: &Orders) {
+    pub fn run(&self, address: SocketAddr, orders: &Controls) {
         let Ok(mut conn) = Conn::open(address) else { return };
         let name = |number| self.key(number);
         while !orders.stop.load(Ordering::Relaxed) {
@@ -194,12 +194,12 @@ impl Writer {
     }
 
     fn read(&self, number: u64) -> Vec<Bytes> {
-        let (verb, rest): (&str, &[&str]) = match Kind::of(number) {
-            Kind::Text | Kind::Number => ("GET", &[]),
-            Kind::Hash => ("HGETALL", &[]),
-            Kind::List => ("LRANGE", &["0", "-1"]),
-            Kind::Set => ("SMEMBERS", &[]),
-            Kind::Ranked => ("ZRANGE", &["0", "-1", "WITHSCORES"]),
+        let (verb, rest): (&str, &[&str]) = match KeyType::of(number) {
+            KeyType::Text | KeyType::Number => ("GET", &[]),
+            KeyType::Hash => ("HGETALL", &[]),
+            KeyType::List => ("LRANGE", &["0", "-1"]),
+            KeyType::Set => ("SMEMBERS", &[]),
+            KeyType::Ranked => ("ZRANGE", &["0", "-1", "WITHSCORES"]),
         };
         let rest = rest.iter().map(|word| Bytes::from(*word));
         [verb.into(), self.key(number)].into_iter().chain(rest).collect()
@@ -207,7 +207,7 @@ impl Writer {
 
     /// Reads at random beside the writers until they are told to stop or the connection breaks: a
     /// reply may be anything but an error.
-    pub fn look_on(&self, address: SocketAddr, seed: u64, orders: &Orders) {
+    pub fn run_reader(&self, address: SocketAddr, seed: u64, orders: &Controls) {
         let Ok(mut conn) = Conn::open(address) else { return };
         let mut rng = Rng::new(seed);
         while !orders.stop.load(Ordering::Relaxed) {
@@ -230,12 +230,12 @@ fn decode(key: u64, reply: &Reply) -> Option<Data> {
         let items: Vec<Bytes> = all().collect();
         items.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect::<Vec<_>>()
     };
-    let data = match Kind::of(key) {
-        Kind::Text | Kind::Number => Data::Text(reply.bytes()?.to_vec()),
-        Kind::Hash => Data::Hash(pairs().into_iter().collect()),
-        Kind::List => Data::List(all().collect()),
-        Kind::Set => Data::Set(all().collect()),
-        Kind::Ranked => {
+    let data = match KeyType::of(key) {
+        KeyType::Text | KeyType::Number => Data::Text(reply.bytes()?.to_vec()),
+        KeyType::Hash => Data::Hash(pairs().into_iter().collect()),
+        KeyType::List => Data::List(all().collect()),
+        KeyType::Set => Data::Set(all().collect()),
+        KeyType::Ranked => {
             let score = |text: Bytes| String::from_utf8_lossy(&text).parse().expect("a number");
             Data::Ranked(pairs().into_iter().map(|(member, s)| (member, score(s))).collect())
         }
@@ -283,7 +283,7 @@ impl State {
     fn change(&mut self, key: u64, typical_bytes: u64) -> Change {
         let held = self.ahead.get(key).cloned();
         let lasts = held.as_ref().is_none_or(|entry| entry.deadline_ms.is_none());
-        let text = Kind::of(key) == Kind::Text;
+        let text = KeyType::of(key) == KeyType::Text;
         if !lasts && !text || self.rng.once_in(40) {
             return Change::Delete { keys: vec![key] };
         }
@@ -317,11 +317,11 @@ impl State {
         let most = if self.rng.once_in(5) { 60 } else { 6 };
         let elements = 1 + self.rng.below(most);
         let count = 0..elements;
-        match Kind::of(key) {
-            Kind::Text if may_append && self.rng.once_in(5) => {
+        match KeyType::of(key) {
+            KeyType::Text if may_append && self.rng.once_in(5) => {
                 Change::Append { key, tail: self.value(100) }
             }
-            Kind::Text => {
+            KeyType::Text => {
                 let deadline_ms = self.rng.once_in(6).then(|| self.deadline_ms());
                 let value = match self.rng.below(3000) {
                     // Large enough to be staged in chunks.
@@ -331,17 +331,17 @@ impl State {
                 };
                 Change::Set { key, value, deadline_ms }
             }
-            Kind::Number => Change::Increase { key, by: self.rng.below(1000) as i64 - 300 },
-            Kind::Hash => {
+            KeyType::Number => Change::Increase { key, by: self.rng.below(1000) as i64 - 300 },
+            KeyType::Hash => {
                 let fields = count.map(|_| (self.member(), self.value(60))).collect();
                 Change::Put { key, fields }
             }
-            Kind::List => {
+            KeyType::List => {
                 let elements = count.map(|_| self.value(60)).collect();
                 Change::Push { key, left: self.rng.once_in(2), elements }
             }
-            Kind::Set => Change::Add { key, members: count.map(|_| self.member()).collect() },
-            Kind::Ranked => {
+            KeyType::Set => Change::Add { key, members: count.map(|_| self.member()).collect() },
+            KeyType::Ranked => {
                 let members = count.map(|_| (self.rng.below(10_000) as i64 - 5000, self.member()));
                 Change::Rank { key, members: members.collect() }
             }

@@ -7,15 +7,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, SECRET, call_ok};
-use cairn_tests::moment::{Writers, assert_one_moment};
 use cairn_tests::node::{NodeOptions, binary};
-use cairn_tests::ports::{self, PEERS_ABOVE};
+use cairn_tests::point_in_time::{Writers, assert_point_in_time};
+use cairn_tests::ports::{self, PEER_PORT_OFFSET};
 use cairn_tests::process;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::identity::voters;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn cairn(args: &[&str]) -> String {
     let output = Command::new(binary()).args(args).env_clear().output().expect("it can be run");
@@ -37,7 +37,7 @@ fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
     let leader = cluster.leader();
     let asked = cluster.node((leader + 1) % 3).address();
     let writers = Writers::start(&cluster.addresses());
-    assert!(process::eventually(PATIENCE, || writers.acknowledged().iter().all(|n| *n > 100)));
+    assert!(process::eventually(TIMEOUT, || writers.acknowledged().iter().all(|n| *n > 100)));
     let least = writers.acknowledged();
     let port = asked.port().to_string();
     let file = cairn(&["backup", "-q", "--port", &port, "--to", text(elsewhere.path())]);
@@ -52,25 +52,25 @@ fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
     let same = old
         .in_dir(&restored)
         .set("port", &first.to_string())
-        .set("peer-port", &(first + PEERS_ABOVE).to_string());
+        .set("peer-port", &(first + PEER_PORT_OFFSET).to_string());
     let node = same.start();
-    assert_one_moment(node.address(), &least, &most);
+    assert_point_in_time(node.address(), &least, &most);
     call_ok(node.address(), &["SET", "of", "the new one"]);
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(voters(&cluster, 0).len(), 3, "it has joined the old one");
     assert!(call_ok(cluster.addresses()[0], &["GET", "of"]).is_null());
 
-    born.set("join", &format!("127.0.0.1:{}", first + PEERS_ABOVE));
+    born.set("join", &format!("127.0.0.1:{}", first + PEER_PORT_OFFSET));
     born.up(1);
     let joined = || call_ok(born.node(1).address(), &["GET", "of"]).text() == "the new one";
-    assert!(process::eventually(PATIENCE, joined), "{}", born.node(1).log());
-    assert_one_moment(born.node(1).address(), &least, &most);
+    assert!(process::eventually(TIMEOUT, joined), "{}", born.node(1).log());
+    assert_point_in_time(born.node(1).address(), &least, &most);
     cluster.assert_equal();
 }
 
 /// A restored standalone node stays separate, whatever cluster options it gets.
 #[test]
-fn a_restored_lone_node_does_not_join_the_cluster_it_came_from() {
+fn a_restored_standalone_node_does_not_join_its_source_cluster() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     call_ok(cluster.addresses()[0], &["SET", "key", "value"]);
@@ -80,7 +80,7 @@ fn a_restored_lone_node_does_not_join_the_cluster_it_came_from() {
     cairn(&["restore", "-q", "--from", &file, "--dir", text(&dir)]);
     let port = ports::claim(1);
     let same = cluster.options(0).in_dir(&dir).set("port", &port.to_string());
-    let same = same.set("peer-port", &(port + PEERS_ABOVE).to_string());
+    let same = same.set("peer-port", &(port + PEER_PORT_OFFSET).to_string());
     let refusal = same.try_start().expect_err("it is told to join").text;
     assert!(refusal.contains("holds the data of a standalone node"), "{refusal}");
     let lone = NodeOptions::new(&dir).set("cluster-secret", SECRET).start();
@@ -105,7 +105,7 @@ fn copy_dir(from: &Path, to: &Path) {
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
 #[ignore = "slow"]
-fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
+fn a_copy_of_a_running_member_is_refused() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let at = (cluster.leader() + 1) % 3;
@@ -114,7 +114,7 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
         let identity = fs::read_to_string(cluster.node(at).dir().join("node.json"));
         identity.is_ok_and(|text| text.contains("\"has_voted\": true"))
     };
-    assert!(process::eventually(PATIENCE, has_voted));
+    assert!(process::eventually(TIMEOUT, has_voted));
     let dir = cluster.node(at).dir().to_owned();
     cluster.stop(at);
     let copy = scratch.path().join("copy");
@@ -123,9 +123,9 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
     call_ok(cluster.node(at).address(), &["SET", "key", "newer"]);
     let port = ports::claim(1);
     let beside = cluster.options(at).in_dir(&copy).set("port", &port.to_string());
-    let beside = beside.set("peer-port", &(port + PEERS_ABOVE).to_string());
+    let beside = beside.set("peer-port", &(port + PEER_PORT_OFFSET).to_string());
     // With the original `--join`, with none, and with only its own address.
-    let own = format!("127.0.0.1:{}", port + PEERS_ABOVE);
+    let own = format!("127.0.0.1:{}", port + PEER_PORT_OFFSET);
     for beside in [
         beside.clone(),
         beside.clone().without("join").without("expect"),
@@ -149,7 +149,7 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
         let known = call_ok(cluster.node((at + 1) % 3).address(), &["CAIRN.RAFT", "STATUS"]);
         format!("{known:?}").contains(&own)
     };
-    assert!(process::eventually(PATIENCE, is_known), "{}", moved.log());
+    assert!(process::eventually(TIMEOUT, is_known), "{}", moved.log());
     let refusal = cluster.options(at).try_start().expect_err("the other lives").text;
     assert!(refusal.contains("is a copy of that node's"), "{refusal}");
 }

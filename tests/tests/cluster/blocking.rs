@@ -10,7 +10,7 @@ use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn second(conn: &mut Conn) -> String {
     let reply = conn.receive().expect("answered");
@@ -20,13 +20,13 @@ fn second(conn: &mut Conn) -> String {
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
 #[ignore = "slow"]
-fn who_waits_is_served_in_turn_through_any_node() {
+fn blocked_clients_are_served_in_order_through_any_node() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
     call_ok(addresses[0], &["SET", "warm", "up"]);
     let mut waiting: Vec<Conn> = (0..9)
-        .map(|at| blocked(PATIENCE, addresses[at % 3], &["BLPOP", "other", "queue", "0"]))
+        .map(|at| blocked(TIMEOUT, addresses[at % 3], &["BLPOP", "other", "queue", "0"]))
         .collect();
     for at in 0..3 {
         let job = format!("{at}");
@@ -42,36 +42,36 @@ fn who_waits_is_served_in_turn_through_any_node() {
     drop(left);
     let waits =
         |address| call_ok(address, &["INFO", "clients"]).text().contains("blocked_clients:0");
-    assert!(eventually(PATIENCE, || addresses.iter().all(|address| waits(*address))));
+    assert!(eventually(TIMEOUT, || addresses.iter().all(|address| waits(*address))));
     assert_eq!(call_ok(addresses[2], &["RPUSH", "queue", "kept"]).int(), Some(1));
     assert_eq!(call_ok(addresses[0], &["LLEN", "queue"]).int(), Some(1));
     // Other blocking commands, through a follower.
     let follower = addresses[(cluster.leader() + 1) % 3];
-    let mut moved = blocked(PATIENCE, follower, &["BLMOVE", "from", "to", "LEFT", "RIGHT", "0"]);
-    let mut last = blocked(PATIENCE, follower, &["BZPOPMAX", "set", "0"]);
+    let mut moved = blocked(TIMEOUT, follower, &["BLMOVE", "from", "to", "LEFT", "RIGHT", "0"]);
+    let mut last = blocked(TIMEOUT, follower, &["BZPOPMAX", "set", "0"]);
     call_ok(addresses[0], &["RPUSH", "from", "x"]);
     call_ok(addresses[0], &["ZADD", "set", "1", "a", "2", "b"]);
     assert_eq!(moved.receive().expect("answered").text(), "x");
     assert_eq!(second(&mut last), "b");
-    let timed = open(follower, PATIENCE).and_then(|mut c| c.call(&["BLPOP", "none", "0.05"]));
+    let timed = open(follower, TIMEOUT).and_then(|mut c| c.call(&["BLPOP", "none", "0.05"]));
     assert!(timed.expect("answered").is_null());
     cluster.assert_equal();
 }
 
 /// The jobs that a worker received.
 #[derive(Default)]
-struct Done {
+struct WorkerLog {
     jobs: BTreeMap<u64, u32>,
     /// Pops that ended with a broken connection or an error.
     unknown: u64,
 }
 
-fn work(addresses: &[SocketAddr], first: usize, stop: &AtomicBool) -> Done {
-    let (mut done, mut at, mut conn) = (Done::default(), first, None);
+fn work(addresses: &[SocketAddr], first: usize, stop: &AtomicBool) -> WorkerLog {
+    let (mut done, mut at, mut conn) = (WorkerLog::default(), first, None);
     while !stop.load(Ordering::Relaxed) {
         let Some(open_conn) = &mut conn else {
             at += 1;
-            conn = open(addresses[at % addresses.len()], PATIENCE).ok();
+            conn = open(addresses[at % addresses.len()], TIMEOUT).ok();
             std::thread::sleep(Duration::from_millis(5));
             continue;
         };
@@ -131,19 +131,20 @@ fn workers_at_all_nodes_lose_no_job_when_the_leader_dies() {
             acknowledged
         });
         for round in 1..=3 {
-            assert!(eventually(PATIENCE, || pushed.load(Ordering::Relaxed) > round * 300));
+            assert!(eventually(TIMEOUT, || pushed.load(Ordering::Relaxed) > round * 300));
             let leader = cluster.leader();
             cluster.kill9(leader);
             let before = pushed.load(Ordering::Relaxed);
-            assert!(eventually(PATIENCE, || pushed.load(Ordering::Relaxed) > before + 100));
+            assert!(eventually(TIMEOUT, || pushed.load(Ordering::Relaxed) > before + 100));
             cluster.up(leader);
         }
         stop_pushing.store(true, Ordering::Relaxed);
         let acknowledged: Vec<u64> = pushing.join().expect("it pushes");
         let is_empty = || call_ok(addresses[0], &["LLEN", "jobs"]).int() == Some(0);
-        assert!(eventually(PATIENCE, is_empty), "nobody works");
+        assert!(eventually(TIMEOUT, is_empty), "nobody works");
         stop.store(true, Ordering::Relaxed);
-        let done: Vec<Done> = workers.into_iter().map(|w| w.join().expect("it works")).collect();
+        let done: Vec<WorkerLog> =
+            workers.into_iter().map(|w| w.join().expect("it works")).collect();
         (done, acknowledged)
     });
     let unknown: u64 = done.iter().map(|done| done.unknown).sum();

@@ -9,11 +9,11 @@ use std::time::Duration;
 use cairn_tests::cluster::call_ok;
 use cairn_tests::node::binary;
 use cairn_tests::node_log::NodeLog;
-use cairn_tests::ports::{self, PEERS_ABOVE};
+use cairn_tests::ports::{self, PEER_PORT_OFFSET};
 use cairn_tests::process;
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs `cairn dev` with `nodes` nodes, and reads its startup output.
 fn dev(dir: &Path, base: u16, nodes: &str) -> (Child, Vec<String>) {
@@ -77,7 +77,7 @@ fn one_command_runs_three_nodes_and_ctrl_c_ends_them() {
     process::signal(pids_found[1], "KILL");
     call_ok(address(2), &["SET", "key", "later"]);
     process::signal(first.id(), "INT");
-    let status = process::wait(&mut first, PATIENCE).expect("it ends");
+    let status = process::wait(&mut first, TIMEOUT).expect("it ends");
     assert!(status.success(), "{status}");
     assert_gone(&pids_found);
 
@@ -88,7 +88,7 @@ fn one_command_runs_three_nodes_and_ctrl_c_ends_them() {
     assert_eq!(call_ok(second, &["GET", "key"]).text(), "later", "{lines:?}");
     // As when its terminal is closed.
     process::signal(again.id(), "HUP");
-    assert!(process::wait(&mut again, PATIENCE).is_some_and(|status| status.success()));
+    assert!(process::wait(&mut again, TIMEOUT).is_some_and(|status| status.success()));
     assert_gone(&pids(&lines));
     check_logs(scratch.path());
 }
@@ -101,9 +101,9 @@ fn one_node_grows_into_three_and_none_outlives_the_command() {
     let address = |at: u16| SocketAddr::from(([127, 0, 0, 1], base + at));
     let end = |mut child: Child, signal: &str, lines: &[String]| {
         process::signal(child.id(), signal);
-        process::wait(&mut child, PATIENCE).expect("it ends");
+        process::wait(&mut child, TIMEOUT).expect("it ends");
         let are_gone = || pids(lines).iter().all(|pid| !is_there(*pid));
-        assert!(process::eventually(PATIENCE, are_gone), "{lines:?}");
+        assert!(process::eventually(TIMEOUT, are_gone), "{lines:?}");
     };
     let (child, lines) = dev(scratch.path(), base, "1");
     call_ok(address(0), &["SET", "key", "of one"]);
@@ -112,12 +112,12 @@ fn one_node_grows_into_three_and_none_outlives_the_command() {
     assert_eq!(call_ok(address(2), &["GET", "key"]).text(), "of one");
     end(child, "KILL", &lines);
     check_logs(scratch.path());
-    let said = dev_in_vain(scratch.path(), base, &["--nodes", "1"]);
+    let said = dev_failure(scratch.path(), base, &["--nodes", "1"]);
     assert!(said.contains("--nodes 3"), "{said}");
 }
 
 /// Runs a `cairn dev` that must fail, and returns its standard error.
-fn dev_in_vain(dir: &Path, base: u16, args: &[&str]) -> String {
+fn dev_failure(dir: &Path, base: u16, args: &[&str]) -> String {
     let out = Command::new(binary())
         .env("CAIRN_HTTP_PORT", "no")
         .args(["dev", "--port", &base.to_string()])
@@ -133,7 +133,7 @@ fn dev_in_vain(dir: &Path, base: u16, args: &[&str]) -> String {
 #[test]
 fn a_node_that_does_not_start_is_shown_with_its_reason() {
     let scratch = Scratch::new(Medium::Memory);
-    let said = dev_in_vain(scratch.path(), ports::claim(3), &["--memory", "1"]);
+    let said = dev_failure(scratch.path(), ports::claim(3), &["--memory", "1"]);
     // All nodes fail, and any may be reported first.
     let is_named = (1..=3).any(|node| said.contains(&format!("node-{node} exited")));
     assert!(is_named && said.contains("--memory"), "{said}");
@@ -144,10 +144,10 @@ fn a_port_that_is_taken_is_named_before_anything_is_made() {
     let scratch = Scratch::new(Medium::Memory);
     let (base, dir) = (ports::claim(3), scratch.path().join("dev"));
     let taken = TcpListener::bind(("127.0.0.1", base + 1)).expect("a free port");
-    let said = dev_in_vain(&dir, base, &[]);
+    let said = dev_failure(&dir, base, &[]);
     assert!(said.contains(&taken.local_addr().expect("an address").to_string()), "{said}");
     let base = ports::claim(3);
-    let _taken = UdpSocket::bind(("127.0.0.1", base + 2 + PEERS_ABOVE)).expect("a free port");
-    let said = dev_in_vain(&dir, base, &[]);
-    assert!(said.contains(&(base + 2 + PEERS_ABOVE).to_string()) && !dir.exists(), "{said}");
+    let _taken = UdpSocket::bind(("127.0.0.1", base + 2 + PEER_PORT_OFFSET)).expect("a free port");
+    let said = dev_failure(&dir, base, &[]);
+    assert!(said.contains(&(base + 2 + PEER_PORT_OFFSET).to_string()) && !dir.exists(), "{said}");
 }

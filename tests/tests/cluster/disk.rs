@@ -9,21 +9,21 @@ use std::time::{Duration, Instant};
 use cairn_needs::needs;
 use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::is_well;
+use cairn_tests::node::is_healthy;
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::scratch::{Medium, Scratch};
 
 // Promise: failures.md#a-full-disk
 #[needs(mount, ext4)]
 #[test]
-fn a_member_whose_disk_was_full_counts_again_when_there_is_room() {
+fn a_member_recovers_from_a_full_disk() {
     let scratch = Scratch::new(Medium::File);
-    let small = Mounted::made(Scratch::new(Medium::File), "ext4", 128).expect("it is mounted");
+    let small = Mounted::create(Scratch::new(Medium::File), "ext4", 128).expect("it is mounted");
     let plan = Cluster::plan(scratch.path());
     let first = plan.options(0).in_dir(&small.at().join("data"));
     let mut cluster = Cluster::of(vec![first, plan.options(1), plan.options(2)]).started();
     let addresses = cluster.addresses();
-    let is_ready = |at: usize| is_well(addresses[at], &["--ready"]);
+    let is_ready = |at: usize| is_healthy(addresses[at], &["--ready"]);
     call_ok(addresses[0], &["SET", "before", "1"]);
     assert!(eventually(Duration::from_secs(10), || (0..3).all(is_ready)));
 

@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::artifacts;
-use cairn_tests::cluster::{await_spread, call_ok, open};
+use cairn_tests::cluster::{await_sharded, call_ok, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
-use cairn_tests::rig::scene::{Scene, Setup};
+use cairn_tests::rig::scenario::{Scenario, Setup};
 use cairn_tests::rig::switch::Link;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::Medium;
 
 /// Starts three nodes. Also returns the seed.
-fn three_nodes() -> (Scene, u64) {
+fn three_nodes() -> (Scenario, u64) {
     three_nodes_with(|_, options| options)
 }
 
-fn three_nodes_with(adapt: fn(usize, NodeOptions) -> NodeOptions) -> (Scene, u64) {
+fn three_nodes_with(adapt: fn(usize, NodeOptions) -> NodeOptions) -> (Scenario, u64) {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
     let setup = Setup { seed, nodes: 3, spare: 0, medium: Medium::Memory, disk_mib: None };
-    (Scene::start(&setup, adapt).expect("a cluster"), seed)
+    (Scenario::start(&setup, adapt).expect("a cluster"), seed)
 }
 
 #[needs(namespaces)]
@@ -46,7 +46,7 @@ fn writes_that_a_full_cluster_refuses_are_never_seen() {
     let refused = || nodes().map(|node| node.number("total_error_replies")).sum::<u64>();
     assert!(eventually(Duration::from_secs(60), || refused() > 600), "seed {seed}: it is not full");
     limit("64mb");
-    let report = scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let report = scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     let has_refused = report.errors.iter().any(|error| error.starts_with("in EXEC: OOM"));
     assert!(has_refused, "seed {seed}: no transaction met the limit: {report:?}");
 }
@@ -56,7 +56,7 @@ fn writes_that_a_full_cluster_refuses_are_never_seen() {
 fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
     let (mut scene, seed) = three_nodes();
     scene.load(5000);
-    scene.order(&["SHARDS", "6"]);
+    scene.cluster_command(&["SHARDS", "6"]);
     scene.pause_for(0..600);
     let steering = scene.leader();
     scene.cluster.kill9(steering);
@@ -66,7 +66,7 @@ fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
     let all = scene.up();
     all.iter().for_each(|at| scene.cluster.kill9(*at));
     scene.cluster.up_all(all);
-    let report = scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let report = scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     println!("{report:?}");
 }
 
@@ -95,7 +95,7 @@ fn a_cluster_stays_linearizable_when_its_leader_is_killed_cut_off_and_paused() {
     scene.pause_for(300..900);
     scene.signal(paused, "CONT");
     scene.pause_for(500..501);
-    let report = scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let report = scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     println!("{report:?}");
     assert!(report.follower_reads > 0, "seed {seed}: no read at a follower was judged");
     // Elections take half a second; the machine that runs this may be busy.
@@ -119,28 +119,28 @@ fn a_follower_that_is_always_too_slow_does_not_fill_its_leaders_log() {
     }
     println!("the log held {most_bytes} bytes");
     assert!(most_bytes < 120_000_000, "seed {seed}: of 150 MB the log held {most_bytes} bytes");
-    scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
 }
 
 // Promise: artifacts.md#what-you-can-rely-on
 #[needs(namespaces)]
 #[test]
-fn a_node_seals_artifacts_while_its_replicas_are_on_their_way() {
-    const PATIENCE: Duration = Duration::from_secs(60);
+fn a_node_seals_artifacts_while_replicas_move_to_it() {
+    const TIMEOUT: Duration = Duration::from_secs(60);
     let setup = Setup { seed: 1, nodes: 3, spare: 1, medium: Medium::Memory, disk_mib: None };
-    let mut scene = Scene::start(&setup, |_, options| options).expect("a cluster");
-    scene.order(&["SHARDS", "2"]);
-    await_spread(scene.address(0), 2, PATIENCE);
+    let mut scene = Scenario::start(&setup, |_, options| options).expect("a cluster");
+    scene.cluster_command(&["SHARDS", "2"]);
+    await_sharded(scene.address(0), 2, TIMEOUT);
     for n in 0..600 {
         call_ok(scene.address(0), &["SET", &format!("long:{n}"), &"v".repeat(100_000)]);
     }
     // A replica takes a minute over these links.
     (0..3).for_each(|at| scene.switch.set(at, 3, Link { bytes_per_ms: 500, ..Link::default() }));
     scene.join(1, 3);
-    let is_on_its_way = |scene: &Scene| !scene.moving_replicas().is_empty();
-    assert!(eventually(PATIENCE, || is_on_its_way(&scene)));
+    let is_on_its_way = |scene: &Scenario| !scene.moving_replicas().is_empty();
+    assert!(eventually(TIMEOUT, || is_on_its_way(&scene)));
     scene.pause_for(2000..2001);
-    let conn = &mut open(scene.address(3), PATIENCE).expect("it listens");
+    let conn = &mut open(scene.address(3), TIMEOUT).expect("it listens");
     for key in ["a", "b", "c", "d"] {
         artifacts::put(conn, key, key.as_bytes()).expect("the voters take it");
         assert_eq!(artifacts::read_ok(scene.address(0), key), Some(key.into()));

@@ -11,7 +11,7 @@ use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::wall_clock;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn words(command: &str) -> Vec<String> {
     command.split(' ').map(str::to_owned).collect()
@@ -31,7 +31,7 @@ fn at_a_follower<T>(cluster: &Cluster, mut reads: impl FnMut(&Node) -> T) -> T {
         if follower.number("follower_reads") > before {
             return read;
         }
-        assert!(start.elapsed() < PATIENCE, "all reads are forwarded");
+        assert!(start.elapsed() < TIMEOUT, "all reads are forwarded");
     }
 }
 
@@ -72,7 +72,7 @@ fn a_follower_answers_each_kind_of_read_with_the_last_write() {
 fn pipelines_over_shards_never_read_less_than_any_client_has_seen() {
     const KEYS: usize = 12;
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), 3, 3, "3");
+    let cluster = Cluster::start_sharded(scratch.path(), 3, 3, "3");
     let (seen, start) = ([const { AtomicI64::new(0) }; KEYS], Instant::now());
     let answered = || (0..3).map(|at| cluster.node(at).number("follower_reads")).sum::<u64>();
     let client = |at: usize, verbs: [&str; 2]| {
@@ -80,7 +80,7 @@ fn pipelines_over_shards_never_read_less_than_any_client_has_seen() {
         let pipeline =
             Vec::from_iter((0..KEYS).map(|key| words(&format!("{} k{key}", verbs[key % 2]))));
         while answered() < 3000 {
-            assert!(start.elapsed() < PATIENCE, "followers answer too few reads");
+            assert!(start.elapsed() < TIMEOUT, "followers answer too few reads");
             for _ in 0..20 {
                 let least = seen.each_ref().map(|seen| seen.load(Ordering::SeqCst));
                 for (key, reply) in conn.call_all(&pipeline).unwrap().iter().enumerate() {
@@ -128,7 +128,7 @@ fn the_leader_learns_which_keys_and_databases_a_follower_has_read() {
     // A report is lost if the leader changes just then.
     assert!((0..3).any(|_| {
         let (_, key) = read_idle_key("PING");
-        eventually(PATIENCE / 6, || is_used(&mut leader, &key))
+        eventually(TIMEOUT / 6, || is_used(&mut leader, &key))
     }));
 
     const TTL: Duration = Duration::from_secs(2);

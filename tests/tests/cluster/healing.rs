@@ -9,15 +9,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::{NodeOptions, binary, is_well};
+use cairn_tests::node::{NodeOptions, binary, is_healthy};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::{artifacts, http, pools};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const KEYS: usize = 100;
 
 fn write_keys(address: SocketAddr) {
@@ -39,7 +39,7 @@ fn shards(layout: &Value) -> &[Value] {
 }
 
 /// Waits until the three members, and only they, vote in every shard.
-fn await_whole(cluster: &Cluster, through: usize) {
+fn await_fully_replicated(cluster: &Cluster, through: usize) {
     let node = cluster.node(through);
     let is_whole = || {
         let layout = layout(node.address());
@@ -47,10 +47,10 @@ fn await_whole(cluster: &Cluster, through: usize) {
         let is_on_all = |shard: &Value| names(&shard["voters"]) == members;
         members.len() == 3 && shards(&layout).iter().all(is_on_all)
     };
-    assert!(eventually(PATIENCE, is_whole), "{:#}", layout(node.address()));
+    assert!(eventually(TIMEOUT, is_whole), "{:#}", layout(node.address()));
     let is_told =
         || node.info("shards_short_of_replicas") == "0" && node.info("shards_down") == "0";
-    assert!(eventually(PATIENCE, is_told));
+    assert!(eventually(TIMEOUT, is_told));
 }
 
 /// The node replays the first shard's log from before resharding, and must not assume that it is
@@ -67,7 +67,7 @@ fn a_new_node_counts_all_keys_from_its_first_reply_on() {
         call_ok(address, &["EVAL", "for n = 1, 2000 do redis.call('SET', 'key:0', n) end", "0"]);
     }
     assert!(!call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "3"]).is_error());
-    await_spread(address, 3, PATIENCE);
+    await_sharded(address, 3, TIMEOUT);
     cluster.kill9(victim);
     cluster.wipe(victim);
     cluster.up(victim);
@@ -78,7 +78,7 @@ fn a_new_node_counts_all_keys_from_its_first_reply_on() {
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
 #[ignore = "slow"]
-fn a_new_node_gives_an_artifact_to_the_voters_of_today() {
+fn a_new_node_replicates_an_artifact_to_the_current_voters() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -90,10 +90,10 @@ fn a_new_node_gives_an_artifact_to_the_voters_of_today() {
         cluster.kill9(victim);
         cluster.wipe(victim);
         cluster.up(victim);
-        let conn = &mut open(cluster.node(victim).address(), PATIENCE).expect("it listens");
+        let conn = &mut open(cluster.node(victim).address(), TIMEOUT).expect("it listens");
         artifacts::put(conn, "weights", b"123").expect("two voters take it");
         let new = cluster.node(victim).info("raft_node");
-        assert!(eventually(PATIENCE, || {
+        assert!(eventually(TIMEOUT, || {
             let layout = layout(address);
             let voters = names(&shards(&layout)[0]["voters"]);
             voters.len() == 3 && voters.contains(&*new)
@@ -106,7 +106,7 @@ fn a_new_node_gives_an_artifact_to_the_voters_of_today() {
 #[ignore = "slow"]
 fn a_node_loses_its_disk_while_a_replica_moves_to_it() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = Cluster::spread(scratch.path(), 3, 3, "3");
+    let mut cluster = Cluster::start_sharded(scratch.path(), 3, 3, "3");
     let leader = cluster.leader();
     let (address, victim) = (cluster.node(leader).address(), (leader + 1) % 3);
     write_keys(address);
@@ -122,19 +122,19 @@ fn a_node_loses_its_disk_while_a_replica_moves_to_it() {
             names(&shard["nodes"]).contains(&*new) && !names(&shard["voters"]).contains(&*new)
         })
     };
-    assert!(eventually(PATIENCE, is_on_its_way), "{:#}", layout(address));
+    assert!(eventually(TIMEOUT, is_on_its_way), "{:#}", layout(address));
     replace(&mut cluster);
     let new = cluster.node(victim).info("raft_node");
     let has_joined = || names(&shards(&layout(address))[0]["voters"]).contains(&*new);
-    assert!(eventually(PATIENCE, has_joined));
-    await_whole(&cluster, leader);
+    assert!(eventually(TIMEOUT, has_joined));
+    await_fully_replicated(&cluster, leader);
     assert_keys(cluster.node(victim).address());
 }
 
 // Promise: failures.md#a-node-that-dies-in-a-change-of-shards
 #[test]
 #[ignore = "slow"]
-fn a_node_dies_just_after_the_order_to_spread() {
+fn a_node_dies_just_after_resharding_starts() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -142,26 +142,26 @@ fn a_node_dies_just_after_the_order_to_spread() {
     write_keys(address);
     let all_answer =
         || layout(address)["nodes"].as_array().expect("nodes").iter().all(|n| n["answers"] == true);
-    assert!(eventually(PATIENCE, all_answer));
+    assert!(eventually(TIMEOUT, all_answer));
     call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "3"]);
     cluster.kill9(victim);
-    await_spread(address, 3, PATIENCE);
+    await_sharded(address, 3, TIMEOUT);
     assert_keys(address);
     // A shard briefly counts as down during a leadership transfer.
-    assert!(eventually(PATIENCE, || cluster.node(leader).info("shards_short_of_replicas") == "3"));
+    assert!(eventually(TIMEOUT, || cluster.node(leader).info("shards_short_of_replicas") == "3"));
     let (port, to) = (address.port().to_string(), scratch.path());
     let backup = Command::new(binary()).args(["backup", "--port", &port, "--to"]).arg(to).output();
     let backup = backup.expect("cairn backup runs");
     assert!(backup.status.success(), "{}", String::from_utf8_lossy(&backup.stderr));
 
     cluster.up(victim);
-    await_whole(&cluster, leader);
+    await_fully_replicated(&cluster, leader);
     let layout = layout(address);
     let numbers = shards(&layout).iter().filter_map(|shard| shard["shard"].as_u64());
     let numbers: BTreeSet<u32> = numbers.map(|number| number as u32).collect();
     for node in cluster.nodes.iter().flatten() {
         let has_no_others = || pools::shards_in(node.dir()) == numbers;
-        assert!(eventually(PATIENCE, has_no_others), "{:?}", pools::shards_in(node.dir()));
+        assert!(eventually(TIMEOUT, has_no_others), "{:?}", pools::shards_in(node.dir()));
     }
 }
 
@@ -173,7 +173,7 @@ fn after_a_restart_with_a_member_down_all_commands_are_taken() {
     let mut cluster = Cluster::start(scratch.path());
     let await_switch = |cluster: &Cluster| {
         let all = || cluster.nodes.iter().flatten().all(|node| node.info("engine_switched") == "1");
-        assert!(eventually(PATIENCE, all), "nobody has to write for that");
+        assert!(eventually(TIMEOUT, all), "nobody has to write for that");
     };
     await_switch(&cluster);
     (0..3).for_each(|at| cluster.kill9(at));
@@ -192,7 +192,7 @@ fn after_a_restart_with_a_member_down_all_commands_are_taken() {
     };
     take_all("one");
     call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "2"]);
-    await_spread(address, 2, PATIENCE);
+    await_sharded(address, 2, TIMEOUT);
     await_switch(&cluster);
     take_all("spread");
 }
@@ -219,13 +219,13 @@ impl Drop for Frozen<'_> {
 #[needs(mount, ext4)]
 #[test]
 fn a_node_whose_writes_wait_for_long_is_not_ready() {
-    let disk = Mounted::made(Scratch::new(Medium::File), "ext4", 512).expect("it is mounted");
+    let disk = Mounted::create(Scratch::new(Medium::File), "ext4", 512).expect("it is mounted");
     let options = NodeOptions::new(&disk.at().join("data")).set("memory", "16mb");
     let node = options.set("http-port", "0").start();
     let (mut reader, mut writer) = (node.connect(), node.connect());
     call_ok(node.address(), &["SET", "key", "before"]);
     let is_committed = || node.info("rdb_changes_since_last_save") == "0";
-    assert!(eventually(PATIENCE, is_committed));
+    assert!(eventually(TIMEOUT, is_committed));
     let ready = || http::get(node.console(), "/ready", &[]).expect("answered").status;
     assert_eq!(ready(), 200);
 
@@ -235,10 +235,10 @@ fn a_node_whose_writes_wait_for_long_is_not_ready() {
     writer.queue(&["SET", "key", "after"]);
     writer.flush().expect("sent");
     let says_so = || node.info("unready").starts_with("writes have waited for ");
-    assert!(eventually(PATIENCE, says_so));
-    assert!(!is_well(node.address(), &["--ready"]));
+    assert!(eventually(TIMEOUT, says_so));
+    assert!(!is_healthy(node.address(), &["--ready"]));
     assert_eq!(ready(), 503);
     drop(frozen);
     assert_eq!(writer.receive().expect("answered").text(), "OK");
-    assert!(eventually(PATIENCE, || ready() == 200));
+    assert!(eventually(TIMEOUT, || ready() == 200));
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_tests::authority::Authority;
 use cairn_tests::cluster::{Cluster, call_ok};
-use cairn_tests::node::{NodeOptions, is_well};
+use cairn_tests::node::{NodeOptions, is_healthy};
 use cairn_tests::node_log::Fault;
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A field of a map.
 fn field(fields: &Reply, name: &str) -> Reply {
@@ -36,7 +36,7 @@ pub(crate) fn voters(cluster: &Cluster, at: usize) -> Vec<String> {
 /// Waits until a node knows of `count` voters. A majority commits without it, so it may learn of them late.
 #[track_caller]
 pub(crate) fn await_voters(cluster: &Cluster, at: usize, count: usize) {
-    let is_known = process::eventually(PATIENCE, || voters(cluster, at).len() == count);
+    let is_known = process::eventually(TIMEOUT, || voters(cluster, at).len() == count);
     assert!(is_known, "node {at} names the voters {:?}", voters(cluster, at));
 }
 
@@ -46,12 +46,12 @@ fn wait_until_it_votes(dir: &Path) {
         let file = std::fs::read_to_string(dir.join("node.json")).unwrap_or_default();
         file.contains("\"has_voted\": true")
     };
-    assert!(process::eventually(PATIENCE, votes), "{} has not voted", dir.display());
+    assert!(process::eventually(TIMEOUT, votes), "{} has not voted", dir.display());
 }
 
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
-fn certificates_stand_in_the_place_of_a_secret() {
+fn certificates_can_replace_the_secret() {
     let (scratch, keys) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let authority = Authority::new(keys.path());
     for id in [11, 12, 13] {
@@ -89,7 +89,7 @@ fn certificates_stand_in_the_place_of_a_secret() {
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[needs(mount)]
 #[test]
-fn a_container_that_is_started_anew_is_no_machine_that_went_down() {
+fn a_container_restart_is_not_a_reboot() {
     let (scratch, ids) = (Scratch::new(Medium::File), Scratch::new(Medium::Memory));
     let mut plan = Cluster::plan(scratch.path());
     plan.set("durability", "everysec");
@@ -116,8 +116,8 @@ fn a_container_that_is_started_anew_is_no_machine_that_went_down() {
         let words = boot(number);
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         cluster.nodes[1] = Some(cluster.options(1).within(&words).start());
-        let is_ready = || is_well(cluster.node(1).address(), &["--ready"]);
-        assert!(process::eventually(PATIENCE, is_ready), "{}", cluster.node(1).log());
+        let is_ready = || is_healthy(cluster.node(1).address(), &["--ready"]);
+        assert!(process::eventually(TIMEOUT, is_ready), "{}", cluster.node(1).log());
     }
     // Without this file, the node cannot rule out a reboot.
     cluster.kill9(1);
@@ -153,7 +153,7 @@ fn a_voter_whose_pool_and_log_are_gone_does_not_come_back_under_its_id() {
 /// data stays readable as a standalone node.
 #[test]
 #[ignore = "slow"]
-fn a_member_whose_snapshots_cannot_be_read_leaves_the_answers_to_the_others() {
+fn a_member_with_corrupt_snapshots_refuses_to_start() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let at = (cluster.leader() + 1) % 3;
@@ -163,7 +163,7 @@ fn a_member_whose_snapshots_cannot_be_read_leaves_the_answers_to_the_others() {
     let dir = cluster.node(at).dir().to_owned();
     wait_until_it_votes(&dir);
     let applied = |at: usize| cluster.node(at).info("master_repl_offset");
-    assert!(process::eventually(PATIENCE, || applied(0) == applied(1) && applied(1) == applied(2)));
+    assert!(process::eventually(TIMEOUT, || applied(0) == applied(1) && applied(1) == applied(2)));
     cluster.stop(at);
     let pool = dir.join("shard-0.pool");
     let mut bytes = std::fs::read(&pool).expect("a pool");
@@ -188,18 +188,18 @@ fn a_member_whose_snapshots_cannot_be_read_leaves_the_answers_to_the_others() {
 }
 
 /// Removes a member, retrying until the remaining members have answered the leader.
-fn take_out(conn: &mut Conn, id: &str) {
+fn remove_member(conn: &mut Conn, id: &str) {
     let mut text = String::new();
     let mut is_out = || {
         text = conn.call(&["CAIRN.RAFT", "REMOVE", id]).expect("answered").text();
         text == "OK"
     };
-    assert!(process::eventually(PATIENCE, &mut is_out), "{text}");
+    assert!(process::eventually(TIMEOUT, &mut is_out), "{text}");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_member_is_taken_out_and_a_new_one_comes_in() {
+fn a_member_is_removed_and_a_new_one_joins() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -213,7 +213,7 @@ fn a_member_is_taken_out_and_a_new_one_comes_in() {
     );
     let address = cluster.node(gone).address().to_string();
     cluster.kill9(gone);
-    take_out(&mut conn, &address);
+    remove_member(&mut conn, &address);
     assert!(!voters(&cluster, leader).contains(&id));
     call_ok(cluster.node(leader).address(), &["SET", "key", "two of two"]);
     // The node was down when it was removed.
@@ -231,7 +231,7 @@ fn a_member_is_taken_out_and_a_new_one_comes_in() {
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
 #[ignore = "slow"]
-fn who_was_taken_out_says_so() {
+fn a_removed_member_reports_its_removal() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -239,18 +239,18 @@ fn who_was_taken_out_says_so() {
     let id = call_ok(cluster.node(gone).address(), &["CAIRN.RAFT", "STATUS"]);
     let id = field(&id, "node").text();
     let mut conn = cluster.node(leader).connect();
-    take_out(&mut conn, &id);
+    remove_member(&mut conn, &id);
     let is_out = |cluster: &Cluster| {
         let reply = cluster.node(gone).connect().call(&["SET", "key", "1"]).expect("answered");
         reply.text().starts_with("CLUSTERDOWN this node was taken out")
             && cluster.node(gone).info("raft_member") == "0"
     };
     let log = || cluster.node(gone).log();
-    assert!(process::eventually(PATIENCE, || is_out(&cluster)), "{}", log());
-    assert!(cluster.node(gone).comes_to_log("was removed from its cluster"), "{}", log());
+    assert!(process::eventually(TIMEOUT, || is_out(&cluster)), "{}", log());
+    assert!(cluster.node(gone).eventually_logs("was removed from its cluster"), "{}", log());
     cluster.kill9(gone);
     cluster.up(gone);
-    assert!(process::eventually(PATIENCE, || is_out(&cluster)), "{}", cluster.node(gone).log());
+    assert!(process::eventually(TIMEOUT, || is_out(&cluster)), "{}", cluster.node(gone).log());
     assert_eq!(voters(&cluster, leader).len(), 2);
     cluster.kill9(gone);
     cluster.wipe(gone);
@@ -262,7 +262,7 @@ fn who_was_taken_out_says_so() {
 /// The leader gives up its lease before it is removed, so it serves no stale reads.
 #[test]
 #[ignore = "slow"]
-fn a_leader_takes_itself_out() {
+fn a_leader_removes_itself() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     call_ok(cluster.node(0).address(), &["SET", "key", "1"]);
@@ -271,14 +271,14 @@ fn a_leader_takes_itself_out() {
     let id =
         field(&call_ok(cluster.node(leader).address(), &["CAIRN.RAFT", "STATUS"]), "node").text();
     let mut conn = cluster.node(leader).connect();
-    take_out(&mut conn, &id);
+    remove_member(&mut conn, &id);
     let status = call_ok(cluster.node(leader).address(), &["CAIRN.RAFT", "STATUS"]);
     assert_eq!(field(&status, "lease_ms").int(), Some(0));
     let is_out = || {
         let voters = voters(&cluster, other);
         voters.len() == 2 && !voters.contains(&id)
     };
-    assert!(process::eventually(PATIENCE, is_out), "{}", cluster.node(other).log());
+    assert!(process::eventually(TIMEOUT, is_out), "{}", cluster.node(other).log());
     call_ok(cluster.node(other).address(), &["SET", "key", "2"]);
     let read = conn.call(&["GET", "key"]);
     assert!(
@@ -295,7 +295,7 @@ fn a_leader_takes_itself_out() {
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
 #[ignore = "slow"]
-fn nobody_is_taken_out_whom_the_majority_that_stays_needs() {
+fn a_removal_that_would_lose_quorum_is_refused() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     call_ok(cluster.node(0).address(), &["SET", "key", "1"]);
@@ -317,7 +317,7 @@ fn nobody_is_taken_out_whom_the_majority_that_stays_needs() {
 /// A node that dies while joining can join again with another empty disk.
 #[test]
 #[ignore = "slow"]
-fn a_newcomer_that_dies_keeps_nobody_out() {
+fn a_failed_join_does_not_block_later_joins() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("log-keep", "1mb");
@@ -354,8 +354,8 @@ fn disks_are_replaced_one_after_the_other() {
         cluster.wipe(at);
         cluster.up(at);
         let address = cluster.node(at).address();
-        let is_ready = || is_well(address, &["--ready"]);
-        assert!(process::eventually(PATIENCE, is_ready), "{}", cluster.node(at).log());
+        let is_ready = || is_healthy(address, &["--ready"]);
+        assert!(process::eventually(TIMEOUT, is_ready), "{}", cluster.node(at).log());
     }
     assert_eq!(call_ok(cluster.addresses()[1], &["GET", "k"]).text(), "v");
     cluster.assert_equal();

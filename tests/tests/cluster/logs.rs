@@ -9,7 +9,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 // Promise: failures.md#slow-disks-commands-and-networks
 #[test]
 #[ignore = "slow"]
-fn nodes_whose_logs_nobody_takes_elect_a_leader_and_stop_in_order() {
+fn nodes_with_blocked_stderr_elect_a_leader_and_stop_gracefully() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());
     // A full pipe, a closed pipe and a full disk.

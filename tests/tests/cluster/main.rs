@@ -4,18 +4,18 @@
 //! `CAIRN_ROUNDS=n` sets the number of kills. [`faults`] uses network namespaces.
 
 mod backup;
-mod birth;
 mod blocking;
+mod bootstrap;
 mod dev;
 mod disk;
 mod faults;
 mod follower_reads;
+mod forwarding;
 mod healing;
 mod identity;
 mod logs;
 mod operations;
 mod replica_crashes;
-mod roads;
 mod tenants;
 mod versions;
 
@@ -25,8 +25,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, open};
-use cairn_tests::node::is_well;
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, open};
+use cairn_tests::node::is_healthy;
 use cairn_tests::process;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -98,7 +98,7 @@ fn reads_by_index_need_no_lease() {
 /// Replies of any length come through any node, among others in one pipeline.
 #[test]
 #[ignore = "slow"]
-fn long_replies_come_through_any_node() {
+fn large_replies_are_forwarded() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("memory", "512mb");
@@ -185,7 +185,7 @@ fn transactions_under_watch_work_through_any_node() {
 
 /// The outcomes of the clients' writes.
 #[derive(Default)]
-struct Known {
+struct WriteOutcomes {
     /// The last value acknowledged for each key.
     acknowledged: BTreeMap<String, u64>,
     /// Values whose write has an unknown outcome, by key.
@@ -194,7 +194,13 @@ struct Known {
 
 /// Writes growing numbers to a key of its own until told to stop, at any node, and reads them back:
 /// never an older one than was acknowledged.
-fn client(id: usize, addresses: &[SocketAddr], known: &Mutex<Known>, stop: &AtomicBool, seed: u64) {
+fn client(
+    id: usize,
+    addresses: &[SocketAddr],
+    known: &Mutex<WriteOutcomes>,
+    stop: &AtomicBool,
+    seed: u64,
+) {
     let mut rng = Rng::new(seed);
     let key = format!("client-{id}");
     let mut conn = None;
@@ -249,7 +255,7 @@ impl Drop for Stop<'_> {
 /// Runs clients while `trouble` injects faults.
 fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluster)) {
     let addresses = cluster.addresses();
-    let (known, stop) = (Mutex::new(Known::default()), AtomicBool::new(false));
+    let (known, stop) = (Mutex::new(WriteOutcomes::default()), AtomicBool::new(false));
     std::thread::scope(|scope| {
         for id in 0..4 {
             let (addresses, known, stop) = (&addresses, &known, &stop);
@@ -277,7 +283,7 @@ fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluste
 // Promise: consistency.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
-fn kills_lose_nothing_and_replicas_end_alike() {
+fn kills_lose_nothing_and_replicas_converge() {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
     let mut rng = Rng::new(seed);
@@ -313,7 +319,7 @@ fn kills_lose_nothing_and_replicas_end_alike() {
 // Promise: consistency.md#reads
 #[test]
 #[ignore = "slow"]
-fn a_paused_leader_serves_nothing_old_and_a_minority_acknowledges_nothing() {
+fn a_paused_leader_serves_no_stale_reads_and_a_minority_acknowledges_nothing() {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
     let scratch = Scratch::new(Medium::Memory);
@@ -334,10 +340,10 @@ fn a_paused_leader_serves_nothing_old_and_a_minority_acknowledges_nothing() {
     assert!(write.as_ref().map_or(true, |reply| reply.is_error()), "{write:?}");
     let read = open(address, Duration::from_secs(3)).and_then(|mut c| c.call(&["GET", "probe"]));
     assert!(read.as_ref().map_or(true, |reply| reply.is_error()), "{read:?}");
-    assert!(is_well(address, &[]) && !is_well(address, &["--ready"]));
+    assert!(is_healthy(address, &[]) && !is_healthy(address, &["--ready"]));
     others.iter().for_each(|at| process::signal(cluster.node(*at).pid(), "CONT"));
     call_ok(address, &["SET", "probe", "again"]);
-    assert!(process::eventually(Duration::from_secs(5), || is_well(address, &["--ready"])));
+    assert!(process::eventually(Duration::from_secs(5), || is_healthy(address, &["--ready"])));
     cluster.assert_equal();
 }
 
@@ -374,12 +380,12 @@ fn a_member_that_was_away_is_ready_once_it_has_caught_up() {
             false => process::signal(cluster.node(back).pid(), "CONT"),
         }
         let address = cluster.node(back).address();
-        let is_ready = || is_well(address, &["--ready"]);
+        let is_ready = || is_healthy(address, &["--ready"]);
         assert!(process::eventually(Duration::from_secs(30), is_ready));
         let has = applied(&cluster, back);
         assert!(has >= agreed, "restarted: {is_restarted}; it has {has} of {agreed} entries");
         assert!(
-            cluster.node(back).comes_to_log("took the place of this node"),
+            cluster.node(back).eventually_logs("took the place of this node"),
             "{}",
             cluster.node(back).log()
         );
@@ -397,12 +403,12 @@ fn a_member_that_was_away_is_ready_once_all_its_shards_have_caught_up() {
     plan.set("shards", "3");
     let mut cluster = plan.started();
     let address = cluster.node(0).address();
-    await_spread(address, 3, Duration::from_secs(30));
+    await_sharded(address, 3, Duration::from_secs(30));
     cluster.kill9(1);
     let value = "v".repeat(100_000);
     (0..600).for_each(|key| drop(call_ok(address, &["SET", &format!("key:{key}"), &value])));
     cluster.up(1);
-    let is_ready = || is_well(cluster.node(1).address(), &["--ready"]);
+    let is_ready = || is_healthy(cluster.node(1).address(), &["--ready"]);
     assert!(process::eventually(Duration::from_secs(30), is_ready), "{}", cluster.node(1).log());
     // Lines are written by a thread of their own.
     std::thread::sleep(Duration::from_millis(50));
@@ -477,7 +483,7 @@ fn index(cluster: &Cluster, at: usize, name: &str) -> i64 {
 // Promise: failures.md#a-member-that-was-away
 #[test]
 #[ignore = "slow"]
-fn who_was_away_too_long_gets_the_whole_pool() {
+fn a_member_behind_the_log_gets_a_snapshot() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("log-keep", "1mb");
@@ -505,7 +511,7 @@ fn who_was_away_too_long_gets_the_whole_pool() {
     };
     assert!(process::eventually(Duration::from_secs(30), has_all), "{}", cluster.node(away).log());
     println!("it has the pool after {:?}", since.elapsed());
-    assert!(cluster.node(away).comes_to_log("took the place"), "{}", cluster.node(away).log());
+    assert!(cluster.node(away).eventually_logs("took the place"), "{}", cluster.node(away).log());
     fill(cluster.node(away).address(), 100, 1);
     cluster.kill9(away);
     cluster.wipe(away);
@@ -526,7 +532,7 @@ fn who_was_away_too_long_gets_the_whole_pool() {
 // Promise: failures.md#slow-disks-commands-and-networks
 #[test]
 #[ignore = "slow"]
-fn a_slow_command_deposes_nobody() {
+fn a_slow_command_causes_no_election() {
     const MEMBERS: usize = 100_000;
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());

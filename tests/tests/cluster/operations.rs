@@ -4,29 +4,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
-use cairn_tests::rig::faults::operations::{Hit, Operation, interrupt};
-use cairn_tests::rig::scene::{Scene, Setup};
-use cairn_tests::rig::spread::key_of_each;
+use cairn_tests::rig::faults::operations::{CoordinatorFault, Operation, interrupt};
+use cairn_tests::rig::scenario::{Scenario, Setup};
+use cairn_tests::rig::sharding::key_of_each;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS: usize = 400;
 
 /// A slice of the fault bench's `operations`.
-fn interrupt_all(rounds: &[(Operation, Hit, u64)]) {
+fn interrupt_all(rounds: &[(Operation, CoordinatorFault, u64)]) {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
     let setup = Setup { seed, nodes: 3, spare: 0, medium: Medium::Memory, disk_mib: None };
-    let mut scene = Scene::start(&setup, |_, options| options).expect("a cluster");
+    let mut scene = Scenario::start(&setup, |_, options| options).expect("a cluster");
     for (operation, hit, phase) in rounds {
         interrupt(&mut scene, *operation, *hit, *phase);
     }
-    scene.judge().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
 }
 
 // Promise: shards.md#operations-on-all-shards
@@ -35,10 +35,10 @@ fn interrupt_all(rounds: &[(Operation, Hit, u64)]) {
 fn a_former_coordinator_does_not_roll_back_or_flush_again() {
     use Operation::{Flush, Rollback};
     interrupt_all(&[
-        (Rollback, Hit::Pause, 3),
-        (Rollback, Hit::Cut, 5),
-        (Flush, Hit::Pause, 0),
-        (Flush, Hit::Pause, 6),
+        (Rollback, CoordinatorFault::Pause, 3),
+        (Rollback, CoordinatorFault::Cut, 5),
+        (Flush, CoordinatorFault::Pause, 0),
+        (Flush, CoordinatorFault::Pause, 6),
     ]);
 }
 
@@ -47,9 +47,9 @@ fn a_former_coordinator_does_not_roll_back_or_flush_again() {
 #[test]
 fn a_snapshot_whose_coordinator_dies_leaves_no_parts() {
     interrupt_all(&[
-        (Operation::Drop, Hit::CutAndKill, 0),
-        (Operation::Drop, Hit::CutAndKill, 3),
-        (Operation::Create, Hit::Kill, 5),
+        (Operation::Drop, CoordinatorFault::CutAndKill, 0),
+        (Operation::Drop, CoordinatorFault::CutAndKill, 3),
+        (Operation::Create, CoordinatorFault::Kill, 5),
     ]);
 }
 
@@ -59,9 +59,9 @@ fn a_snapshot_whose_coordinator_dies_leaves_no_parts() {
 fn the_deletion_of_a_tenant_is_completed_and_spares_its_successor() {
     use Operation::DeleteTenant;
     interrupt_all(&[
-        (DeleteTenant, Hit::Kill, 1),
-        (DeleteTenant, Hit::Pause, 2),
-        (DeleteTenant, Hit::Pause, 3),
+        (DeleteTenant, CoordinatorFault::Kill, 1),
+        (DeleteTenant, CoordinatorFault::Pause, 2),
+        (DeleteTenant, CoordinatorFault::Pause, 3),
     ]);
 }
 
@@ -77,13 +77,13 @@ fn ask_after_a_pause(cluster: &Cluster, shards: usize, requests: &[&[&str]]) -> 
     let leader = cluster.node(cluster.leader()).address();
     let sleeper = cluster.node((cluster.leader() + 1) % 3);
     let mut conns: Vec<Conn> =
-        requests.iter().map(|_| open(sleeper.address(), PATIENCE).expect("it listens")).collect();
+        requests.iter().map(|_| open(sleeper.address(), TIMEOUT).expect("it listens")).collect();
     conns
         .iter_mut()
         .for_each(|conn| assert_eq!(conn.call(&["PING"]).expect("answered").text(), "PONG"));
     process::pause(sleeper.pid());
     call_ok(leader, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
-    await_spread(leader, shards, PATIENCE);
+    await_sharded(leader, shards, TIMEOUT);
     for (conn, request) in conns.iter_mut().zip(requests) {
         conn.queue(request);
         conn.flush().expect("sent");
@@ -101,7 +101,7 @@ fn a_node_that_missed_new_shards_flushes_all_of_them() {
     for (shards, command) in [(2, "FLUSHDB"), (4, "FLUSHDB"), (6, "FLUSHALL")] {
         let leader = cluster.node(cluster.leader()).address();
         call_ok(leader, &["SET", "key:0", "v"]);
-        fill(&mut open(leader, PATIENCE).expect("it listens"));
+        fill(&mut open(leader, TIMEOUT).expect("it listens"));
         assert_eq!(ask_after_a_pause(&cluster, shards, &[&[command]]), ["OK"], "{shards} shards");
         assert_eq!(call_ok(leader, &["DBSIZE"]).int(), Some(0), "{shards} shards");
     }
@@ -114,7 +114,7 @@ fn a_node_that_missed_new_shards_counts_all_keys_and_loads_functions_everywhere(
     let cluster = Cluster::start(scratch.path());
     let address = cluster.node(cluster.leader()).address();
     call_ok(address, &["SET", "key:0", "v"]);
-    fill(&mut open(address, PATIENCE).expect("it listens"));
+    fill(&mut open(address, TIMEOUT).expect("it listens"));
     for shards in [2, 4] {
         let library =
             format!("#!lua name=lib\nredis.register_function('f', function() return {shards} end)");
@@ -134,7 +134,7 @@ fn a_node_that_missed_new_shards_counts_all_keys_and_loads_functions_everywhere(
 fn a_function_that_one_shard_has_no_memory_for_is_an_error() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").set("shards", "2").start();
-    await_spread(node.address(), 2, PATIENCE);
+    await_sharded(node.address(), 2, TIMEOUT);
     let mut conn = node.connect();
     let mut keys = (0..100_000).map(|number| format!("{{one}}{number}"));
     for value in ["v".repeat(100_000), "v".repeat(100)] {
@@ -149,9 +149,9 @@ fn a_function_that_one_shard_has_no_memory_for_is_an_error() {
 // Promise: shards.md#operations-on-all-shards
 #[test]
 #[ignore = "slow"]
-fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {
+fn a_down_shard_aborts_a_flush_and_delays_a_drop() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = Cluster::spread(scratch.path(), 3, 3, "1");
+    let mut cluster = Cluster::start_sharded(scratch.path(), 3, 3, "1");
     let (up, down) = (cluster.leader(), (cluster.leader() + 1) % 3);
     let address = cluster.node(up).address();
     let is_everywhere = || {
@@ -159,8 +159,8 @@ fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {
             .as_array()
             .is_some_and(|all| all.iter().all(|it| it["replicas"] == 2))
     };
-    assert!(eventually(PATIENCE, is_everywhere), "{:#}", layout(address));
-    let mut conn = open(address, PATIENCE).expect("it listens");
+    assert!(eventually(TIMEOUT, is_everywhere), "{:#}", layout(address));
+    let mut conn = open(address, TIMEOUT).expect("it listens");
     fill(&mut conn);
     call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
     cluster.kill9(down);
@@ -170,7 +170,7 @@ fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {
     assert!(pending.starts_with("ERR CAIRN.SNAPSHOT DROP is committed"), "{pending}");
     assert_eq!(layout(address)["operation"], "CAIRN.SNAPSHOT DROP");
     cluster.up(down);
-    assert!(eventually(PATIENCE, || layout(address)["operation"].is_null()));
+    assert!(eventually(TIMEOUT, || layout(address)["operation"].is_null()));
     assert_eq!(call_ok(address, &["DBSIZE"]).int(), Some(KEYS as i64));
     // Any shard that still had the snapshot would refuse the name.
     call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
@@ -182,10 +182,10 @@ fn a_flush_that_a_long_script_refuses_blocks_no_other_shard() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("shards", "2");
     let node = options.set("busy-reply-threshold", "2000").start();
-    await_spread(node.address(), 2, PATIENCE);
+    await_sharded(node.address(), 2, TIMEOUT);
     let keys = key_of_each(&layout(node.address()));
     let [mut script, mut flush, mut other] =
-        [(); 3].map(|()| open(node.address(), PATIENCE).expect("it listens"));
+        [(); 3].map(|()| open(node.address(), TIMEOUT).expect("it listens"));
     script.queue(&["EVAL", "while true do end", "1", &keys[0]]);
     script.flush().expect("sent");
     std::thread::sleep(Duration::from_millis(500));
@@ -228,11 +228,11 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
     let mut while_moving = 0;
     for shards in [2, 3, 5, 8] {
         call_ok(address, &["FLUSHALL"]);
-        fill(&mut open(address, PATIENCE).expect("it listens"));
+        fill(&mut open(address, TIMEOUT).expect("it listens"));
         let is_over = AtomicBool::new(false);
         let written = std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
-                let (mut conn, mut count) = (open(writes_at, PATIENCE).expect("it listens"), 0);
+                let (mut conn, mut count) = (open(writes_at, TIMEOUT).expect("it listens"), 0);
                 while !is_over.load(Ordering::Relaxed) {
                     let reply = conn.call(&["SET", &count.to_string(), "v"]).expect("answered");
                     count += u64::from(!reply.is_error());
@@ -248,7 +248,7 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
             };
             while_moving += u32::from(eventually(Duration::from_secs(10), is_moving));
             call_ok(address, &["FLUSHDB"]);
-            await_spread(address, shards, PATIENCE);
+            await_sharded(address, shards, TIMEOUT);
             drop(stop);
             writer.join().expect("the writer does not panic")
         });

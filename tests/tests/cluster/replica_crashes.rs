@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, await_spread, layout};
+use cairn_tests::cluster::{Cluster, await_sharded, layout};
 use cairn_tests::pools::{path_of, shards_in};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node that died after its replica had left, and before the pool was removed, finishes that and serves.
 #[test]
 #[ignore = "slow"]
-fn what_a_replica_left_behind_goes_with_the_next_start() {
+fn a_removed_replicas_pool_is_deleted_at_the_next_start() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("replicas", "1");
     plan.set("shards", "3");
     let mut cluster = plan.started();
-    await_spread(cluster.node(0).address(), 3, PATIENCE);
+    await_sharded(cluster.node(0).address(), 3, TIMEOUT);
     let dir = |at: usize| cluster.options(at).dir().to_owned();
     let others = shards_in(&dir(1));
     let shard = others.difference(&shards_in(&dir(0))).copied().next().expect("it has one alone");
@@ -30,5 +30,5 @@ fn what_a_replica_left_behind_goes_with_the_next_start() {
     assert!(!left.exists(), "{}", cluster.node(0).log());
     let address = cluster.node(0).address();
     let is_well = || layout(address)["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3);
-    assert!(eventually(PATIENCE, is_well), "{:#}", layout(address));
+    assert!(eventually(TIMEOUT, is_well), "{:#}", layout(address));
 }

@@ -1,6 +1,6 @@
 //! A short, seeded subset of `cargo bench -p cairn-tests --bench faults -- --only tenants`.
 
-use cairn_tests::rig::tenants::{Plan, run};
+use cairn_tests::rig::tenants::{RigOptions, run};
 use cairn_tests::rng::seeds;
 
 /// Keys move in the first round, and a replica in the second.
@@ -12,6 +12,6 @@ use cairn_tests::rng::seeds;
 fn indexes_databases_and_artifacts_follow_their_model_while_data_move_and_nodes_fail() {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
-    let report = run(Plan { seed, rounds: 2, documents: 200 });
+    let report = run(RigOptions { seed, rounds: 2, documents: 200 });
     println!("{:?}", report.unwrap_or_else(|why| panic!("{why}")));
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_protocol::cluster::envelope::FEATURES;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
 use cairn_tests::node::binary;
 use cairn_tests::process::eventually;
 use cairn_tests::queues::Queues;
@@ -17,7 +17,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 use super::{Stop, fill};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough keys to outgrow the retained log, which forces a snapshot transfer.
 const KEYS: u64 = 1000;
 
@@ -118,16 +118,16 @@ fn write(key: String, node: SocketAddr, stop: &AtomicBool) -> Written {
 }
 
 /// A cluster in a rolling upgrade, and its acknowledged writes.
-struct Roll {
+struct RollingUpgrade {
     cluster: Cluster,
     written: Vec<Written>,
 }
 
-impl Roll {
-    fn of(cluster: Cluster) -> Roll {
+impl RollingUpgrade {
+    fn of(cluster: Cluster) -> RollingUpgrade {
         cluster.leader();
         call_ok(cluster.addresses()[0], &["SET", "probe", "x"]);
-        Roll { cluster, written: Vec::new() }
+        RollingUpgrade { cluster, written: Vec::new() }
     }
 
     /// Applies `change` to node `at`, and checks that clients of the other nodes are unaffected.
@@ -224,7 +224,7 @@ fn catches_up(cluster: &Cluster, at: usize) -> bool {
         let status = call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
         field(&status, "node").text()
     };
-    eventually(PATIENCE, || {
+    eventually(TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(50));
         let leader = call_ok(cluster.node(cluster.leader()).address(), &["CAIRN.RAFT", "STATUS"]);
         let members = field(&leader, "members");
@@ -246,7 +246,7 @@ fn a_build_with_a_feature_more_runs_beside_this_one() {
     let differs_in = ["node protocol", "log format", "pool format"];
     let (ours, other) = (Build::ours(), Build::other("CAIRN_OTHER_FEATURE", &differs_in));
     let scratch = Scratch::new(Medium::Memory);
-    let mut roll = Roll::of(plan(&scratch).started());
+    let mut roll = RollingUpgrade::of(plan(&scratch).started());
     roll.replace(0, &other);
     // A node of this build has been the leader since that restart.
     assert_ne!(roll.wipe(0), 0);
@@ -285,7 +285,7 @@ fn both_named(log: &str) -> bool {
 fn a_newer_wire_is_refused_with_both_versions_named() {
     let (ours, newer) = (Build::ours(), Build::other("CAIRN_OTHER_WIRE", &["node protocol"]));
     let scratch = Scratch::new(Medium::Memory);
-    let mut roll = Roll::of(plan(&scratch).started());
+    let mut roll = RollingUpgrade::of(plan(&scratch).started());
     roll.cluster.stop(2);
     let leader = roll.cluster.leader();
     let term = roll.cluster.node(leader).info("raft_term");
@@ -294,10 +294,10 @@ fn a_newer_wire_is_refused_with_both_versions_named() {
     roll.under_load(2, "a newer wire at the door", |cluster| {
         for at in 0..3 {
             let told = || both_named(&cluster.node(at).log());
-            assert!(eventually(PATIENCE, told), "{}", cluster.node(at).log());
+            assert!(eventually(TIMEOUT, told), "{}", cluster.node(at).log());
         }
         let counted = || (0..2).all(|at| refused(cluster, at) > 0);
-        assert!(eventually(PATIENCE, counted), "nobody counts it");
+        assert!(eventually(TIMEOUT, counted), "nobody counts it");
         // Longer than any election would take.
         std::thread::sleep(Duration::from_secs(3));
     });
@@ -335,11 +335,11 @@ fn assert_refused(cluster: &Cluster, with: &str) {
 // Promise: failures.md#builds-of-different-versions
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
-fn what_a_newer_format_wrote_is_refused_with_both_formats_named() {
+fn a_newer_format_is_refused_with_both_formats_named() {
     let newer = Build::other("CAIRN_OTHER_FORMAT", &["log format", "pool format"]);
     let ours = Build::ours();
     let scratch = Scratch::new(Medium::Memory);
-    let mut roll = Roll::of(plan(&scratch).started());
+    let mut roll = RollingUpgrade::of(plan(&scratch).started());
     roll.replace(0, &newer);
     roll.under_load(0, "the way back is refused", |cluster| {
         cluster.stop(0);
@@ -368,7 +368,7 @@ fn what_a_newer_format_wrote_is_refused_with_both_formats_named() {
         cluster.wipe(2);
         cluster.up(2);
         let told = || cluster.node(2).log().contains(POOL_REFUSED);
-        assert!(eventually(PATIENCE, told), "{}", cluster.node(2).log());
+        assert!(eventually(TIMEOUT, told), "{}", cluster.node(2).log());
     });
     roll.cluster.kill9(2);
     roll.cluster.program_for(2, &newer.program);
@@ -416,7 +416,7 @@ fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
     }
     // The leader lifts the limit a moment after the last upgrade, and a short write may fit before that.
     let takes_more = || fill_up(&cluster, 0) >= 90;
-    assert!(eventually(PATIENCE, takes_more), "the old part is kept back still");
+    assert!(eventually(TIMEOUT, takes_more), "the old part is kept back still");
     // The new limit also holds after a snapshot transfer or a restart.
     cluster.kill9(1);
     cluster.wipe(1);
@@ -447,11 +447,11 @@ fn of_released(scratch: &Scratch) -> Cluster {
 #[ignore = "tests/rigs/versions/run runs it"]
 fn no_write_is_lost_while_the_released_build_is_replaced() {
     let (scratch, ours) = (Scratch::new(Medium::Memory), Build::ours());
-    let mut roll = Roll::of(of_released(&scratch));
+    let mut roll = RollingUpgrade::of(of_released(&scratch));
     fill(roll.cluster.node(0).address(), KEYS, 1);
     (0..3).for_each(|at| roll.replace(at, &ours));
     let switched = || (0..3).all(|at| roll.cluster.node(at).info("engine_switched") == "1");
-    assert!(eventually(PATIENCE, switched), "{}", roll.cluster.node(0).log());
+    assert!(eventually(TIMEOUT, switched), "{}", roll.cluster.node(0).log());
     let filled = call_ok(roll.cluster.node(0).address(), &["KEYS", "fill-*"]);
     assert_eq!(filled.items().len() as u64, KEYS);
     roll.assert_kept();
@@ -524,7 +524,7 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
     }
     for (through, request) in news.iter().enumerate() {
         let taken = || !ask(&cluster, through % 3, request).is_error();
-        assert!(eventually(PATIENCE, taken), "{}: {:?}", request[0], ask(&cluster, 0, request));
+        assert!(eventually(TIMEOUT, taken), "{}: {:?}", request[0], ask(&cluster, 0, request));
     }
     cluster.assert_equal();
 }
@@ -542,7 +542,7 @@ fn no_shard_logs_what_a_released_member_does_not_know() {
         assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
     }
     call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
-    await_spread(cluster.node(0).address(), 6, PATIENCE);
+    await_sharded(cluster.node(0).address(), 6, TIMEOUT);
     for at in 0..2 {
         let mut conn = cluster.node(at).connect();
         for key in (0..40).map(|number| format!("key:{number}")) {
@@ -582,7 +582,7 @@ fn merges_wait_until_the_released_build_is_gone() {
     }
     for branch in old {
         let merge = format!("MERGE {branch}");
-        assert!(eventually(PATIENCE, || say(&cluster, &merge).text().starts_with("NOBASE")));
+        assert!(eventually(TIMEOUT, || say(&cluster, &merge).text().starts_with("NOBASE")));
         assert_eq!(say(&cluster, &format!("ADOPT {branch}")).text(), "OK");
     }
     let new = say(&cluster, "BRANCH").text();
@@ -594,7 +594,7 @@ fn merges_wait_until_the_released_build_is_gone() {
 fn sharded_of_released(scratch: &Scratch) -> Cluster {
     let cluster = of_released(scratch);
     call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
-    await_spread(cluster.node(0).address(), 4, PATIENCE);
+    await_sharded(cluster.node(0).address(), 4, TIMEOUT);
     cluster
 }
 
@@ -706,7 +706,7 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     let mut cluster = plan(&scratch).started();
     let leader = cluster.leader();
     let switched = || cluster.node(leader).info("engine_switched") == "1";
-    assert!(eventually(PATIENCE, switched), "{}", cluster.node(leader).log());
+    assert!(eventually(TIMEOUT, switched), "{}", cluster.node(leader).log());
     let at = (leader + 1) % 3;
     cluster.kill9(at);
     cluster.wipe(at);
@@ -714,7 +714,7 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     let newcomer = cluster.options(at).program(&released).within(&["timeout", "15"]);
     let told = newcomer.try_start().expect_err("it is not let in").text;
     assert!(told.contains("switched to engine version 5"), "{told}");
-    assert!(cluster.node(leader).comes_to_log("switched to engine version 5"));
+    assert!(cluster.node(leader).eventually_logs("switched to engine version 5"));
     cluster.up(at);
     assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
     cluster.assert_equal();
@@ -724,7 +724,7 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
 /// it runs this build too.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
-fn who_waits_is_served_while_the_released_build_is_replaced() {
+fn blocked_clients_are_served_while_the_released_build_is_replaced() {
     let (scratch, ours) = (Scratch::new(Medium::Memory), binary());
     let mut cluster = of_released(&scratch);
     let seed = seeds(1)[0];

@@ -7,9 +7,9 @@ use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-use crate::shards::{check, said};
+use crate::shards::{call_text, check};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MOVES_JOB: &str = "return redis.call('LPUSH', KEYS[2], redis.call('RPOP', KEYS[1]))";
 /// Deletes its key, and creates `ARGV[1]` strings of 100 KB.
 const SWELLS: &str = "redis.call('DEL', KEYS[1]) \
@@ -130,7 +130,7 @@ fn a_script_is_refused_at_its_first_write_or_not_at_all() {
 
 // Promise: consistency.md#transactions-and-watch
 #[test]
-fn a_transaction_is_done_whole_or_refused_whole() {
+fn a_transaction_is_admitted_or_refused_atomically() {
     under_each_limit(|_, conn, _| {
         fill(conn);
         let (pop, len) = (&["RPOP", "{q}jobs"][..], &["LLEN", "{q}jobs"][..]);
@@ -180,7 +180,7 @@ fn indexes_do_not_carry_a_write_beyond_the_margin() {
 
 #[test]
 #[ignore = "slow"]
-fn a_long_argument_goes_with_the_write_that_is_refused_on_trial() {
+fn a_stage_is_freed_when_speculation_refuses_its_write() {
     let (_scratch, node) = start("noeviction");
     let mut conn = node.connect();
     check(&mut conn, &[("SELECT 42", "OK"), ("CAIRN.DB SET MAXMEMORY 1200kb", "OK")]);
@@ -194,12 +194,12 @@ fn a_long_argument_goes_with_the_write_that_is_refused_on_trial() {
 }
 
 #[test]
-fn an_element_stays_where_a_waiting_client_finds_memory_full() {
+fn an_element_stays_queued_when_its_delivery_gets_oom() {
     under_each_limit(|node, conn, db| {
         fill(conn);
         check(conn, &[("DEL {q}large:2", "1")]);
         let words = ["CAIRN.IN", db, "BLMOVE", "from", "to", "LEFT", "LEFT", "0"];
-        let mut waiter = blocked(PATIENCE, node.address(), &words);
+        let mut waiter = blocked(TIMEOUT, node.address(), &words);
         assert_eq!(ask(conn, &["RPUSH", "from", &"x".repeat(300_000)]).int(), Some(1));
         assert!(is_oom(&waiter.receive().expect("a reply")));
         check(conn, &[("LLEN from", "1"), ("EXISTS to", "0")]);
@@ -231,7 +231,7 @@ fn a_cache_evicts_for_scripts_and_never_for_a_full_database() {
         check(&mut conn, &[("BLMOVE none to LEFT LEFT 0.001", "")]);
     }
     let keys: Vec<String> = (0..180).map(|n| format!("k{n}")).collect();
-    said(&mut conn, &format!("DEL {}", keys.join(" ")));
+    call_text(&mut conn, &format!("DEL {}", keys.join(" ")));
     check(&mut conn, &[("SELECT 42", "OK"), ("CAIRN.DB SET MAXMEMORY 64kb", "OK")]);
     let evicted = node.info("evicted_keys");
     assert_eq!(eval(&mut conn, SWELLS, "1 k 2"), "OOM");
@@ -249,13 +249,13 @@ fn replicas_and_replays_admit_what_their_leader_did() {
     let follower = addresses[(leader + 1) % 3];
     call_ok(follower, &["RPUSH", "{q}jobs", "a", "b", "c"]);
     call_ok(follower, &["SET", "{q}kept", "precious"]);
-    let mut conn = open(follower, PATIENCE).expect("it listens");
+    let mut conn = open(follower, TIMEOUT).expect("it listens");
     fill(&mut conn);
     assert_eq!(eval(&mut conn, MOVES_JOB, "2 {q}jobs {q}taken"), "1");
     assert_eq!(eval(&mut conn, SWELLS, "1 {q}kept 15"), "OOM");
     cluster.kill9(leader);
     assert_eq!(call_ok(follower, &["LLEN", "{q}taken"]).int(), Some(1));
-    let mut conn = open(follower, PATIENCE).expect("it listens");
+    let mut conn = open(follower, TIMEOUT).expect("it listens");
     assert_eq!(eval(&mut conn, MOVES_JOB, "2 {q}jobs {q}taken"), "2");
     assert_eq!(exec(&mut conn, &[&["RPOP", "{q}jobs"], &["LPUSH", "{q}taken", "a"]]), "OOM OOM");
     check(&mut conn, &[("GET {q}kept", "precious"), ("LLEN {q}jobs", "1")]);
@@ -265,14 +265,14 @@ fn replicas_and_replays_admit_what_their_leader_did() {
 
 #[test]
 #[ignore = "slow"]
-fn a_full_database_on_one_of_several_shards_does_nothing_by_halves() {
+fn writes_to_a_full_database_are_atomic_when_sharded() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), 2, 3, "3");
+    let cluster = Cluster::start_sharded(scratch.path(), 2, 3, "3");
     call_ok(
         cluster.node(0).address(),
         &["CAIRN.IN", "42", "CAIRN.DB", "SET", "MAXMEMORY", "512kb"],
     );
-    let connect = |address| open(address, PATIENCE).expect("it listens");
+    let connect = |address| open(address, TIMEOUT).expect("it listens");
     let mut conns: Vec<Conn> = cluster.addresses().into_iter().map(connect).collect();
     conns.iter_mut().for_each(|conn| check(conn, &[("SELECT 42", "OK")]));
     check(&mut conns[0], &[("RPUSH jobs a b c", "3"), ("SET kept precious", "OK")]);

@@ -9,11 +9,11 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_protocol::command::TABLE;
 use cairn_tests::artifacts::{Sealer, content, files, put, read, read_ok};
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, open};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, open};
 use cairn_tests::http;
 use cairn_tests::local::Local;
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::{Node, NodeOptions, is_well, lone_node};
+use cairn_tests::node::{Node, NodeOptions, is_healthy, standalone_node};
 use cairn_tests::node_log::Fault;
 use cairn_tests::process::eventually;
 use cairn_tests::rng::{Rng, seeds};
@@ -21,14 +21,14 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, cairn, ok, restore, text};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after which an unreferenced file has been deleted.
 const SWEPT: Duration = Duration::from_secs(6);
 
-fn comes_to_have(node: &Node, count: usize) {
+fn await_file_count(node: &Node, count: usize) {
     let has =
         || files(node.dir()).len() == count && node.info("artifacts_hot") == count.to_string();
-    assert!(eventually(PATIENCE, has), "not {count}: {:?}\n{}", files(node.dir()), node.log());
+    assert!(eventually(TIMEOUT, has), "not {count}: {:?}\n{}", files(node.dir()), node.log());
 }
 
 pub fn mapped(local: &mut Local, key: &str) -> (File, Vec<u8>) {
@@ -69,7 +69,7 @@ fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
     assert_eq!(local.call(&["CAIRN.WRITE", "k", "4", "hts"]).0, "+OK");
     assert_eq!(local.call(&["EXISTS", "k"]).0, ":0");
     // A child that another test forks has the descriptor for a moment.
-    assert!(eventually(PATIENCE, || local.call(&["CAIRN.SEAL", "k"]).0 == "+OK"));
+    assert!(eventually(TIMEOUT, || local.call(&["CAIRN.SEAL", "k"]).0 == "+OK"));
     let (file, bytes) = mapped(&mut local, "k");
     assert_eq!((file.metadata().expect("a file").ino(), &bytes[..]), (inode, &b"weights"[..]));
     assert!(file.write_all_at(b"x", 0).is_err());
@@ -90,14 +90,14 @@ fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
     ok(&mut conn, &["CAIRN.CREATE", "large", "1000000"]);
     assert!(local.call(&["CAIRN.CREATE", "large", "1000000"]).0.starts_with("-OOM"));
     drop(conn);
-    assert!(eventually(PATIENCE, || local.call(&["CAIRN.CREATE", "large", "1000000"]).0 == "+OK"));
+    assert!(eventually(TIMEOUT, || local.call(&["CAIRN.CREATE", "large", "1000000"]).0 == "+OK"));
     assert!(local.call(&["CAIRN.CREATE", "large", "9223372036854775807"]).0.starts_with("-OOM"));
 }
 
 #[test]
 #[ignore = "slow"]
 fn no_other_command_takes_an_artifact_for_its_own_type() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     put(&mut conn, "kept", b"bytes").expect("sealed");
     let has_keys = TABLE.iter().filter(|spec| !spec.is_internal() && !spec.keys.is_empty());
@@ -157,9 +157,7 @@ fn a_file_is_adopted_without_a_copy_or_stays_as_it_was() {
     );
     drop(writer);
     local.call(&["SET", "k", "taken"]);
-    assert!(
-        eventually(PATIENCE, || local.call(&["CAIRN.ADOPT", "k", text(&path), "NX"]).0 == "$-1")
-    );
+    assert!(eventually(TIMEOUT, || local.call(&["CAIRN.ADOPT", "k", text(&path), "NX"]).0 == "$-1"));
     assert!(is_untouched());
     assert_eq!(local.call(&["CAIRN.ADOPT", "k", text(&path)]).0, "+OK");
     let node = node.kill9().start();
@@ -174,7 +172,7 @@ fn a_file_is_adopted_without_a_copy_or_stays_as_it_was() {
 #[test]
 #[ignore = "slow"]
 fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     for key in ["renamed", "mapped", "expires", "in snapshot"] {
         put(&mut conn, key, key.as_bytes()).expect("sealed");
@@ -185,7 +183,7 @@ fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
     ok(&mut conn, &["DEL", "renamed"]);
     ok(&mut conn, &["RENAME", "copy", &"long".repeat(256)]);
     ok(&mut conn, &["PEXPIRE", "expires", "1"]);
-    comes_to_have(&node, 3);
+    await_file_count(&node, 3);
     ok(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "s"]);
     ok(&mut conn, &["DEL", "in snapshot"]);
     ok(&mut conn, &["SELECT", "100"]);
@@ -206,10 +204,10 @@ fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
         Some(&b"in snapshot"[..])
     );
     drop(reader);
-    comes_to_have(&node, 2);
+    await_file_count(&node, 2);
     ok(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "s"]);
     ok(&mut conn, &["FLUSHALL"]);
-    comes_to_have(&node, 0);
+    await_file_count(&node, 0);
 }
 
 // Promise: artifacts.md#tiers
@@ -233,7 +231,7 @@ fn files_move_between_the_tiers_by_use() {
     for key in ["14", "7", "7"] {
         assert!(read_ok(node.address(), key) == Some(content(key.parse().expect("a number"))));
     }
-    assert!(eventually(PATIENCE, || tiers(&node) == ["hot", "hot", "cold"]), "{:?}", tiers(&node));
+    assert!(eventually(TIMEOUT, || tiers(&node) == ["hot", "hot", "cold"]), "{:?}", tiers(&node));
     let options = node.kill9();
     assert!(check(options.dir()).1.contains("artifacts: 3 of"));
     assert!(
@@ -249,7 +247,7 @@ fn files_move_between_the_tiers_by_use() {
 // Promise: artifacts.md#what-you-can-rely-on
 #[needs(mount)]
 #[test]
-fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
+fn a_full_device_refuses_the_artifact_and_loses_nothing() {
     let small = Mounted::tmpfs(Scratch::new(Medium::Memory), 96).expect("it is mounted");
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -257,7 +255,7 @@ fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
     let first = plan.options(0).in_dir(&small.at().join("data"));
     let mut cluster = Cluster::of(vec![first, plan.options(1), plan.options(2)]).started();
     let connect =
-        |cluster: &Cluster, at| open(cluster.node(at).address(), PATIENCE).expect("it listens");
+        |cluster: &Cluster, at| open(cluster.node(at).address(), TIMEOUT).expect("it listens");
     call_ok(cluster.node(0).address(), &["SET", "a", "1"]);
     put(&mut connect(&cluster, 0), "old", &content(1)).expect("room");
     let ballast = File::create(small.at().join("ballast")).expect("a file");
@@ -272,7 +270,7 @@ fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
     );
     put(&mut connect(&cluster, 1), "new", &content(7)).expect("the other two are a majority");
     assert!(read_ok(cluster.node(0).address(), "new") == Some(content(7)));
-    assert!(eventually(PATIENCE, || cluster.node(0).info("artifacts_missing") == "1"));
+    assert!(eventually(TIMEOUT, || cluster.node(0).info("artifacts_missing") == "1"));
     cluster.kill9(2);
     call_ok(cluster.node(1).address(), &["SET", "a", "2"]);
     let refusal =
@@ -280,7 +278,7 @@ fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
     assert!(refusal.starts_with("NOREPLICAS 1 of 3") && refusal.contains("no space"), "{refusal}");
     assert!(read_ok(cluster.node(1).address(), "old") == Some(content(1)));
     ballast.set_len(0).expect("room again");
-    comes_to_have(cluster.node(0), 2);
+    await_file_count(cluster.node(0), 2);
 }
 
 // Promise: artifacts.md#what-you-can-rely-on
@@ -303,9 +301,8 @@ fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
                 let sealing = scope.spawn(|| {
                     sealer.run(address, || !is_down.load(std::sync::atomic::Ordering::SeqCst))
                 });
-                let has_begun = eventually(PATIENCE, || {
-                    sealer.acknowledged() > before || sealing.is_finished()
-                });
+                let has_begun =
+                    eventually(TIMEOUT, || sealer.acknowledged() > before || sealing.is_finished());
                 std::thread::sleep(Duration::from_micros(rng.below(20_000)));
                 cluster.kill9(killed);
                 is_down.store(true, std::sync::atomic::Ordering::SeqCst);
@@ -324,14 +321,14 @@ fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
             }
         }
         assert!(sealer.acknowledged() > 3, "hardly anything was sealed");
-        (0..count as usize).for_each(|at| comes_to_have(cluster.node(at), 3));
+        (0..count as usize).for_each(|at| await_file_count(cluster.node(at), 3));
     }
 }
 
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
 #[ignore = "slow"]
-fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
+fn a_majority_has_the_bytes_at_the_reply_and_corruption_does_not_spread() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());
     let mut cluster =
@@ -353,7 +350,7 @@ fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
     let (code, said) = check(cluster.options(0).dir());
     assert!(code == Some(4) && said.contains("content has changed since it was sealed"), "{said}");
     cluster.up_all([0, 2]);
-    assert!(eventually(PATIENCE, || is_well(cluster.node(2).address(), &["--ready"])));
+    assert!(eventually(TIMEOUT, || is_healthy(cluster.node(2).address(), &["--ready"])));
     assert_eq!(cluster.node(2).info("artifacts_hot"), "1", "it is ready without the file");
     assert!(mapped(&mut Local::of(cluster.node(2)), "k").1 == content(7));
     assert!(mapped(&mut Local::of(cluster.node(0)), "k").1 == content(7));
@@ -381,11 +378,11 @@ fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {
     let whole = back_up(address, kept.path());
     call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
     (5..=8).for_each(seal);
-    await_spread(address, 4, PATIENCE);
+    await_sharded(address, 4, TIMEOUT);
     (9..=12).for_each(seal);
     let held = || (0..3).map(|at| files(cluster.node(at).dir()).len()).collect::<Vec<_>>();
     assert!(
-        eventually(PATIENCE, || held().iter().sum::<usize>() == 12),
+        eventually(TIMEOUT, || held().iter().sum::<usize>() == 12),
         "one node has each: {:?}",
         held()
     );
@@ -404,7 +401,7 @@ fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {
         let node = NodeOptions::new(&dir).start();
         (1..=count)
             .for_each(|n| assert!(read_ok(node.address(), &n.to_string()) == Some(content(n))));
-        comes_to_have(&node, count as usize);
+        await_file_count(&node, count as usize);
         fs::remove_file(&files(node.stop().0.dir())[0]).expect("removed");
         assert!(check(&dir).1.contains("is missing"));
     }

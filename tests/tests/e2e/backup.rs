@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use cairn_tests::moment::{Writers, assert_one_moment};
 use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::point_in_time::{Writers, assert_point_in_time};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -62,7 +62,7 @@ pub(crate) fn ok(conn: &mut Conn, args: &[&str]) -> String {
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
-fn a_backup_taken_under_load_is_one_moment_of_every_key() {
+fn a_backup_under_load_is_point_in_time_consistent() {
     let (here, there, files) =
         (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let node = NodeOptions::new(here.path()).set("requirepass", "secret").start();
@@ -101,7 +101,7 @@ fn a_backup_taken_under_load_is_one_moment_of_every_key() {
     let new = NodeOptions::new(&dir).start();
     // One more may have been under way in each writer.
     let most: Vec<u64> = most.iter().map(|most| most + 1).collect();
-    assert_one_moment(new.address(), &least, &most);
+    assert_point_in_time(new.address(), &least, &most);
     let mut conn = new.connect();
     assert_eq!(ok(&mut conn, &["GET", "old:49:999"]), "x".repeat(400));
     assert_eq!(ok(&mut conn, &["DBSIZE"]), (50_000 + 2 * 401 + 1).to_string());
@@ -122,7 +122,7 @@ fn a_backup_taken_under_load_is_one_moment_of_every_key() {
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
-fn what_is_damaged_cut_or_too_large_becomes_no_node() {
+fn corrupt_truncated_or_oversized_backups_are_not_restored() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("here")).start();
     fill(&node);
@@ -166,7 +166,7 @@ pub(crate) fn assert_no_node(bytes: &[u8], said: &str, dir: &Path) {
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
-fn a_restore_that_was_killed_is_no_node_and_can_be_run_again() {
+fn an_interrupted_restore_is_refused_and_can_be_retried() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("here")).start();
     fill(&node);
@@ -197,7 +197,7 @@ fn a_restore_that_was_killed_is_no_node_and_can_be_run_again() {
 /// A stalled backup pins overwritten blocks. It is aborted rather than cause evictions.
 #[test]
 #[ignore = "slow"]
-fn a_backup_that_is_not_taken_gives_way_to_writers() {
+fn a_stalled_backup_yields_to_writers() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path())
         .set("memory", "32mb")

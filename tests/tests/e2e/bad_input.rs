@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{DISCONNECTED, call_retrying};
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::{Rng, seeds};
@@ -16,7 +16,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 const MIB: u64 = 1 << 20;
 
 fn node() -> (Scratch, Node) {
-    let (scratch, node) = lone_node();
+    let (scratch, node) = standalone_node();
     node.connect().call(&["SET", "witness", "unharmed"]).expect("a reply");
     (scratch, node)
 }
@@ -59,7 +59,7 @@ fn answer(node: &Node, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn lengths_that_cannot_be_get_redis_errors_and_a_close() {
+fn invalid_lengths_get_redis_errors_and_a_close() {
     let (_scratch, node) = node();
     let cases: &[(&[u8], &str)] = &[
         (b"*2147483648\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
@@ -106,7 +106,7 @@ fn nested_requests_are_refused() {
 }
 
 #[test]
-fn before_the_login_only_little_may_be_claimed() {
+fn unauthenticated_requests_are_limited_in_size() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("requirepass", "secret").start();
     let text = answer(&node, b"*11\r\n");
@@ -125,7 +125,7 @@ fn before_the_login_only_little_may_be_claimed() {
 // Promise: failures.md#bad-input-and-strangers
 #[test]
 #[ignore = "slow"]
-fn claims_cost_no_memory() {
+fn declared_lengths_allocate_no_memory() {
     let (_scratch, node) = node();
     let before = node.anonymous_bytes();
     let claim = |bytes: &[u8]| {
@@ -161,7 +161,7 @@ fn a_million_arguments_are_answered() {
 /// Every way to cut a pipeline in two arrives as the same requests; a client that goes away in the
 /// middle of one has asked for nothing.
 #[test]
-fn half_commands_wait_for_their_rest_or_are_dropped() {
+fn partial_commands_are_buffered_or_dropped() {
     let (_scratch, node) = node();
     let pipeline = b"*3\r\n$3\r\nSET\r\n$4\r\nhalf\r\n$5\r\nvalue\r\nGET half\r\n*2\r\n$3\r\nDEL\r\n$4\r\nhalf\r\n";
     for cut in 0..pipeline.len() {
@@ -187,7 +187,7 @@ fn half_commands_wait_for_their_rest_or_are_dropped() {
 
 // Promise: failures.md#bad-input-and-strangers
 #[test]
-fn binary_rubbish_harms_nobody() {
+fn binary_garbage_is_harmless() {
     for seed in seeds(1) {
         eprintln!("rubbish: seed {seed} (CAIRN_SEED={seed} repeats it)");
         let (_scratch, mut node) = node();

@@ -5,7 +5,7 @@ mod play;
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
@@ -14,7 +14,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 use play::{Play, Server};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Scripts with lines of the form `client: command; command`. A `!` after the client means that a
 /// reply always comes. They cover Redis's own tests of blocking lists and sorted sets, and its
@@ -211,9 +211,9 @@ const SCRIPTS: &[&str] = &[
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
-fn who_waits_is_served_as_by_redis() {
+fn blocked_clients_are_served_as_in_redis() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     for protocol in [2, 3] {
         for script in SCRIPTS {
             let mut play = Play::start([node.address(), oracle.address()], protocol);
@@ -264,7 +264,7 @@ fn flat(reply: &Reply) -> String {
 #[test]
 #[ignore = "slow"]
 fn the_first_key_in_the_clients_order_serves() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let words = |command: &'static str| command.split(' ').collect::<Vec<_>>();
     for (waits, writes, wanted) in SEVERAL_KEYS {
         let mut writer = node.connect();
@@ -339,7 +339,7 @@ fn any_line(rng: &mut Rng, play: &Play, tries_all_keys: bool) -> String {
 #[ignore = "slow"]
 fn any_order_of_clients_ends_as_in_redis() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     // Before 7.2 Redis tries only the key that has changed.
     let about = oracle.connect().call(&["INFO", "server"]).expect("answered").text();
     let tries_all_keys =
@@ -363,7 +363,7 @@ fn blocked(server: &dyn Server, command: &[&str]) -> (Conn, String) {
     let id = conn.call(&["CLIENT", "ID"]).expect("answered").text();
     conn.queue(command);
     conn.flush().expect("sent");
-    assert!(eventually(PATIENCE, || play::is_blocked(server.address(), &id)), "{command:?}");
+    assert!(eventually(TIMEOUT, || play::is_blocked(server.address(), &id)), "{command:?}");
     (conn, id)
 }
 
@@ -374,7 +374,7 @@ fn ask(node: &Node, request: &[&str]) -> Reply {
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
 fn a_wait_ends_by_command() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let (mut timed, id) = blocked(&node, &["BLPOP", "l", "0"]);
     assert_eq!(node.info("blocked_clients"), "1");
     assert_eq!(ask(&node, &["CLIENT", "UNBLOCK", &id]).int(), Some(1));
@@ -388,10 +388,10 @@ fn a_wait_ends_by_command() {
     assert_eq!(failed.call(&["PING"]).expect("answered").text(), "PONG");
     let (killed, id) = blocked(&node, &["BLPOP", "l", "0"]);
     assert_eq!(ask(&node, &["CLIENT", "KILL", "ID", &id]).int(), Some(1));
-    assert!(eventually(PATIENCE, || killed.is_closed()));
+    assert!(eventually(TIMEOUT, || killed.is_closed()));
     let (gone, _) = blocked(&node, &["BLPOP", "l", "0"]);
     drop(gone);
-    assert!(eventually(PATIENCE, || node.info("blocked_clients") == "0"));
+    assert!(eventually(TIMEOUT, || node.info("blocked_clients") == "0"));
     // None of them gets anything any more.
     assert_eq!(ask(&node, &["RPUSH", "l", "a"]).int(), Some(1));
     assert_eq!(ask(&node, &["LLEN", "l"]).int(), Some(1));
@@ -400,8 +400,8 @@ fn a_wait_ends_by_command() {
 
 #[test]
 #[ignore = "slow"]
-fn what_is_sent_behind_a_blocked_command_has_its_turn() {
-    let (_scratch, node) = lone_node();
+fn commands_after_a_blocked_command_run_in_order() {
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     conn.queue(&["RPUSH", "other", "x"]);
     conn.queue(&["BLPOP", "l", "0"]);
@@ -409,7 +409,7 @@ fn what_is_sent_behind_a_blocked_command_has_its_turn() {
     conn.queue(&["BLPOP", "l", "0"]);
     conn.flush().expect("sent");
     assert_eq!(conn.receive().expect("what came before is answered at once").int(), Some(1));
-    assert!(eventually(PATIENCE, || node.info("blocked_clients") == "1"));
+    assert!(eventually(TIMEOUT, || node.info("blocked_clients") == "1"));
     conn.queue(&["PING"]);
     conn.flush().expect("sent");
     ask(&node, &["RPUSH", "l", "1", "2", "3"]);
@@ -430,8 +430,8 @@ fn what_is_sent_behind_a_blocked_command_has_its_turn() {
 /// Available elements are popped at once. The first pop that finds none blocks the rest of the
 /// pipeline.
 #[test]
-fn alike_pops_find_what_is_there_and_the_next_one_waits() {
-    let (_scratch, node) = lone_node();
+fn pipelined_pops_drain_the_list_and_then_block() {
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     ask(&node, &["RPUSH", "l", "1", "2"]);
     for _ in 0..4 {
@@ -441,7 +441,7 @@ fn alike_pops_find_what_is_there_and_the_next_one_waits() {
     conn.flush().expect("sent");
     let mut next = || conn.receive().expect("answered").items()[1].text();
     assert_eq!([next(), next()], ["2", "1"]);
-    assert!(eventually(PATIENCE, || node.info("blocked_clients") == "1"));
+    assert!(eventually(TIMEOUT, || node.info("blocked_clients") == "1"));
     assert_eq!(ask(&node, &["EXISTS", "behind"]).int(), Some(0));
     // A client that came later does not overtake it.
     let (mut other, _) = blocked(&node, &["BRPOP", "l", "0"]);
@@ -457,7 +457,7 @@ fn alike_pops_find_what_is_there_and_the_next_one_waits() {
 }
 
 #[test]
-fn a_stop_closes_who_waits_and_takes_nothing_for_it() {
+fn shutdown_closes_blocked_clients_without_popping() {
     let scratch = Scratch::new(Medium::File);
     let node = NodeOptions::new(scratch.path()).start();
     let (conn, _) = blocked(&node, &["BLPOP", "l", "0"]);
@@ -473,7 +473,7 @@ fn a_stop_closes_who_waits_and_takes_nothing_for_it() {
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
 #[ignore = "slow"]
-fn no_element_is_lost_or_given_to_two() {
+fn no_element_is_lost_or_delivered_twice() {
     const JOBS: u64 = 3000;
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
@@ -512,8 +512,8 @@ fn no_element_is_lost_or_given_to_two() {
 
 #[test]
 #[ignore = "slow"]
-fn a_thousand_who_wait_cost_next_to_nothing() {
-    let (_scratch, node) = lone_node();
+fn a_thousand_blocked_clients_cost_little() {
+    let (_scratch, node) = standalone_node();
     let before = node.anonymous_bytes();
     let waiting: Vec<Conn> = (0..1000)
         .map(|at| {
@@ -523,7 +523,7 @@ fn a_thousand_who_wait_cost_next_to_nothing() {
             conn
         })
         .collect();
-    assert!(eventually(PATIENCE, || node.info("blocked_clients") == "1000"));
+    assert!(eventually(TIMEOUT, || node.info("blocked_clients") == "1000"));
     let each = node.anonymous_bytes().saturating_sub(before) / 1000;
     assert!(each < 24 << 10, "{each} bytes for each");
     let (since, cpu) = (Instant::now(), process::cpu_seconds(node.pid()));
@@ -540,8 +540,8 @@ fn a_thousand_who_wait_cost_next_to_nothing() {
 /// Expects Redis 7.2's error. Debian's redis-server is older and uses another message.
 #[test]
 #[ignore = "slow"]
-fn who_reads_for_a_group_is_told_when_it_is_gone() {
-    let (_scratch, node) = lone_node();
+fn blocked_xreadgroup_fails_when_its_group_is_deleted() {
+    let (_scratch, node) = standalone_node();
     let mut other = node.connect();
     let await_blocked = |count: &str| {
         while node.info("blocked_clients") != count {
@@ -569,8 +569,8 @@ fn who_reads_for_a_group_is_told_when_it_is_gone() {
 /// A blocked CLAIM is served when an entry has been idle long enough, or is released with XNACK.
 #[test]
 #[ignore = "slow"]
-fn who_claims_is_given_what_others_have_left() {
-    let (_scratch, node) = lone_node();
+fn blocked_claim_gets_idle_and_released_entries() {
+    let (_scratch, node) = standalone_node();
     let (mut other, mut reader) = (node.connect(), node.connect());
     let ask = |conn: &mut Conn, line: &str| {
         conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered")
@@ -587,9 +587,9 @@ fn who_claims_is_given_what_others_have_left() {
         &"XREADGROUP GROUP g c BLOCK 0 CLAIM 3600000 STREAMS s >".split(' ').collect::<Vec<_>>(),
     );
     reader.flush().expect("sent");
-    assert!(eventually(PATIENCE, || node.info("total_blocking_keys_on_nokey") == "1"));
+    assert!(eventually(TIMEOUT, || node.info("total_blocking_keys_on_nokey") == "1"));
     assert_eq!(ask(&mut other, "XNACK s g FAIL IDS 1 1").int(), Some(1));
     let found = reader.receive().expect("answered");
     assert_eq!(found.items()[0].items()[1].items()[0].items()[0].text(), "1-0");
-    assert!(eventually(PATIENCE, || node.info("total_blocking_keys") == "0"));
+    assert!(eventually(TIMEOUT, || node.info("total_blocking_keys") == "0"));
 }

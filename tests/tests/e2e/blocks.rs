@@ -6,12 +6,12 @@
 //! before the copy began, and none sent after it ended. `cairn check --deep` must pass before and
 //! after.
 //!
-//! [`mixes`] simulates a power loss after earlier process kills.
+//! [`mixed_durability`] simulates a power loss after earlier process kills.
 //!
 //! `tests/rigs/blocks/run` takes 200 images; the default is a handful.
 
 mod artifacts;
-mod mixes;
+mod mixed_durability;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,7 +24,7 @@ use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::process::setting;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
-use cairn_tests::writers::{Moment, Progress, Reached, Writer};
+use cairn_tests::writers::{PrefixState, Progress, WriteCounts, Writer};
 
 /// Writers at work while images are taken.
 const WRITERS: u64 = 4;
@@ -43,13 +43,13 @@ struct Disk {
 /// A copy of the disk, and how far each writer was.
 struct Image {
     file: PathBuf,
-    moments: Vec<Moment>,
+    moments: Vec<WriteCounts>,
     took: Duration,
 }
 
 impl Disk {
     fn make() -> Result<Disk, String> {
-        let xfs = Mounted::made(Scratch::new(Medium::File), "xfs", 16 << 10)?;
+        let xfs = Mounted::create(Scratch::new(Medium::File), "xfs", 16 << 10)?;
         let file = xfs.at().join("disk");
         mount::make("ext4", 2 << 10, &file)?;
         let ext4 = Mounted::file(&file, &xfs.at().join("live"))?;
@@ -66,12 +66,14 @@ impl Disk {
     /// Captures the disk as a power loss would leave it now.
     fn image(&self, number: u64, writers: &[Arc<Progress>]) -> Image {
         let start = Instant::now();
-        let before: Vec<Moment> = writers.iter().map(|writer| writer.moment()).collect();
+        let before: Vec<WriteCounts> = writers.iter().map(|writer| writer.counts()).collect();
         let file = self.copy(&format!("image-{number}")).expect("xfs shares blocks");
-        let after = writers.iter().map(|writer| writer.moment());
+        let after = writers.iter().map(|writer| writer.counts());
         let moments = before.iter().zip(after);
-        let moments = moments
-            .map(|(before, after)| Moment { acknowledged: before.acknowledged, sent: after.sent });
+        let moments = moments.map(|(before, after)| WriteCounts {
+            acknowledged: before.acknowledged,
+            sent: after.sent,
+        });
         Image { moments: moments.collect(), file, took: start.elapsed() }
     }
 }
@@ -157,8 +159,8 @@ impl Rig {
             let count = ROUND_IMAGES.min(images - self.tally.images);
             let (next, images) = self.round(node, count);
             node = next;
-            self.judge_all(images);
-            let moments = self.progress().into_iter().map(|writer| writer.moment().acknowledged);
+            self.check_images(images);
+            let moments = self.progress().into_iter().map(|writer| writer.counts().acknowledged);
             self.tally.acknowledged += moments.sum::<usize>();
             let mut conn = node.connect();
             self.writers.iter_mut().for_each(|writer| writer.check(&mut conn, self.seed));
@@ -166,14 +168,14 @@ impl Rig {
         node.stop();
     }
 
-    fn judge_all(&mut self, images: Vec<Image>) {
-        let mut from: Vec<Reached> = self.writers.iter().map(Writer::settled).collect();
+    fn check_images(&mut self, images: Vec<Image>) {
+        let mut from: Vec<PrefixState> = self.writers.iter().map(Writer::settled).collect();
         for image in images {
             let number = self.tally.images;
             self.tally.images += 1;
             self.tally.judged += image.moments.iter().map(|m| m.acknowledged).sum::<usize>();
             self.tally.copy_ms.push(image.took.as_secs_f64() * 1e3);
-            if let Err(why) = self.judge(&image, &mut from) {
+            if let Err(why) = self.check_image(&image, &mut from) {
                 self.tally.wrong.push(format!("image {number}: {why}"));
             }
             std::fs::remove_file(&image.file).expect("an image of ours");
@@ -181,7 +183,7 @@ impl Rig {
     }
 
     /// Starts a node on an image, and compares what it holds with what was written.
-    fn judge(&mut self, image: &Image, from: &mut [Reached]) -> Result<(), String> {
+    fn check_image(&mut self, image: &Image, from: &mut [PrefixState]) -> Result<(), String> {
         let disk = Mounted::file(&image.file, &self.disk.xfs.at().join("look"))?;
         let options = self.options(disk.at());
         self.tally.mended += u64::from(check(&disk.at().join("node"), &[0, 1])? == 1);
@@ -189,7 +191,7 @@ impl Rig {
         let mut conn = node.connect();
         let mut keys = 0;
         for ((writer, from), moment) in self.writers.iter().zip(from).zip(&image.moments) {
-            keys += writer.judge(&mut conn, from, *moment)?;
+            keys += writer.check_image(&mut conn, from, *moment)?;
         }
         let there = conn.call(&["DBSIZE"]).map_err(|e| e.to_string())?;
         if there.int() != Some(keys as i64) {

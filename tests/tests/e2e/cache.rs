@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cairn_tests::bench::pour;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok};
+use cairn_tests::bench::send_pipelined;
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
 use cairn_tests::full_cache::FullCache;
 use cairn_tests::hot_keys::HotKeys;
 use cairn_tests::node::{Node, NodeOptions};
@@ -16,7 +16,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::shards::check;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// 16 MB hold four rounds of it.
 const LOAD: HotKeys = HotKeys { hot: 20_000, new: 20_000 };
 
@@ -68,7 +68,7 @@ fn a_cache_is_warm_after_a_kill() {
             for _ in 0..2 {
                 let before = kept().map(|it| it.modified().expect("a time"));
                 call_ok(node.address(), &["TOUCH", "hot:000000000000"]);
-                assert!(eventually(PATIENCE, || kept().map(|it| it.modified().expect("a time"))
+                assert!(eventually(TIMEOUT, || kept().map(|it| it.modified().expect("a time"))
                     != before));
             }
         }
@@ -94,7 +94,7 @@ fn a_cache_is_warm_at_a_new_leader() {
     for follower in [1, 2].map(|step| addresses[(leader + step) % 3]) {
         let mut conn = Conn::open(follower).expect("it listens");
         check(&mut conn, &[("READONLY", "OK")]);
-        assert!(eventually(PATIENCE, || {
+        assert!(eventually(TIMEOUT, || {
             call_ok(addresses[leader], &["TOUCH", late]);
             conn.call(&["OBJECT", "IDLETIME", late]).expect("a reply").int() == Some(0)
         }));
@@ -158,9 +158,9 @@ fn a_full_cache_with_an_index_takes_every_write_and_stays_full() {
     let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
     check(&mut node.connect(), &[("FT.CREATE i PREFIX 1 d: SCHEMA t TEXT", "OK")]);
     (0..5).for_each(|round| LOAD.write(node.address(), round));
-    pour(node.address(), documents(0..12_000, 50)).expect("a cache takes every write");
+    send_pipelined(node.address(), documents(0..12_000, 50)).expect("a cache takes every write");
     assert!(node.number("evicted_keys") > 5000);
-    assert!(eventually(PATIENCE, || node.number("used_memory") < 18 << 20));
+    assert!(eventually(TIMEOUT, || node.number("used_memory") < 18 << 20));
     assert!(node.number("used_memory") > 13 << 20, "{}", node.info("used_memory"));
 }
 
@@ -182,7 +182,7 @@ fn indexed_documents_move_to_a_shard_that_has_room_for_them() {
     }
     check(&mut conn, &[("CAIRN.DB SET MAXMEMORY 64kb", "OK")]);
     assert!(!call_ok(node.address(), &["CAIRN.CLUSTER", "SHARDS", "2"]).is_error());
-    await_spread(node.address(), 2, PATIENCE);
+    await_sharded(node.address(), 2, TIMEOUT);
     for db in ["0", "42"] {
         check(&mut conn, &[(&format!("SELECT {db}"), "OK"), ("DBSIZE", "1000")]);
     }
@@ -209,10 +209,10 @@ fn a_full_cache_takes_writes_while_a_new_index_is_filled() {
         let text: String = (0..100).map(|_| format!("word{} ", rng.below(20_000))).collect();
         ["HSET", &format!("d:{n}"), "t", &text].map(Vec::from).to_vec()
     };
-    pour(node.address(), (0..18_000).map(document)).expect("a cache takes every write");
+    send_pipelined(node.address(), (0..18_000).map(document)).expect("a cache takes every write");
     let mut conn = node.connect();
     check(&mut conn, &[("FT.CREATE i PREFIX 1 d: SCHEMA t TEXT", "OK")]);
-    assert!(eventually(2 * PATIENCE, || {
+    assert!(eventually(2 * TIMEOUT, || {
         check(&mut conn, &[("SET a b", "OK"), ("DEL a", "1")]);
         let found = conn.call(&["FT.SEARCH", "i", "*", "LIMIT", "0", "0"]).expect("a reply");
         found.items()[0].int() > Some(1500)
@@ -232,7 +232,7 @@ fn a_full_cache_stays_full_while_sizes_drift() {
                 .map(Vec::from)
                 .to_vec()
         };
-        pour(node.address(), (0..(40 << 20) / (size + 60)).map(set))
+        send_pipelined(node.address(), (0..(40 << 20) / (size + 60)).map(set))
             .expect("a cache takes every write");
         let keys = call_ok(node.address(), &["DBSIZE"]).int().expect("a number") as usize;
         let most_bytes = if size == 100 { 170 } else { size + size / 4 + 70 };
@@ -269,7 +269,7 @@ fn many_keys_that_expire_together_do_not_count_and_are_reclaimed() {
         check(&mut conn, &[(&format!("SELECT {db}"), "OK")]);
         assert!(conn.call(&["EVAL", script, "0"]).expect("a reply").is_null());
         check(&mut conn, &[("DBSIZE", "1")]);
-        assert!(eventually(PATIENCE, || node.number("expired_keys") == 20_000 * times));
+        assert!(eventually(TIMEOUT, || node.number("expired_keys") == 20_000 * times));
     }
 }
 
@@ -278,13 +278,13 @@ fn fill(node: &Node, prefix: &str, count: usize, len: usize, more: &[&str]) {
         let (key, value) = (format!("{prefix}{n}"), "v".repeat(len));
         ["SET", &key, &value].iter().chain(more).map(|word| Vec::from(*word)).collect()
     };
-    pour(node.address(), (0..count).map(set)).expect("a cache takes every write");
+    send_pipelined(node.address(), (0..count).map(set)).expect("a cache takes every write");
 }
 
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
 #[ignore = "slow"]
-fn a_large_write_is_measured_in_few_trials_and_costs_no_key_if_it_is_refused() {
+fn a_large_write_needs_few_dry_runs_and_evicts_little_if_refused() {
     let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
     fill(&node, "old", 120_000, 100, &[]);
     let (mut conn, value) = (node.connect(), "v".repeat(10_000));
@@ -295,7 +295,7 @@ fn a_large_write_is_measured_in_few_trials_and_costs_no_key_if_it_is_refused() {
     );
     assert!(node.number("evicted_keys") < evicted + 3000);
     assert!(conn.call(&["EVAL", script, "0", &value, "1000"]).expect("a reply").is_null());
-    assert!(eventually(PATIENCE, || node.number("pool_bytes") <= 30 << 20));
+    assert!(eventually(TIMEOUT, || node.number("pool_bytes") <= 30 << 20));
     assert!((1..8).contains(&node.log().matches("trial of 1000").count()), "{}", node.log());
 }
 
@@ -316,7 +316,8 @@ fn cold_keys_are_found_in_one_slot_and_in_one_database_of_thousands() {
     let words = |line: String| line.split(' ').map(Vec::from).collect();
     let lasting = (100..3100).map(|db| format!("CAIRN.IN {db} SET key v"));
     let expiring = (0..25_000).map(|n| format!("CAIRN.IN 50 SET {n} {n:01000} EX 1000"));
-    pour(node.address(), lasting.chain(expiring).map(words)).expect("a cache takes every write");
+    send_pipelined(node.address(), lasting.chain(expiring).map(words))
+        .expect("a cache takes every write");
 }
 
 // Promise: consistency.md#what-a-limit-admits

@@ -27,7 +27,7 @@ fn overwrite(conn: &mut Conn, rng: &mut Rng, typical: u64, count: u64) {
 }
 
 /// Waits until slab usage is close to the live data, and the file size close to slab usage.
-fn is_packed(node: &Node, when: &str) {
+fn await_compacted(node: &Node, when: &str) {
     let fields = ["pool_bytes", "pool_used_bytes", "pool_live_bytes", "evacuated_blocks"];
     let packed = process::eventually(Duration::from_secs(30), || {
         let [pool, used, live] = [0, 1, 2].map(|at| node.number(fields[at]));
@@ -64,10 +64,10 @@ fn overwriting_in_shifting_sizes_and_dropping_snapshots_leaves_no_holes() {
         assert!(process::eventually(Duration::from_secs(20), || {
             node.number("snapshots_kept_bytes") == 0
         }));
-        is_packed(&node, "all snapshots dropped");
+        await_compacted(&node, "all snapshots dropped");
         // The file also shrinks from its peak size.
         conn.call(&["FLUSHALL"]).expect("a reply");
         overwrite(&mut conn, &mut rng, 50, KEYS);
-        is_packed(&node, "hardly anything left");
+        await_compacted(&node, "hardly anything left");
     }
 }

@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cairn_tests::cluster::call_ok;
-use cairn_tests::node::{Node, binary, lone_node};
+use cairn_tests::node::{Node, binary, standalone_node};
 use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::{Value, json};
 
 /// Runs `test` with each of the two programs, on a new node.
 fn with_each_program(test: impl Fn(&Path, &Node)) {
     for program in [binary(), &binary().with_file_name("cairn-tools")] {
-        let (_scratch, node) = lone_node();
+        let (_scratch, node) = standalone_node();
         test(program, &node);
     }
 }

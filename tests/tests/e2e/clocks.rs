@@ -9,7 +9,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::wall_clock;
 
 /// Asserts that a relative and an absolute TTL behave correctly.
-fn expires_when_it_says(conn: &mut Conn) {
+fn assert_expires_on_time(conn: &mut Conn) {
     let mut call = |words: &[&str]| conn.call(words).expect("a reply");
     let now: i64 = call(&["TIME"]).items()[0].text().parse().expect("seconds");
     assert_eq!(call(&["SET", "short", "v", "EX", "1"]).text(), "OK");
@@ -23,7 +23,7 @@ fn expires_when_it_says(conn: &mut Conn) {
 // Promise: consistency.md#expiry-and-clocks
 #[needs(faketime)]
 #[test]
-fn keys_expire_when_they_say_after_the_clock_was_ahead() {
+fn keys_expire_on_time_after_the_clock_was_ahead() {
     wall_clock::available().expect("libfaketime");
     let scratch = Scratch::new(Medium::Memory);
     let options = wall_clock::faked(NodeOptions::new(&scratch.path().join("node")));
@@ -35,11 +35,11 @@ fn keys_expire_when_they_say_after_the_clock_was_ahead() {
     let node = options.start();
     ahead(&node);
     wall_clock::set(options.dir(), "+0");
-    expires_when_it_says(&mut node.connect());
+    assert_expires_on_time(&mut node.connect());
     // The same over a restart: the pool remembers the time, right or wrong.
     wall_clock::set(options.dir(), "+3600");
     ahead(&node);
     node.kill9();
     wall_clock::set(options.dir(), "+0");
-    expires_when_it_says(&mut options.start().connect());
+    assert_expires_on_time(&mut options.start().connect());
 }

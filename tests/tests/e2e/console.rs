@@ -8,7 +8,7 @@ use cairn_needs::needs;
 use cairn_tests::artifacts;
 use cairn_tests::browser::Browser;
 use cairn_tests::cluster::call_ok;
-use cairn_tests::http::{Answer, ask, get};
+use cairn_tests::http::{HttpResponse, ask, get};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::resp::Reply;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -31,7 +31,7 @@ fn run(node: &Node, line: &str) -> Reply {
     call_ok(node.address(), &Vec::from_iter(line.split(' ')))
 }
 
-fn post(at: SocketAddr, headers: &[&str], body: &str) -> Answer {
+fn post(at: SocketAddr, headers: &[&str], body: &str) -> HttpResponse {
     let length = format!("Content-Length: {}", body.len());
     let head =
         [&["POST /api/commands HTTP/1.1", "Connection: close", &length][..], headers].concat();
@@ -39,7 +39,7 @@ fn post(at: SocketAddr, headers: &[&str], body: &str) -> Answer {
 }
 
 /// Sends commands as the page does. Semicolons stand between them.
-pub fn send(at: SocketAddr, headers: &[&str], lines: &str) -> Answer {
+pub fn send(at: SocketAddr, headers: &[&str], lines: &str) -> HttpResponse {
     let commands = Vec::from_iter(lines.split("; ").map(|line| Vec::from_iter(line.split(' '))));
     post(at, &[headers, &[MARK]].concat(), &json!(commands).to_string())
 }

@@ -1,16 +1,16 @@
 //! Database and branch names, which are accepted wherever a number is.
 
 use cairn_client::{Client, Error};
-use cairn_tests::cluster::{Cluster, await_spread, blocked, call_ok, open};
+use cairn_tests::cluster::{Cluster, await_sharded, blocked, call_ok, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, restore, text};
-use crate::databases::{DENIED, PATIENCE, pipeline, start, texts};
-use crate::moving::cairn;
-use crate::shards::{check, said};
+use crate::databases::{DENIED, TIMEOUT, pipeline, start, texts};
+use crate::import_export::cairn;
+use crate::shards::{call_text, check};
 
 /// The names that begin with `prefix`, from short pages.
 fn listed(conn: &mut Conn, prefix: &str, count: &str) -> Vec<String> {
@@ -30,7 +30,7 @@ fn listed(conn: &mut Conn, prefix: &str, count: &str) -> Vec<String> {
 // Promise: databases.md#names
 #[test]
 #[ignore = "slow"]
-fn a_name_stands_wherever_a_number_does() {
+fn a_name_is_accepted_wherever_a_number_is() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let rows = [
@@ -83,11 +83,11 @@ fn a_name_stands_wherever_a_number_does() {
     assert_eq!(listed(conn, "ada/", "1"), ["ada/run"]);
     assert_eq!(listed(conn, "77/", "1"), ["77/1"]);
 
-    let mut waiting = blocked(PATIENCE, node.address(), &["CAIRN.IN", "jobs", "BLPOP", "q", "0"]);
+    let mut waiting = blocked(TIMEOUT, node.address(), &["CAIRN.IN", "jobs", "BLPOP", "q", "0"]);
     check(conn, &[("CAIRN.IN jobs RPUSH q job", "1")]);
     assert_eq!(texts(waiting.receive().expect("served").items()), ["q", "job"]);
     let once =
-        format!("CAIRN.ONCE id {} CAIRN.IN ada/run CAIRN.DB FORGET", said(conn, "CAIRN.ONCE"));
+        format!("CAIRN.ONCE id {} CAIRN.IN ada/run CAIRN.DB FORGET", call_text(conn, "CAIRN.ONCE"));
     check(conn, &[(&once, "OK"), (&once, "OK")]);
 }
 
@@ -175,7 +175,7 @@ fn a_full_node_refuses_new_names_or_evicts_for_them() {
     let (conn, tenant) = (&mut node.connect(), &mut node.connect());
     check(conn, &[("SELECT ada", "OK"), ("ACL SETUSER h on nopass ~* +@all home=new", "OK")]);
     let value = "v".repeat(10_000);
-    assert!((0..).any(|n| said(conn, &format!("SET k{n} {value}")).starts_with("OOM")));
+    assert!((0..).any(|n| call_text(conn, &format!("SET k{n} {value}")).starts_with("OOM")));
     check(
         conn,
         &[("SELECT new", "OOM*"), ("CAIRN.IN new DBSIZE", "0"), ("CAIRN.IN ada EXISTS k0", "1")],
@@ -202,15 +202,15 @@ fn all_nodes_agree_on_names_that_are_made_while_their_slots_move() {
     let mut cluster = Cluster::start(scratch.path());
     let address = cluster.node(0).address();
     let mut conns =
-        [0, 1, 2].map(|at| open(cluster.node(at).address(), PATIENCE).expect("it listens"));
-    assert!(eventually(PATIENCE, || conns
+        [0, 1, 2].map(|at| open(cluster.node(at).address(), TIMEOUT).expect("it listens"));
+    assert!(eventually(TIMEOUT, || conns
         .iter_mut()
-        .all(|conn| said(conn, "SELECT empty") == "OK")));
+        .all(|conn| call_text(conn, "SELECT empty") == "OK")));
     let mut names = Vec::new();
     std::thread::scope(|scope| {
         let spreading = scope.spawn(|| {
             call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
-            await_spread(address, 4, PATIENCE);
+            await_sharded(address, 4, TIMEOUT);
         });
         while !spreading.is_finished() {
             let new: Vec<_> = (0..4).map(|n| format!("user:{}", names.len() + n)).collect();
@@ -219,7 +219,7 @@ fn all_nodes_agree_on_names_that_are_made_while_their_slots_move() {
                     pipeline(conn, new.iter().map(|name| format!("CAIRN.IN {name} INCR n")));
                 assert_eq!(texts(&replies), [count; 4]);
             }
-            said(&mut conns[1], &format!("CAIRN.IN {} CAIRN.DB BRANCH NAME b", new[0]));
+            call_text(&mut conns[1], &format!("CAIRN.IN {} CAIRN.DB BRANCH NAME b", new[0]));
             names.push(format!("{}/b", new[0]));
             names.extend(new);
         }

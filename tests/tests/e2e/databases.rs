@@ -7,17 +7,17 @@ use std::time::Duration;
 use cairn_client::commands::databases::{DatabaseRules, Other};
 use cairn_client::{Client, Options};
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, blocked, call_ok, open};
+use cairn_tests::cluster::{Cluster, await_sharded, blocked, call_ok, open};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, restore, text};
-use crate::direct::{await_calm, ends_well, redis_cluster, with_direct_ports};
-use crate::shards::{check, said};
+use crate::direct::{assert_succeeds, await_stable_leaders, redis_cluster, with_direct_ports};
+use crate::shards::{call_text, check};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const DENIED: &str = "NOPERM No permissions to access database";
 
 pub(crate) fn start(scratch: &Scratch) -> Node {
@@ -91,7 +91,7 @@ fn each_command_of_a_pipeline_has_its_own_database() {
     check(&mut conn, &[("CAIRN.IN 100 AT none GET k", "NOSUCHSNAPSHOT*"), ("GET k", "zero")]);
     let queued = ["MULTI", "CAIRN.IN 100 GET k", "GET k", "SELECT 100", "GET k", "EXEC"];
     assert_eq!(texts(pipeline(&mut conn, queued)[5].items()), ["new", "zero", "OK", "new"]);
-    let mut waiting = blocked(PATIENCE, node.address(), &["CAIRN.IN", "100", "BLPOP", "jobs", "0"]);
+    let mut waiting = blocked(TIMEOUT, node.address(), &["CAIRN.IN", "100", "BLPOP", "jobs", "0"]);
     check(&mut conn, &[("CAIRN.IN 101 RPUSH jobs other", "1"), ("RPUSH jobs own", "1")]);
     assert_eq!(texts(waiting.receive().expect("served").items()), ["jobs", "own"]);
     assert_eq!(
@@ -101,7 +101,7 @@ fn each_command_of_a_pipeline_has_its_own_database() {
 }
 
 #[test]
-fn those_who_watch_or_wait_notice_a_rollback() {
+fn watching_and_blocked_clients_notice_a_rollback() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let (mut conn, mut watcher) = (node.connect(), node.connect());
@@ -110,7 +110,7 @@ fn those_who_watch_or_wait_notice_a_rollback() {
         ["SELECT 100", "RPUSH jobs a", "CAIRN.DB SNAPSHOT s", "LPOP jobs", "SET k 1"],
     );
     check(&mut watcher, &[("CAIRN.IN 100 WATCH k", "OK")]);
-    let mut waiting = blocked(PATIENCE, node.address(), &["CAIRN.IN", "100", "BLPOP", "jobs", "0"]);
+    let mut waiting = blocked(TIMEOUT, node.address(), &["CAIRN.IN", "100", "BLPOP", "jobs", "0"]);
     check(&mut conn, &[("CAIRN.DB ROLLBACK s", "OK")]);
     assert_eq!(texts(waiting.receive().expect("served").items()), ["jobs", "a"]);
     assert!(pipeline(&mut watcher, ["MULTI", "SET x 1", "EXEC"])[2].is_null());
@@ -159,7 +159,7 @@ fn a_user_with_a_home_sees_nothing_else() {
     let heard = listener.receive().expect("an event");
     assert_eq!(texts(heard.items())[2..], ["__keyevent@0__:set", "own"]);
     check(&mut admin, &[("CAIRN.IN 100 GET own", "1"), ("CAIRN.IN 3 DBSIZE", "0")]);
-    let branch = said(&mut own, "CAIRN.DB BRANCH");
+    let branch = call_text(&mut own, "CAIRN.DB BRANCH");
     check(&mut own, &[("FLUSHALL", "OK"), ("DBSIZE", "0"), ("CAIRN.IN 3 DBSIZE", "0")]);
     check(&mut own, &[(&format!("CAIRN.IN {branch} GET own"), "1")]);
     check(&mut other, &[(&format!("SELECT {branch}"), DENIED), ("GET k", "other")]);
@@ -194,7 +194,7 @@ fn users_are_bound_to_databases_as_in_valkey() {
 
 #[test]
 #[ignore = "slow"]
-fn users_that_are_too_many_for_memory_are_followed_all_the_same() {
+fn acl_changes_apply_with_more_users_than_fit_in_memory() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let made = (0..1100).map(|n| format!("ACL SETUSER u{n} on >p{n} ~* +@all home={}", 100 + n));
@@ -207,7 +207,7 @@ fn users_that_are_too_many_for_memory_are_followed_all_the_same() {
     check(&mut admin, &[("ACL SETUSER u7 -get", "OK"), ("CAIRN.SNAPSHOT ROLLBACK s", "OK")]);
     check(&mut conn, &[("GET n", "NOPERM*")]);
     check(&mut admin, &[("ACL DELUSER u7", "1")]);
-    assert!(eventually(PATIENCE, || conn.call(&["PING"]).is_err()));
+    assert!(eventually(TIMEOUT, || conn.call(&["PING"]).is_err()));
     assert_eq!(admin.call(&["ACL", "USERS"]).expect("answered").items().len(), 1100);
 }
 
@@ -227,7 +227,7 @@ fn a_database_that_evicts_stays_near_its_limit_under_a_flood() {
         assert!(pipeline(&mut conn, sets).iter().all(|reply| reply.text() == "OK"));
         assert!(bytes() < 1_500_000, "{}", bytes());
     }
-    assert!(eventually(PATIENCE, || bytes() <= 1_000_000));
+    assert!(eventually(TIMEOUT, || bytes() <= 1_000_000));
     assert!(bytes() > 800_000, "{}", bytes());
     check(&mut conn, &[("CAIRN.IN 0 GET k", "other")]);
 }
@@ -243,7 +243,7 @@ fn history_outlives_a_kill_a_backup_and_a_rollback_of_everything() {
         &mut conn,
         ["SELECT 100", "SET k 1", "CAIRN.DB SNAPSHOT one", &format!("SET k {long}")],
     );
-    let branch = said(&mut conn, "CAIRN.DB BRANCH");
+    let branch = call_text(&mut conn, "CAIRN.DB BRANCH");
     pipeline(&mut conn, ["SET k 3", "CAIRN.SNAPSHOT CREATE all", "CAIRN.DB FORGET", "FLUSHALL"]);
     check(&mut conn, &[("CAIRN.SNAPSHOT ROLLBACK all", "OK")]);
     let file = back_up(node.address(), files.path());
@@ -269,17 +269,17 @@ fn reads_through_a_follower_keep_a_database_alive_on_all_replicas() {
     let cluster = Cluster::start(scratch.path());
     let follower = cluster.node((cluster.leader() + 1) % 3).address();
     call_ok(follower, &["CAIRN.IN", "100", "SET", "k", "v"]);
-    let mut conn = open(follower, PATIENCE).expect("it listens");
+    let mut conn = open(follower, TIMEOUT).expect("it listens");
     pipeline(&mut conn, ["CAIRN.IN 101 SET brief v PX 50", "CAIRN.IN 102 SET k v", "SELECT 100"]);
     pipeline(
         &mut conn,
         ["CAIRN.DB SNAPSHOT s", "CAIRN.DB SET TTL 3000", "CAIRN.IN 102 CAIRN.DB SET TTL 3000"],
     );
-    assert!(eventually(PATIENCE, || {
+    assert!(eventually(TIMEOUT, || {
         check(&mut conn, &[("GET k", "v")]);
         listed(&mut conn) == [100]
     }));
-    assert!(eventually(PATIENCE, || listed(&mut conn).is_empty()));
+    assert!(eventually(TIMEOUT, || listed(&mut conn).is_empty()));
     pipeline(
         &mut conn,
         ["SET k 1", "CAIRN.DB SNAPSHOT s", "SET k 2", "CAIRN.DB BRANCH", "CAIRN.DB DROP s"],
@@ -341,7 +341,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
     let mut cluster = Cluster::start(scratch.path());
     let address = cluster.node(0).address();
     call_ok(address, &["CAIRN.IN", "100", "SET", "k", "1"]);
-    let mut conn = open(address, PATIENCE).expect("it listens");
+    let mut conn = open(address, TIMEOUT).expect("it listens");
     let (all, mut numbers) = ((100..140).chain([3]), BTreeSet::new());
     let mut branches = Vec::new();
     for db in all.clone() {
@@ -352,7 +352,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
             &mut conn,
             ["CAIRN.DB SET MAXMEMORY 9000000", "CAIRN.DB SNAPSHOT first", "HSET doc:1 t new"],
         );
-        branches.push(said(&mut conn, "CAIRN.DB BRANCH"));
+        branches.push(call_text(&mut conn, "CAIRN.DB BRANCH"));
         pipeline(&mut conn, ["HSET doc:2 t new"]);
         numbers.extend([db, branches[branches.len() - 1].parse().expect("a number")]);
     }
@@ -361,7 +361,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
         scope.spawn(|| {
             for count in [4, 7] {
                 call_ok(address, &["CAIRN.CLUSTER", "SHARDS", &count.to_string()]);
-                await_spread(address, count, PATIENCE);
+                await_sharded(address, count, TIMEOUT);
             }
             is_over.store(true, Ordering::Relaxed);
         });
@@ -374,7 +374,8 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
                     "INCR n",
                     "CAIRN.DB ROLLBACK last",
                 ];
-                let replies = steps.map(|step| said(&mut conn, &format!("CAIRN.IN {db} {step}")));
+                let replies =
+                    steps.map(|step| call_text(&mut conn, &format!("CAIRN.IN {db} {step}")));
                 assert_eq!(
                     [&replies[0], &replies[3]],
                     [&rounds.to_string(), "OK"],
@@ -424,8 +425,8 @@ fn a_client_of_redis_cluster_finds_all_slots_at_its_home() {
     let (cluster, port) = with_direct_ports(&scratch);
     call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
     (100..106).for_each(|home| drop(tenant(cluster.node(0), home)));
-    await_calm(&cluster, 6);
-    ends_well(redis_cluster(port, "home"));
+    await_stable_leaders(&cluster, 6);
+    assert_succeeds(redis_cluster(port, "home"));
 }
 
 #[tokio::test]
@@ -436,7 +437,7 @@ async fn the_client_library_has_a_method_for_each_step() {
     let own = connect(70_000).await.unwrap();
     own.db_set(DatabaseRules { keep: Some(3), ..DatabaseRules::default() }).await.unwrap();
     own.db_snapshot("empty").await.unwrap();
-    let number = own.db_branch(Some(b"empty"), Some(PATIENCE)).await.unwrap();
+    let number = own.db_branch(Some(b"empty"), Some(TIMEOUT)).await.unwrap();
     connect(number).await.unwrap().set("k", "v").await.unwrap();
     own.db_adopt(number).await.unwrap();
     assert_eq!(own.db_diff(0, Other::Snapshot(b"empty")).await.unwrap().added, [b"k"]);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use cairn_needs::needs;
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -73,8 +73,8 @@ fn tools_are_answered_as_by_redis() {
 
 /// Clients check the module list before they search. Redis without modules lists none.
 #[test]
-fn what_is_built_in_is_listed_as_a_module() {
-    let (_scratch, node) = lone_node();
+fn built_in_features_are_listed_as_modules() {
+    let (_scratch, node) = standalone_node();
     let modules = node.connect().call(&["MODULE", "LIST"]).expect("answered");
     let is_search = |module: &Reply| module.items()[1].text() == "search";
     assert!(modules.items().iter().any(is_search), "{modules:?}");
@@ -156,8 +156,8 @@ fn every_command_and_parameter_of_redis_is_known() {
 }
 
 #[test]
-fn what_takes_long_is_found_by_its_kind() {
-    let (_scratch, node) = lone_node();
+fn latency_events_are_reported_by_type() {
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
     assert_eq!(ask("CONFIG SET latency-monitor-threshold 20").text(), "OK");
@@ -185,7 +185,7 @@ fn what_takes_long_is_found_by_its_kind() {
 /// Client-side caching libraries require version 7.4 or later.
 #[test]
 fn the_version_is_the_same_everywhere() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
     assert_eq!(ask("HELLO").items()[3].text(), "8.8.0");
@@ -196,8 +196,8 @@ fn the_version_is_the_same_everywhere() {
 
 /// As in Redis, a rejected command does not count as a call.
 #[test]
-fn what_is_refused_before_it_runs_is_counted() {
-    let (_scratch, node) = lone_node();
+fn rejected_calls_are_counted() {
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
     ask("ACL SETUSER reader on nopass ~a* +@all -set");

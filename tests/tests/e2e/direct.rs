@@ -14,7 +14,7 @@ use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs redis-py's client for Redis Cluster.
 pub(crate) fn redis_cluster(port: u16, phase: &str) -> Child {
@@ -27,7 +27,7 @@ pub(crate) fn redis_cluster(port: u16, phase: &str) -> Child {
 }
 
 #[track_caller]
-pub(crate) fn ends_well(client: Child) {
+pub(crate) fn assert_succeeds(client: Child) {
     let output = client.wait_with_output().expect("it ends");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.ends_with("ok\n"), "{text}");
@@ -44,7 +44,7 @@ pub(crate) fn with_direct_ports(scratch: &Scratch) -> (Cluster, u16) {
 }
 
 /// Waits until there are `count` data shards and their leaders are stable.
-pub(crate) fn await_calm(cluster: &Cluster, count: usize) {
+pub(crate) fn await_stable_leaders(cluster: &Cluster, count: usize) {
     let address = cluster.node(0).address();
     let (mut before, mut since) = (Vec::new(), Instant::now());
     let is_calm = || {
@@ -56,36 +56,36 @@ pub(crate) fn await_calm(cluster: &Cluster, count: usize) {
         }
         before.len() == count + 1 && since.elapsed() > Duration::from_secs(2)
     };
-    assert!(eventually(PATIENCE, is_calm));
+    assert!(eventually(TIMEOUT, is_calm));
 }
 
 // Promise: consistency.md#over-several-shards
 #[needs(python)]
 #[test]
-fn clients_of_redis_cluster_count_right_while_data_are_spread_and_a_leader_dies() {
+fn cluster_clients_count_correctly_through_resharding_and_failover() {
     let scratch = Scratch::new(Medium::Memory);
     let (mut cluster, port) = with_direct_ports(&scratch);
     let methods = redis_cluster(port, "methods");
-    ends_well(methods);
+    assert_succeeds(methods);
     let mut counting = redis_cluster(port, "count");
     let mut said = String::new();
     let lines = counting.stdout.as_mut().expect("it is piped");
     BufReader::new(lines).read_line(&mut said).expect("it says that it has begun");
     call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
-    await_calm(&cluster, 6);
+    await_stable_leaders(&cluster, 6);
     let leader = cluster.leader();
     cluster.kill9(leader);
     std::thread::sleep(Duration::from_secs(2));
     cluster.up(leader);
-    await_calm(&cluster, 6);
+    await_stable_leaders(&cluster, 6);
     drop(counting.stdin.take());
-    ends_well(counting);
-    ends_well(redis_cluster(port + 1, "methods"));
+    assert_succeeds(counting);
+    assert_succeeds(redis_cluster(port + 1, "methods"));
 }
 
 #[test]
 #[ignore = "slow"]
-fn who_asks_the_wrong_node_is_sent_to_the_leader() {
+fn a_follower_redirects_to_the_leader() {
     let scratch = Scratch::new(Medium::Memory);
     let (cluster, port) = with_direct_ports(&scratch);
     let leader = cluster.leader();
@@ -101,7 +101,7 @@ fn who_asks_the_wrong_node_is_sent_to_the_leader() {
     };
     // Wait until the node knows its peers' direct ports.
     let moved = format!("MOVED 12182 127.0.0.1:{}", port + leader as u16);
-    assert!(eventually(PATIENCE, || ask("GET foo") == moved), "{}", ask("GET foo"));
+    assert!(eventually(TIMEOUT, || ask("GET foo") == moved), "{}", ask("GET foo"));
     let role = |at: usize| open(at).call(&["ROLE"]).expect("answered").items()[0].text();
     assert_eq!((role(leader), role(follower)), ("master".to_owned(), "slave".to_owned()));
     assert_eq!(ask("MULTI"), "OK");
@@ -112,7 +112,7 @@ fn who_asks_the_wrong_node_is_sent_to_the_leader() {
     assert_eq!(open(leader).call(&["SET", "foo", "1"]).expect("answered").text(), "OK");
     // READONLY reads are not redirected.
     assert_eq!(ask("READONLY"), "OK");
-    assert!(eventually(PATIENCE, || ask("GET foo") == "1"));
+    assert!(eventually(TIMEOUT, || ask("GET foo") == "1"));
     assert_eq!(ask("SET foo 2"), moved);
     assert_eq!(ask("READWRITE"), "OK");
     assert_eq!(ask("GET foo"), moved);
@@ -127,12 +127,12 @@ fn who_asks_the_wrong_node_is_sent_to_the_leader() {
 
 #[needs(python)]
 #[test]
-fn a_lone_node_is_a_whole_cluster_by_itself_and_stays_the_same_node() {
+fn a_standalone_node_is_a_cluster_with_a_stable_id() {
     let scratch = Scratch::new(Medium::Memory);
     let port = ports::claim(1);
     let options = NodeOptions::new(scratch.path()).set("direct-port", &port.to_string());
     let node = options.start();
-    ends_well(redis_cluster(port, "methods"));
+    assert_succeeds(redis_cluster(port, "methods"));
     let id = || {
         let mut conn = Conn::open(([127, 0, 0, 1], port).into()).expect("it listens");
         conn.call(&["CLUSTER", "MYID"]).expect("answered").text()
@@ -145,7 +145,7 @@ fn a_lone_node_is_a_whole_cluster_by_itself_and_stays_the_same_node() {
 /// Redis Cluster clients subscribe to keyspace events on every node, and must get each once. On the
 /// main port, every node sends all events.
 #[test]
-fn events_of_keys_are_told_at_the_direct_port_by_their_leader() {
+fn only_the_leader_sends_keyspace_events_on_the_direct_port() {
     const EVENTS: u32 = 20;
     let scratch = Scratch::new(Medium::Memory);
     let (cluster, port) = with_direct_ports(&scratch);

@@ -2,7 +2,7 @@
 //! matching test for all other commands.
 
 use cairn_engine::LIMITS;
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::resp::Conn;
 
 /// Requests that are sent together. `@` is replaced by a text of each length, and `#` by each number.
@@ -60,7 +60,7 @@ fn ask(conn: &mut Conn, requests: &str, mark: char, value: &str) {
 // Promise: differences.md#limits
 #[test]
 fn no_length_or_number_harms_the_server() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let settings = LIMITS.iter().map(|limit| format!("CONFIG SET {} #; {WRITES}", limit.name));
     for requests in REQUESTS.iter().map(|requests| (*requests).to_owned()).chain(settings) {

@@ -150,7 +150,7 @@ fn tiny_keys_are_evicted_without_a_halt() {
 /// Uses a new node per command, since mixed sizes would fragment the slabs.
 #[test]
 #[ignore = "slow"]
-fn collections_and_transactions_find_room_too() {
+fn eviction_frees_space_for_collections_and_transactions() {
     for command in ["HSET", "SADD", "ZADD", "RPUSH", "EXEC"] {
         let (_scratch, node) = node(Medium::Memory, "allkeys-lru");
         let mut conn = node.connect();
@@ -183,7 +183,7 @@ fn collections_and_transactions_find_room_too() {
 
 #[test]
 #[ignore = "slow"]
-fn large_values_and_copies_find_room_too() {
+fn eviction_frees_space_for_large_values_and_copies() {
     let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
     let mut conn = node.connect();
     let large = "y".repeat(2 << 20);
@@ -201,7 +201,7 @@ fn large_values_and_copies_find_room_too() {
 
 /// Runs commands of all families with shifting sizes. Only OOM errors are allowed, and the node
 /// must keep serving however fragmented its pool is.
-fn serves_on(memory: &str, policy: &str, commands: u64, seed: u64) {
+fn assert_keeps_serving(memory: &str, policy: &str, commands: u64, seed: u64) {
     println!("{memory}, {policy}, seed {seed}");
     let (_scratch, node) = node_with(Medium::Memory, memory, policy);
     let mut conn = node.connect();
@@ -257,12 +257,12 @@ fn mixed(rng: &mut Rng, typical: u64) -> Vec<String> {
 
 #[test]
 #[ignore = "slow"]
-fn a_torn_pool_serves_on() {
+fn a_fragmented_pool_keeps_serving() {
     for seed in seeds(1) {
         for (memory, policy) in
             [("16mb", "allkeys-lru"), ("32mb", "allkeys-random"), ("16mb", "noeviction")]
         {
-            serves_on(memory, policy, 8_000, seed);
+            assert_keeps_serving(memory, policy, 8_000, seed);
         }
     }
 }
@@ -410,7 +410,7 @@ fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
 /// Large values are freed in the background, which must not cause further evictions.
 #[test]
 #[ignore = "slow"]
-fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
+fn a_cache_of_large_values_stays_full_with_a_snapshot() {
     let value = "x".repeat(30_000);
     let forty = "for i = 1, 40 do redis.call('SET', KEYS[1] .. ':' .. i, ARGV[1]) end return 'OK'";
     for (set, each, least) in [(&["SET"][..], 1, 1450), (&["EVAL", forty, "1"], 40, 1200)] {
@@ -431,7 +431,7 @@ fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
-fn who_is_refused_for_snapshots_is_told() {
+fn oom_caused_by_snapshots_names_them() {
     let (_scratch, node) = node_with(Medium::Memory, "32mb", "noeviction");
     let mut conn = node.connect();
     assert_eq!(count_refused(&mut conn, &sets(0..25_000, "key", &[])), 0);
@@ -460,7 +460,7 @@ fn who_is_refused_for_snapshots_is_told() {
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
-fn a_small_cache_says_that_snapshots_hold_its_room() {
+fn a_small_cache_reports_space_held_by_snapshots() {
     let (_scratch, node) = node_with(Medium::Memory, "32mb", "allkeys-lru");
     let mut conn = node.connect();
     let set = |conn: &mut Conn, number: usize| {
@@ -485,7 +485,7 @@ fn a_small_cache_says_that_snapshots_hold_its_room() {
 
 #[test]
 #[ignore = "slow"]
-fn volatile_policies_spare_keys_without_a_deadline() {
+fn volatile_policies_spare_keys_without_a_ttl() {
     for policy in ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"] {
         let (_scratch, node) = node(Medium::Memory, policy);
         let mut conn = node.connect();
@@ -503,7 +503,7 @@ fn volatile_policies_spare_keys_without_a_deadline() {
 
 #[test]
 #[ignore = "slow"]
-fn volatile_ttl_takes_the_nearest_deadlines() {
+fn volatile_ttl_evicts_the_shortest_ttls() {
     let (_scratch, node) = node(Medium::Memory, "volatile-ttl");
     let mut conn = node.connect();
     for n in 0..4 {
@@ -692,7 +692,7 @@ fn a_transaction_on_a_full_node_does_all_or_nothing() {
 /// Each needs tens of thousands of evictions, and compaction.
 #[test]
 #[ignore = "slow"]
-fn large_values_find_room_among_tiny_keys_soon() {
+fn large_values_displace_tiny_keys_promptly() {
     let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
     let mut conn = node.connect();
     for n in 0..150 {
@@ -712,7 +712,7 @@ fn large_values_find_room_among_tiny_keys_soon() {
 
 #[test]
 #[ignore = "slow"]
-fn many_keys_at_once_ask_for_no_more_room_than_they_take() {
+fn a_wide_mset_reserves_no_more_space_than_it_needs() {
     let pairs = |name: &str, count: usize, value: &str| -> Vec<String> {
         let pairs = (0..count).flat_map(|n| [format!("{name}:{n}"), value.to_owned()]);
         std::iter::once("MSET".to_owned()).chain(pairs).collect()

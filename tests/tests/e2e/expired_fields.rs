@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::soak::now_ms;
 
 use crate::databases::pipeline;
-use crate::shards::{check, said};
+use crate::shards::{call_text, check};
 
 const CREATE: &str = "FT.CREATE i FILTER exists(@on) SCHEMA on TAG title TEXT body TEXT tag TAG INDEXMISSING \
                       n NUMERIC place GEO v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 id NUMERIC";
@@ -58,7 +58,7 @@ fn answers(conn: &mut Conn, db: &str) -> Vec<String> {
 fn a_snapshot_is_not_searched_by_fields_that_have_expired() {
     // Few hashes with expired fields are listed, and many are looked up one by one.
     for (documents, expiring) in [(1200, 8), (64, 60)] {
-        let (_scratch, node) = lone_node();
+        let (_scratch, node) = standalone_node();
         let conn = &mut node.connect();
         check(conn, &[("SELECT 42", "OK"), (CREATE, "OK")]);
         let write = |id: usize| {
@@ -81,14 +81,14 @@ fn a_snapshot_is_not_searched_by_fields_that_have_expired() {
         let mut replies = pipeline(conn, expire.chain(rest));
         let [branch, snapshot] = [(); 2].map(|()| replies.pop().expect("a reply").text());
         let last = format!("EXISTS d{}", expiring / EXPIRING.len() * EXPIRING.len() - 1);
-        assert!(eventually(Duration::from_secs(20), || said(conn, &last) == "0"));
+        assert!(eventually(Duration::from_secs(20), || call_text(conn, &last) == "0"));
         // The same keys in an index that has never seen the expired fields.
         check(conn, &[("SELECT 43", "OK"), (CREATE, "OK")]);
         for id in 0..documents {
             let fields = ask(conn, &["CAIRN.IN", "42", "HGETALL", &format!("d{id}")]);
             let fields: Vec<String> = fields.items().iter().map(|it| it.text()).collect();
             if !fields.is_empty() {
-                said(conn, &format!("HSET d{id} {}", fields.join(" ")));
+                call_text(conn, &format!("HSET d{id} {}", fields.join(" ")));
             }
         }
         let wanted = answers(conn, "43");

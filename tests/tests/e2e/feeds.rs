@@ -14,7 +14,7 @@ use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for which a client may cache a stale value.
 const STALE: Duration = Duration::from_secs(10);
 const SHARDS: usize = 4;
@@ -43,7 +43,7 @@ impl Cache {
         Cache { address, conn: None, kept: BTreeMap::new() }
     }
 
-    fn hear(&mut self, told: &Reply) {
+    fn invalidate(&mut self, told: &Reply) {
         let [kind, keys] = told.items() else { panic!("{told:?}") };
         assert_eq!(kind.text(), "invalidate");
         match keys.is_null() {
@@ -60,7 +60,7 @@ impl Cache {
             self.kept.clear();
             return None;
         };
-        told.iter().for_each(|told| self.hear(told));
+        told.iter().for_each(|told| self.invalidate(told));
         Some(reply)
     }
 
@@ -90,7 +90,7 @@ impl Cache {
 
 /// Runs caching readers and writers on all nodes. In each round `disturb` injects a fault and
 /// returns whether it succeeded. Afterwards no cache may be stale.
-fn keep_and_compare(
+fn check_caches(
     cluster: &mut Cluster,
     rounds: usize,
     mut disturb: impl FnMut(usize, &mut Cluster) -> bool,
@@ -167,11 +167,11 @@ fn move_one(cluster: &Cluster, number: usize) {
         [has.last().expect("one"), to].map(|node| node.as_str().expect("its number").to_owned());
     call_ok(address, &["CAIRN.CLUSTER", "MOVE", &id, &from, &to]);
     let is_on_its_way = || layout(address)["shards"][at]["nodes"] != shard["nodes"];
-    assert!(eventually(PATIENCE, is_on_its_way), "{:#}", layout(address));
+    assert!(eventually(TIMEOUT, is_on_its_way), "{:#}", layout(address));
 }
 
 /// Whether all replicas are in place.
-fn is_calm(cluster: &Cluster) -> bool {
+fn is_settled(cluster: &Cluster) -> bool {
     let nodes = |shard: &Value, name: &str| -> BTreeSet<String> {
         shard[name].as_array().into_iter().flatten().map(Value::to_string).collect()
     };
@@ -184,13 +184,13 @@ fn is_calm(cluster: &Cluster) -> bool {
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
-fn no_client_keeps_what_has_changed_in_shards_that_move_and_restart() {
+fn caches_are_invalidated_across_replica_moves_and_restarts() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");
-    keep_and_compare(&mut cluster, 8, |round, cluster| match round {
+    let mut cluster = Cluster::start_sharded(scratch.path(), SHARDS, 3, "1");
+    check_caches(&mut cluster, 8, |round, cluster| match round {
         2..=4 => {
             move_one(cluster, round);
-            eventually(PATIENCE, || is_calm(cluster))
+            eventually(TIMEOUT, || is_settled(cluster))
         }
         6 => {
             cluster.kill9(1);
@@ -204,10 +204,10 @@ fn no_client_keeps_what_has_changed_in_shards_that_move_and_restart() {
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
-fn no_client_keeps_what_has_changed_under_another_leader() {
+fn caches_are_invalidated_across_failovers() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = Cluster::spread(scratch.path(), SHARDS, 4, "3");
-    keep_and_compare(&mut cluster, 8, |round, cluster| match round {
+    let mut cluster = Cluster::start_sharded(scratch.path(), SHARDS, 4, "3");
+    check_caches(&mut cluster, 8, |round, cluster| match round {
         // Each leads a shard; one is away for a while.
         2 => {
             cluster.kill9(3);
@@ -239,9 +239,9 @@ fn events(conn: &mut Conn, last: &str) -> Vec<String> {
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
-fn every_node_tells_the_events_of_all_shards_once_and_in_order() {
+fn every_node_sends_the_events_of_all_shards_once_and_in_order() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = Cluster::spread(scratch.path(), SHARDS, 4, "3");
+    let mut cluster = Cluster::start_sharded(scratch.path(), SHARDS, 4, "3");
     let subscribe = |address: &SocketAddr| {
         call_ok(*address, &["CONFIG", "SET", "notify-keyspace-events", "E$"]);
         let mut conn = Conn::open_with(*address, 3).expect("it listens");
@@ -258,7 +258,7 @@ fn every_node_tells_the_events_of_all_shards_once_and_in_order() {
         match number {
             300 => move_one(&cluster, 0),
             1500 => {
-                assert!(eventually(PATIENCE, || is_calm(&cluster)));
+                assert!(eventually(TIMEOUT, || is_settled(&cluster)));
                 cluster.kill9(3);
             }
             _ => {}
@@ -299,7 +299,7 @@ fn every_node_tells_the_events_of_all_shards_once_and_in_order() {
 #[test]
 fn every_node_hears_what_scripts_publish_in_any_shard() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");
+    let cluster = Cluster::start_sharded(scratch.path(), SHARDS, 3, "1");
     let subscribe = |address: SocketAddr| {
         let mut conn = open(address, STALE).expect("it listens");
         conn.call(&["SUBSCRIBE", "news"]).expect("answered");
@@ -333,9 +333,9 @@ fn is_of(told: &Reply, key: &str) -> bool {
 
 #[test]
 #[ignore = "slow"]
-fn clients_are_spared_their_own_changes_and_told_of_beginnings_at_any_node() {
+fn noloop_and_bcast_tracking_work_at_any_node() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");
+    let cluster = Cluster::start_sharded(scratch.path(), SHARDS, 3, "1");
     let mut other = cluster.node(0).connect();
     for address in cluster.addresses() {
         let track = |options: &[&str]| {
@@ -367,9 +367,9 @@ fn clients_are_spared_their_own_changes_and_told_of_beginnings_at_any_node() {
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
-fn who_may_have_missed_a_change_forgets_all() {
+fn a_missed_change_invalidates_everything() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");
+    let cluster = Cluster::start_sharded(scratch.path(), SHARDS, 3, "1");
     let (node, mut other) = (cluster.node(0), cluster.node(1).connect());
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     let mut set =

@@ -7,14 +7,14 @@ use std::process::{Command, Stdio};
 
 use cairn_needs::needs;
 use cairn_tests::browser::Browser;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
 use cairn_tests::http::{ask, get};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::{process, tools};
 use serde_json::Value;
 
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(20);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
 fn status(at: SocketAddr, path: &str, headers: &[&str]) -> u16 {
     get(at, path, headers).expect("an answer").status
@@ -77,7 +77,7 @@ fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
             assert_eq!(answer.status, 200);
             ["acme", database].map(|text| answer.body.contains(text))
         };
-        assert!(process::eventually(PATIENCE, || sees(&[]) == [true, true]), "{path}");
+        assert!(process::eventually(TIMEOUT, || sees(&[]) == [true, true]), "{path}");
         assert_eq!(sees(&[&viewer]), [false, true], "{path}");
         assert_eq!(sees(&[&some]), [false, false], "{path}");
     }
@@ -87,7 +87,7 @@ fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
 // Promise: monitoring.md#access
 #[test]
 #[ignore = "slow"]
-fn who_looks_sees_what_its_user_may_know() {
+fn the_status_is_filtered_by_acl() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("slowlog-log-slower-than", "0");
     let node = options.set("http-port", "0").start();
@@ -131,7 +131,7 @@ fn who_looks_sees_what_its_user_may_know() {
 // Promise: monitoring.md#access
 #[test]
 #[ignore = "slow"]
-fn a_password_holds_for_http_and_probes_do_without() {
+fn http_requires_the_password_except_for_probes() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("requirepass", "sesame");
     let node = options.set("http-port", "0").start();
@@ -178,7 +178,7 @@ fn monitoring(file: &str) -> PathBuf {
 #[needs(promtool)]
 #[test]
 #[ignore = "slow"]
-fn prometheus_finds_no_fault_with_metrics_and_alerts_and_both_speak_of_the_same() {
+fn promtool_accepts_metrics_and_alerts_and_their_names_match() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();
     let mut conn = node.connect();
@@ -235,12 +235,12 @@ const FAINT: &str = r#"(() => {
 /// Asserts that the page is readable in narrow and wide windows, in light and dark mode.
 pub fn assert_readable(browser: &mut Browser, page: &str) {
     for (width, is_dark) in [(360, false), (360, true), (1280, true), (1280, false)] {
-        browser.look(width, is_dark);
+        browser.emulate(width, is_dark);
         // The window takes its new size a moment later.
         browser.until(&format!("document.documentElement.scrollWidth === {width}"));
         assert_eq!(browser.evaluate(FAINT), "", "{page} at {width}, dark: {is_dark}");
         if let Some(dir) = std::env::var_os("CAIRN_SCREENSHOTS") {
-            browser.shoot(&Path::new(&dir).join(format!("{page}-{width}-{is_dark}.png")));
+            browser.screenshot(&Path::new(&dir).join(format!("{page}-{width}-{is_dark}.png")));
         }
     }
 }
@@ -259,14 +259,14 @@ fn assert_named(browser: &mut Browser) {
 /// The status of a sharded cluster, as a surviving node reports it.
 #[test]
 #[ignore = "slow"]
-fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
+fn sharded_status_shows_snapshots_and_no_dead_leaders() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("http-port", "0");
     cluster.set("shards", "3");
     let mut cluster = cluster.started();
     let (at, address) = (cluster.node(0).console(), cluster.node(0).address());
-    await_spread(address, 3, PATIENCE * 3);
+    await_sharded(address, 3, TIMEOUT * 3);
     call_ok(address, &["SET", "a", "1"]);
     call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "before"]);
     let status = || -> Value {
@@ -274,13 +274,13 @@ fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
         serde_json::from_str(&status).expect("JSON")
     };
     let is_there = || status()["snapshots"].as_array().is_some_and(|all| all.len() == 1);
-    assert!(process::eventually(PATIENCE, is_there), "{}", status());
+    assert!(process::eventually(TIMEOUT, is_there), "{}", status());
     assert_eq!(status()["snapshots"][0]["name"], "before");
     for name in ["ada", "bob", "eve"] {
         call_ok(address, &["CAIRN.IN", name, "SET", "owner", name]);
         let read = || crate::console::send(at, &[], &format!("CAIRN.IN {name} GET owner")).body;
         assert!(
-            process::eventually(PATIENCE, || read() == format!(r#"[{{"value":"{name}"}}]"#)),
+            process::eventually(TIMEOUT, || read() == format!(r#"[{{"value":"{name}"}}]"#)),
             "{}",
             read()
         );
@@ -297,7 +297,7 @@ fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
         let shards = layout["shards"].as_array().expect("shards").clone();
         shards.iter().any(|shard| gone.contains(&shard["leader"]))
     };
-    assert!(process::eventually(PATIENCE, || !leads()), "{}", status()["layout"]);
+    assert!(process::eventually(TIMEOUT, || !leads()), "{}", status()["layout"]);
 }
 
 #[needs(chromium)]
@@ -320,7 +320,7 @@ fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
         status["nodes"].as_array().expect("some").clone()
     };
     let all_report = || nodes().len() == 3 && nodes().iter().all(|node| node["report"].is_object());
-    assert!(process::eventually(PATIENCE, all_report), "{:?}", nodes());
+    assert!(process::eventually(TIMEOUT, all_report), "{:?}", nodes());
 
     let _client = cluster.node(asked).connect();
     let mut browser = Browser::start(&scratch.path().join("browser"));
@@ -351,7 +351,7 @@ fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
     cluster.kill9(dead);
     let is_silent =
         || nodes().iter().any(|n| n["address"] == gone.as_str() && n["answers"] == false);
-    assert!(process::eventually(PATIENCE, is_silent), "{:?}", nodes());
+    assert!(process::eventually(TIMEOUT, is_silent), "{:?}", nodes());
     browser.until(&format!("document.getElementById('problems')?.textContent.includes('{gone}')"));
     browser.until("document.querySelector('article.silent') !== null");
     assert_readable(&mut browser, "cluster");
@@ -360,9 +360,8 @@ fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
     assert_eq!(status(at, "/ready", &[]), 200);
     cluster.kill9(leader);
     let is_ready = || status(at, "/ready", &[]) == 200;
-    assert!(process::eventually(PATIENCE, || !is_ready()), "one of three cannot serve");
-    browser
-        .until("document.getElementById('verdict').textContent.endsWith('no quorum.')");
+    assert!(process::eventually(TIMEOUT, || !is_ready()), "one of three cannot serve");
+    browser.until("document.getElementById('verdict').textContent.endsWith('no quorum.')");
     browser.until("document.querySelector('.leads') === null");
     assert_eq!(status(at, "/health", &[]), 200);
 }

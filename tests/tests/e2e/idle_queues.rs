@@ -9,9 +9,9 @@ use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::databases::pipeline;
-use crate::shards::{check, said};
+use crate::shards::{call_text, check};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ROUNDS: u64 = 20;
 
 /// Pipelines, with `|` between their commands, and the last reply of each.
@@ -80,7 +80,7 @@ fn idle_ms(conn: &mut Conn) -> u128 {
 fn assert_consumer_is_seen(conn: &mut Conn) {
     std::thread::sleep(Duration::from_millis(300));
     let start = Instant::now();
-    said(conn, POLLS[0].0);
+    call_text(conn, POLLS[0].0);
     assert!(idle_ms(conn) <= start.elapsed().as_millis() + 1);
 }
 
@@ -152,7 +152,7 @@ fn a_deposed_leader_does_not_answer_a_poll_from_its_old_data() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let (old, addresses) = (cluster.leader(), cluster.addresses());
-    let mut conn = open(addresses[old], PATIENCE).expect("it listens");
+    let mut conn = open(addresses[old], TIMEOUT).expect("it listens");
     check(&mut conn, &[("SET k v", "OK"), ("LPOP jobs", "")]);
     pause(cluster.node(old).pid());
     call_ok(addresses[(old + 1) % 3], &["RPUSH", "jobs", "job"]);
@@ -178,7 +178,7 @@ fn clients_that_were_queued_without_an_entry_are_served_by_the_next_leader() {
         ("XREADGROUP GROUP g c BLOCK 0 STREAMS stream >", "[[stream [[1-1 [f v]]]]]"),
     ];
     let waiting = waiting.map(|(line, wanted)| {
-        (blocked(PATIENCE, follower, &line.split(' ').collect::<Vec<_>>()), wanted)
+        (blocked(TIMEOUT, follower, &line.split(' ').collect::<Vec<_>>()), wanted)
     });
     cluster.kill9(leader);
     call_ok(follower, &["XADD", "stream", "1-1", "f", "v"]);

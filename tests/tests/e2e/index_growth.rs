@@ -8,16 +8,16 @@ use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::databases::{pipeline, texts};
-use crate::shards::{check, said};
+use crate::shards::{call_text, check};
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// The limit and its margin.
 const CEILING_BYTES: u64 = 17 << 20;
 
 fn start() -> (Scratch, Node, Conn) {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "16mb").start();
-    let mut conn = Conn::open_within(node.address(), PATIENCE).expect("it listens");
+    let mut conn = Conn::open_within(node.address(), TIMEOUT).expect("it listens");
     check(&mut conn, &[("SELECT 42", "OK")]);
     (scratch, node, conn)
 }
@@ -55,14 +55,14 @@ fn assert_refused(node: &Node, reply: &str) {
 /// Merges a branch that has got keys while only its origin had the index.
 fn merge(schema: &str, keys: u64, write: impl Fn(u64) -> String, is_full: bool) {
     let (_scratch, node, conn) = &mut start();
-    let branch = said(conn, "CAIRN.DB BRANCH");
+    let branch = call_text(conn, "CAIRN.DB BRANCH");
     check(conn, &[(&format!("FT.CREATE i {schema}"), "OK")]);
     let writes = pipeline(conn, (0..keys).map(|n| format!("CAIRN.IN {branch} {}", write(n))));
     assert!(writes.iter().all(|reply| !reply.is_error()));
     if is_full {
         fill(conn);
     }
-    assert_refused(node, &said(conn, &format!("CAIRN.DB MERGE {branch}")));
+    assert_refused(node, &call_text(conn, &format!("CAIRN.DB MERGE {branch}")));
     check(conn, &[("DBSIZE", "0"), ("FT.DROPINDEX i", "OK")]);
     ask(conn, &["CAIRN.DB", "MERGE", &branch]);
     check(conn, &[("DBSIZE", &keys.to_string())]);
@@ -94,7 +94,10 @@ fn a_document_is_refused_for_what_its_array_of_numbers_adds() {
     );
     limit(conn);
     let numbers: Vec<String> = (0..400).map(|n| (n * 7919).to_string()).collect();
-    assert_refused(node, &said(conn, &format!("JSON.SET d $ {{\"a\":[{}]}}", numbers.join(","))));
+    assert_refused(
+        node,
+        &call_text(conn, &format!("JSON.SET d $ {{\"a\":[{}]}}", numbers.join(","))),
+    );
 }
 
 #[test]
@@ -104,22 +107,22 @@ fn a_small_write_is_refused_for_the_fields_that_it_brings_into_an_index() {
     check(conn, &[(&format!("FT.CREATE i FILTER @on==1 SCHEMA on NUMERIC {schema}"), "OK")]);
     check(conn, &[(&format!("HSET d on 0 t {}", tags(1, 4000)), "2")]);
     limit(conn);
-    assert_refused(node, &said(conn, "HSET d on 1"));
+    assert_refused(node, &call_text(conn, "HSET d on 1"));
     check(conn, &[("HGET d on", "0")]);
 }
 
 #[test]
 #[ignore = "slow"]
-fn existing_keys_wait_for_room_and_no_entry_is_aborted() {
+fn an_index_build_waits_for_space_and_aborts_no_entry() {
     let (_scratch, node, conn) = &mut start();
     check(conn, &[("FT.CREATE i SCHEMA x TAG", "OK")]);
     pipeline(conn, (0..20).map(|n| format!("HSET d{n} t {}", tags(n, 4000))));
     check(conn, &[(&format!("FT.ALTER i SCHEMA ADD {}", schema(250, "t", "TAG")), "OK")]);
     // Each of these writes brings the new fields of its key into the index.
-    let mut replies = (0..20).map(|n| said(conn, &format!("HSET d{n} x y")));
+    let mut replies = (0..20).map(|n| call_text(conn, &format!("HSET d{n} x y")));
     assert!(replies.any(|reply| reply.starts_with("OOM ")));
     let mut last = (0, Instant::now());
-    assert!(eventually(PATIENCE, || {
+    assert!(eventually(TIMEOUT, || {
         let bytes = node.number("used_memory");
         last = if bytes == last.0 { last } else { (bytes, Instant::now()) };
         last.1.elapsed() > Duration::from_secs(4)
@@ -140,7 +143,7 @@ fn a_key_is_refused_however_it_comes_under_an_index() {
     );
     limit(conn);
     for line in ["COPY k d", "RENAME k d", "CAIRN.IN 1 MOVE d 42", "CAIRN.IN 1 COPY d d DB 42"] {
-        assert_refused(node, &said(conn, line));
+        assert_refused(node, &call_text(conn, line));
     }
     let payload = ask(conn, &["DUMP", "k"]);
     let reply = conn.call(&[b"RESTORE", &b"d"[..], b"0", payload.bytes().expect("a payload")]);

@@ -8,7 +8,7 @@ use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, push_request};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Which thread a client is served by.
 fn thread_of(node: &Node, id: i64) -> usize {
@@ -31,13 +31,13 @@ fn id(conn: &mut Conn) -> i64 {
 /// A client's state comes along: its database and name, its queued commands and watched keys, and the beginning of
 /// a request.
 #[test]
-fn clients_keep_what_they_are_about_when_their_threads_change() {
+fn clients_keep_their_state_when_their_threads_change() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("io-threads", "1").start();
     let call = |conn: &mut Conn, words: &[&str]| conn.call(words).expect("a reply").text();
     let mut clients: Vec<(i64, Conn)> = (0..12)
         .map(|_| {
-            let mut conn = Conn::open_within(node.address(), PATIENCE).expect("the node listens");
+            let mut conn = Conn::open_within(node.address(), TIMEOUT).expect("the node listens");
             (id(&mut conn), conn)
         })
         .collect();
@@ -65,7 +65,7 @@ fn clients_keep_what_they_are_about_when_their_threads_change() {
             }
             threads.into_iter().eq(0..count)
         };
-        assert!(eventually(PATIENCE, are_spread), "they do not spread over {count} threads");
+        assert!(eventually(TIMEOUT, are_spread), "they do not spread over {count} threads");
     }
     let mut other = node.connect();
     assert_eq!(call(&mut other, &["SELECT", "3"]), "OK");

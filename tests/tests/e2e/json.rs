@@ -7,15 +7,15 @@ use std::time::Duration;
 use cairn_client::Client;
 use cairn_client::commands::json::{JsonSetOptions, Precision};
 use cairn_store::layout::pool::{JSON, sb};
-use cairn_tests::cluster::{Cluster, await_spread, call_ok};
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::pools;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, ok, restore, text};
-use crate::moving::cairn;
+use crate::import_export::cairn;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a document of about 3 MB, large enough to be staged and stored in parts.
 fn checkpoint(has_writes: bool) -> String {
@@ -102,7 +102,7 @@ fn documents_move_between_shards_and_are_set_and_read_across_them() {
     assert_eq!(call_ok(address, &words("JSON.MSET", &["$", r#"{"n":0}"#])).text(), "OK");
     assert_eq!(call_ok(address, &["JSON.SET", "long", "$", &checkpoint(true)]).text(), "OK");
     assert!(!call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "4"]).is_error());
-    await_spread(address, 4, PATIENCE);
+    await_sharded(address, 4, TIMEOUT);
     assert_eq!(call_ok(address, &words("JSON.MSET", &["$.more", "true"])).text(), "OK");
     assert_eq!(call_ok(address, &["JSON.SET", "doc:7", "$.n", "7"]).text(), "OK");
     cluster.kill9(leader);
@@ -117,7 +117,7 @@ fn documents_move_between_shards_and_are_set_and_read_across_them() {
 
 #[test]
 fn clients_find_the_module_and_its_category() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let modules = conn.call(&["MODULE", "LIST"]).expect("answered");
     assert!(
@@ -140,7 +140,7 @@ fn clients_find_the_module_and_its_category() {
 
 #[tokio::test]
 async fn the_client_library_reads_and_changes_documents() -> Result<(), cairn_client::Error> {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let client = Client::connect(node.address().to_string()).await?;
     let new = JsonSetOptions { exists: Some(false), precision: Some(Precision::Fp16) };
     let document = r#"{"n":1,"s":"a","b":true,"v":[1,0.12345]}"#;

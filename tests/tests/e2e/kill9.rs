@@ -37,7 +37,7 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
         let load = Duration::from_millis(50 + rng.below(450));
         let options = round(node, &mut writers, load);
         acknowledged +=
-            writers.iter().map(|writer| writer.progress().moment().acknowledged).sum::<usize>();
+            writers.iter().map(|writer| writer.progress().counts().acknowledged).sum::<usize>();
         node = options.start();
         let mut conn = node.connect();
         writers.iter_mut().for_each(|writer| writer.check(&mut conn, seed));
@@ -90,7 +90,7 @@ fn an_older_state_is_noticed() {
 // Promise: consistency.md#restart
 #[test]
 #[ignore = "slow"]
-fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
+fn a_restored_copy_of_a_running_node_is_consistent() {
     let scratch = Scratch::new(Medium::Memory);
     let (dir, copy) = (scratch.path().join("data"), scratch.path().join("copy"));
     let mut writers: Vec<Writer> = (0..2).map(|id| Writer::new(id, 1)).collect();
@@ -174,7 +174,7 @@ fn kills_in_quick_succession_lose_nothing() {
 
 /// Expiry times survive a kill to the millisecond.
 #[test]
-fn deadlines_survive_a_kill() {
+fn expiry_times_survive_a_kill() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
         let node = NodeOptions::new(scratch.path()).start();
@@ -197,7 +197,7 @@ fn deadlines_survive_a_kill() {
 // Promise: consistency.md#durability
 #[test]
 #[ignore = "slow"]
-fn a_long_value_is_all_there_or_not_at_all() {
+fn a_large_set_is_atomic() {
     let scratch = Scratch::new(Medium::Memory);
     let mut options = NodeOptions::new(scratch.path());
     let value = vec![b'v'; 48 << 20];

@@ -3,7 +3,7 @@
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const MOST: usize = 4_000_000;
+const NAME_BYTES_MAX: usize = 4_000_000;
 
 fn name(len: usize, last: u8) -> Vec<u8> {
     let mut name = vec![b'n'; len];
@@ -28,7 +28,7 @@ fn assert_all_there(node: &Node, lengths: &[usize]) {
 #[test]
 #[ignore = "slow"]
 fn names_of_megabytes_are_kept_and_longer_ones_refused() {
-    let lengths = [15_001, 200_000, 1_500_000, MOST];
+    let lengths = [15_001, 200_000, 1_500_000, NAME_BYTES_MAX];
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
         let node = NodeOptions::new(scratch.path()).start();
@@ -42,7 +42,7 @@ fn names_of_megabytes_are_kept_and_longer_ones_refused() {
             assert_eq!(ask(&[b"SADD", b"s", &name]), "1", "{len}");
             assert_eq!(ask(&[b"HSET", b"h", &name, b"v"]), "1", "{len}");
         }
-        let too_long = name(MOST + 1, b'a');
+        let too_long = name(NAME_BYTES_MAX + 1, b'a');
         for (args, what) in [
             (&[&b"SET"[..], &too_long, b"1"][..], "a key"),
             (&[b"SADD", b"s", &too_long], "a member"),

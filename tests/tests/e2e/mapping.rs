@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::local::Local;
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn the_socket_is_private_speaks_as_the_port_and_goes_with_the_node() {
+fn the_socket_is_private_serves_resp_and_is_removed_on_shutdown() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path());
     let node = options.start().kill9().start();
@@ -37,8 +37,8 @@ fn the_socket_is_private_speaks_as_the_port_and_goes_with_the_node() {
 // Promise: arrays.md#cairnmap
 #[test]
 #[ignore = "slow"]
-fn readers_share_a_file_while_the_value_stands_and_never_get_an_old_one() {
-    let (_scratch, node) = lone_node();
+fn readers_share_a_file_until_the_value_changes() {
+    let (_scratch, node) = standalone_node();
     let mut local = Local::of(&node);
     for len in [10, 100_000] {
         let first = "a".repeat(len);
@@ -60,7 +60,7 @@ fn readers_share_a_file_while_the_value_stands_and_never_get_an_old_one() {
     assert_eq!(local.call(&["CAIRN.MAP", "k"]).0, "$-1");
     local.call(&["SADD", "k", "member"]);
     assert!(local.call(&["CAIRN.MAP", "k"]).0.starts_with("-WRONGTYPE"));
-    assert!(eventually(PATIENCE, || node.info("used_memory_mapped") == "0"));
+    assert!(eventually(TIMEOUT, || node.info("used_memory_mapped") == "0"));
 }
 
 /// Each node leads some shards, follows others, and lacks the rest.
@@ -69,7 +69,7 @@ fn readers_share_a_file_while_the_value_stands_and_never_get_an_old_one() {
 #[ignore = "slow"]
 fn any_node_maps_what_was_just_written() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), 4, 3, "2");
+    let cluster = Cluster::start_sharded(scratch.path(), 4, 3, "2");
     let mut locals: Vec<Local> = (0..3).map(|at| Local::of(cluster.node(at))).collect();
     for turn in 0..60 {
         let (key, value) = (format!("k{}", turn % 12), turn.to_string().repeat(10_000));

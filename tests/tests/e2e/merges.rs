@@ -5,18 +5,18 @@ use std::time::Duration;
 use cairn_client::commands::merges::{MergeOptions, Winner};
 use cairn_client::{Client, Options};
 use cairn_tests::cluster::blocked;
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
-use crate::shards::{check, said};
+use crate::shards::{call_text, check};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes a branch, and executes the lines there.
 fn branch_with(conn: &mut Conn, lines: &[&str]) -> String {
-    let branch = said(conn, "CAIRN.DB BRANCH");
+    let branch = call_text(conn, "CAIRN.DB BRANCH");
     for line in lines {
         let line = format!("CAIRN.IN {branch} {line}");
         ask(conn, &line.split(' ').collect::<Vec<_>>());
@@ -27,7 +27,7 @@ fn branch_with(conn: &mut Conn, lines: &[&str]) -> String {
 // Promise: databases.md#merges
 #[test]
 fn clients_that_watch_wait_or_listen_learn_of_a_merge() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let [mut conn, mut listener, mut touched, mut untouched] = [(); 4].map(|()| node.connect());
     check(
         &mut conn,
@@ -38,7 +38,7 @@ fn clients_that_watch_wait_or_listen_learn_of_a_merge() {
     for (watcher, watch) in [(&mut touched, "WATCH gone"), (&mut untouched, "WATCH same")] {
         check(watcher, &[(watch, "OK"), ("MULTI", "OK"), ("INCR n", "QUEUED")]);
     }
-    let mut waiter = blocked(PATIENCE, node.address(), &["BLPOP", "jobs", "0"]);
+    let mut waiter = blocked(TIMEOUT, node.address(), &["BLPOP", "jobs", "0"]);
     ask(&mut conn, &["CAIRN.DB", "MERGE", &branch]);
     assert_eq!(waiter.receive().unwrap().items()[1].text(), "a");
     assert!(ask(&mut touched, &["EXEC"]).is_null());
@@ -48,7 +48,7 @@ fn clients_that_watch_wait_or_listen_learn_of_a_merge() {
 
 #[test]
 fn a_branch_is_merged_by_its_name() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     for line in [
         "SELECT ada",
@@ -64,11 +64,11 @@ fn a_branch_is_merged_by_its_name() {
 
 #[test]
 fn a_script_sees_the_merge_of_its_transaction() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let merge = format!("CAIRN.DB MERGE {}", branch_with(&mut conn, &["RPUSH l theirs"]));
     for line in ["RPUSH l ours", "MULTI", &merge, &merge, "EVAL return(redis.call('LLEN','l')) 0"] {
-        said(&mut conn, line);
+        call_text(&mut conn, line);
     }
     assert_eq!(ask(&mut conn, &["EXEC"]).items()[2].int(), Some(2));
     let node = node.kill9().start();
@@ -78,7 +78,7 @@ fn a_script_sees_the_merge_of_its_transaction() {
 // Promise: databases.md#differences
 #[test]
 fn values_are_for_users_who_may_read_them() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     check(&mut conn, &[("SELECT 100", "OK")]);
     let branch = branch_with(&mut conn, &["MSET open 1 secret 2"]);
@@ -96,13 +96,13 @@ fn values_are_for_users_who_may_read_them() {
 // Promise: databases.md#merges
 #[test]
 #[ignore = "slow"]
-fn a_pool_without_room_refuses_a_merge_whole() {
+fn a_full_pool_refuses_a_merge_atomically() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();
     let mut conn = node.connect();
     let fill = |conn: &mut Conn, db: &str, byte: &str| {
         let value = byte.repeat(100_000);
-        (0..200).all(|n| said(conn, &format!("CAIRN.IN {db} SET k{n} {value}")) == "OK")
+        (0..200).all(|n| call_text(conn, &format!("CAIRN.IN {db} SET k{n} {value}")) == "OK")
     };
     assert!(fill(&mut conn, "0", "a"));
     let branch = branch_with(&mut conn, &[]);
@@ -117,14 +117,14 @@ fn a_pool_without_room_refuses_a_merge_whole() {
     for other in others {
         check(&mut conn, &[(&format!("CAIRN.IN {other} CAIRN.DB FORGET"), "OK")]);
     }
-    assert!(eventually(PATIENCE, || !said(&mut conn, &merge).starts_with("OOM")));
+    assert!(eventually(TIMEOUT, || !call_text(&mut conn, &merge).starts_with("OOM")));
     check(&mut conn, &[("GETRANGE k0 0 0", "b"), ("GETRANGE k99 0 0", "b")]);
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn the_client_library_merges_compares_and_schedules() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let own = Client::open(Options::new(node.address().to_string())).await.unwrap().database(100);
     let branch = own.new_branch(None).await.unwrap();
     let (id, plain) = (|| branch.database_id(), MergeOptions::default());
@@ -141,5 +141,5 @@ async fn the_client_library_merges_compares_and_schedules() {
     own.db_schedule(1, 3).await.unwrap();
     let mut conn = node.connect();
     let listing = ["CAIRN.IN", "100", "CAIRN.DB", "SNAPSHOTS"];
-    assert!(eventually(PATIENCE, || ask(&mut conn, &listing).items().len() == 1));
+    assert!(eventually(TIMEOUT, || ask(&mut conn, &listing).items().len() == 1));
 }

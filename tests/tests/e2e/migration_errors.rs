@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
-use cairn_tests::node::lone_node;
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
+use cairn_tests::node::standalone_node;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `client` again and again on each connection while `meanwhile` runs; the errors that it returns.
 fn errors_during(
@@ -36,9 +36,9 @@ fn errors_during(
 
 #[test]
 fn a_script_that_declares_no_keys_follows_its_database() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let in_database = |db: u32| {
-        let mut conn = open(node.address(), PATIENCE).expect("it listens");
+        let mut conn = open(node.address(), TIMEOUT).expect("it listens");
         conn.call(&["SELECT", &db.to_string()]).expect("answered");
         conn
     };
@@ -48,7 +48,7 @@ fn a_script_that_declares_no_keys_follows_its_database() {
     };
     let errors = errors_during([1, 5, 9, 15].map(in_database).into(), script, || {
         call_ok(node.address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
-        await_spread(node.address(), 4, PATIENCE);
+        await_sharded(node.address(), 4, TIMEOUT);
     });
     assert_eq!(errors.first(), None);
 }
@@ -58,11 +58,11 @@ fn a_script_that_declares_no_keys_follows_its_database() {
 #[ignore = "slow"]
 fn a_migration_that_stalls_shows_clients_no_internal_error() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
+    let cluster = Cluster::start_sharded(scratch.path(), 3, 3, "1");
     let leader = cluster.leader();
     let (asked, stalled) = (cluster.node(leader).address(), cluster.node((leader + 1) % 3).pid());
     call_ok(asked, &["DEBUG", "POPULATE", "20000"]);
-    let conns = (0..12).map(|_| open(asked, PATIENCE).expect("it listens")).collect();
+    let conns = (0..12).map(|_| open(asked, TIMEOUT).expect("it listens")).collect();
     let value = "x".repeat(1 << 20);
     // Commands with their own routing: a staged write, and one that the node splits.
     let write = |conn: &mut Conn, name: String| {
@@ -75,7 +75,7 @@ fn a_migration_that_stalls_shows_clients_no_internal_error() {
     };
     let errors = errors_during(conns, write, || {
         call_ok(asked, &["CAIRN.CLUSTER", "SHARDS", "9"]);
-        assert!(eventually(PATIENCE, || {
+        assert!(eventually(TIMEOUT, || {
             let status = layout(asked);
             let mut new = status["shards"].as_array().expect("shards").iter().skip(4);
             new.any(|shard| shard["keys"].as_u64() > Some(0))
@@ -84,7 +84,7 @@ fn a_migration_that_stalls_shows_clients_no_internal_error() {
         // Longer than a node retries for migrating keys.
         std::thread::sleep(Duration::from_secs(11));
         process::signal(stalled, "CONT");
-        await_spread(asked, 9, PATIENCE);
+        await_sharded(asked, 9, TIMEOUT);
     });
     let is_known =
         |error: &&String| error.starts_with("TRYAGAIN") || error.starts_with("CLUSTERDOWN");

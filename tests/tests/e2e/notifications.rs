@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -200,7 +200,7 @@ const COMMANDS: &[&str] = &[
 #[ignore = "slow"]
 fn events_are_those_of_redis() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     for classes in ["KEA", "KEg$lshzxe"] {
         let mut sides = [node.address(), oracle.address()]
             .map(|address| (Listener::of(address, classes), Conn::open(address).expect("a reply")));
@@ -225,8 +225,8 @@ fn events_are_those_of_redis() {
 }
 
 #[test]
-fn only_what_was_asked_for_is_told() {
-    let (_scratch, node) = lone_node();
+fn only_enabled_event_classes_are_sent() {
+    let (_scratch, node) = standalone_node();
     let mut listener = Listener::of(node.address(), "E$xnm");
     let mut conn = node.connect();
     for command in ["SET a 1 PX 1", "RPUSH l 1", "GET nosuch", "DEL l"] {
@@ -248,7 +248,7 @@ fn only_what_was_asked_for_is_told() {
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
-fn every_node_tells_its_own_clients_the_same_in_the_same_order() {
+fn every_node_sends_the_same_events_in_the_same_order() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("notify-keyspace-events", "KA");

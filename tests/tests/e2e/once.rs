@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, open};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, open};
 use cairn_tests::mount::Mounted;
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::wall_clock;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SECOND_US: i64 = 1_000_000;
 
 /// Requests, and their replies the first time and ever after. `!` is the prefix, and `LONG` a value of 2 MB.
@@ -66,14 +66,14 @@ fn send(conn: &mut Conn, (id, time_us): (&str, i64), pipeline: &str) -> String {
 }
 
 fn now_us(address: SocketAddr) -> i64 {
-    let ask = || open(address, PATIENCE).unwrap().call(&["CAIRN.ONCE"]).unwrap().int();
-    assert!(eventually(PATIENCE, || ask().is_some()));
+    let ask = || open(address, TIMEOUT).unwrap().call(&["CAIRN.ONCE"]).unwrap().int();
+    assert!(eventually(TIMEOUT, || ask().is_some()));
     ask().unwrap()
 }
 
 #[track_caller]
 fn check_all(address: SocketAddr, time_us: i64) {
-    let conn = &mut open(address, PATIENCE).unwrap();
+    let conn = &mut open(address, TIMEOUT).unwrap();
     for (id, (pipeline, wanted)) in REQUESTS.iter().enumerate() {
         let got = send(conn, (&id.to_string(), time_us), pipeline);
         let is_number = |start| got.strip_prefix(start).is_some_and(|it| it.parse::<u64>().is_ok());
@@ -89,7 +89,7 @@ fn check_all(address: SocketAddr, time_us: i64) {
 // Promise: consistency.md#each-command-once
 #[test]
 #[ignore = "slow"]
-fn a_repetition_gets_the_first_reply_also_after_a_kill() {
+fn a_retry_gets_the_first_reply_even_after_a_kill() {
     for medium in [Medium::Memory, Medium::File] {
         let scratch = Scratch::new(medium);
         let node = NodeOptions::new(scratch.path()).start();
@@ -102,8 +102,8 @@ fn a_repetition_gets_the_first_reply_also_after_a_kill() {
 }
 
 #[test]
-fn no_repetition_is_executed_whatever_its_reply() {
-    let (_scratch, node) = lone_node();
+fn no_retry_is_executed_whatever_its_reply() {
+    let (_scratch, node) = standalone_node();
     let (conn, now) = (&mut node.connect(), now_us(node.address()));
     let rows = [
         ("a", now, "CAIRN.SNAPSHOT CREATE s; ! INCR n; CAIRN.SNAPSHOT ROLLBACK s", "OK 1 OK"),
@@ -145,7 +145,7 @@ fn no_repetition_is_executed_whatever_its_reply() {
 
 #[needs(mount)]
 #[test]
-fn receipts_of_reads_do_not_take_the_last_room_of_a_disk() {
+fn dedup_records_of_reads_do_not_exhaust_a_disk() {
     let disk = Mounted::tmpfs(Scratch::new(Medium::Memory), 96).unwrap();
     let node = NodeOptions::new(disk.at()).set("memory", "2gb").start();
     let (conn, value) = (&mut node.connect(), "v".repeat(100_000));
@@ -153,13 +153,13 @@ fn receipts_of_reads_do_not_take_the_last_room_of_a_disk() {
     assert!((0..2000).any(|key| conn.call(&["SET", &key.to_string(), &value]).unwrap().is_error()));
     let (now, reads) = (now_us(node.address()), vec!["! GET v"; 200].join("; "));
     (0..300).for_each(|id| drop(send(conn, (&id.to_string(), now), &reads)));
-    assert!(eventually(PATIENCE, || send(conn, ("", 0), "DEL 0") == "1"));
+    assert!(eventually(TIMEOUT, || send(conn, ("", 0), "DEL 0") == "1"));
 }
 
 #[needs(faketime)]
 #[test]
 #[ignore = "slow"]
-fn receipts_stay_within_their_budget_and_are_forgotten() {
+fn dedup_records_stay_within_their_budget_and_expire() {
     let scratch = Scratch::new(Medium::Memory);
     let node = wall_clock::faked(NodeOptions::new(scratch.path()).set("memory", "32mb")).start();
     let (conn, now) = (&mut node.connect(), now_us(node.address()));
@@ -171,16 +171,16 @@ fn receipts_stay_within_their_budget_and_are_forgotten() {
     assert_eq!(send(conn, ("a", now), "! INCR n"), "1");
 
     wall_clock::set(node.dir(), "+3600");
-    assert!(eventually(PATIENCE, || node.number("receipts_bytes") < 100));
+    assert!(eventually(TIMEOUT, || node.number("receipts_bytes") < 100));
     assert_eq!(send(conn, ("a", now), "! INCR n"), "TOOLATE");
     let later = now_us(node.address());
-    assert!(eventually(PATIENCE, || send(conn, ("b", later), "! INCR n") == "2"));
+    assert!(eventually(TIMEOUT, || send(conn, ("b", later), "! INCR n") == "2"));
 }
 
 // Promise: consistency.md#each-command-once
 #[test]
 #[ignore = "slow"]
-fn receipts_outlive_their_leader_and_follow_keys_that_move() {
+fn dedup_records_survive_failover_and_migration() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -192,7 +192,7 @@ fn receipts_outlive_their_leader_and_follow_keys_that_move() {
     cluster.up(leader);
     let divided = |id| {
         send(
-            &mut open(one, PATIENCE).unwrap(),
+            &mut open(one, TIMEOUT).unwrap(),
             (id, time_us),
             "MSET 1 x 2 x 3 x 4 x; ! DEL 1 2 3 4 5; EXISTS 1 2 3 4",
         )
@@ -200,7 +200,7 @@ fn receipts_outlive_their_leader_and_follow_keys_that_move() {
     assert_eq!(divided("whole"), "OK 4 0");
     for (shards, wanted) in [(2, "OK 4 0"), (3, "OK 4 4")] {
         call_ok(one, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
-        await_spread(one, shards, PATIENCE);
+        await_sharded(one, shards, TIMEOUT);
         assert_eq!(divided("parts"), wanted);
     }
     assert_eq!(divided("whole"), "OK 4 4");
@@ -218,7 +218,7 @@ fn clients_of_nodes_that_survive_see_only_a_pause() {
     for kills in [false, true] {
         let (leader, ends, rounds) = (cluster.leader(), AtomicBool::new(false), AtomicU64::new(0));
         let count = |client: usize, address| {
-            let conn = &mut open(address, PATIENCE).unwrap();
+            let conn = &mut open(address, TIMEOUT).unwrap();
             let pipeline = pipeline.replace(" k", &format!(" {kills}{client}"));
             for a in (1..).step_by(3).take_while(|_| !ends.load(Ordering::Relaxed)) {
                 let (b, c) = (a + 1, a + 2);
@@ -231,7 +231,7 @@ fn clients_of_nodes_that_survive_see_only_a_pause() {
         };
         let goes_on = || {
             let before = rounds.load(Ordering::Relaxed);
-            eventually(PATIENCE, || rounds.load(Ordering::Relaxed) > before + 100)
+            eventually(TIMEOUT, || rounds.load(Ordering::Relaxed) > before + 100)
         };
         std::thread::scope(|scope| {
             for client in (0..12).filter(|client| !kills || client % 3 != leader) {
@@ -263,11 +263,11 @@ fn a_new_user_gets_no_replies_of_a_deleted_one_with_its_name() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let [first, second, _] = cluster.addresses()[..] else { panic!("three nodes") };
-    assert!(eventually(PATIENCE, || cluster.node(0).info("engine_switched") == "1"));
+    assert!(eventually(TIMEOUT, || cluster.node(0).info("engine_switched") == "1"));
     let name = ("id", now_us(first));
     let ask = |at, user: &str, password: &str, command: &str| {
-        let mut conn = open(at, PATIENCE).unwrap();
-        assert!(eventually(PATIENCE, || conn
+        let mut conn = open(at, TIMEOUT).unwrap();
+        assert!(eventually(TIMEOUT, || conn
             .call(&["AUTH", user, password])
             .unwrap()
             .is_past("WRONGPASS")));

@@ -21,7 +21,7 @@ fn cairn(args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
 }
 
 #[track_caller]
-fn does(args: &[&str], env: &[(&str, &str)]) -> String {
+fn run_ok(args: &[&str], env: &[(&str, &str)]) -> String {
     let (code, said) = cairn(args, env);
     assert_eq!(code, 0, "{args:?}: {said}");
     said
@@ -34,7 +34,7 @@ fn ok(conn: &mut Conn, command: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn every_tool_logs_in_as_whom_it_is_told() {
+fn every_tool_accepts_credentials() {
     let (scratch, out) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let node = NodeOptions::new(scratch.path()).start();
     let mut conn = node.connect();
@@ -48,7 +48,7 @@ fn every_tool_logs_in_as_whom_it_is_told() {
     let env = [("CAIRN_USER", "admin"), ("CAIRN_REQUIREPASS", "se:cret")];
     let url = format!("redis://admin:se%3Acret@{place}");
     let [first, second, third, never] = ["1.rdb", "2.rdb", "3.rdb", "4.rdb"].map(file);
-    does(&["health", "--port", &port], &[]);
+    run_ok(&["health", "--port", &port], &[]);
     for (args, name) in [
         (&["health", "--ready"][..], None),
         (&["cluster", "status"], None),
@@ -59,14 +59,14 @@ fn every_tool_logs_in_as_whom_it_is_told() {
             let file = name.map(|names: [&String; 4]| names[at].as_str());
             args.iter().copied().chain(file).collect::<Vec<&str>>()
         };
-        does(&[&of(0)[..], &["--port", &port], &flags].concat(), &[]);
-        does(&[&of(1)[..], &["--port", &port]].concat(), &env);
-        does(&[&of(2)[..], &["-u", &url]].concat(), &[]);
+        run_ok(&[&of(0)[..], &["--port", &port], &flags].concat(), &[]);
+        run_ok(&[&of(1)[..], &["--port", &port]].concat(), &env);
+        run_ok(&[&of(2)[..], &["-u", &url]].concat(), &[]);
         let (code, said) = cairn(&[&of(3)[..], &["--port", &port]].concat(), &[]);
         assert!(code == 1 && (said.contains("password") || said.contains("NOAUTH")), "{said}");
     }
-    does(&["import", &first, "--replace", "--to", &url], &[]);
-    does(&["import", &first, "--replace", "--to", &place], &env);
+    run_ok(&["import", &first, "--replace", "--to", &url], &[]);
+    run_ok(&["import", &first, "--replace", "--to", &place], &env);
 }
 
 /// As in a container, where a probe has the variables of its node, and not its flags.
@@ -79,13 +79,13 @@ fn a_probe_finds_its_node_and_outlives_a_changed_password() {
     let dir = scratch.path().display().to_string();
     let env = [("CAIRN_DIR", dir.as_str()), ("CAIRN_REQUIREPASS", "first")];
     let probes = [&["health"][..], &["health", "--ready"]];
-    probes.iter().for_each(|probe| drop(does(probe, &env)));
-    assert!(does(&["cluster", "status"], &env).contains("there"));
+    probes.iter().for_each(|probe| drop(run_ok(probe, &env)));
+    assert!(run_ok(&["cluster", "status"], &env).contains("there"));
     let mut conn = node.connect();
     ok(&mut conn, "AUTH first");
     ok(&mut conn, "CONFIG SET requirepass second");
-    probes.iter().for_each(|probe| drop(does(probe, &env)));
-    does(&["health", "--port", &port, "--requirepass", "first"], &[]);
+    probes.iter().for_each(|probe| drop(run_ok(probe, &env)));
+    run_ok(&["health", "--port", &port, "--requirepass", "first"], &[]);
     node.kill9();
     probes.iter().for_each(|probe| assert_eq!(cairn(probe, &env).0, 1));
 }
@@ -105,7 +105,7 @@ fn owners(dir: &Path) -> Vec<u32> {
 /// The service's user owns the directory, and root restores into it.
 #[needs(root)]
 #[test]
-fn what_root_restores_the_service_opens() {
+fn a_restore_by_root_is_owned_by_the_service_user() {
     const SERVICE: u32 = 4711;
     let scratch = Scratch::new(Medium::Memory);
     let (from, backups, to) =
@@ -117,11 +117,11 @@ fn what_root_restores_the_service_opens() {
     ok(&mut node.connect(), "SET a 1");
     let port = node.address().port().to_string();
     let backups = backups.display().to_string();
-    let file = does(&["backup", "--quiet", "--port", &port, "--to", &backups], &[]);
+    let file = run_ok(&["backup", "--quiet", "--port", &port, "--to", &backups], &[]);
     // One directory exists, and the other is created.
     for dir in [to, scratch.path().join("new")] {
         let dir_text = dir.display().to_string();
-        does(&["restore", "--from", file.trim(), "--dir", &dir_text], &[]);
+        run_ok(&["restore", "--from", file.trim(), "--dir", &dir_text], &[]);
         let owners = owners(&dir);
         assert!(owners.len() > 3 && owners.iter().all(|owner| *owner == SERVICE), "{owners:?}");
         let node = NodeOptions::new(&dir).user(SERVICE).start();

@@ -9,18 +9,18 @@ use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, restore, text};
-use crate::shards::{check, said};
+use crate::shards::{call_text, check};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first of `passwords` that lets a client in. An empty one stands for none.
-fn way_in<'a>(node: &Node, passwords: &[&'a str]) -> Option<&'a str> {
+fn accepted_password<'a>(node: &Node, passwords: &[&'a str]) -> Option<&'a str> {
     passwords.iter().copied().find(|password| {
-        let mut conn = open(node.address(), PATIENCE).expect("it listens");
+        let mut conn = open(node.address(), TIMEOUT).expect("it listens");
         if !password.is_empty() {
-            said(&mut conn, &format!("AUTH {password}"));
+            call_text(&mut conn, &format!("AUTH {password}"));
         }
-        said(&mut conn, "PING") == "PONG"
+        call_text(&mut conn, "PING") == "PONG"
     })
 }
 
@@ -58,7 +58,7 @@ fn a_new_node_refuses_to_start_where_a_password_was_meant() {
         (0..2).for_each(|_| assert_refused(&options, evidence));
         options.clone().env("CAIRN_ALLOW_UNAUTHENTICATED", "yes").start().stop();
         let upgraded = options.start();
-        assert!(upgraded.comes_to_log("clients can connect without a password"), "{evidence}");
+        assert!(upgraded.eventually_logs("clients can connect without a password"), "{evidence}");
     }
 }
 
@@ -66,15 +66,19 @@ fn a_new_node_refuses_to_start_where_a_password_was_meant() {
 fn a_node_that_had_a_password_refuses_to_lose_it_by_accident() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).env("CAIRN_REQUIREPASS", "");
-    assert_eq!(way_in(&options.start(), &[""]), Some(""), "compose sets the variable empty");
+    assert_eq!(
+        accepted_password(&options.start(), &[""]),
+        Some(""),
+        "compose sets the variable empty"
+    );
     options.clone().set("requirepass", "sesame").env("REDIS_PASSWORD", "sesame").start().kill9();
     assert_refused(&options, "CAIRN_REQUIREPASS is empty");
     assert_refused(&options.clone().set("requirepass", ""), "the value is empty");
     let node = with_conf(options.clone(), "requirepass sesame\nrequirepass ''").start();
-    assert_eq!(way_in(&node, &["", "sesame"]), Some("sesame"));
+    assert_eq!(accepted_password(&node, &["", "sesame"]), Some("sesame"));
     node.stop();
     options.clone().set("allow-unauthenticated", "yes").start().stop();
-    assert_eq!(way_in(&options.start(), &[""]), Some(""));
+    assert_eq!(accepted_password(&options.start(), &[""]), Some(""));
 }
 
 #[test]
@@ -95,12 +99,15 @@ fn requirepass_wins_unless_a_command_gave_the_default_user_a_password() {
         let scratch = Scratch::new(Medium::Memory);
         let node = with_conf(NodeOptions::new(scratch.path()), conf).start();
         let mut conn = node.connect();
-        said(&mut conn, &format!("AUTH {}", way_in(&node, &ALL).unwrap_or_default()));
-        said(&mut conn, command);
-        assert_eq!(way_in(&node, &ALL), before, "{conf}; {command}");
+        call_text(
+            &mut conn,
+            &format!("AUTH {}", accepted_password(&node, &ALL).unwrap_or_default()),
+        );
+        call_text(&mut conn, command);
+        assert_eq!(accepted_password(&node, &ALL), before, "{conf}; {command}");
         let node = with_conf(node.kill9(), "requirepass new").start();
-        assert_eq!(way_in(&node, &ALL), Some(after), "{conf}; {command}");
-        assert_eq!(way_in(&node, &["file", "first"]), None, "{conf}; {command}");
+        assert_eq!(accepted_password(&node, &ALL), Some(after), "{conf}; {command}");
+        assert_eq!(accepted_password(&node, &["file", "first"]), None, "{conf}; {command}");
         let mut conn = node.connect();
         let flushed = if command.ends_with("-flushall") { "NOPERM*" } else { "OK" };
         let login = format!("AUTH {after}");
@@ -108,7 +115,7 @@ fn requirepass_wins_unless_a_command_gave_the_default_user_a_password() {
             &mut conn,
             &[(&login, "OK"), ("FLUSHALL", flushed), ("CONFIG SET requirepass first", "OK")],
         );
-        assert_eq!(way_in(&node, &ALL), Some("first"), "{conf}; {command}");
+        assert_eq!(accepted_password(&node, &ALL), Some("first"), "{conf}; {command}");
     }
 }
 
@@ -126,7 +133,7 @@ fn a_member_asks_for_the_password_of_its_options_although_its_cluster_has_users(
         cluster.stop(at);
         cluster.set_for(at, option, value);
         cluster.up(at);
-        assert_eq!(way_in(cluster.node(at), &["", password]), Some(password));
+        assert_eq!(accepted_password(cluster.node(at), &["", password]), Some(password));
     }
 }
 
@@ -141,12 +148,12 @@ fn a_restored_node_refuses_to_start_where_a_password_was_meant() {
     (0..2).for_each(|_| {
         assert_refused(&options.clone().set("requirepass", ""), "the value is empty")
     });
-    assert_eq!(way_in(&options.env("CAIRN_REQUIREPASS", "").start(), &[""]), Some(""));
+    assert_eq!(accepted_password(&options.env("CAIRN_REQUIREPASS", "").start(), &[""]), Some(""));
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_member_with_a_new_disk_and_an_empty_password_lets_nobody_in() {
+fn a_member_with_a_new_disk_and_an_empty_password_rejects_all_clients() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     let without = plan.options(2).env("CAIRN_REQUIREPASS", "");
@@ -155,10 +162,10 @@ fn a_member_with_a_new_disk_and_an_empty_password_lets_nobody_in() {
     cluster.kill9(2);
     cluster.wipe(2);
     let node = without.start();
-    assert!(eventually(PATIENCE, || node.log().contains("refuses all clients")), "{}", node.log());
+    assert!(eventually(TIMEOUT, || node.log().contains("refuses all clients")), "{}", node.log());
     let mut conn = open(node.address(), Duration::from_secs(1)).expect("it listens");
     let reply = conn.call(&["DBSIZE"]);
     assert!(reply.as_ref().map_or(true, |reply| reply.is_error()), "{reply:?}");
     let node = node.kill9().set("allow-unauthenticated", "yes").start();
-    assert_eq!(way_in(&node, &[""]), Some(""));
+    assert_eq!(accepted_password(&node, &[""]), Some(""));
 }

@@ -8,11 +8,11 @@ use cairn_needs::needs;
 use cairn_protocol::command::spec::{Arg, ArgType};
 use cairn_protocol::command::{Categories, Flags, Spec, TABLE};
 use cairn_tests::cluster::open;
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
 
-use super::users::PATIENCE;
+use super::users::TIMEOUT;
 
 /// A request, and whether it has keys or channels. That is derived from the documented arguments,
 /// not from the key specs under test.
@@ -67,18 +67,18 @@ impl Request {
 
     /// Whether it accesses keys by pattern or through an index, which requires read access to all
     /// keys.
-    fn names_others(&self) -> bool {
+    fn accesses_unnamed_keys(&self) -> bool {
         // A merge may change any key, and its conflicts name fields.
         if self.spec.name == "cairn.db|merge" {
             return true;
         }
-        THROUGH_AN_INDEX.contains(&self.spec.name)
+        INDEX_COMMANDS.contains(&self.spec.name)
             || self.spec.name.starts_with("sort") && self.words.iter().any(|word| word == "GET")
     }
 }
 
 /// Commands that read or delete the keys in an index.
-const THROUGH_AN_INDEX: [&str; 7] = [
+const INDEX_COMMANDS: [&str; 7] = [
     "ft.aggregate",
     "ft.dropindex",
     "ft.hybrid",
@@ -98,20 +98,20 @@ fn requests() -> Vec<Request> {
 
 /// The outcome of an ACL check: allowed, or the part of the request that was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Judgement {
+enum AclOutcome {
     Allowed,
     Command,
     Key,
     Channel,
 }
 
-fn judgement(reply: &Reply) -> Judgement {
+fn parse_outcome(reply: &Reply) -> AclOutcome {
     let text = reply.text();
     match &text[..] {
-        "OK" => Judgement::Allowed,
-        _ if text.contains("permissions to run") => Judgement::Command,
-        _ if text.contains("' key") => Judgement::Key,
-        _ if text.contains("' channel") => Judgement::Channel,
+        "OK" => AclOutcome::Allowed,
+        _ if text.contains("permissions to run") => AclOutcome::Command,
+        _ if text.contains("' key") => AclOutcome::Key,
+        _ if text.contains("' channel") => AclOutcome::Channel,
         _ => panic!("no judgement: {text}"),
     }
 }
@@ -140,7 +140,7 @@ fn users() -> Vec<(String, String)> {
     users
 }
 
-fn make(conn: &mut Conn, users: &[(String, String)]) {
+fn create_users(conn: &mut Conn, users: &[(String, String)]) {
     for (name, rules) in users {
         let head = ["ACL", "SETUSER", name.as_str(), "reset", "on", "nopass"];
         let words: Vec<&str> = head.into_iter().chain(split(rules)).collect();
@@ -167,7 +167,7 @@ fn split(rules: &str) -> Vec<&str> {
 }
 
 /// Returns the server's ACL DRYRUN reply for each request.
-fn judged(conn: &mut Conn, user: &str, requests: &[Request]) -> Vec<Reply> {
+fn dry_run_all(conn: &mut Conn, user: &str, requests: &[Request]) -> Vec<Reply> {
     let ask = |request: &Request| -> Vec<String> {
         let head = ["ACL", "DRYRUN", user].map(str::to_owned);
         head.into_iter().chain(request.words.iter().cloned()).collect()
@@ -182,9 +182,9 @@ const ONLY_READ: [&str; 6] =
 
 /// Returns the outcome implied by the command's spec and the user's rules, or `None` if several
 /// rules interact.
-fn wanted(request: &Request, user: &str) -> Option<Judgement> {
+fn expected_outcome(request: &Request, user: &str) -> Option<AclOutcome> {
     let spec = request.spec;
-    let only_if = |is_denied, denied| if is_denied { denied } else { Judgement::Allowed };
+    let only_if = |is_denied, denied| if is_denied { denied } else { AclOutcome::Allowed };
     let is_in =
         |name: &str| spec.categories.contains(Categories::named(name.as_bytes()).expect("one"));
     let is_denied = match user.split_once('-') {
@@ -192,21 +192,21 @@ fn wanted(request: &Request, user: &str) -> Option<Judgement> {
         Some(("only", name)) => !is_in(name),
         _ => user == "nothing",
     };
-    let reaches_keys = request.has_keys || request.names_others();
+    let reaches_keys = request.has_keys || request.accesses_unnamed_keys();
     match user {
-        "elsewhere" => Some(only_if(reaches_keys, Judgement::Key)),
-        "here" => Some(only_if(request.names_others(), Judgement::Key)),
+        "elsewhere" => Some(only_if(reaches_keys, AclOutcome::Key)),
+        "here" => Some(only_if(request.accesses_unnamed_keys(), AclOutcome::Key)),
         "reader" if spec.is_write() && !ONLY_READ.contains(&spec.name) => {
-            Some(only_if(reaches_keys, Judgement::Key))
+            Some(only_if(reaches_keys, AclOutcome::Key))
         }
         "deaf" => {
             let listens = request.has_channels && !spec.name.ends_with("unsubscribe");
-            Some(only_if(listens, Judgement::Channel))
+            Some(only_if(listens, AclOutcome::Channel))
         }
-        "listener" => Some(Judgement::Allowed),
+        "listener" => Some(AclOutcome::Allowed),
         "reader" | "writer" | "selectors" | "subcommands" | "parents" => None,
         // Commands that need no authentication are always allowed.
-        _ => Some(only_if(is_denied && !spec.flags.contains(Flags::NO_AUTH), Judgement::Command)),
+        _ => Some(only_if(is_denied && !spec.flags.contains(Flags::NO_AUTH), AclOutcome::Command)),
     }
 }
 
@@ -214,10 +214,10 @@ fn wanted(request: &Request, user: &str) -> Option<Judgement> {
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
-fn every_command_is_held_to_what_its_user_may_do() {
-    let (_scratch, node) = lone_node();
+fn acls_are_enforced_for_every_command() {
+    let (_scratch, node) = standalone_node();
     let (mut admin, users, requests) = (node.connect(), users(), requests());
-    make(&mut admin, &users);
+    create_users(&mut admin, &users);
     // The requests name this index, and it covers all keys.
     assert_eq!(
         admin.call(&["FT.CREATE", "1", "SCHEMA", "1", "TAG"]).expect("answered").text(),
@@ -225,15 +225,15 @@ fn every_command_is_held_to_what_its_user_may_do() {
     );
     let mut wrong = Vec::new();
     for (user, rules) in &users {
-        let mut conn = open(node.address(), PATIENCE).expect("it listens");
+        let mut conn = open(node.address(), TIMEOUT).expect("it listens");
         assert_eq!(conn.call(&["AUTH", user.as_str(), "x"]).expect("answered").text(), "OK");
-        for (request, reply) in requests.iter().zip(judged(&mut admin, user, &requests)) {
-            let found = judgement(&reply);
-            if wanted(request, user).is_some_and(|wanted| wanted != found) {
+        for (request, reply) in requests.iter().zip(dry_run_all(&mut admin, user, &requests)) {
+            let found = parse_outcome(&reply);
+            if expected_outcome(request, user).is_some_and(|wanted| wanted != found) {
                 wrong.push(format!("{user} ({rules}): {:?}: {found:?}", request.words));
             }
             // A request that the dry run denies is also denied when sent.
-            if found != Judgement::Allowed {
+            if found != AclOutcome::Allowed {
                 let reply = conn.call(&request.words).expect("answered");
                 if !reply.text().starts_with("NOPERM") {
                     wrong.push(format!("{user} ({rules}): {:?} answers {reply:?}", request.words));
@@ -247,12 +247,12 @@ fn every_command_is_held_to_what_its_user_may_do() {
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
-fn scripts_and_transactions_are_no_way_around() {
-    let (_scratch, node) = lone_node();
+fn scripts_and_transactions_cannot_bypass_acls() {
+    let (_scratch, node) = standalone_node();
     let ways = ["eval", "multi", "exec", "discard"];
     let rules = format!("~* &* -@all +{}", ways.join(" +"));
-    make(&mut node.connect(), &[("scripter".to_owned(), rules)]);
-    let mut conn = open(node.address(), PATIENCE).expect("it listens");
+    create_users(&mut node.connect(), &[("scripter".to_owned(), rules)]);
+    let mut conn = open(node.address(), TIMEOUT).expect("it listens");
     conn.call(&["AUTH", "scripter", "x"]).expect("answered");
     for Request { spec, words, .. } in requests() {
         if spec.flags.contains(Flags::NO_AUTH) || ways.contains(&spec.name) {
@@ -273,7 +273,7 @@ fn scripts_and_transactions_are_no_way_around() {
 /// Commands for which Redis's ACL DRYRUN differs. Redis checks SORT patterns only at execution. It
 /// finds no keys in a single-key PFMERGE, or in a MIGRATE with keys in both positions, which
 /// neither server executes. Unlike later versions, Redis 7.0 does not categorize WAIT as blocking.
-const OTHERWISE: [&str; 5] = ["migrate", "pfmerge", "sort", "sort_ro", "wait"];
+const KNOWN_DIFFERENCES: [&str; 5] = ["migrate", "pfmerge", "sort", "sort_ro", "wait"];
 
 /// Uses redis-server as the oracle.
 // Promise: consistency.md#users
@@ -281,7 +281,7 @@ const OTHERWISE: [&str; 5] = ["migrate", "pfmerge", "sort", "sort_ro", "wait"];
 #[test]
 fn redis_permits_the_same() {
     let redis = Peer::oracle();
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let (mut ours, mut theirs, mut users) = (node.connect(), redis.connect(), users());
     // Redis knows the categories of modules only if it has loaded them.
     let known = theirs.call(&["ACL", "CAT"]).expect("answered");
@@ -289,18 +289,18 @@ fn redis_permits_the_same() {
         Some((_, category)) => known.items().iter().any(|known| known.text() == category),
         None => true,
     });
-    make(&mut ours, &users);
-    make(&mut theirs, &users);
+    create_users(&mut ours, &users);
+    create_users(&mut theirs, &users);
     let mut requests = requests();
-    requests.retain(|request| !OTHERWISE.contains(&request.spec.name));
+    requests.retain(|request| !KNOWN_DIFFERENCES.contains(&request.spec.name));
     let (mut wrong, mut compared) = (BTreeMap::<String, Vec<&str>>::new(), 0);
     for (user, _) in &users {
-        let ours = judged(&mut ours, user, &requests);
-        let theirs = judged(&mut theirs, user, &requests);
+        let ours = dry_run_all(&mut ours, user, &requests);
+        let theirs = dry_run_all(&mut theirs, user, &requests);
         // Redis returns an error for commands or arguments that its version lacks.
         let both = requests.iter().zip(ours.iter().zip(&theirs));
         for (request, (ours, theirs)) in both.filter(|(_, (_, theirs))| !theirs.is_error()) {
-            let (ours, theirs) = (judgement(ours), judgement(theirs));
+            let (ours, theirs) = (parse_outcome(ours), parse_outcome(theirs));
             compared += 1;
             if ours != theirs {
                 let what = format!("{:?}: {ours:?}, and by Redis {theirs:?}", request.words);

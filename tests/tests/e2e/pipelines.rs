@@ -3,12 +3,12 @@
 use std::io::{Read, Write};
 use std::time::Duration;
 
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, push_request};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// redis-py, Jedis and others read only after sending everything, which can far exceed the socket
 /// buffers.
@@ -16,8 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 #[ignore = "slow"]
 fn a_pipeline_may_be_sent_whole_before_its_replies_are_read() {
     const REQUESTS: usize = 60_000;
-    let (_scratch, node) = lone_node();
-    let mut conn = Conn::open_within(node.address(), PATIENCE).expect("the node listens");
+    let (_scratch, node) = standalone_node();
+    let mut conn = Conn::open_within(node.address(), TIMEOUT).expect("the node listens");
     let (key, value) = ("k".repeat(1000), "v".repeat(1000));
     assert_eq!(conn.call(&["SET", &key, &value]).expect("a reply").text(), "OK");
     for request in 0..REQUESTS {
@@ -56,7 +56,7 @@ fn slow_reads(node: &Node) -> (Vec<u8>, Vec<u8>) {
 /// test allows several attempts.
 #[test]
 #[ignore = "slow"]
-fn what_was_received_of_a_pipeline_is_answered_before_a_stop() {
+fn received_requests_are_answered_before_shutdown() {
     let is_answered = || {
         let scratch = Scratch::new(Medium::Memory);
         let node = NodeOptions::new(scratch.path()).set("io-threads", "1").start();

@@ -8,16 +8,16 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
 use cairn_tests::http;
-use cairn_tests::node::{binary, is_well, lone_node};
+use cairn_tests::node::{binary, is_healthy, standalone_node};
 use cairn_tests::process::{self, eventually};
 use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::Value;
 
-use crate::shards::said;
+use crate::shards::call_text;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn sharded(scratch: &Scratch, nodes: u16, shards: usize, replicas: &str) -> Cluster {
     let mut cluster = Cluster::plan_of(scratch.path(), nodes);
@@ -25,15 +25,15 @@ fn sharded(scratch: &Scratch, nodes: u16, shards: usize, replicas: &str) -> Clus
     cluster.set("replicas", replicas);
     cluster.set("shards", &shards.to_string());
     let cluster = cluster.started();
-    await_spread(cluster.node(0).address(), shards, PATIENCE);
+    await_sharded(cluster.node(0).address(), shards, TIMEOUT);
     call_ok(cluster.node(0).address(), &["DEBUG", "POPULATE", "200"]);
     await_ready(&cluster);
     cluster
 }
 
 fn await_ready(cluster: &Cluster) {
-    let are_ready = || cluster.addresses().into_iter().all(|at| is_well(at, &["--ready"]));
-    assert!(eventually(PATIENCE, are_ready));
+    let are_ready = || cluster.addresses().into_iter().all(|at| is_healthy(at, &["--ready"]));
+    assert!(eventually(TIMEOUT, are_ready));
 }
 
 /// Runs a subcommand against a node. Returns whether it succeeded, and its output.
@@ -60,8 +60,8 @@ fn ids(cluster: &Cluster) -> Vec<String> {
 }
 
 fn remove(cluster: &Cluster, at: usize, words: &str) -> String {
-    let mut conn = open(cluster.node(at).address(), PATIENCE).expect("it listens");
-    said(&mut conn, &format!("CAIRN.RAFT REMOVE {words}"))
+    let mut conn = open(cluster.node(at).address(), TIMEOUT).expect("it listens");
+    call_text(&mut conn, &format!("CAIRN.RAFT REMOVE {words}"))
 }
 
 // Promise: runbook.md#replace-a-node-whose-disk-is-gone
@@ -75,9 +75,9 @@ fn disks_can_be_replaced_in_turn_as_soon_as_the_node_is_ready() {
         cluster.wipe(at);
         cluster.up(at);
         let address = cluster.node(at).address();
-        assert!(eventually(PATIENCE, || match at {
+        assert!(eventually(TIMEOUT, || match at {
             1 => probe(&cluster, at, "/ready") == 200,
-            _ => is_well(address, &["--ready"]),
+            _ => is_healthy(address, &["--ready"]),
         }));
         let (layout, own) = (layout(address), cluster.node(at).info("raft_node"));
         let votes = |shard: &Value| {
@@ -95,8 +95,8 @@ fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = sharded(&scratch, 3, 4, "3");
     let first = cluster.node(0).address();
-    let is_safe = || is_well(first, &["--safe-to-stop"]);
-    assert!(eventually(PATIENCE, || is_safe() && probe(&cluster, 0, "/safe-to-stop") == 200));
+    let is_safe = || is_healthy(first, &["--safe-to-stop"]);
+    assert!(eventually(TIMEOUT, || is_safe() && probe(&cluster, 0, "/safe-to-stop") == 200));
 
     // The very next probe reflects the failure.
     cluster.kill9(1);
@@ -104,15 +104,15 @@ fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
     assert_eq!(probe(&cluster, 0, "/safe-to-stop"), 503);
     await_ready(&cluster);
     let says_why = || cairn("health", first, &["--safe-to-stop"]).1.contains("has 1 of 3 replicas");
-    assert!(eventually(PATIENCE, says_why));
+    assert!(eventually(TIMEOUT, says_why));
 
     cluster.wipe(1);
     cluster.up(1);
-    assert!(eventually(PATIENCE, is_safe));
+    assert!(eventually(TIMEOUT, is_safe));
     cluster.kill9(2);
     assert_eq!(call_ok(first, &["DBSIZE"]).int(), Some(200));
 
-    let (_scratch, alone) = lone_node();
+    let (_scratch, alone) = standalone_node();
     let (is_safe, why) = cairn("health", alone.address(), &["--safe-to-stop"]);
     assert!(!is_safe && why.contains("the only replica"), "{why}");
 }
@@ -137,7 +137,7 @@ fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status(
     while start.elapsed() < Duration::from_secs(15) {
         for at in [one, other] {
             let address = cluster.node(at).address();
-            assert!(is_well(address, &[]));
+            assert!(is_healthy(address, &[]));
             let (is_ready, why) = cairn("health", address, &["--ready"]);
             if !is_ready || probe(&cluster, at, "/ready") != 200 {
                 failures.push((start.elapsed(), why));
@@ -148,7 +148,7 @@ fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status(
     }
     // On a busy machine a follower may be behind for a moment.
     assert!(failures.len() * 10 <= probes, "of {probes} probes: {failures:?}");
-    assert!(!is_well(cluster.node(one).address(), &["--safe-to-stop"]));
+    assert!(!is_healthy(cluster.node(one).address(), &["--safe-to-stop"]));
 
     cluster.stop(one);
     cluster.up(one);
@@ -173,7 +173,7 @@ fn nodes_stay_ready_while_all_of_them_are_given_replicas() {
     let cluster = sharded(&scratch, 3, 3, "1");
     let first = cluster.node(0).address();
     call_ok(first, &["CAIRN.CLUSTER", "REPLICAS", "3"]);
-    assert!(eventually(PATIENCE, || {
+    assert!(eventually(TIMEOUT, || {
         assert!((0..3).any(|at| probe(&cluster, at, "/ready") == 200));
         probe(&cluster, 0, "/safe-to-stop") == 200
     }));
@@ -184,7 +184,7 @@ fn nodes_stay_ready_while_all_of_them_are_given_replicas() {
 // Promise: runbook.md#add-a-member-take-one-out
 #[test]
 #[ignore = "slow"]
-fn a_node_with_the_only_replica_of_a_shard_is_removed_only_when_drained_or_given_up() {
+fn removing_the_only_replica_of_a_shard_needs_drain_or_force() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = sharded(&scratch, 4, 4, "1");
     let (ids, first) = (ids(&cluster), cluster.node(0).address());
@@ -200,7 +200,7 @@ fn a_node_with_the_only_replica_of_a_shard_is_removed_only_when_drained_or_given
 
     // It may only be restarting.
     cluster.kill9(2);
-    assert!(eventually(PATIENCE, || {
+    assert!(eventually(TIMEOUT, || {
         let refusal = remove(&cluster, 0, &ids[2]);
         assert_ne!(refusal, "OK");
         refusal.contains("FORCE")
@@ -219,14 +219,14 @@ fn two_removals_do_not_take_the_majority_of_a_shard() {
     let at = |holder: usize| ids.iter().position(|id| holders[holder] == **id).expect("a member");
     let (dead, live, asked) = (at(0), at(1), at(2));
     cluster.kill9(dead);
-    assert!(eventually(PATIENCE, || {
+    assert!(eventually(TIMEOUT, || {
         let refusal = remove(&cluster, asked, &ids[live]);
         assert_ne!(refusal, "OK");
         refusal.contains("which is not a majority")
     }));
     // The dead node can be removed at once, and the live one after its shards are re-replicated.
     call_ok(cluster.node(asked).address(), &["CAIRN.RAFT", "REMOVE", &ids[dead]]);
-    assert!(eventually(PATIENCE, || remove(&cluster, asked, &ids[live]) == "OK"));
+    assert!(eventually(TIMEOUT, || remove(&cluster, asked, &ids[live]) == "OK"));
     cluster.kill9(live);
     assert_eq!(call_ok(cluster.node(asked).address(), &["DBSIZE"]).int(), Some(200));
 }
@@ -241,7 +241,7 @@ fn the_status_counts_slots_where_they_are_while_they_move() {
     call_ok(first, &["DEBUG", "POPULATE", "2000"]);
     call_ok(first, &["CAIRN.CLUSTER", "SHARDS", "4"]);
     let held = |shard: &Value| shard["slots_held"].as_u64();
-    assert!(eventually(PATIENCE, || {
+    assert!(eventually(TIMEOUT, || {
         let status = layout(first);
         let shards = data_shards(&status);
         let has_moved = shards.iter().all(|shard| held(shard) == Some(4096));
@@ -286,7 +286,7 @@ fn the_charts_rollout_waits_for_a_pod_that_is_down() {
         std::fs::set_permissions(tools.join(name), PermissionsExt::from_mode(0o755)).expect("set");
     }
     let passes =
-        |mut hook: Child| process::wait(&mut hook, PATIENCE).is_some_and(|end| end.success());
+        |mut hook: Child| process::wait(&mut hook, TIMEOUT).is_some_and(|end| end.success());
     assert!(passes(pre_upgrade_hook(&tools, "false")));
 
     cluster.stop(0);

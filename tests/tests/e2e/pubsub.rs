@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a PING and returns everything received before its reply, which includes all messages
 /// published earlier.
-pub fn settle(conn: &mut Conn, word: &str) -> Vec<Reply> {
+pub fn drain_until_ping(conn: &mut Conn, word: &str) -> Vec<Reply> {
     conn.queue(&["PING", word]);
     conn.flush().expect("it is taken");
     let is_answer = |reply: &Reply| {
@@ -30,7 +30,7 @@ pub fn settle(conn: &mut Conn, word: &str) -> Vec<Reply> {
 }
 
 /// Whether it is the reply to HELLO, which names the server's build.
-pub fn is_greeting(reply: &Reply) -> bool {
+pub fn is_hello_reply(reply: &Reply) -> bool {
     reply.items().first().is_some_and(|first| first.text() == "server")
 }
 
@@ -49,8 +49,8 @@ fn play(address: SocketAddr, steps: &[&str]) -> Vec<String> {
         // Drain the sender first, so that its messages are queued for the others.
         let order = [who].into_iter().chain((0..conns.len()).filter(|other| *other != who));
         for at in order {
-            let mut sent = settle(&mut conns[at], &format!("settled-{number}"));
-            sent.retain(|reply| !is_greeting(reply));
+            let mut sent = drain_until_ping(&mut conns[at], &format!("settled-{number}"));
+            sent.retain(|reply| !is_hello_reply(reply));
             seen.push(format!("{step}: connection {at} is sent {sent:?}"));
         }
     }
@@ -61,7 +61,7 @@ fn play(address: SocketAddr, steps: &[&str]) -> Vec<String> {
 #[test]
 fn subscribers_are_answered_as_by_redis() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let steps = [
         "0 SUBSCRIBE news news sport",
         "1 SUBSCRIBE news; PSUBSCRIBE n* *x",
@@ -93,14 +93,14 @@ fn subscribers_are_answered_as_by_redis() {
 }
 
 #[test]
-fn what_a_client_publishes_to_itself_comes_behind_the_reply_and_before_it_leaves() {
-    let (_scratch, node) = lone_node();
+fn own_messages_arrive_after_the_reply_and_before_unsubscribe() {
+    let (_scratch, node) = standalone_node();
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     let requests = ["SUBSCRIBE a", "PUBLISH a 1", "PUBLISH a 2", "UNSUBSCRIBE a", "PUBLISH a 3"];
     let requests = requests.map(|request| request.split(' ').collect::<Vec<_>>());
     requests.iter().for_each(|request| conn.queue(request));
     let sent: Vec<String> =
-        settle(&mut conn, "settled").iter().map(|reply| format!("{reply:?}")).collect();
+        drain_until_ping(&mut conn, "settled").iter().map(|reply| format!("{reply:?}")).collect();
     let wanted = [
         ">[$9:subscribe, $1:a, :1]",
         ":1",
@@ -114,13 +114,13 @@ fn what_a_client_publishes_to_itself_comes_behind_the_reply_and_before_it_leaves
 }
 
 #[test]
-fn who_waits_for_a_key_is_told_meanwhile() {
-    let (_scratch, node) = lone_node();
+fn a_blocked_client_receives_messages() {
+    let (_scratch, node) = standalone_node();
     let (mut other, mut conn) = (node.connect(), Conn::open_with(node.address(), 3).unwrap());
     conn.call(&["SUBSCRIBE", "news"]).expect("answered");
     conn.queue(&["BRPOP", "queue", "0"]);
     conn.flush().expect("it is taken");
-    assert!(eventually(PATIENCE, || node.info("blocked_clients") == "1"));
+    assert!(eventually(TIMEOUT, || node.info("blocked_clients") == "1"));
     for text in ["1", "2"] {
         other.call(&["PUBLISH", "news", text]).expect("answered");
         assert_eq!(conn.receive().expect("a message comes").items()[2].text(), text);
@@ -131,8 +131,8 @@ fn who_waits_for_a_key_is_told_meanwhile() {
 
 #[test]
 #[ignore = "slow"]
-fn a_killed_subscriber_is_sent_first_what_was_published_before() {
-    let (_scratch, node) = lone_node();
+fn a_killed_subscriber_receives_earlier_messages() {
+    let (_scratch, node) = standalone_node();
     let mut other = node.connect();
     for number in 0..600 {
         let mut subscriber = Conn::open_with(node.address(), 3).expect("it listens");
@@ -151,7 +151,7 @@ fn a_killed_subscriber_is_sent_first_what_was_published_before() {
 
 // Promise: consistency.md#messages
 #[test]
-fn who_takes_nothing_is_closed_and_nobody_waits_for_it() {
+fn a_slow_subscriber_is_disconnected_without_blocking_others() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path())
         .set("client-output-buffer-limit", "pubsub 1mb 0 0")
@@ -176,7 +176,7 @@ fn who_takes_nothing_is_closed_and_nobody_waits_for_it() {
     assert_eq!(receivers, 1, "the slow one is closed");
     assert!(slow.drain().is_ok(), "it ends behind what the kernel had taken");
     let closed = || node.info("client_output_buffer_limit_disconnections") == "1";
-    assert!(eventually(PATIENCE, closed));
+    assert!(eventually(TIMEOUT, closed));
     let info = publisher.call(&["CLIENT", "LIST", "TYPE", "pubsub"]).expect("answered").text();
     assert_eq!(info.lines().count(), 1, "{info}");
     assert!(info.contains(" flags=P ") && info.contains(" sub=1 psub=0 ssub=0 "), "{info}");
@@ -187,9 +187,9 @@ fn who_takes_nothing_is_closed_and_nobody_waits_for_it() {
 
 /// Publishes until the reply counts `receivers`. Subscriptions propagate between nodes
 /// asynchronously.
-fn until(conn: &mut Conn, channel: &str, receivers: i64) {
+fn await_receivers(conn: &mut Conn, channel: &str, receivers: i64) {
     let mut last = None;
-    let told = eventually(PATIENCE, || {
+    let told = eventually(TIMEOUT, || {
         last = conn.call(&["PUBLISH", channel, "probe"]).expect("answered").int();
         last == Some(receivers)
     });
@@ -210,7 +210,7 @@ fn next(conn: &mut Conn) -> String {
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
-fn all_nodes_hear_what_is_published_on_any_and_a_dead_one_holds_up_nobody() {
+fn messages_reach_all_nodes_and_a_dead_node_blocks_no_publisher() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -226,7 +226,7 @@ fn all_nodes_hear_what_is_published_on_any_and_a_dead_one_holds_up_nobody() {
     subscribers[waiting].queue(&["WAIT", "7", "0"]);
     subscribers[waiting].flush().expect("it is taken");
     for publisher in &mut publishers {
-        until(publisher, "news", 3);
+        await_receivers(publisher, "news", 3);
         let numsub = publisher.call(&["PUBSUB", "NUMSUB", "news"]).expect("answered");
         assert_eq!(numsub.items()[1].int(), Some(2));
         assert_eq!(publisher.call(&["PUBSUB", "NUMPAT"]).expect("answered").int(), Some(1));
@@ -257,11 +257,11 @@ fn all_nodes_hear_what_is_published_on_any_and_a_dead_one_holds_up_nobody() {
             assert_eq!(next(subscriber), number.to_string());
         }
     }
-    publishers.iter_mut().for_each(|publisher| until(publisher, "news", 2));
+    publishers.iter_mut().for_each(|publisher| await_receivers(publisher, "news", 2));
     cluster.up(dead);
     let mut back = cluster.node(dead).connect();
     back.call(&["SUBSCRIBE", "news"]).expect("answered");
-    publishers.iter_mut().for_each(|publisher| until(publisher, "news", 3));
+    publishers.iter_mut().for_each(|publisher| await_receivers(publisher, "news", 3));
     publishers[1].call(&["PUBLISH", "news", "again"]).expect("answered");
     assert_eq!(next(&mut back), "again");
 }

@@ -6,12 +6,12 @@ use cairn_client::commands::lists::{End, MoveOptions};
 use cairn_client::commands::streams::{Consumer, ReadCaps};
 use cairn_client::{Client, Error};
 use cairn_tests::cluster::{Cluster, blocked, call_ok};
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn words(command: &str) -> Vec<&str> {
     command.split(' ').collect()
@@ -38,7 +38,7 @@ fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
 
 #[test]
 fn elements_move_in_the_order_that_is_asked_for() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let conn = &mut node.connect();
     // Large elements are stored in a tree.
     for len in [1, 9000] {
@@ -91,9 +91,9 @@ fn followers_move_and_deliver_what_their_leader_does() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let leader = cluster.node(cluster.leader());
-    assert!(eventually(PATIENCE, || leader.info("engine_switched") == "1"));
+    assert!(eventually(TIMEOUT, || leader.info("engine_switched") == "1"));
     let follower = cluster.addresses()[(cluster.leader() + 1) % 3];
-    let wait = |command| blocked(PATIENCE, follower, &words(command));
+    let wait = |command| blocked(TIMEOUT, follower, &words(command));
     let got = |mut conn: Conn| flat(&conn.receive().expect("answered"));
     let conn = &mut leader.connect();
 
@@ -139,8 +139,8 @@ fn followers_move_and_deliver_what_their_leader_does() {
 }
 
 #[tokio::test]
-async fn the_library_has_methods_for_them() -> Result<(), Error> {
-    let (_scratch, node) = lone_node();
+async fn the_rust_client_supports_the_new_commands() -> Result<(), Error> {
+    let (_scratch, node) = standalone_node();
     check(
         &mut node.connect(),
         &[

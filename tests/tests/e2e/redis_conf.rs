@@ -11,7 +11,7 @@ use cairn_tests::ports;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-use crate::shards::said;
+use crate::shards::call_text;
 
 fn write(scratch: &Scratch, name: &str, text: &str) -> String {
     let path = scratch.path().join(name);
@@ -25,7 +25,7 @@ fn with_conf(scratch: &Scratch, text: &str) -> NodeOptions {
 
 fn parameter(node: &Node, name: &str) -> String {
     let mut conn = node.connect();
-    assert_eq!(said(&mut conn, "AUTH secret"), "OK");
+    assert_eq!(call_text(&mut conn, "AUTH secret"), "OK");
     conn.call(&["CONFIG", "GET", name]).expect("answered").items()[1].text()
 }
 
@@ -59,7 +59,9 @@ fn debians_file_starts_a_node_and_flags_override_it() {
     }
     assert!(parameter(&node, "client-output-buffer-limit").starts_with("normal 9000000 "));
     assert_eq!(node.connect().call(&["AUTH", "app", "a b"]).expect("answered").text(), "OK");
-    assert!(node.comes_to_log("other.rdb is not loaded") && node.comes_to_log("--save-rdb yes"));
+    assert!(
+        node.eventually_logs("other.rdb is not loaded") && node.eventually_logs("--save-rdb yes")
+    );
     let log = node.log();
     for name in ["save", "daemonize", "logfile", "hz"] {
         assert_eq!(
@@ -72,7 +74,7 @@ fn debians_file_starts_a_node_and_flags_override_it() {
 
 #[needs(redis)]
 #[test]
-fn every_parameter_of_redis_may_stand_in_the_file() {
+fn every_redis_parameter_is_accepted_in_the_file() {
     let (oracle, scratch) = (Peer::oracle(), Scratch::new(Medium::Memory));
     let all = Conn::open(oracle.address()).and_then(|mut conn| conn.call(&["CONFIG", "GET", "*"]));
     let all = all.expect("answered");
@@ -144,20 +146,20 @@ fn the_program_answers_to_the_names_of_redis() {
 }
 
 #[test]
-fn an_empty_file_of_users_opens_no_node() {
+fn an_empty_aclfile_does_not_disable_authentication() {
     let scratch = Scratch::new(Medium::Memory);
     let file = write(&scratch, "users", "user default on >secret ~* +@all");
     let node = NodeOptions::new(scratch.path()).set("aclfile", &file).start();
     let mut conn = node.connect();
-    assert_eq!(said(&mut conn, "AUTH secret"), "OK");
+    assert_eq!(call_text(&mut conn, "AUTH secret"), "OK");
     write(&scratch, "users", "# nobody\n");
-    assert!(said(&mut conn, "ACL LOAD").contains("has no users"));
-    assert!(said(&mut node.connect(), "PING").starts_with("NOAUTH"));
+    assert!(call_text(&mut conn, "ACL LOAD").contains("has no users"));
+    assert!(call_text(&mut node.connect(), "PING").starts_with("NOAUTH"));
     let (options, _) = node.stop();
     assert!(options.try_start().expect_err("it would be open").text.contains("has no users"));
     let node = options.clone().set("requirepass", "other").start();
-    assert!(said(&mut node.connect(), "PING").starts_with("NOAUTH"));
+    assert!(call_text(&mut node.connect(), "PING").starts_with("NOAUTH"));
     node.stop();
     write(&scratch, "users", "user app on >secret ~* +@all");
-    assert!(options.start().comes_to_log("'default' is not among the users"));
+    assert!(options.start().eventually_logs("'default' is not among the users"));
 }

@@ -6,10 +6,10 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use cairn_tests::node::{Node, NodeOptions, binary, lone_node};
+use cairn_tests::node::{Node, NodeOptions, binary, standalone_node};
 use cairn_tests::scratch::{Medium, Scratch};
 
-use crate::shards::{check, said};
+use crate::shards::{call_text, check};
 
 fn with_file(scratch: &Scratch, name: &str, content: &[u8]) -> (NodeOptions, PathBuf) {
     let path = scratch.path().join(name);
@@ -90,7 +90,7 @@ fn a_command_that_is_renamed_to_nothing_is_forbidden_to_all() {
     let mut conn = node.connect();
     check(&mut conn, &[("SET k v", "OK"), ("ACL SETUSER ada on >pw ~* &* +@all", "OK")]);
     for login in ["PING", "AUTH ada pw"] {
-        said(&mut conn, login);
+        call_text(&mut conn, login);
         let rows = [
             ("FLUSHALL", "NOPERM*"),
             ("CONFIG GET port", "NOPERM*"),
@@ -173,7 +173,7 @@ fn config_rewrite_writes_toml_and_needs_a_file() {
         fs::read_to_string(path).expect("it is there").starts_with("# ours\ntimeout = \"200\"\n")
     );
     assert_eq!(parameter(&node.kill9().start(), "a\"b", "timeout"), "200");
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     check(
         &mut node.connect(),
         &[("CONFIG REWRITE", "ERR The server is running without a config file")],

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{At, ENGINE_VERSION, Engine, state_hash};
+use cairn_engine::{ENGINE_VERSION, Engine, OpEnv, state_hash};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_protocol::op::{EntryHeader, EntryRef, encode_entry_header, encode_op};
@@ -15,7 +15,7 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::check::check;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
-use cairn_store::{Committer, PoolOptions, Store};
+use cairn_store::{Checkpointer, PoolOptions, Store};
 use cairn_tests::generate::{Step, show, stream};
 use cairn_tests::rng::{Rng, seeds};
 
@@ -28,7 +28,7 @@ const STEPS: usize = 600;
 /// A pool with an engine over it, and the log that a crash would replay.
 struct Replica {
     engine: Engine,
-    committer: Committer,
+    committer: Checkpointer,
     mem: Arc<Mem>,
     index: u64,
     log: Vec<Vec<u8>>,
@@ -48,8 +48,8 @@ impl Replica {
         reply
     }
 
-    fn commit(&mut self) {
-        self.committer.commit_now(self.engine.store_mut()).unwrap();
+    fn checkpoint(&mut self) {
+        self.committer.checkpoint_now(self.engine.store_mut()).unwrap();
         self.log.clear();
     }
 
@@ -64,9 +64,9 @@ impl Replica {
     }
 
     /// Randomly checkpoints, crashes, pins or reclaims between two operations.
-    fn suffer(&mut self, rng: &mut Rng) {
+    fn perturb(&mut self, rng: &mut Rng) {
         match rng.below(60) {
-            0 => self.commit(),
+            0 => self.checkpoint(),
             1 => self.crash_and_recover(),
             2 => drop(self.engine.store_mut().pin()),
             3..=6 => drop(self.engine.store_mut().reclaim(rng.below(30) as usize).unwrap()),
@@ -85,7 +85,7 @@ fn apply(engine: &mut Engine, entry: &[u8], index: u64) -> Vec<u8> {
     let mut reply = Vec::new();
     for op in entry.ops() {
         let mut w = Writer::new(&mut reply, Proto::Resp3);
-        engine.apply(&op.unwrap(), &At { now_ms, seed }, &mut w).unwrap();
+        engine.apply(&op.unwrap(), &OpEnv { now_ms, seed }, &mut w).unwrap();
     }
     engine.finish_entry(Term(1), LogIndex(index), now_ms);
     reply
@@ -122,7 +122,7 @@ fn age(replica: &mut Replica, seed: u64) {
             replica.apply(entry(spec, Argv::from(&words[..]), START_MS, seed));
         }
     }
-    replica.commit();
+    replica.checkpoint();
     let flush: [&[u8]; 1] = [b"FLUSHALL"];
     replica.apply(entry(CommandId::FlushAll.spec(), Argv::from(&flush[..]), START_MS, seed));
 }
@@ -149,7 +149,7 @@ fn history(seed: u64) {
             "seed {seed}, step {number}: {}",
             show(&args)
         );
-        tried.suffer(&mut rng);
+        tried.perturb(&mut rng);
         if rng.once_in(50) {
             assert_eq!(calm.hash(), tried.hash(), "seed {seed}, after {}", show(&args));
         }
@@ -161,14 +161,14 @@ fn history(seed: u64) {
         "seed {seed}: what they count against the limit"
     );
     for mut replica in [calm, tried] {
-        replica.commit();
+        replica.checkpoint();
         let report = check(replica.mem, true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "seed {seed}: {report:?}");
     }
 }
 
 #[test]
-fn pools_with_different_pasts_answer_and_hash_alike() {
+fn pools_with_different_histories_give_equal_replies_and_hashes() {
     for seed in seeds(25) {
         eprintln!("replicas: CAIRN_SEED={seed} repeats this one");
         history(seed);

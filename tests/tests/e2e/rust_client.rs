@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_client::{Client, Cmd, Error, Event};
 use cairn_protocol::slot_map::Unit;
 use cairn_tests::authority::Authority;
-use cairn_tests::cluster::{Cluster, await_spread};
+use cairn_tests::cluster::{Cluster, await_sharded};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::resp::Reply;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -19,10 +19,10 @@ use cairn_tests::{ports, process};
 use tokio::time::{sleep, timeout};
 
 /// Shorter than the lifetime of a cached reply, so expiry cannot mask a missing invalidation.
-const PATIENCE: Duration = Duration::from_secs(50);
+const TIMEOUT: Duration = Duration::from_secs(50);
 
-async fn in_time<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("it ends")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    timeout(TIMEOUT, future).await.expect("it ends")
 }
 
 async fn until(mut condition: impl AsyncFnMut() -> Result<bool, Error>) {
@@ -31,7 +31,7 @@ async fn until(mut condition: impl AsyncFnMut() -> Result<bool, Error>) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    in_time(polling).await;
+    with_timeout(polling).await;
 }
 
 fn hosts(cluster: &Cluster, first: usize) -> String {
@@ -60,7 +60,7 @@ async fn urls_reach_a_node_by_tls_and_by_its_socket() -> Result<(), Error> {
     let url = format!("{anonymous}&ssl_certfile={dir}/me.pem&ssl_keyfile={dir}/me.key");
     let client = Client::connect(&url).await?;
     let long = vec![7; 8 << 20];
-    in_time(client.set_owned("k", long.clone())).await?;
+    with_timeout(client.set_owned("k", long.clone())).await?;
     let _node = node.kill9().start();
     assert!(client.get("k").await? == Some(long));
     let local = Client::connect(format!("unix://:a%2Fb@{dir}/socket?db=3")).await?;
@@ -82,7 +82,7 @@ async fn urls_reach_a_node_by_tls_and_by_its_socket() -> Result<(), Error> {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
+async fn the_client_fails_over_from_paused_and_killed_nodes() -> Result<(), Error> {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -102,7 +102,7 @@ async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
     let all = async {
         tokio::join!(biased; client.get("k"), client.append("long", vec![0; 16 << 20]), news.next())
     };
-    let (read, write, event) = in_time(all).await;
+    let (read, write, event) = with_timeout(all).await;
     assert_eq!(read?, Some(b"v".to_vec()));
     assert_eq!(write?, 16 << 20);
     assert_eq!(event.transpose()?, Some(Event::Gap));
@@ -113,7 +113,7 @@ async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
 
     process::signal(cluster.node(leader).pid(), "CONT");
     cluster.kill9((leader + 1) % 3);
-    assert_eq!(in_time(client.get("k")).await?, Some(b"v".to_vec()));
+    assert_eq!(with_timeout(client.get("k")).await?, Some(b"v".to_vec()));
     Ok(())
 }
 
@@ -171,7 +171,7 @@ async fn rust_values_are_stored_as_json() -> Result<(), Error> {
 
 /// Whether each read is sent directly to its key's leader. A node counts only its own clients'
 /// commands.
-async fn goes_straight(client: &Client, cluster: &Cluster) -> Result<bool, Error> {
+async fn routes_to_leaders(client: &Client, cluster: &Cluster) -> Result<bool, Error> {
     let nodes: Vec<_> = cluster.nodes.iter().flatten().collect();
     let ranges = nodes[0].connect().call(&["CLUSTER", "SLOTS"]).expect("slots");
     for (db, key) in [(0, "a"), (0, "b"), (0, "c"), (16, "a"), (17, "a"), (18, "a")] {
@@ -204,10 +204,10 @@ async fn commands_follow_the_leaders_of_their_shards() -> Result<(), Error> {
     }
     cluster.set("shards", "3");
     let mut cluster = cluster.started();
-    await_spread(cluster.node(0).address(), 3, PATIENCE);
+    await_sharded(cluster.node(0).address(), 3, TIMEOUT);
     let client = Client::connect(format!("redis://{}?route=leader", hosts(&cluster, 0))).await?;
-    until(async || goes_straight(&client, &cluster).await).await;
+    until(async || routes_to_leaders(&client, &cluster).await).await;
     cluster.kill9(0);
-    until(async || goes_straight(&client, &cluster).await).await;
+    until(async || routes_to_leaders(&client, &cluster).await).await;
     Ok(())
 }

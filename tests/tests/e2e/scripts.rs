@@ -20,7 +20,7 @@ const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redi
 /// Increments a counter by read-modify-write.
 const COUNT: &str = "local n = tonumber(redis.call('get', KEYS[1]) or '0') + 1 \
                      redis.call('set', KEYS[1], n) return n";
-const FOR_EVER: &str = "redis.call('set', 'half', 'done') while true do end";
+const INFINITE_LOOP: &str = "redis.call('set', 'half', 'done') while true do end";
 
 fn refused(conn: &mut Conn, request: &[&str]) -> String {
     let reply = conn.call(request).expect("the node answers");
@@ -34,7 +34,7 @@ fn start(scratch: &Scratch) -> Node {
 
 // Promise: consistency.md#scripts
 #[test]
-fn scripts_are_there_after_a_crash_and_a_flush() {
+fn scripts_survive_a_crash_and_a_flush() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
         let node = start(&scratch);
@@ -63,7 +63,7 @@ fn scripts_are_there_after_a_crash_and_a_flush() {
 // Promise: consistency.md#scripts
 #[test]
 #[ignore = "slow"]
-fn a_kill_among_scripts_leaves_each_whole_and_loses_none_that_was_answered() {
+fn scripts_are_atomic_and_durable_across_kills() {
     const ADD: &str = "local n = redis.call('incr', KEYS[1]) redis.call('rpush', 'list', n) \
                        redis.call('hset', 'hash', n, string.rep('x', 100)) return n";
     let seed = rng::seeds(1)[0];
@@ -95,7 +95,7 @@ fn a_kill_among_scripts_leaves_each_whole_and_loses_none_that_was_answered() {
 }
 
 #[test]
-fn what_scripts_change_reaches_clients_that_watch_listen_or_wait() {
+fn script_writes_reach_watchers_subscribers_and_blocked_clients() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let (mut conn, mut other) = (node.connect(), node.connect());
@@ -143,7 +143,7 @@ fn count(addresses: &[SocketAddr], clients: usize, times: u64) -> u64 {
 
 #[test]
 #[ignore = "slow"]
-fn clients_that_want_one_key_each_see_what_the_others_did() {
+fn concurrent_scripts_on_one_key_lose_no_update() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
         let node = start(&scratch);
@@ -155,7 +155,7 @@ fn clients_that_want_one_key_each_see_what_the_others_did() {
 }
 
 #[test]
-fn what_stands_around_a_script_keeps_its_place() {
+fn commands_around_a_script_keep_their_order() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let mut conn = node.connect();
@@ -200,7 +200,7 @@ fn what_stands_around_a_script_keeps_its_place() {
 // Promise: consistency.md#scripts
 #[test]
 #[ignore = "slow"]
-fn a_script_that_never_ends_holds_up_no_reader_and_leaves_nothing() {
+fn an_endless_script_blocks_no_reader_and_has_no_effect() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("busy-reply-threshold", "300").start();
     let mut conn = node.connect();
@@ -209,7 +209,10 @@ fn a_script_that_never_ends_holds_up_no_reader_and_leaves_nothing() {
     let (address, mut slowest) = (node.address(), Duration::ZERO);
     std::thread::scope(|scope| {
         let endless = scope.spawn(move || {
-            refused(&mut Conn::open(address).expect("the node listens"), &["EVAL", FOR_EVER, "0"])
+            refused(
+                &mut Conn::open(address).expect("the node listens"),
+                &["EVAL", INFINITE_LOOP, "0"],
+            )
         });
         std::thread::sleep(Duration::from_millis(50));
         let start = Instant::now();
@@ -243,7 +246,7 @@ fn a_script_that_never_ends_holds_up_no_reader_and_leaves_nothing() {
 // Promise: consistency.md#scripts
 #[test]
 #[ignore = "slow"]
-fn a_script_that_takes_long_is_done_whole() {
+fn a_slow_script_is_applied_in_full() {
     const MANY: &str = "for i = 1, 100000 do redis.call('set', 'k' .. i % 5000, i) end \
                         return redis.call('dbsize')";
     let scratch = Scratch::new(Medium::Memory);
@@ -258,7 +261,7 @@ fn a_script_that_takes_long_is_done_whole() {
 
 #[test]
 #[ignore = "slow"]
-fn scripts_that_want_all_memory_get_none_of_it() {
+fn scripts_cannot_exhaust_memory() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();
     let mut conn = node.connect();
@@ -358,7 +361,7 @@ fn a_leader_with_an_endless_script_is_replaced() {
     std::thread::scope(|scope| {
         let address = addresses[leader];
         let endless = scope.spawn(move || {
-            Conn::open(address).expect("the node listens").call(&["EVAL", FOR_EVER, "0"])
+            Conn::open(address).expect("the node listens").call(&["EVAL", INFINITE_LOOP, "0"])
         });
         std::thread::sleep(Duration::from_secs(1));
         assert_eq!(cluster.leader(), leader, "heartbeats go on");
@@ -471,7 +474,7 @@ fn commands_about_scripts_answer_as_redis_does() {
 /// A script's messages reach subscribers on every node, after its writes.
 #[test]
 #[ignore = "slow"]
-fn what_scripts_publish_is_heard_on_every_node() {
+fn messages_from_scripts_reach_every_node() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let open = |address| Conn::open(address).expect("the node listens");
@@ -500,7 +503,7 @@ fn what_scripts_publish_is_heard_on_every_node() {
 
 /// The expected replies to blocking and server commands are those of Redis 8.8.
 #[test]
-fn scripts_wait_for_nothing_and_ask_the_server() {
+fn scripts_never_block_and_can_call_server_commands() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let mut conn = node.connect();
@@ -558,7 +561,7 @@ fn scripts_wait_for_nothing_and_ask_the_server() {
 
 /// Rate limiters use TIME as a unique id for each call.
 #[test]
-fn each_script_is_told_a_time_of_its_own() {
+fn each_script_sees_a_unique_time() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let mut conn = node.connect();
@@ -582,7 +585,7 @@ fn each_script_is_told_a_time_of_its_own() {
 
 #[test]
 #[ignore = "slow"]
-fn a_library_that_never_loads_is_given_up() {
+fn loading_an_endless_library_times_out() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let mut conn = node.connect();
@@ -596,7 +599,7 @@ fn a_library_that_never_loads_is_given_up() {
 }
 
 #[test]
-fn functions_are_found_in_either_case() {
+fn function_names_are_case_insensitive() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let mut conn = node.connect();
@@ -606,7 +609,7 @@ fn functions_are_found_in_either_case() {
 }
 
 #[test]
-fn no_library_is_taken_when_memory_is_full() {
+fn function_load_is_rejected_when_memory_is_full() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let mut conn = node.connect();
@@ -623,7 +626,7 @@ fn no_library_is_taken_when_memory_is_full() {
 }
 
 #[test]
-fn scripts_find_a_set_in_order() {
+fn sorting_a_set_in_a_script_is_deterministic() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
     let mut conn = node.connect();
@@ -643,7 +646,7 @@ fn scripts_find_a_set_in_order() {
 /// All writes batched with a script are executed speculatively, which snapshot commands do not
 /// support.
 #[test]
-fn scripts_in_a_pipeline_with_snapshots_see_what_those_did() {
+fn scripts_see_the_effects_of_pipelined_snapshot_commands() {
     let scratch = cairn_tests::scratch::Scratch::new(cairn_tests::scratch::Medium::Memory);
     let node = cairn_tests::node::NodeOptions::new(scratch.path()).start();
     let mut conn = node.connect();
@@ -681,7 +684,7 @@ fn scripts_in_a_pipeline_with_snapshots_see_what_those_did() {
 
 #[test]
 fn the_deepest_nesting_fits_a_nodes_stack() {
-    let (_scratch, node) = cairn_tests::node::lone_node();
+    let (_scratch, node) = cairn_tests::node::standalone_node();
     let script = r"local function nest(n)
             if n == 0 then return #cmsgpack.unpack(('\145'):rep(1000) .. '\1') end
             return (('x'):gsub('x', function() return nest(n - 1) end))

@@ -7,19 +7,19 @@ use std::time::Duration;
 use cairn_client::commands::search::{IndexOn, SearchField, SearchOptions};
 use cairn_client::commands::vector_sets::{Like, VAddOptions, VSimOptions};
 use cairn_client::{Client, Error, Options};
-use cairn_tests::bench::pour;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::bench::send_pipelined;
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, layout, open};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const DOCUMENTS: i64 = 300;
 const CREATE: &str = "FT.CREATE notes ON JSON PREFIX 1 note: SCHEMA $.n AS n NUMERIC $.kind AS kind TAG \
                       $.text AS text TEXT $.v AS v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
 /// No query has ties, so each has exactly one correct result.
-const QUESTIONS: [&str; 5] = [
+const QUERIES: [&str; 5] = [
     "FT.SEARCH notes @kind:{k1} SORTBY n DESC LIMIT 3 5",
     "FT.SEARCH notes rare|word WITHSCORES NOCONTENT",
     "FT.SEARCH notes @kind:{k2}=>[KNN~4~@v~$v] PARAMS 2 v zz DIALECT 2 RETURN 1 __v_score",
@@ -55,26 +55,26 @@ fn fill(address: SocketAddr) {
     (0..DOCUMENTS / 2).for_each(|n| drop(ask(address, &note(n))));
     ask(address, CREATE);
     (DOCUMENTS / 2..DOCUMENTS).for_each(|n| drop(ask(address, &note(n))));
-    assert!(eventually(PATIENCE, || count(address) == DOCUMENTS));
+    assert!(eventually(TIMEOUT, || count(address) == DOCUMENTS));
 }
 
 fn count(address: SocketAddr) -> i64 {
     ask(address, "FT.SEARCH notes * LIMIT 0 0").items()[0].int().expect("a number")
 }
 
-fn answers(address: SocketAddr) -> [Reply; 5] {
-    QUESTIONS.map(|question| ask(address, question))
+fn query_results(address: SocketAddr) -> [Reply; 5] {
+    QUERIES.map(|question| ask(address, question))
 }
 
 // Promise: search.md#the-index-is-part-of-the-data
 #[test]
-fn answers_outlive_a_kill_and_come_back_with_a_rollback() {
-    let (_scratch, node) = lone_node();
+fn results_survive_a_kill_and_are_restored_by_a_rollback() {
+    let (_scratch, node) = standalone_node();
     fill(node.address());
-    let wanted = answers(node.address());
+    let wanted = query_results(node.address());
     assert_eq!(wanted[2].items()[1].text(), "note:299");
     let node = node.kill9().start();
-    assert_eq!(answers(node.address()), wanted);
+    assert_eq!(query_results(node.address()), wanted);
     for command in [
         "CAIRN.SNAPSHOT CREATE s",
         "DEL note:299",
@@ -83,7 +83,7 @@ fn answers_outlive_a_kill_and_come_back_with_a_rollback() {
     ] {
         ask(node.address(), command);
     }
-    assert_eq!(answers(node.address()), wanted);
+    assert_eq!(query_results(node.address()), wanted);
     ask(node.address(), "DEL note:299");
     assert_eq!(count(node.address()), DOCUMENTS - 1);
 }
@@ -96,16 +96,16 @@ fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
     let mut cluster = Cluster::start(scratch.path());
     let first = cluster.node(0).address();
     fill(first);
-    let wanted = answers(first);
-    let mut other = open(first, PATIENCE).expect("it listens");
-    assert!(eventually(PATIENCE, || {
+    let wanted = query_results(first);
+    let mut other = open(first, TIMEOUT).expect("it listens");
+    assert!(eventually(TIMEOUT, || {
         ["SELECT 3", CREATE, &note(7)].map(|command| call(&mut other, command))[2].text() == "OK"
     }));
     ask(first, "CAIRN.CLUSTER SHARDS 5");
     loop {
         let is_moving = layout(first)["is_moving"] == true;
         for address in cluster.addresses() {
-            let now = answers(address);
+            let now = query_results(address);
             // Scores count a key twice while a migration has it in two shards.
             assert_eq!((&now[0], &now[2..]), (&wanted[0], &wanted[2..]));
             assert_eq!(count(address), DOCUMENTS);
@@ -114,22 +114,26 @@ fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
             break;
         }
     }
-    await_spread(first, 5, PATIENCE);
+    await_sharded(first, 5, TIMEOUT);
     let leader = cluster.leader();
     cluster.kill9(leader);
     for address in cluster.addresses() {
-        assert!(eventually(PATIENCE, || answers(address) == wanted), "{:?}", answers(address));
+        assert!(
+            eventually(TIMEOUT, || query_results(address) == wanted),
+            "{:?}",
+            query_results(address)
+        );
         let finds_one = || {
-            let mut conn = open(address, PATIENCE).expect("it listens");
+            let mut conn = open(address, TIMEOUT).expect("it listens");
             let replies = conn.call_all(&["SELECT 3", "FT.SEARCH notes * LIMIT 0 0"].map(words));
             replies.is_ok_and(|replies| {
                 !replies[1].is_error() && replies[1].items()[0].int() == Some(1)
             })
         };
-        assert!(eventually(PATIENCE, finds_one));
+        assert!(eventually(TIMEOUT, finds_one));
     }
     let left = cluster.addresses()[0];
-    let mut conn = open(left, PATIENCE).expect("it listens");
+    let mut conn = open(left, TIMEOUT).expect("it listens");
     assert_eq!(call(&mut conn, CREATE).text(), "ERR Index already exists");
     let in_script =
         conn.call(&["EVAL", "return redis.call('FT.SEARCH', 'notes', '*')", "1", "note:1"]);
@@ -145,9 +149,9 @@ fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
 // Promise: search.md#several-shards
 #[test]
 #[ignore = "slow"]
-fn indexes_come_change_and_go_while_keys_move() {
-    let (_scratch, node) = lone_node();
-    let (address, mut conn) = (node.address(), open(node.address(), PATIENCE).expect("it listens"));
+fn indexes_can_be_created_altered_and_dropped_during_migration() {
+    let (_scratch, node) = standalone_node();
+    let (address, mut conn) = (node.address(), open(node.address(), TIMEOUT).expect("it listens"));
     let (create, alter) = ("FT.CREATE i SCHEMA t TAG", "FT.ALTER i SCHEMA ADD u TAG");
     (0..200).for_each(|n| drop(call(&mut conn, &format!("HSET k{n} t red u blue"))));
     assert_eq!(call(&mut conn, create).text(), "OK");
@@ -159,7 +163,7 @@ fn indexes_come_change_and_go_while_keys_move() {
             let layout = layout(address);
             layout["is_moving"] == false && layout["shards"][shards]["slots"][0].is_array()
         };
-        assert!(eventually(PATIENCE, || {
+        assert!(eventually(TIMEOUT, || {
             let was_spread = is_spread();
             assert_eq!(call(&mut conn, "FT.DROPINDEX i").text(), "OK");
             assert!(call(&mut conn, "FT._LIST").items().is_empty());
@@ -170,15 +174,15 @@ fn indexes_come_change_and_go_while_keys_move() {
             was_spread
         }));
         let found = || ask(address, "FT.SEARCH i @u:{blue} LIMIT 0 0").items()[0].int();
-        assert!(eventually(PATIENCE, || found() == Some(200)), "{:?}", found());
+        assert!(eventually(TIMEOUT, || found() == Some(200)), "{:?}", found());
     }
 }
 
 // Promise: search.md#cursors
 #[test]
 #[ignore = "slow"]
-fn a_cursor_has_the_rows_of_one_moment_for_its_user_alone() {
-    let (_scratch, node) = lone_node();
+fn a_cursor_is_point_in_time_and_private_to_its_user() {
+    let (_scratch, node) = standalone_node();
     fill(node.address());
     let (mut conn, mut other) = (node.connect(), node.connect());
     call(&mut other, "ACL SETUSER other on nopass allkeys +@all");
@@ -211,7 +215,7 @@ fn a_cursor_has_the_rows_of_one_moment_for_its_user_alone() {
 #[test]
 #[ignore = "slow"]
 fn an_index_is_for_users_who_may_read_all_its_prefixes() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     fill(node.address());
     let others =
         ["FT.INFO notes", "FT.PROFILE notes SEARCH QUERY *", "FT.HYBRID notes SEARCH * VSIM @v zz"];
@@ -226,7 +230,7 @@ fn an_index_is_for_users_who_may_read_all_its_prefixes() {
         let user = [&["ACL", "SETUSER", "u", "reset", "on", "nopass", "+@all"], rules].concat();
         assert_eq!(conn.call(&user).expect("answered").text(), "OK");
         call(&mut conn, "AUTH u x");
-        for question in QUESTIONS.iter().chain(&others) {
+        for question in QUERIES.iter().chain(&others) {
             let reply = call(&mut conn, question);
             let is_denied = reply.is_error() && reply.text().starts_with("NOPERM");
             assert_eq!(
@@ -237,20 +241,23 @@ fn an_index_is_for_users_who_may_read_all_its_prefixes() {
         }
         assert!(call(&mut conn, "FT.DROPINDEX notes DD").text().starts_with("NOPERM"));
         call(&mut conn, "MULTI");
-        assert!(call(&mut conn, QUESTIONS[0]).text().starts_with("NOPERM"));
+        assert!(call(&mut conn, QUERIES[0]).text().starts_with("NOPERM"));
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_new_index_has_the_keys_that_were_there_and_takes_them_all_along() {
-    let (_scratch, node) = lone_node();
+fn a_new_index_covers_existing_keys_and_dd_deletes_them() {
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let set = |n| words(&format!("HSET k{n} n {n}"));
     for (numbers, after) in [(0..20, "FT.CREATE i SCHEMA n NUMERIC"), (20..25_000, "PING")] {
         let end = numbers.end;
-        pour(node.address(), numbers.map(|n| set(n).into_iter().map(String::into_bytes).collect()))
-            .expect("taken");
+        send_pipelined(
+            node.address(),
+            numbers.map(|n| set(n).into_iter().map(String::into_bytes).collect()),
+        )
+        .expect("taken");
         call(&mut conn, after);
         assert_eq!(call(&mut conn, "FT.SEARCH i * LIMIT 0 0").items()[0].int(), Some(end));
     }
@@ -290,7 +297,7 @@ fn a_small_node_takes_pipelines_of_indexed_documents_until_it_is_full() {
 
 #[test]
 fn the_client_library_finds_documents_by_their_vectors() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let told: Result<_, Error> = runtime.expect("a runtime").block_on(async {
         let client = Client::open(Options::new(node.address().to_string())).await?;
@@ -311,7 +318,7 @@ fn the_client_library_finds_documents_by_their_vectors() {
 
 #[test]
 fn vector_sets_and_suggestions_move_to_other_shards() -> Result<(), Error> {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let (client, keys) =
@@ -323,7 +330,7 @@ fn vector_sets_and_suggestions_move_to_other_shards() -> Result<(), Error> {
             ask(node.address(), &format!("FT.SUGADD words{{{key}}} tea 1"));
         }
         ask(node.address(), "CAIRN.CLUSTER SHARDS 2");
-        assert!(eventually(PATIENCE, || {
+        assert!(eventually(TIMEOUT, || {
             let layout = layout(node.address());
             layout["is_moving"] == false && layout["shards"][2]["slots"][0].is_array()
         }));

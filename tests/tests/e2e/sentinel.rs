@@ -6,13 +6,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, await_spread, call_ok};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const ADDRESS: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"];
 
 fn at_port(port: u64) -> Conn {
@@ -40,13 +40,13 @@ fn host_and_port(node: &Node) -> String {
     format!("127.0.0.1 {}", node.address().port())
 }
 
-fn three(scratch: &Scratch, shards: usize) -> Cluster {
+fn start_cluster(scratch: &Scratch, shards: usize) -> Cluster {
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("sentinel-port", "0");
     cluster.set("shards", &shards.to_string());
     let cluster = cluster.started();
     if shards > 1 {
-        await_spread(cluster.node(0).address(), shards, PATIENCE * 3);
+        await_sharded(cluster.node(0).address(), shards, TIMEOUT * 3);
     }
     cluster
 }
@@ -54,7 +54,7 @@ fn three(scratch: &Scratch, shards: usize) -> Cluster {
 /// Waits until all running nodes report the leader as master, and returns its index.
 fn agreed_master(cluster: &Cluster) -> usize {
     let mut leader = 0;
-    assert!(eventually(PATIENCE, || {
+    assert!(eventually(TIMEOUT, || {
         leader = cluster.leader();
         let mut named = cluster.nodes.iter().flatten().map(|it| sentinel(it).call(&ADDRESS));
         named.all(|named| named.is_ok_and(|it| words(&it) == host_and_port(cluster.node(leader))))
@@ -113,12 +113,12 @@ fn the_port_has_its_own_password_and_reaches_no_data() {
 #[test]
 fn a_failover_at_a_follower_is_published_with_several_shards() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = three(&scratch, 2);
+    let cluster = start_cluster(&scratch, 2);
     let old = agreed_master(&cluster);
     let [mut conn, mut events] = [(); 2].map(|()| sentinel(cluster.node((old + 1) % 3)));
     let mut lists = |request, flags| column(&say(&mut conn, request), "flags") == [flags; 2];
-    assert!(eventually(PATIENCE, || lists("SENTINEL SENTINELS mymaster", "sentinel")));
-    assert!(eventually(PATIENCE, || lists("SENTINEL REPLICAS mymaster", "slave")));
+    assert!(eventually(TIMEOUT, || lists("SENTINEL SENTINELS mymaster", "sentinel")));
+    assert!(eventually(TIMEOUT, || lists("SENTINEL REPLICAS mymaster", "slave")));
     for port in column(&say(&mut conn, "SENTINEL SENTINELS mymaster"), "port") {
         let id = say(&mut at_port(port.parse().expect("a port")), "SENTINEL MYID").text();
         assert!(id.len() == 40 && id != say(&mut conn, "SENTINEL MYID").text());
@@ -133,9 +133,9 @@ fn a_failover_at_a_follower_is_published_with_several_shards() {
 // Promise: sentinel.md#when-a-node-fails
 #[test]
 #[ignore = "slow"]
-fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
+fn an_isolated_node_reports_no_master_and_disconnects_its_clients() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = three(&scratch, 1);
+    let mut cluster = start_cluster(&scratch, 1);
     cluster.kill9(agreed_master(&cluster));
     let leader = agreed_master(&cluster);
     let (mut conn, mut data) = (sentinel(cluster.node(leader)), cluster.node(leader).connect());
@@ -146,7 +146,7 @@ fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
         (cluster.node(leader).connect(), sentinel(cluster.node(leader)));
     say(&mut events, "PSUBSCRIBE *");
     process::pause(cluster.node(other).pid());
-    assert!(eventually(PATIENCE, || say(&mut conn, "INFO").text().contains("status=sdown")));
+    assert!(eventually(TIMEOUT, || say(&mut conn, "INFO").text().contains("status=sdown")));
     waiting.send_raw(b"GET key\r\n").expect("sent");
     let replies = conn.call_all(&[
         ADDRESS.to_vec(),
@@ -157,10 +157,10 @@ fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
     assert!(replies[0].is_null());
     assert_eq!(column(&replies[1], "flags"), ["s_down,master,disconnected"]);
     assert!(replies[2].text().starts_with("NOQUORUM"));
-    assert!(eventually(PATIENCE, || data.is_closed()));
+    assert!(eventually(TIMEOUT, || data.is_closed()));
     assert_eq!(say(&mut cluster.node(leader).connect(), "ROLE").items()[0].text(), "slave");
     // A library that sticks to the first responsive Sentinel must be forced to try the next.
-    assert!(eventually(PATIENCE, || conn.is_closed()));
+    assert!(eventually(TIMEOUT, || conn.is_closed()));
     assert!(events.drain().is_ok());
     assert!(sentinel(cluster.node(leader)).call(&["PING"]).is_err());
     process::signal(cluster.node(other).pid(), "CONT");
@@ -169,7 +169,7 @@ fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
 }
 
 /// Connects as the library `name` and configures maintenance notifications.
-fn wanting_notices(node: &Node, name: &str, wish: &str) -> Conn {
+fn connect_with_notifications(node: &Node, name: &str, wish: &str) -> Conn {
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     assert_eq!(say(&mut conn, &format!("CLIENT MAINT_NOTIFICATIONS {wish}")).text(), "OK");
     if !name.is_empty() {
@@ -186,14 +186,14 @@ const NO_ENDPOINT: &str = "ON moving-endpoint-type none";
 #[ignore = "slow"]
 fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = three(&scratch, 1);
+    let mut cluster = start_cluster(&scratch, 1);
     let leader = agreed_master(&cluster);
     let node = cluster.nodes[leader].take().expect("it is up");
     call_ok(node.address(), &["SET", "key", "value"]);
     assert!(say(&mut node.connect(), "CLIENT MAINT_NOTIFICATIONS ON").text().contains("RESP3"));
     let [mut inside, mut idle, mut blocked] =
-        [(); 3].map(|()| wanting_notices(&node, "redis-py(kombu_v5)", INTERNAL));
-    let mut addressless = wanting_notices(&node, "redis-py", NO_ENDPOINT);
+        [(); 3].map(|()| connect_with_notifications(&node, "redis-py(kombu_v5)", INTERNAL));
+    let mut addressless = connect_with_notifications(&node, "redis-py", NO_ENDPOINT);
     let mut untold = [
         ("redis-py", "OFF"),
         // The node knows no external address, and a null was not asked for.
@@ -204,9 +204,9 @@ fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() 
         ("redis-py-lookalike", INTERNAL),
         ("", INTERNAL),
     ]
-    .map(|(name, wish)| wanting_notices(&node, name, wish));
+    .map(|(name, wish)| connect_with_notifications(&node, name, wish));
     blocked.send_raw(b"BLPOP nothing 0\r\n").expect("sent");
-    assert!(eventually(PATIENCE, || node.number("blocked_clients") == 1));
+    assert!(eventually(TIMEOUT, || node.number("blocked_clients") == 1));
     process::terminate(node.pid());
     let notice = blocked.receive().expect("a notice");
     assert!(matches!(notice, Reply::List(b'>', _)) && words(&notice).starts_with("MOVING "));
@@ -227,14 +227,14 @@ fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() 
 #[ignore = "slow"]
 fn a_host_with_a_subscriber_of_redis_py_gets_no_notice() {
     let scratch = Scratch::new(Medium::Memory);
-    let mut cluster = three(&scratch, 1);
+    let mut cluster = start_cluster(&scratch, 1);
     let leader = agreed_master(&cluster);
     let node = cluster.nodes[leader].take().expect("it is up");
     let [mut subscriber, mut worker] =
-        [(); 2].map(|()| wanting_notices(&node, "redis-py", INTERNAL));
+        [(); 2].map(|()| connect_with_notifications(&node, "redis-py", INTERNAL));
     say(&mut subscriber, "SUBSCRIBE news");
     worker.send_raw(b"BLPOP nothing 0\r\n").expect("sent");
-    assert!(eventually(PATIENCE, || node.number("blocked_clients") == 1));
+    assert!(eventually(TIMEOUT, || node.number("blocked_clients") == 1));
     assert!(node.stop().1.success());
     for mut conn in [subscriber, worker] {
         assert_eq!(conn.drain().expect("closed"), b"");
@@ -288,13 +288,13 @@ impl Pool {
 #[ignore = "slow"]
 fn a_pool_that_closes_busy_connections_at_a_planned_switch_writes_nothing_twice() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = three(&scratch, 1);
+    let cluster = start_cluster(&scratch, 1);
     let master = cluster.node(agreed_master(&cluster)).address();
     let (acknowledged, is_done) = Default::default();
     let pool = Pool { state: Mutex::new((master, Vec::new())), acknowledged, is_done };
     let await_writes = || {
         let before = pool.acknowledged.load(Ordering::Relaxed);
-        assert!(eventually(PATIENCE, || pool.acknowledged.load(Ordering::Relaxed) > before + 50));
+        assert!(eventually(TIMEOUT, || pool.acknowledged.load(Ordering::Relaxed) > before + 50));
     };
     let switch_all = || {
         for way in
@@ -330,7 +330,7 @@ fn a_pool_that_closes_busy_connections_at_a_planned_switch_writes_nothing_twice(
 
 // Promise: sentinel.md#zones
 #[test]
-fn a_node_tells_its_zone_where_valkey_does() {
+fn a_node_reports_its_zone_like_valkey() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("zone", "west").set("direct-port", "0").start();
     let mut conn = at_port(node.number("direct_port"));

@@ -8,20 +8,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, SECRET, await_spread, call_ok, layout, open};
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::cluster::{Cluster, SECRET, await_sharded, call_ok, layout, open};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of keys that are written before resharding and never change.
 const KEYS: usize = 3000;
 /// Number of counters per writer.
 const COUNTERS: usize = 100;
 
-pub(crate) fn said(conn: &mut Conn, command: &str) -> String {
+pub(crate) fn call_text(conn: &mut Conn, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     conn.call(&words).expect("answered").text()
 }
@@ -29,21 +29,21 @@ pub(crate) fn said(conn: &mut Conn, command: &str) -> String {
 #[track_caller]
 pub(crate) fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
     for (command, wanted) in rows {
-        let answer = said(conn, command);
+        let answer = call_text(conn, command);
         let fits = wanted.strip_suffix('*').map_or(answer == *wanted, |w| answer.starts_with(w));
         assert!(fits, "{command}: {answer}");
     }
 }
 
 /// A client that increments its own counters.
-struct Counting {
+struct CounterClient {
     stop: Arc<AtomicBool>,
     /// Yields the acknowledged and attempted increments per key.
     handle: JoinHandle<BTreeMap<String, (i64, i64)>>,
 }
 
-impl Counting {
-    fn begin(number: usize, addresses: Vec<SocketAddr>) -> Counting {
+impl CounterClient {
+    fn begin(number: usize, addresses: Vec<SocketAddr>) -> CounterClient {
         let stop = Arc::<AtomicBool>::default();
         let told = Arc::clone(&stop);
         let handle = std::thread::spawn(move || {
@@ -52,7 +52,7 @@ impl Counting {
                 tries += 1;
                 let key = format!("counter:{number}:{}", tries % COUNTERS);
                 let address = addresses[tries % addresses.len()];
-                let Some(open) = conn.get_or_insert_with(|| open(address, PATIENCE).ok()) else {
+                let Some(open) = conn.get_or_insert_with(|| open(address, TIMEOUT).ok()) else {
                     std::thread::sleep(Duration::from_millis(10));
                     conn = None;
                     continue;
@@ -71,7 +71,7 @@ impl Counting {
             }
             counts
         });
-        Counting { stop, handle }
+        CounterClient { stop, handle }
     }
 
     fn end(self, conn: &mut Conn) -> usize {
@@ -106,12 +106,12 @@ fn check_filled(conn: &mut Conn) {
 /// Clients may write as soon as the node listens, which must not prevent `--shards` from taking
 /// effect.
 #[test]
-fn data_are_spread_at_birth_however_soon_clients_write() {
+fn early_writes_do_not_prevent_sharding_at_bootstrap() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("memory", "512mb");
     let node = options.clone().set("shards", "4").start();
     assert_eq!(call_ok(node.address(), &["SET", "quick", "1"]).text(), "OK");
-    await_spread(node.address(), 4, PATIENCE);
+    await_sharded(node.address(), 4, TIMEOUT);
     assert_eq!(call_ok(node.address(), &["GET", "quick"]).text(), "1");
 }
 
@@ -125,7 +125,7 @@ fn each_key_is_counted_and_listed_once_while_keys_move() {
     fill(&mut conn);
     check(&mut conn, &[("CAIRN.CLUSTER SHARDS 6", "*")]);
     let address = node.address();
-    let spreading = std::thread::spawn(move || await_spread(address, 6, PATIENCE));
+    let spreading = std::thread::spawn(move || await_sharded(address, 6, TIMEOUT));
     while !spreading.is_finished() {
         check(&mut conn, &[("DBSIZE", &KEYS.to_string())]);
         let listed = conn.call(&["KEYS", "key:*7"]).expect("answered");
@@ -136,14 +136,14 @@ fn each_key_is_counted_and_listed_once_while_keys_move() {
 
 #[test]
 #[ignore = "slow"]
-fn long_transactions_of_reads_find_keys_that_move() {
+fn slow_read_transactions_find_migrating_keys() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
     let mut conn = node.connect();
     fill(&mut conn);
     check(&mut conn, &[("CAIRN.CLUSTER SHARDS 6", "*")]);
     let address = node.address();
-    let spreading = std::thread::spawn(move || await_spread(address, 6, PATIENCE));
+    let spreading = std::thread::spawn(move || await_sharded(address, 6, TIMEOUT));
     for n in (0..KEYS).cycle().take_while(|_| !spreading.is_finished()) {
         let key = format!("key:{n}");
         // LCS makes the transaction read from a pinned root.
@@ -158,7 +158,7 @@ fn long_transactions_of_reads_find_keys_that_move() {
 // Promise: consistency.md#over-several-shards
 #[test]
 #[ignore = "slow"]
-fn a_lone_node_is_spread_while_clients_write_and_starts_again_whole() {
+fn a_standalone_node_reshards_under_load_and_restarts_intact() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
     let mut conn = node.connect();
@@ -173,15 +173,15 @@ fn a_lone_node_is_spread_while_clients_write_and_starts_again_whole() {
             ("SELECT 0", "OK"),
         ],
     );
-    let counting: Vec<Counting> =
-        (0..3).map(|number| Counting::begin(number, vec![node.address()])).collect();
+    let counting: Vec<CounterClient> =
+        (0..3).map(|number| CounterClient::begin(number, vec![node.address()])).collect();
     // One client blocks on a missing key, and another watches a key that will change.
     let (mut waiting, mut watching) = (node.connect(), node.connect());
     waiting.queue(&["BLPOP", "queue", "30"]);
     waiting.flush().expect("sent");
     check(&mut watching, &[("WATCH key:1", "OK"), ("GET key:1", "value 1")]);
     check(&mut conn, &[("CAIRN.CLUSTER SHARDS 4", "*")]);
-    await_spread(node.address(), 4, PATIENCE);
+    await_sharded(node.address(), 4, TIMEOUT);
     check(&mut conn, &[("RPUSH queue job", "1"), ("SET key:1 other", "OK")]);
     assert_eq!(waiting.receive().expect("served").items()[1].text(), "job");
     check(&mut watching, &[("MULTI", "OK"), ("SET key:1 mine", "QUEUED")]);
@@ -200,17 +200,17 @@ fn a_lone_node_is_spread_while_clients_write_and_starts_again_whole() {
     check(&mut conn, &[("SELECT 3", "OK"), ("DBSIZE", "3"), ("GET b", "2")]);
 }
 
-fn spread_node(scratch: &Scratch) -> Node {
+fn sharded_node(scratch: &Scratch) -> Node {
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").set("shards", "4").start();
-    await_spread(node.address(), 4, PATIENCE);
+    await_sharded(node.address(), 4, TIMEOUT);
     node
 }
 
 #[test]
 #[ignore = "slow"]
-fn what_one_shard_answers_all_of_them_answer_together() {
+fn several_shards_reply_like_one() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = spread_node(&scratch);
+    let node = sharded_node(&scratch);
     let mut conn = node.connect();
     check(
         &mut conn,
@@ -241,9 +241,9 @@ fn what_one_shard_answers_all_of_them_answer_together() {
             ("DEBUG OBJECT key:2999", "Value at:*"),
         ],
     );
-    let digest = said(&mut conn, "DEBUG DIGEST");
+    let digest = call_text(&mut conn, "DEBUG DIGEST");
     check(&mut conn, &[("DEBUG DIGEST", &digest), ("SET key:7 other", "OK")]);
-    assert_ne!(said(&mut conn, "DEBUG DIGEST"), digest);
+    assert_ne!(call_text(&mut conn, "DEBUG DIGEST"), digest);
     let values = conn.call(&["DEBUG", "DIGEST-VALUE", "key:7", "none"]).expect("answered");
     assert!(
         !values.items()[0].text().ends_with("0000") && values.items()[1].text().ends_with("0000")
@@ -297,7 +297,7 @@ fn what_one_shard_answers_all_of_them_answer_together() {
 // Promise: consistency.md#over-several-shards
 #[test]
 #[ignore = "slow"]
-fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
+fn resharding_survives_a_leader_kill_and_a_node_joins_and_drains() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("replicas", "2");
@@ -305,14 +305,14 @@ fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
     let leader = cluster.leader();
     let mut conn = cluster.node(leader).connect();
     fill(&mut conn);
-    let counting: Vec<Counting> =
-        (0..2).map(|number| Counting::begin(number, cluster.addresses())).collect();
+    let counting: Vec<CounterClient> =
+        (0..2).map(|number| CounterClient::begin(number, cluster.addresses())).collect();
     check(&mut conn, &[("CAIRN.CLUSTER SHARDS 6", "*")]);
     std::thread::sleep(Duration::from_millis(700));
     // Kill the coordinator during the migration.
     cluster.kill9(leader);
     cluster.up(leader);
-    await_spread(cluster.node(leader).address(), 6, PATIENCE);
+    await_sharded(cluster.node(leader).address(), 6, TIMEOUT);
 
     let options = cluster.options(0);
     let port = cairn_tests::ports::claim(1);
@@ -341,9 +341,9 @@ fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
         let count = shards.iter().filter(on).count();
         if most { count >= 3 } else { count == 0 }
     };
-    assert!(eventually(PATIENCE, || has(true)), "{:#}", layout(address));
+    assert!(eventually(TIMEOUT, || has(true)), "{:#}", layout(address));
     call_ok(address, &["CAIRN.CLUSTER", "DRAIN", &at]);
-    assert!(eventually(PATIENCE, || has(false)), "{:#}", layout(address));
+    assert!(eventually(TIMEOUT, || has(false)), "{:#}", layout(address));
     let mut conn = cluster.node(3).connect();
     let counters: usize = counting.into_iter().map(|counting| counting.end(&mut conn)).sum();
     check_filled(&mut conn);
@@ -355,18 +355,18 @@ fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
-fn snapshots_of_several_shards_are_of_one_moment() {
+fn multi_shard_snapshots_are_point_in_time() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("memory", "512mb").set("shards", "4");
     let node = options.start();
-    await_spread(node.address(), 4, PATIENCE);
+    await_sharded(node.address(), 4, TIMEOUT);
     let (address, stop) = (node.address(), Arc::<AtomicBool>::default());
     // Each client increments two keys in order, so the second trails the first by zero or one.
     let counting: Vec<_> = (0..4)
         .map(|number| {
             let stop = Arc::clone(&stop);
             std::thread::spawn(move || {
-                let mut conn = open(address, PATIENCE).expect("it listens");
+                let mut conn = open(address, TIMEOUT).expect("it listens");
                 while !stop.load(Ordering::Relaxed) {
                     for key in [format!("first:{number}"), format!("then:{number}")] {
                         let reply = conn.call(&["INCR", &key]).expect("answered");
@@ -419,20 +419,20 @@ fn snapshots_of_several_shards_are_of_one_moment() {
             ("CAIRN.CLUSTER SHARDS 8", "*"),
         ],
     );
-    await_spread(node.address(), 8, PATIENCE);
+    await_sharded(node.address(), 8, TIMEOUT);
     check(&mut conn, &[("DBSIZE", "8")]);
 }
 
 // Promise: consistency.md#over-several-shards
 #[test]
 #[ignore = "slow"]
-fn nobody_waits_long_for_a_shard_whose_only_replica_moves() {
+fn moving_the_only_replica_stalls_writes_only_briefly() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("replicas", "1");
     cluster.set("shards", "4");
     let cluster = cluster.started();
-    await_spread(cluster.node(0).address(), 4, PATIENCE);
+    await_sharded(cluster.node(0).address(), 4, TIMEOUT);
     let stop = Arc::<AtomicBool>::default();
     let writing: Vec<_> = cluster
         .addresses()
@@ -440,7 +440,7 @@ fn nobody_waits_long_for_a_shard_whose_only_replica_moves() {
         .map(|address| {
             let stop = Arc::clone(&stop);
             std::thread::spawn(move || {
-                let mut conn = open(address, PATIENCE).expect("it listens");
+                let mut conn = open(address, TIMEOUT).expect("it listens");
                 let (mut longest, mut count) = (Duration::ZERO, 0);
                 while !stop.load(Ordering::Relaxed) {
                     let start = Instant::now();
@@ -469,7 +469,7 @@ fn nobody_waits_long_for_a_shard_whose_only_replica_moves() {
                 .as_array()
                 .is_some_and(|voters| voters.len() == 1 && voters[0] != from.as_str())
         };
-        assert!(eventually(PATIENCE, has_moved), "{:#}", layout(address));
+        assert!(eventually(TIMEOUT, has_moved), "{:#}", layout(address));
     }
     stop.store(true, Ordering::Relaxed);
     for writing in writing {
@@ -480,8 +480,8 @@ fn nobody_waits_long_for_a_shard_whose_only_replica_moves() {
 
 #[test]
 #[ignore = "slow"]
-fn keys_migrate_with_their_deadlines_while_they_move_between_shards() {
-    let ((_here, source), (_there, target)) = (lone_node(), lone_node());
+fn migrate_preserves_ttls_during_resharding() {
+    let ((_here, source), (_there, target)) = (standalone_node(), standalone_node());
     let (address, port) = (source.address(), target.address().port());
     let migrate = |client: usize, is_spread: &AtomicBool| {
         let (mut from, mut to) = (source.connect(), target.connect());
@@ -501,14 +501,14 @@ fn keys_migrate_with_their_deadlines_while_they_move_between_shards() {
             scope.spawn(move || migrate(client, is_spread));
         }
         call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "6"]);
-        await_spread(address, 6, PATIENCE);
+        await_sharded(address, 6, TIMEOUT);
         is_spread.store(true, Ordering::Relaxed);
     });
 }
 
 #[test]
-fn a_migration_that_shards_overtake_ends_and_spares_the_keys_of_its_target() {
-    let ((_here, source), (_there, target)) = (lone_node(), lone_node());
+fn migrate_overtaken_by_resharding_completes_and_keeps_target_keys() {
+    let ((_here, source), (_there, target)) = (standalone_node(), standalone_node());
     let (mut from, mut to) = (source.connect(), target.connect());
     let keys: Vec<_> = (0..100).map(|n| format!("key:{n}")).collect();
     keys.iter().for_each(|key| check(&mut from, &[(&format!("SET {key} sent"), "OK")]));
@@ -517,9 +517,9 @@ fn a_migration_that_shards_overtake_ends_and_spares_the_keys_of_its_target() {
     let migrate = format!("MIGRATE 127.0.0.1 {port}  0 120000 KEYS {}", keys.join(" "));
     from.queue(&migrate.split(' ').collect::<Vec<_>>());
     from.flush().expect("sent");
-    assert!(eventually(PATIENCE, || said(&mut to, "CLIENT LIST").matches("laddr=").count() > 1));
+    assert!(eventually(TIMEOUT, || call_text(&mut to, "CLIENT LIST").matches("laddr=").count() > 1));
     call_ok(source.address(), &["CAIRN.CLUSTER", "SHARDS", "3"]);
-    await_spread(source.address(), 3, PATIENCE);
+    await_sharded(source.address(), 3, TIMEOUT);
     check(&mut to, &[("CLIENT UNPAUSE", "OK")]);
     let reply = from.receive().expect("answered").text();
     assert!(reply.contains("BUSYKEY"), "{reply}");

@@ -10,22 +10,22 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::ok;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 // Promise: failures.md#slow-disks-commands-and-networks
 #[needs(mount, ext4)]
 #[test]
-fn reads_are_answered_while_the_disk_stands_still() {
-    ["always", "everysec"].into_iter().for_each(stands_still);
+fn reads_are_served_while_the_disk_is_stalled() {
+    ["always", "everysec"].into_iter().for_each(check_reads_during_stall);
 }
 
-fn stands_still(durability: &str) {
-    let disk = Mounted::made(Scratch::new(Medium::Memory), "ext4", 256).expect("it is mounted");
+fn check_reads_during_stall(durability: &str) {
+    let disk = Mounted::create(Scratch::new(Medium::Memory), "ext4", 256).expect("it is mounted");
     let options = NodeOptions::new(&disk.at().join("data"))
         .set("memory", "16mb")
         .set("durability", durability);
     let node = options.set("io-threads", "1").set("epoch-ms", "60000").start();
-    let mut conn = open(node.address(), PATIENCE).expect("it listens");
+    let mut conn = open(node.address(), TIMEOUT).expect("it listens");
     ok(&mut conn, &["CAIRN.IN", "100", "SET", "k", "v"]);
     ok(&mut conn, &["CAIRN.IN", "100", "CAIRN.DB", "SET", "TTL", "9000"]);
     (0..200).for_each(|number| drop(ok(&mut conn, &["SET", "k", &number.to_string()])));
@@ -34,7 +34,7 @@ fn stands_still(durability: &str) {
     conn.flush().expect("sent");
     // After this delay, a read of the other database has to log the access.
     std::thread::sleep(Duration::from_secs(1));
-    let mut reader = open(node.address(), PATIENCE).expect("it listens");
+    let mut reader = open(node.address(), TIMEOUT).expect("it listens");
     let asked =
         [&["PING"][..], &["GET", "k"], &["CAIRN.IN", "100", "GET", "k"], &["INFO", "nothing"]];
     let answers = asked.map(|words| reader.call(words).map(|reply| reply.text()).ok());
@@ -45,7 +45,7 @@ fn stands_still(durability: &str) {
 
 // Promise: consistency.md#restart
 #[test]
-fn an_epoch_of_few_indexed_writes_ends_by_their_work() {
+fn indexing_work_triggers_a_checkpoint() {
     let (scratch, start) = (Scratch::new(Medium::File), Instant::now());
     let node =
         NodeOptions::new(scratch.path()).set("memory", "4gb").set("epoch-ms", "60000").start();
@@ -53,7 +53,7 @@ fn an_epoch_of_few_indexed_writes_ends_by_their_work() {
     ok(&mut conn, &["FT.CREATE", "i", "SCHEMA", "t", "TEXT"]);
     let before = node.info("epoch_committed_index");
     // These writes stay far below the operation, byte and time limits of an epoch.
-    let is_committed = (0..2000).take_while(|_| start.elapsed() < PATIENCE).any(|number| {
+    let is_committed = (0..2000).take_while(|_| start.elapsed() < TIMEOUT).any(|number| {
         let words: Vec<String> = (0..1000).map(|word| format!("w{number}x{word}")).collect();
         ok(&mut conn, &["HSET", "document", "t", &words.join(" ")]);
         node.info("epoch_committed_index") != before

@@ -1,7 +1,7 @@
 //! SLOWLOG compared with redis-server's: every executed command, in order, with passwords redacted.
 
 use cairn_needs::needs;
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::peer::Peer;
 use cairn_tests::resp::{Conn, Reply};
 
@@ -52,7 +52,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// Returns the logged commands, oldest first, each with its client's name.
-fn kept(conn: &mut Conn) -> Vec<(String, String)> {
+fn slowlog_entries(conn: &mut Conn) -> Vec<(String, String)> {
     let entries = conn.call(&["SLOWLOG", "GET", "-1"]).expect("answered");
     let mut kept: Vec<_> = entries
         .items()
@@ -69,9 +69,9 @@ fn kept(conn: &mut Conn) -> Vec<(String, String)> {
 
 #[needs(redis)]
 #[test]
-fn it_keeps_what_redis_keeps_and_no_password() {
+fn slowlog_matches_redis_and_redacts_passwords() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let long = format!("SET long {}", "x".repeat(200));
     let many = format!("MGET{}", " key".repeat(40));
     let rows = COMMANDS.iter().copied().chain([long.as_str(), many.as_str()]);
@@ -87,7 +87,7 @@ fn it_keeps_what_redis_keeps_and_no_password() {
                 true => drop(conn.call_all(&requests).expect("answered")),
                 false => requests.iter().for_each(|request| drop(ask(request))),
             }
-            let kept = kept(&mut conn);
+            let kept = slowlog_entries(&mut conn);
             conn.call(&["CONFIG", "SET", "requirepass", ""]).expect("answered");
             kept
         });

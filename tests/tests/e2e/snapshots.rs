@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
@@ -79,7 +79,7 @@ impl History {
     }
 
     /// Whether the observed state equals this one.
-    fn is_shown(&self, live: &Data, names: &[String]) -> bool {
+    fn matches_observed(&self, live: &Data, names: &[String]) -> bool {
         self.live == *live && self.snapshots.iter().map(|(name, _)| name).eq(names)
     }
 }
@@ -150,14 +150,14 @@ impl Writer {
 
     /// Verifies the state of a restarted node and makes it the new baseline.
     fn check(&mut self, conn: &mut Conn, seed: u64) {
-        let (live, names) = shown(conn);
+        let (live, names) = observe_state(conn);
         let mut state = self.settled.clone();
         let (known, open) = self.sent.split_at(self.acknowledged);
         for step in known {
             state.apply(step);
         }
         let mut open = open.iter();
-        while !state.is_shown(&live, &names) {
+        while !state.matches_observed(&live, &names) {
             let Some(step) = open.next() else {
                 panic!(
                     "seed {seed}: no prefix of what was sent gives {} keys, {names:?}",
@@ -173,7 +173,7 @@ impl Writer {
 }
 
 /// Returns the live data and the snapshot names, oldest first.
-fn shown(conn: &mut Conn) -> (Data, Vec<String>) {
+fn observe_state(conn: &mut Conn) -> (Data, Vec<String>) {
     let mut get = vec!["MGET".to_owned()];
     get.extend((0..KEYS).map(|key| format!("k{key}")));
     let values = ask(conn, &get);
@@ -216,18 +216,18 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
     let mut conn = node.connect();
     while let Some((name, data)) = writer.settled.snapshots.last().cloned() {
         ask(&mut conn, &["CAIRN.SNAPSHOT", "ROLLBACK", &name]);
-        assert!(shown(&mut conn).0 == data, "seed {seed}: snapshot {name}");
+        assert!(observe_state(&mut conn).0 == data, "seed {seed}: snapshot {name}");
         ask(&mut conn, &["CAIRN.SNAPSHOT", "DROP", &name]);
         writer.settled.snapshots.pop();
     }
     ask(&mut conn, &["FLUSHALL"]);
     let nothing_kept = || node.info("snapshots_kept_bytes") == "0";
     assert!(process::eventually(Duration::from_secs(20), nothing_kept), "seed {seed}");
-    sound(node, scratch);
+    stop_and_check(node, scratch);
 }
 
 /// Stops the node gracefully and runs a deep check on its pool.
-fn sound(node: Node, scratch: Scratch) {
+fn stop_and_check(node: Node, scratch: Scratch) {
     let (_, status) = node.stop();
     assert!(status.success(), "{status}");
     let check = std::process::Command::new(cairn_tests::node::binary())
@@ -256,7 +256,7 @@ fn history_survives_kills_on_a_file() {
 /// Kills the node right after each command is acknowledged.
 #[test]
 #[ignore = "slow"]
-fn the_last_word_before_a_kill_counts() {
+fn the_last_command_before_a_kill_is_durable() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
         let mut options = NodeOptions::new(scratch.path());
@@ -275,7 +275,7 @@ fn the_last_word_before_a_kill_counts() {
             ask(&mut node.connect(), words);
             options = node.kill9();
             let node = options.start();
-            let (found, listed) = shown(&mut node.connect());
+            let (found, listed) = observe_state(&mut node.connect());
             assert_eq!(found["k0"], live, "{words:?} on {medium:?}");
             assert_eq!(listed, names, "{words:?} on {medium:?}");
             options = node.kill9();
@@ -287,7 +287,7 @@ fn the_last_word_before_a_kill_counts() {
 /// allowed in a transaction.
 #[test]
 fn a_snapshot_may_be_a_part_of_a_transaction() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     ask(&mut conn, &["MULTI"]);
     for words in [
@@ -309,8 +309,8 @@ fn a_snapshot_may_be_a_part_of_a_transaction() {
 
 /// A rollback invalidates WATCH. Creating or dropping a snapshot does not.
 #[test]
-fn a_rollback_is_told_to_whoever_depends_on_the_data() {
-    let (_scratch, node) = lone_node();
+fn a_rollback_invalidates_watches() {
+    let (_scratch, node) = standalone_node();
     let (mut conn, mut other) = (node.connect(), node.connect());
     ask(&mut conn, &["SET", "k0", "1"]);
     ask(&mut other, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
@@ -329,10 +329,10 @@ fn a_rollback_is_told_to_whoever_depends_on_the_data() {
 }
 
 #[test]
-fn info_and_the_typed_client_say_what_there_is() {
+fn info_and_the_typed_client_report_snapshots() {
     use cairn_client::commands::snapshots::LaterSnapshots;
     use cairn_client::{Client, Error, Options};
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let told = runtime.expect("a runtime").block_on(async {
         let client = Client::open(Options::new(node.address().to_string())).await?;

@@ -4,17 +4,17 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::Medium;
 use cairn_tests::soak::Soak;
-use cairn_tests::soak::writer::{Orders, Writer};
+use cairn_tests::soak::writer::{Controls, Writer};
 
 /// For a longer run, use `cargo bench -p cairn-tests --bench soak`.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
-fn churn_with_expiry_snapshots_and_kills_holds_what_the_model_holds() {
+fn churn_with_expiry_snapshots_and_kills_matches_the_model() {
     for seed in seeds(1) {
         eprintln!("soak: seed {seed} (CAIRN_SEED={seed} repeats its choices)");
         let summary = Soak::new(Medium::Memory, seed).run(Duration::from_secs(6), |_| {});
@@ -26,9 +26,9 @@ fn churn_with_expiry_snapshots_and_kills_holds_what_the_model_holds() {
 /// Modifies a writer's keys from another connection. The checker must detect each kind of change.
 #[test]
 #[ignore = "slow"]
-fn what_the_model_does_not_hold_is_noticed() {
-    let (_scratch, node) = lone_node();
-    let (writer, orders) = (Writer::new(0, 1), Orders::default());
+fn deviations_from_the_model_are_detected() {
+    let (_scratch, node) = standalone_node();
+    let (writer, orders) = (Writer::new(0, 1), Controls::default());
     std::thread::scope(|scope| {
         scope.spawn(|| writer.run(node.address(), &orders));
         std::thread::sleep(Duration::from_millis(1500));

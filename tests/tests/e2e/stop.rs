@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_tests::node::{Node, NodeOptions, binary, is_well, lone_node};
+use cairn_tests::node::{Node, NodeOptions, binary, is_healthy, standalone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -34,8 +34,8 @@ fn after_sigterm_a_start_replays_nothing_and_has_everything() {
 }
 
 #[test]
-fn sigint_stops_in_order_too() {
-    let (_scratch, node) = lone_node();
+fn sigint_stops_gracefully() {
+    let (_scratch, node) = standalone_node();
     node.connect().call(&["SET", "a", "1"]).expect("a reply");
     process::signal(node.pid(), "INT");
     let mut node = node;
@@ -47,8 +47,8 @@ fn sigint_stops_in_order_too() {
 }
 
 #[test]
-fn shutdown_stops_in_order() {
-    let (_scratch, mut node) = lone_node();
+fn shutdown_stops_gracefully() {
+    let (_scratch, mut node) = standalone_node();
     let mut conn = node.connect();
     conn.call(&["SET", "a", "1"]).expect("a reply");
     let end = conn.call(&["SHUTDOWN"]);
@@ -62,7 +62,7 @@ fn shutdown_stops_in_order() {
 
 #[test]
 fn check_walks_a_pool_and_health_asks_a_node() {
-    let (scratch, node) = lone_node();
+    let (scratch, node) = standalone_node();
     let mut conn = node.connect();
     for i in 0..3000 {
         conn.queue(&["SET", &format!("key:{i}"), "value"]);
@@ -70,7 +70,7 @@ fn check_walks_a_pool_and_health_asks_a_node() {
     conn.flush().expect("the node takes a pipeline");
     (0..3000).for_each(|_| drop(conn.receive().expect("a reply")));
     let address = node.address();
-    assert!(is_well(address, &[]) && is_well(address, &["--ready"]));
+    assert!(is_healthy(address, &[]) && is_healthy(address, &["--ready"]));
     let check = || {
         let args = ["check", "--deep", "--dir"];
         Command::new(binary()).args(args).arg(scratch.path()).output().expect("cairn check runs")
@@ -78,7 +78,7 @@ fn check_walks_a_pool_and_health_asks_a_node() {
     let held = String::from_utf8_lossy(&check().stderr).into_owned();
     assert!(held.contains(&node.pid().to_string()), "check of a running node says: {held}");
     let options = node.kill9();
-    assert!(!is_well(address, &[]));
+    assert!(!is_healthy(address, &[]));
     let output = check();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
@@ -87,7 +87,7 @@ fn check_walks_a_pool_and_health_asks_a_node() {
 
 /// Measures a shutdown while clients have sent commands but neither read nor disconnect.
 fn stop_with(prepare: &[&str], sent: &[&[&str]], then: impl FnOnce(&Node)) -> Duration {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     node.connect().call(prepare).expect("a reply");
     let clients: Vec<Conn> = (0..2)
         .map(|_| {
@@ -108,7 +108,7 @@ fn stop_with(prepare: &[&str], sent: &[&[&str]], then: impl FnOnce(&Node)) -> Du
 // Promise: consistency.md#restart
 #[test]
 #[ignore = "slow"]
-fn nobody_who_takes_nothing_holds_up_a_stop() {
+fn clients_that_do_not_read_do_not_block_shutdown() {
     let long = "x".repeat(1 << 20);
     let publish = |node: &Node| {
         let mut publisher = node.connect();
@@ -128,7 +128,7 @@ fn nobody_who_takes_nothing_holds_up_a_stop() {
 // Promise: consistency.md#restart
 #[test]
 #[ignore = "slow"]
-fn nothing_that_may_never_be_answered_holds_up_a_stop() {
+fn unbounded_commands_do_not_block_shutdown() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = silent.local_addr().expect("an address").port().to_string();
     let migrate = ["MIGRATE", "127.0.0.1", &port, "key", "0", "60000"];
@@ -143,7 +143,7 @@ fn nothing_that_may_never_be_answered_holds_up_a_stop() {
 // Promise: consistency.md#restart
 #[test]
 #[ignore = "slow"]
-fn who_takes_a_long_reply_during_a_stop_gets_all_of_it() {
+fn a_large_reply_is_completed_during_shutdown() {
     let scratch = Scratch::new(Medium::Memory);
     for (bytes, a_second) in [(30_000_000, 15_000_000), (5_000_000, 1_000_000)] {
         let node = NodeOptions::new(scratch.path()).start();

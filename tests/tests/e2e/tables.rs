@@ -21,7 +21,7 @@ const ROWS: u64 = 21_000;
 const ROW_BYTES: usize = 1536;
 const LOOKED_UP: u64 = 1000;
 const LITTLE_MEMORY: &str = "64mb";
-const SAYS_SO: &str = "commands will read from the disk";
+const DISK_READS_MESSAGE: &str = "commands will read from the disk";
 
 fn vector(row: u64) -> Vec<u8> {
     row.to_le_bytes().repeat(ROW_BYTES / 8)
@@ -55,7 +55,7 @@ fn load(conn: &mut Conn) {
 }
 
 /// Evicts a stopped node's pool from the page cache.
-fn chill(dir: &Path) {
+fn evict_from_page_cache(dir: &Path) {
     let pool = File::open(dir.join("shard-0.pool")).expect("a pool");
     pool.sync_all().expect("the pool is written");
     rustix::fs::fadvise(&pool, 0, None, rustix::fs::Advice::DontNeed).expect("advice is taken");
@@ -66,7 +66,7 @@ fn loaded(scratch: &Scratch) -> NodeOptions {
     let node = NodeOptions::new(scratch.path()).set("memory", "256mb").start();
     load(&mut node.connect());
     let (options, _) = node.stop();
-    chill(scratch.path());
+    evict_from_page_cache(scratch.path());
     options
 }
 
@@ -103,7 +103,7 @@ fn faults_during(node: &Node, work: impl FnOnce()) -> u64 {
 #[needs(disk)]
 #[test]
 #[ignore = "slow"]
-fn cold_rows_are_fetched_together_once_the_pool_does_not_fit() {
+fn cold_rows_are_prefetched_once_the_pool_exceeds_memory() {
     let scratch = on_a_disk();
     let node = loaded(&scratch).set("scrub-rate", "0").start();
     let mut conn = node.connect();
@@ -115,7 +115,7 @@ fn cold_rows_are_fetched_together_once_the_pool_does_not_fit() {
         call_ok(node.address(), &["CONFIG", "SET", "page-cache", LITTLE_MEMORY]).text(),
         "OK"
     );
-    assert!(node.comes_to_log(SAYS_SO), "{}", node.log());
+    assert!(node.eventually_logs(DISK_READS_MESSAGE), "{}", node.log());
     for look_up in [look_up_fields, look_up_keys] {
         let faults = faults_during(&node, || look_up(&mut conn, 10));
         assert!(faults < LOOKED_UP / 4, "{faults} faults");
@@ -125,20 +125,20 @@ fn cold_rows_are_fetched_together_once_the_pool_does_not_fit() {
 #[needs(disk)]
 #[test]
 #[ignore = "slow"]
-fn a_leader_fetches_together_for_the_clients_of_other_nodes() {
+fn a_leader_prefetches_for_forwarded_reads() {
     let scratch = on_a_disk();
     let mut cluster = Cluster::start(scratch.path());
     load(&mut cluster.node(cluster.leader()).connect());
     for at in 0..3 {
         cluster.stop(at);
-        chill(cluster.options(at).dir());
+        evict_from_page_cache(cluster.options(at).dir());
     }
     cluster.set("scrub-rate", "0");
     cluster.set("page-cache", LITTLE_MEMORY);
     let cluster = cluster.started();
     let at = cluster.leader();
     let (leader, follower) = (cluster.node(at), cluster.node((at + 1) % 3));
-    assert!(leader.comes_to_log(SAYS_SO), "{}", leader.log());
+    assert!(leader.eventually_logs(DISK_READS_MESSAGE), "{}", leader.log());
     assert_eq!(call_ok(follower.address(), &["HLEN", "table"]).int(), Some(ROWS as i64));
     let faults = faults_during(leader, || look_up_fields(&mut follower.connect(), 0));
     assert!(faults < LOOKED_UP / 4, "{faults} faults");
@@ -147,7 +147,7 @@ fn a_leader_fetches_together_for_the_clients_of_other_nodes() {
 #[needs(disk)]
 #[test]
 #[ignore = "slow"]
-fn scrubbing_leaves_in_memory_what_was_there_and_no_more() {
+fn scrubbing_leaves_the_page_cache_unchanged() {
     let scratch = on_a_disk();
     let node = loaded(&scratch).set("scrub-rate", "40").set("page-cache", LITTLE_MEMORY).start();
     let mut conn = node.connect();

@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use cairn_protocol::command::{Flags, TABLE};
 use cairn_tests::artifacts::put;
-use cairn_tests::cluster::{Cluster, await_spread, call_ok};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok};
 use cairn_tests::local::Local;
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, restore, text};
-use crate::databases::{PATIENCE, pipeline};
-use crate::moving::cairn;
-use crate::shards::{check, said};
+use crate::databases::{TIMEOUT, pipeline};
+use crate::import_export::cairn;
+use crate::shards::{call_text, check};
 use crate::tenant_scripts::{Tenant, tenant};
-use crate::tenants::{Login, account, call};
+use crate::tenants::{Login, call, tenant_info_field};
 
-const LIMIT: i64 = 1 << 20;
+const LIMIT_BYTES: i64 = 1 << 20;
 /// The limit, plus a 25% grace margin, plus one command.
-const MOST: i64 = LIMIT + LIMIT / 4 + (64 << 10);
+const MAX_USED_BYTES: i64 = LIMIT_BYTES + LIMIT_BYTES / 4 + (64 << 10);
 
 /// Returns a numeric field of CAIRN.DB INFO, or -2 while there is no leader.
-fn fact(conn: &mut Conn, name: &str) -> i64 {
+fn db_info_field(conn: &mut Conn, name: &str) -> i64 {
     call(conn, "CAIRN.DB INFO").field(name).and_then(Reply::int).unwrap_or(-2)
 }
 
-fn held(conn: &mut Conn) -> i64 {
-    fact(conn, "family-bytes")
+fn family_bytes(conn: &mut Conn) -> i64 {
+    db_info_field(conn, "family-bytes")
 }
 
 /// Sends `commands` for each number below `count`. `#` expands to the number and `%` to 10,000
@@ -66,13 +66,17 @@ fn tenant_and_home(node: &Node) -> [Conn; 2] {
 fn make_history(conn: &mut Conn) {
     repeat(conn, "SET k# old%", 40);
     repeat(conn, "CAIRN.DB SNAPSHOT s", 1);
-    assert!(held(conn) < LIMIT / 2, "shared blocks count once");
+    assert!(family_bytes(conn) < LIMIT_BYTES / 2, "shared blocks count once");
     assert_eq!(repeat(conn, "SET k# new%", 40), 0);
 }
 
 #[track_caller]
 fn assert_history_counts(conn: &mut Conn) {
-    assert!(eventually(PATIENCE, || (800_000..LIMIT).contains(&held(conn))), "{}", held(conn));
+    assert!(
+        eventually(TIMEOUT, || (800_000..LIMIT_BYTES).contains(&family_bytes(conn))),
+        "{}",
+        family_bytes(conn)
+    );
     assert!(repeat(conn, "SET more# %", 40) > 10);
     check(conn, &[("CAIRN.IN 0 AT s GET k7", "old*"), ("CAIRN.DB DROP s", "*")]);
     assert_eq!(repeat(conn, "SET more# %", 40), 0);
@@ -81,7 +85,7 @@ fn assert_history_counts(conn: &mut Conn) {
 // Promise: tenants.md#memory
 #[test]
 fn snapshots_count_for_a_tenant_and_not_for_a_home() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let rewrite = |conn: &mut Conn, round| {
         repeat(conn, &format!("SET k# {round}%"), 40)
             + repeat(conn, &format!("CAIRN.DB SNAPSHOT s{round}"), 1)
@@ -90,19 +94,20 @@ fn snapshots_count_for_a_tenant_and_not_for_a_home() {
     // The limit holds even if usage is not measured between the rounds.
     assert!((0..12).map(|round| rewrite(a, round)).sum::<usize>() > 8 * 40);
     assert!(
-        eventually(PATIENCE, || (LIMIT * 9 / 10..LIMIT * 7 / 4).contains(&held(a))),
+        eventually(TIMEOUT, || (LIMIT_BYTES * 9 / 10..LIMIT_BYTES * 7 / 4)
+            .contains(&family_bytes(a))),
         "{}",
-        held(a)
+        family_bytes(a)
     );
     assert!((0..12).all(|round| rewrite(h, round) == 0));
     check(a, &[("CAIRN.DB FORGET", "OK")]);
-    assert_eq!(held(a), 0);
+    assert_eq!(family_bytes(a), 0);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_key_that_is_rewritten_under_a_snapshot_counts_twice_at_most() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let a = &mut tenant(&node, "a", "MAXMEMORY 1mb");
     make_history(a);
     assert_eq!(repeat(a, "SET k1 #%", 1000), 0);
@@ -111,7 +116,7 @@ fn a_key_that_is_rewritten_under_a_snapshot_counts_twice_at_most() {
 
 #[test]
 fn a_fork_takes_no_transaction_past_the_limit() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     for conn in &mut tenant_and_home(&node) {
         for fork in ["BRANCH", "SNAPSHOT t", "ROLLBACK s"] {
             repeat(conn, "CAIRN.DB FORGET; SET k %%%%%%%%%%; CAIRN.DB SNAPSHOT s", 1);
@@ -121,7 +126,7 @@ fn a_fork_takes_no_transaction_past_the_limit() {
             pipeline(conn, ["MULTI", &format!("CAIRN.DB {fork}")]);
             repeat(conn, "COPY k c#", 100);
             call(conn, "EXEC");
-            assert!(held(conn) < MOST, "{fork}: {}", held(conn));
+            assert!(family_bytes(conn) < MAX_USED_BYTES, "{fork}: {}", family_bytes(conn));
         }
     }
 }
@@ -130,7 +135,7 @@ fn a_fork_takes_no_transaction_past_the_limit() {
 #[test]
 #[ignore = "slow"]
 fn artifacts_and_their_drafts_count() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let op = &mut node.connect();
     let login = Login::of(op, "CREATE a MAXMEMORY 1mb CPU 0 TIMELIMIT 0");
     let (a, bytes) = (&mut login.at(&node), vec![7; 600_000]);
@@ -138,15 +143,15 @@ fn artifacts_and_their_drafts_count() {
     local.call(&Vec::from_iter(login.0.split(' ')));
     let (reply, file) = local.call(&["CAIRN.CREATE", "k", "600000"]);
     assert!(reply == "+OK" && file.is_none());
-    assert!(account(op, "a", "buffer-bytes") >= 600_000);
+    assert!(tenant_info_field(op, "a", "buffer-bytes") >= 600_000);
     check(a, &[("CAIRN.CREATE k 600000", "OOM*")]);
     drop(local);
-    assert!(eventually(PATIENCE, || put(a, "k", &bytes)
+    assert!(eventually(TIMEOUT, || put(a, "k", &bytes)
         .inspect_err(|error| assert!(error.to_string().starts_with("OOM"), "{error}"))
         .is_ok()));
-    assert!(held(a) > 600_000 && repeat(a, "COPY k c#", 5) >= 4);
+    assert!(family_bytes(a) > 600_000 && repeat(a, "COPY k c#", 5) >= 4);
     repeat(a, "DEL c0; CAIRN.DB SNAPSHOT s; DEL k", 1);
-    assert!(eventually(PATIENCE, || held(a) > 600_000));
+    assert!(eventually(TIMEOUT, || family_bytes(a) > 600_000));
     check(a, &[("CAIRN.CREATE k 600000", "OOM*"), ("CAIRN.DB DROP s", "*")]);
     put(a, "k", &bytes).expect("there is room again");
     let h = &mut home(&node, "h", "MAXMEMORY 1mb");
@@ -154,13 +159,13 @@ fn artifacts_and_their_drafts_count() {
 }
 
 #[test]
-fn receipts_have_a_bound_of_their_own() {
-    let (_scratch, node) = lone_node();
+fn dedup_records_have_a_separate_limit() {
+    let (_scratch, node) = standalone_node();
     let [a, b] = &mut ["a", "b"].map(|name| tenant(&node, name, "MAXMEMORY 1mb"));
-    let now = said(a, "CAIRN.ONCE");
+    let now = call_text(a, "CAIRN.ONCE");
     let line = |id| format!("CAIRN.ONCE id{id} {now} INCR n");
     assert!(pipeline(a, (0..3000).map(line))[2999].text().starts_with("NOONCE"));
-    assert!(account(&mut node.connect(), "a", "buffer-bytes") > 250_000);
+    assert!(tenant_info_field(&mut node.connect(), "a", "buffer-bytes") > 250_000);
     check(a, &[(&line(7), "8")]);
     check(b, &[(&line(7), "1")]);
 }
@@ -185,20 +190,20 @@ const HARMLESS: &str = "
     xackdel xcfgset xdelex xgroup|delconsumer xgroup|destroy xgroup|setid json.del json.forget json.clear json.toggle
     json.arrpop json.arrtrim ft.dropindex ft.aliasdel ft.sugdel vrem cairn.db|drop cairn.db|forget";
 /// Writes that other tests in this file cover.
-const TRIED_APART: &str =
+const TESTED_SEPARATELY: &str =
     "swapdb move cairn.db|rollback cairn.db|adopt cairn.create cairn.write cairn.seal";
 
 // Promise: databases.md#a-limit
 #[test]
 #[ignore = "slow"]
 fn no_write_that_a_full_family_executes_goes_far_past_its_limit() {
-    let lists = GROWING.iter().map(|row| row.0).chain([HARMLESS, TRIED_APART]);
+    let lists = GROWING.iter().map(|row| row.0).chain([HARMLESS, TESTED_SEPARATELY]);
     let known: Vec<_> = lists.flat_map(str::split_whitespace).collect();
     for spec in TABLE.iter().filter(|it| it.is_for_tenants() && !it.is_internal()) {
         let is_unasked = spec.flags.contains(Flags::WRITE) && !spec.flags.contains(Flags::DENYOOM);
         assert!(!is_unasked || known.contains(&spec.name), "may {} take room?", spec.name);
     }
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let ids = Vec::from_iter((0..200).map(|n| format!("1-{n}"))).join(" ");
     for conn in &mut tenant_and_home(&node) {
         for (_, needs, grows) in GROWING {
@@ -207,7 +212,11 @@ fn no_write_that_a_full_family_executes_goes_far_past_its_limit() {
                 assert!(repeat(conn, needs, 200) == 0 && repeat(conn, "SET fill# %", 110) > 0);
                 let commands = way.replace('@', grows).replace('&', &ids);
                 assert!(repeat(conn, &commands, 100) > 0 || way != "@", "{grows} is never refused");
-                assert!(held(conn) < MOST, "{commands:.90}: {}", held(conn));
+                assert!(
+                    family_bytes(conn) < MAX_USED_BYTES,
+                    "{commands:.90}: {}",
+                    family_bytes(conn)
+                );
             }
         }
     }
@@ -215,8 +224,8 @@ fn no_write_that_a_full_family_executes_goes_far_past_its_limit() {
 
 #[test]
 #[ignore = "slow"]
-fn nor_do_keys_that_come_from_a_snapshot_or_a_branch() {
-    let (_scratch, node) = lone_node();
+fn keys_from_a_snapshot_or_branch_respect_the_limit() {
+    let (_scratch, node) = standalone_node();
     for conn in &mut tenant_and_home(&node) {
         for commands in [
             "CAIRN.IN # CAIRN.DB ADOPT 0",
@@ -232,8 +241,9 @@ fn nor_do_keys_that_come_from_a_snapshot_or_a_branch() {
             for db in 1..16 {
                 pipeline(conn, commands.replace('#', &db.to_string()).split("; "));
             }
-            let copies =
-                (0..16).filter(|db| said(conn, &format!("CAIRN.IN {db} EXISTS k")) == "1").count();
+            let copies = (0..16)
+                .filter(|db| call_text(conn, &format!("CAIRN.IN {db} EXISTS k")) == "1")
+                .count();
             assert!(copies <= 4, "{commands}: {copies}");
         }
     }
@@ -241,7 +251,7 @@ fn nor_do_keys_that_come_from_a_snapshot_or_a_branch() {
 
 #[test]
 fn a_worker_empties_a_full_queue() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     for conn in &mut tenant_and_home(&node) {
         repeat(conn, "XGROUP CREATE s g 0 MKSTREAM", 1);
         assert!(repeat(conn, "XADD s 1-# f %", 150) > 0);
@@ -256,12 +266,12 @@ fn a_worker_empties_a_full_queue() {
 // Promise: databases.md#forgetting
 #[test]
 #[ignore = "slow"]
-fn rules_outlast_forget_and_a_deadline() {
-    let (_scratch, node) = lone_node();
+fn settings_survive_forget_and_expiry() {
+    let (_scratch, node) = standalone_node();
     let (op, rules) = (&mut node.connect(), "KEEP 2 BRANCHES 3");
     let a = tenant(&node, "a", &format!("MAXMEMORY 0 {rules}"));
     let mut all = [("@a", a), ("h", home(&node, "h", rules)), ("77", home(&node, "77", rules))];
-    let kept = |conn: &mut Conn| ["keys", "keep", "branches-max"].map(|it| fact(conn, it));
+    let kept = |conn: &mut Conn| ["keys", "keep", "branches-max"].map(|it| db_info_field(conn, it));
     for (name, conn) in &mut all {
         for forget in [
             "CAIRN.DB FORGET",
@@ -274,7 +284,7 @@ fn rules_outlast_forget_and_a_deadline() {
         check(op, &[(&format!("CAIRN.IN {name} CAIRN.DB SET TTL 100"), "OK")]);
         for _ in 0..2 {
             check(conn, &[("SET k v", "OK")]);
-            assert!(eventually(PATIENCE, || kept(conn) == [0, 2, 3]), "{name}: {:?}", kept(conn));
+            assert!(eventually(TIMEOUT, || kept(conn) == [0, 2, 3]), "{name}: {:?}", kept(conn));
         }
     }
     pipeline(op, ["CAIRN.SNAPSHOT CREATE s", "CAIRN.TENANT SET a KEEP 5"]);
@@ -288,7 +298,7 @@ fn rules_outlast_forget_and_a_deadline() {
 #[test]
 #[ignore = "slow"]
 fn a_full_node_evicts_from_the_largest_tenant() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let op = &mut node.connect();
     check(op, &[("CONFIG SET maxmemory 16mb maxmemory-policy allkeys-lru", "OK")]);
     let [small, large] = &mut ["small", "large"].map(|it| tenant(&node, it, "POLICY allkeys-lru"));
@@ -299,12 +309,12 @@ fn a_full_node_evicts_from_the_largest_tenant() {
     {
         assert_eq!(repeat(conn, "SET k# %", keys), 0);
     }
-    assert!(eventually(PATIENCE, || fact(large, "keys") < 900));
-    assert_eq!([small, op, &mut *strict].map(|conn| fact(conn, "keys")), [100, 100, 600]);
+    assert!(eventually(TIMEOUT, || db_info_field(large, "keys") < 900));
+    assert_eq!([small, op, &mut *strict].map(|conn| db_info_field(conn, "keys")), [100, 100, 600]);
     // A tenant with `noeviction` can grow only to the size of the largest tenant that evicts.
     assert!(repeat(strict, "SET more# %", 500) > 300);
     assert!(repeat(strict, "EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 1 lua# %", 200) > 100);
-    assert!(fact(large, "keys") > 500);
+    assert!(db_info_field(large, "keys") > 500);
     check(strict, &[("DEL k0", "1"), ("EVAL return(redis.call('DEL','k1')) 0", "1")]);
     assert_eq!(repeat(&mut tenant(&node, "late", ""), "SET k# %", 100), 0);
 }
@@ -312,12 +322,12 @@ fn a_full_node_evicts_from_the_largest_tenant() {
 #[test]
 #[ignore = "slow"]
 fn a_tenant_evicts_unless_its_snapshots_hold_half_its_limit() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let a = &mut tenant(&node, "a", "MAXMEMORY 1mb POLICY allkeys-lru");
     assert_eq!(repeat(a, "SET k# %", 300), 0);
-    assert!(eventually(PATIENCE, || held(a) <= LIMIT));
+    assert!(eventually(TIMEOUT, || family_bytes(a) <= LIMIT_BYTES));
     repeat(a, "CAIRN.DB SNAPSHOT s; FLUSHDB", 1);
-    assert!(eventually(PATIENCE, || held(a) > LIMIT / 2));
+    assert!(eventually(TIMEOUT, || family_bytes(a) > LIMIT_BYTES / 2));
     assert!(repeat(a, "SET k# %", 100) > 0);
     repeat(a, "CAIRN.DB DROP s", 1);
     assert_eq!(repeat(a, "SET k# %", 300), 0);
@@ -326,7 +336,7 @@ fn a_tenant_evicts_unless_its_snapshots_hold_half_its_limit() {
 // Promise: tenants.md#backups
 #[test]
 #[ignore = "slow"]
-fn the_account_holds_after_a_restart_and_a_restore() {
+fn accounting_survives_a_restart_and_a_restore() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("first")).start();
     let a = Tenant::new(node.address(), "a", "MAXMEMORY 1mb");
@@ -343,7 +353,7 @@ fn the_account_holds_after_a_restart_and_a_restore() {
 
 #[test]
 #[ignore = "slow"]
-fn and_after_a_failover_and_a_move() {
+fn accounting_survives_a_failover_and_a_migration() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -358,7 +368,7 @@ fn and_after_a_failover_and_a_move() {
     assert_history_counts(first);
     cluster.up(leader);
     call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "3"]);
-    await_spread(address, 3, Duration::from_secs(60));
+    await_sharded(address, 3, Duration::from_secs(60));
     others.iter_mut().for_each(assert_history_counts);
-    assert!((600_000..700_000).contains(&held(files)));
+    assert!((600_000..700_000).contains(&family_bytes(files)));
 }

@@ -2,16 +2,16 @@
 
 use std::net::SocketAddr;
 
-use cairn_tests::cluster::{Cluster, await_spread, call_ok, open};
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::cluster::{Cluster, await_sharded, call_ok, open};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::{back_up, restore, text};
-use crate::databases::{PATIENCE, pipeline, texts};
-use crate::moving::cairn;
-use crate::shards::{check, said};
+use crate::databases::{TIMEOUT, pipeline, texts};
+use crate::import_export::cairn;
+use crate::shards::{call_text, check};
 
 pub(crate) const ENDLESS: &str = "repeat\tuntil(false)";
 const ENCODED: &str = "EVAL return(cjson.encode(123456)) 0";
@@ -27,7 +27,7 @@ impl Tenant {
     pub(crate) fn new(at: SocketAddr, name: &str, limits: &str) -> Tenant {
         let line = format!("CAIRN.TENANT CREATE {name} CPU 0 TIMELIMIT 0 {limits}");
         let mut token = None;
-        assert!(eventually(PATIENCE, || {
+        assert!(eventually(TIMEOUT, || {
             let made = call_ok(at, &line.split_whitespace().collect::<Vec<_>>());
             token = made.field("token").map(|token| token.text());
             token.is_some()
@@ -36,8 +36,8 @@ impl Tenant {
     }
 
     pub(crate) fn at(&self, address: SocketAddr) -> Conn {
-        let mut conn = open(address, PATIENCE).expect("connected");
-        assert!(eventually(PATIENCE, || said(
+        let mut conn = open(address, TIMEOUT).expect("connected");
+        assert!(eventually(TIMEOUT, || call_text(
             &mut conn,
             &format!("AUTH {} {}", self.name, self.token)
         ) == "OK"));
@@ -56,7 +56,7 @@ pub(crate) fn send(conn: &mut Conn, line: &str) {
 
 /// Returns INFO's description of the long-running command on shard 0, or an empty string.
 pub(crate) fn long_command(conn: &mut Conn) -> String {
-    let info = said(conn, "INFO cairn");
+    let info = call_text(conn, "INFO cairn");
     info.lines().find_map(|line| line.strip_prefix("long_command0:")).unwrap_or_default().to_owned()
 }
 
@@ -67,7 +67,7 @@ fn load(conn: &mut Conn, word: &str) -> String {
          callback=function() return '{word}' end}}"
     );
     assert_eq!(ask(conn, &["FUNCTION", "LOAD", "REPLACE", &code]).text(), "lib");
-    format!("EVALSHA {} 0", said(conn, &format!("SCRIPT LOAD return'{word}'")))
+    format!("EVALSHA {} 0", call_text(conn, &format!("SCRIPT LOAD return'{word}'")))
 }
 
 fn at_home(node: &Node, home: u64) -> Conn {
@@ -78,8 +78,8 @@ fn at_home(node: &Node, home: u64) -> Conn {
 }
 
 #[test]
-fn nobody_else_sees_or_changes_them() {
-    let (_scratch, node) = lone_node();
+fn scripts_are_private_to_their_tenant() {
+    let (_scratch, node) = standalone_node();
     let [a, b, operator] = &mut [tenant(&node, "a", ""), tenant(&node, "b", ""), node.connect()];
     let of_a = load(a, "a");
     let counts = |conn: &mut Conn| format!("{:?}", ask(conn, &["FUNCTION", "STATS"]));
@@ -114,7 +114,7 @@ fn nobody_else_sees_or_changes_them() {
 #[test]
 #[ignore = "slow"]
 fn tenants_and_homes_keep_their_settings_and_their_running_scripts_to_themselves() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let operator = &mut node.connect();
     check(operator, &[("CAIRN.IN 7 SET k v", "OK")]);
     let a = Tenant::new(node.address(), "a", "");
@@ -125,15 +125,15 @@ fn tenants_and_homes_keep_their_settings_and_their_running_scripts_to_themselves
         let [a, also_a, b] = &mut conns;
         let set = "EVAL cjson.encode_number_precision(2);math.randomseed(5) 0";
         let drawn = pipeline(a, [set, RANDOM, set])[1].text();
-        assert_ne!(said(b, RANDOM), drawn);
+        assert_ne!(call_text(b, RANDOM), drawn);
         check(b, &[(ENCODED, "123456")]);
         check(also_a, &[(ENCODED, "1.2e+05"), (RANDOM, &drawn)]);
-        let info = said(a, "EVAL return(redis.call('INFO','keyspace')) 0");
+        let info = call_text(a, "EVAL return(redis.call('INFO','keyspace')) 0");
         assert!(info.starts_with("# Keyspace") && !info.contains("db7"), "{info}");
         for killer in [also_a, &mut node.connect()] {
             send(a, &format!("EVAL {ENDLESS} 0"));
             let sees = |conn: &mut Conn| !ask(conn, &["FUNCTION", "STATS"]).items()[1].is_null();
-            assert!(eventually(PATIENCE, || sees(killer)) && !sees(b));
+            assert!(eventually(TIMEOUT, || sees(killer)) && !sees(b));
             assert!(long_command(operator).starts_with(&format!("user={name},")));
             check(b, &[("SCRIPT KILL", "NOTBUSY*"), ("FUNCTION KILL", "NOTBUSY*")]);
             check(killer, &[("SCRIPT KILL", "OK")]);
@@ -144,8 +144,8 @@ fn tenants_and_homes_keep_their_settings_and_their_running_scripts_to_themselves
 
 #[test]
 #[ignore = "slow"]
-fn they_count_under_the_limit_and_are_never_evicted() {
-    let (_scratch, node) = lone_node();
+fn scripts_count_against_the_limit_and_are_never_evicted() {
+    let (_scratch, node) = standalone_node();
     let padding = "x".repeat(20_000);
     let held = |conn: &mut Conn| {
         ask(conn, &["CAIRN.DB", "INFO"])
@@ -166,8 +166,8 @@ fn they_count_under_the_limit_and_are_never_evicted() {
         assert!(
             a.call(&["FUNCTION", "LOAD", &library]).expect("answered").text().starts_with("OOM")
         );
-        (0..200).for_each(|n| drop(said(a, &format!("SET k{n} {padding}"))));
-        assert!(eventually(PATIENCE, || held(a) < 1_200_000));
+        (0..200).for_each(|n| drop(call_text(a, &format!("SET k{n} {padding}"))));
+        assert!(eventually(TIMEOUT, || held(a) < 1_200_000));
         check(
             a,
             &[
@@ -176,7 +176,7 @@ fn they_count_under_the_limit_and_are_never_evicted() {
                 (&format!("EVALSHA {} 0", loaded[10].text()), "-10"),
             ],
         );
-        assert!(said(a, "EVAL return#string.rep('x',1e7) 0").contains("not enough memory"));
+        assert!(call_text(a, "EVAL return#string.rep('x',1e7) 0").contains("not enough memory"));
         let deleting = format!("EVAL return(redis.call('FLUSHDB'))--{padding} 0");
         check(a, &[(&deleting, "OK"), ("SCRIPT FLUSH", "OK"), ("FUNCTION FLUSH", "OK")]);
         assert_eq!(held(a), 0);
@@ -185,7 +185,7 @@ fn they_count_under_the_limit_and_are_never_evicted() {
 
 #[test]
 #[ignore = "slow"]
-fn they_outlive_all_but_their_tenant() {
+fn scripts_persist_until_their_tenant_is_deleted() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("first")).start();
     let a = Tenant::new(node.address(), "a", "");
@@ -223,7 +223,7 @@ fn they_outlive_all_but_their_tenant() {
 
 #[test]
 #[ignore = "slow"]
-fn they_move_with_their_slot_and_are_there_after_a_failover() {
+fn scripts_survive_migration_and_failover() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
@@ -232,7 +232,7 @@ fn they_move_with_their_slot_and_are_there_after_a_failover() {
         (load(&mut tenant.at(addresses[1]), name), tenant)
     });
     call_ok(addresses[0], &["CAIRN.CLUSTER", "SHARDS", "3"]);
-    await_spread(addresses[0], 3, PATIENCE);
+    await_sharded(addresses[0], 3, TIMEOUT);
     for (_, tenant) in &tenants {
         let conn = &mut tenant.at(addresses[0]);
         let replies = pipeline(conn, ["MULTI", "SET k v", "SCRIPT LOAD return(1)", "EXEC"]);
@@ -247,20 +247,20 @@ fn they_move_with_their_slot_and_are_there_after_a_failover() {
     cluster.kill9(0);
     for (script, tenant) in &tenants {
         let conn = &mut tenant.at(addresses[2]);
-        assert!(eventually(PATIENCE, || said(conn, "GET k") == "v"));
+        assert!(eventually(TIMEOUT, || call_text(conn, "GET k") == "v"));
         check(conn, &[(script, &tenant.name), ("FCALL f 0", &tenant.name)]);
     }
 }
 
 #[test]
 fn a_script_can_neither_forge_nor_flood_the_log() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     ask(
         &mut tenant(&node, "a", ""),
         &["EVAL", r"for i = 1, 2000 do redis.log(3, 'again') end", "0"],
     );
     ask(&mut node.connect(), &["EVAL", r"redis.log(3, 'one\nforged')", "0"]);
-    assert!(node.comes_to_log(r"a script says: one\nforged"));
+    assert!(node.eventually_logs(r"a script says: one\nforged"));
     assert!((1..500).contains(&node.log().matches("a script of @a says: again").count()));
 }
 
@@ -268,7 +268,7 @@ fn a_script_can_neither_forge_nor_flood_the_log() {
 #[test]
 #[ignore = "slow"]
 fn a_bound_user_sees_and_ends_only_the_scripts_of_its_databases() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let bound = |db: u64| {
         let mut conn = node.connect();
         let made = format!("ACL SETUSER u{db} on nopass ~* +@all db={db}");
@@ -282,7 +282,7 @@ fn a_bound_user_sees_and_ends_only_the_scripts_of_its_databases() {
         let [runner, own, other] = &mut dbs.map(bound);
         check(own, &[("SET k v", "OK")]);
         send(runner, &format!("EVAL {ENDLESS} 0"));
-        assert!(eventually(PATIENCE, || sees(own)) && !sees(other));
+        assert!(eventually(TIMEOUT, || sees(own)) && !sees(other));
         let replies = pipeline(other, ["GET k", "SCRIPT KILL", "FUNCTION KILL"]);
         assert!(replies[1..].iter().all(|it| it.text().starts_with("NOTBUSY")), "{replies:?}");
         assert_eq!(texts(&pipeline(own, ["GET k", "SCRIPT KILL", "GET k"])), ["v", "OK", "v"]);
@@ -294,7 +294,7 @@ fn a_bound_user_sees_and_ends_only_the_scripts_of_its_databases() {
 #[test]
 #[ignore = "slow"]
 fn an_export_has_the_keys_and_functions_of_each_tenant() {
-    let ((scratch, node), (_other, target)) = (lone_node(), lone_node());
+    let ((scratch, node), (_other, target)) = (standalone_node(), standalone_node());
     let a = &mut tenant(&node, "a", "");
     pipeline(a, ["SET k zero", "CAIRN.IN 3 SET k three"]);
     load(a, "a");

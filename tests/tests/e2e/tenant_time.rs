@@ -3,17 +3,17 @@
 
 use cairn_tests::cluster::Cluster;
 use cairn_tests::http;
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::backup::text;
-use crate::databases::{PATIENCE, pipeline};
-use crate::moving::cairn;
-use crate::shards::{check, said};
+use crate::databases::{TIMEOUT, pipeline};
+use crate::import_export::cairn;
+use crate::shards::{call_text, check};
 use crate::tenant_scripts::{ENDLESS, Tenant, long_command, send, tenant};
-use crate::tenants::account;
+use crate::tenants::tenant_info_field;
 
 /// Builds the set `s` of 10,000 numbers with fast commands.
 fn fill(conn: &mut Conn) {
@@ -40,7 +40,7 @@ fn assert_all(replies: &[Reply], code: &str) {
     );
 }
 
-fn cut_off_long_work(a: &mut Conn) {
+fn assert_slow_commands_abort(a: &mut Conn) {
     fill(a);
     check(a, &[("SET k kept", "OK")]);
     let union = format!("ZINTERSTORE k 5000{}", " s".repeat(5000));
@@ -74,10 +74,10 @@ fn cut_off_long_work(a: &mut Conn) {
 // Promise: tenants.md#time
 #[test]
 #[ignore = "slow"]
-fn long_work_is_undone_and_refused() {
-    let (_scratch, node) = lone_node();
+fn slow_commands_are_aborted_and_rolled_back() {
+    let (_scratch, node) = standalone_node();
     let a = &mut tenant(&node, "a", "TIMELIMIT 30");
-    cut_off_long_work(a);
+    assert_slow_commands_abort(a);
     let long = "a".repeat(400_000);
     check(a, &[(&format!("SET {long} v"), "OK")]);
     check(
@@ -100,7 +100,7 @@ fn long_work_is_undone_and_refused() {
 
 #[test]
 #[ignore = "slow"]
-fn the_leader_decides_and_the_clients_node_learns_the_time() {
+fn the_leader_enforces_the_limit_and_reports_the_duration() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let follower = cluster.node((cluster.leader() + 1) % 3);
@@ -108,16 +108,16 @@ fn the_leader_decides_and_the_clients_node_learns_the_time() {
     check(a, &[(&format!("EVAL {ENDLESS} 0"), "TIMELIMIT*")]);
     let slow = ask(a, &["SLOWLOG", "GET", "1"]);
     assert!(slow.items()[0].items()[2].int() >= Some(30_000), "{slow:?}");
-    cut_off_long_work(a);
+    assert_slow_commands_abort(a);
     check(&mut follower.connect(), &[("CAIRN.TENANT SET a TIMELIMIT 60000", "OK")]);
-    assert!(eventually(PATIENCE, || said(a, "SORT s STORE l") == "10000"));
+    assert!(eventually(TIMEOUT, || call_text(a, "SORT s STORE l") == "10000"));
     cluster.assert_equal();
 }
 
 #[test]
 #[ignore = "slow"]
 fn no_reply_is_far_longer_than_the_memory_limit() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let (a, value) = (&mut tenant(&node, "a", "MAXMEMORY 2mb"), "v".repeat(200_000));
     pipeline(a, [format!("SET k {value}"), format!("SADD s {value}"), format!("HSET h f {value}")]);
     pipeline(a, ["FT.CREATE i SCHEMA f TAG", &format!("JSON.SET j $ [1{}]", ",1".repeat(5000))]);
@@ -144,21 +144,21 @@ fn no_reply_is_far_longer_than_the_memory_limit() {
 #[test]
 #[ignore = "slow"]
 fn a_write_does_not_wait_for_all_scripts_of_another_tenant() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let (a, b) = (Tenant::new(node.address(), "a", "TIMELIMIT 300"), &mut tenant(&node, "b", ""));
     check(&mut node.connect(), &[("CONFIG SET busy-reply-threshold 1", "OK")]);
     let mut conns: Vec<Conn> = (0..200).map(|_| a.at(node.address())).collect();
     conns.iter_mut().for_each(|conn| send(conn, &format!("EVAL {ENDLESS} 0")));
-    assert!(node.comes_to_log("EVAL of tenant a has held up the writes of shard 0"));
+    assert!(node.eventually_logs("EVAL of tenant a has held up the writes of shard 0"));
     check(b, &[("SET k v", "OK"), ("INCR n", "1")]);
     // The scripts take a minute in total, and most are still queued.
-    assert!(eventually(PATIENCE, || long_command(&mut node.connect()).contains("command=eval")));
+    assert!(eventually(TIMEOUT, || long_command(&mut node.connect()).contains("command=eval")));
     assert!(node.number("total_error_replies") < 100);
 }
 
 #[test]
 #[ignore = "slow"]
-fn readers_go_on_beside_a_long_write_and_the_operator_is_told_whose_it_is() {
+fn a_slow_write_blocks_no_reader_and_its_owner_is_reported() {
     let scratch = Scratch::new(Medium::Memory);
     for (user, named) in [("a", "ZINTERSTORE of tenant a"), ("", "ZINTERSTORE in database 0")] {
         let node = NodeOptions::new(&scratch.path().join(named)).set("http-port", "0").start();
@@ -171,7 +171,7 @@ fn readers_go_on_beside_a_long_write_and_the_operator_is_told_whose_it_is() {
         check(&mut writer, &[("SET k old", "OK"), ("MULTI", "OK"), ("SET k new", "QUEUED")]);
         pipeline(&mut writer, vec![format!("ZINTERSTORE z 1000{}", " s".repeat(1000)); 300]);
         send(&mut writer, "EXEC");
-        assert!(eventually(PATIENCE, || http::get(node.console(), "/api/status", &[])
+        assert!(eventually(TIMEOUT, || http::get(node.console(), "/api/status", &[])
             .is_ok_and(|it| it.body.contains(named))));
         check(reader, &[("GET k", "old"), ("SINTERCARD 2 s s", "10000")]);
         assert!(long_command(&mut node.connect()).starts_with(&format!("user={user},")));
@@ -180,8 +180,8 @@ fn readers_go_on_beside_a_long_write_and_the_operator_is_told_whose_it_is() {
 }
 
 #[test]
-fn the_compiler_is_cut_off_too() {
-    let (_scratch, node) = lone_node();
+fn the_limit_covers_script_compilation() {
+    let (_scratch, node) = standalone_node();
     let a = &mut tenant(&node, "a", "TIMELIMIT 30");
     let source = format!("a = {}a ", "a or ".repeat(30_000)).repeat(30);
     let library = format!("#!lua name=lib\n{source}");
@@ -204,8 +204,8 @@ fn the_compiler_is_cut_off_too() {
 /// Each of these takes many times the limit.
 #[test]
 #[ignore = "slow"]
-fn so_are_bits_digests_payloads_merges_searches_and_the_upkeep_of_indexes() {
-    let (_scratch, node) = lone_node();
+fn the_limit_covers_bitops_digests_restores_merges_searches_and_indexing() {
+    let (_scratch, node) = standalone_node();
     let a = &mut tenant(&node, "a", "");
     let words = (0..8000).fold(String::new(), |text, n| text + &format!("w{n},"));
     fill(a);
@@ -224,7 +224,7 @@ fn so_are_bits_digests_payloads_merges_searches_and_the_upkeep_of_indexes() {
             format!("HSET plain t {words}"),
         ],
     );
-    let (payload, keys) = (ask(a, &["DUMP", "s"]), said(a, "DBSIZE"));
+    let (payload, keys) = (ask(a, &["DUMP", "s"]), call_text(a, "DBSIZE"));
     check(&mut node.connect(), &[("CAIRN.TENANT SET a TIMELIMIT 2", "OK")]);
     for command in [
         "BITOP XOR to bits bits",
@@ -253,7 +253,7 @@ fn so_are_bits_digests_payloads_merges_searches_and_the_upkeep_of_indexes() {
 #[test]
 #[ignore = "slow"]
 fn each_script_of_a_pipeline_has_the_whole_limit() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let a = &mut tenant(&node, "a", "TIMELIMIT 300");
     let endless = format!("EVAL {ENDLESS} 0");
     let replies = pipeline(a, [&endless, &endless, "EVAL return(7) 0"]);
@@ -263,17 +263,17 @@ fn each_script_of_a_pipeline_has_the_whole_limit() {
 #[test]
 #[ignore = "slow"]
 fn the_waiting_scripts_of_a_suspended_or_deleted_tenant_are_not_executed() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let op = &mut node.connect();
     for (name, end) in [("a", "SUSPEND"), ("b", "DELETE")] {
         let tenant = Tenant::new(node.address(), name, "TIMELIMIT 300");
         let mut conns: Vec<Conn> = (0..200).map(|_| tenant.at(node.address())).collect();
         conns.iter_mut().for_each(|conn| send(conn, &format!("EVAL {ENDLESS} 0")));
-        assert!(eventually(PATIENCE, || !long_command(op).is_empty()));
-        assert!(account(op, name, "refusals") < 100, "INFO does not wait behind them");
+        assert!(eventually(TIMEOUT, || !long_command(op).is_empty()));
+        assert!(tenant_info_field(op, name, "refusals") < 100, "INFO does not wait behind them");
         ask(op, &["CAIRN.TENANT", end, name]);
         // They would take two minutes.
-        assert!(eventually(PATIENCE, || node.number("connected_clients") < 5));
+        assert!(eventually(TIMEOUT, || node.number("connected_clients") < 5));
     }
     check(op, &[("CAIRN.IN @a EVAL return(1) 0", "1")]);
 }
@@ -295,8 +295,8 @@ fn long_scripts_of_many_connections_are_each_executed_once() {
 
 #[test]
 #[ignore = "slow"]
-fn all_waiting_clients_are_served_though_a_few_at_a_time() {
-    let (_scratch, node) = lone_node();
+fn all_blocked_clients_are_served_in_batches() {
+    let (_scratch, node) = standalone_node();
     let (a, long) = (Tenant::new(node.address(), "a", ""), "v".repeat(900_000));
     for (waits, brings) in [
         ("BLPOP q 0", format!("RPUSH q{}", " v".repeat(30))),
@@ -307,8 +307,8 @@ fn all_waiting_clients_are_served_though_a_few_at_a_time() {
         for (n, conn) in conns.iter_mut().enumerate() {
             send(conn, &waits.replace('#', &n.to_string()).replace('+', &(n + 1).to_string()));
         }
-        assert!(eventually(PATIENCE, || node.number("blocked_clients") == 30));
-        said(&mut a.at(node.address()), &brings);
+        assert!(eventually(TIMEOUT, || node.number("blocked_clients") == 30));
+        call_text(&mut a.at(node.address()), &brings);
         assert!(conns.iter_mut().all(|it| !it.receive().expect("served").is_error()), "{waits}");
     }
 }

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::http;
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
-use crate::databases::{PATIENCE, pipeline};
-use crate::shards::{check, said};
+use crate::databases::{TIMEOUT, pipeline};
+use crate::shards::{call_text, check};
 
 /// A tenant's AUTH command.
 pub(crate) struct Login(pub String);
@@ -42,13 +42,13 @@ pub(crate) fn two_tenants(node: &Node) -> [Login; 2] {
     })
 }
 
-pub(crate) fn account(operator: &mut Conn, name: &str, field: &str) -> i64 {
+pub(crate) fn tenant_info_field(operator: &mut Conn, name: &str, field: &str) -> i64 {
     let all = call(operator, &format!("CAIRN.TENANT INFO {name}"));
     all.field(field).and_then(Reply::int).unwrap_or_else(|| panic!("{field}: {all:?}"))
 }
 
 /// Returns the last element of the next message.
-fn heard(conn: &mut Conn) -> String {
+fn next_payload(conn: &mut Conn) -> String {
     let mut message = &conn.receive().expect("a message");
     while let Some(last) = message.items().last() {
         message = last;
@@ -58,13 +58,13 @@ fn heard(conn: &mut Conn) -> String {
 
 #[track_caller]
 fn assert_closes(conn: &Conn) {
-    assert!(eventually(PATIENCE, || conn.is_closed()));
+    assert!(eventually(TIMEOUT, || conn.is_closed()));
 }
 
 // Promise: tenants.md#commands
 #[test]
 fn a_tenant_is_made_changed_suspended_renewed_and_deleted() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let op = &mut node.connect();
     let warning = call(op, "CAIRN.TENANT CREATE other").field("warning").map(Reply::text);
     assert!(warning.is_some_and(|text| text.contains("no password")));
@@ -98,8 +98,11 @@ fn a_tenant_is_made_changed_suspended_renewed_and_deleted() {
         ],
     );
     check(conn, &[("KEYS *", "NOPERM*")]);
-    assert!(said(conn, "INFO").contains("maxmemory:2097152\r"));
-    assert_eq!(["ops-max", "keys", "connections"].map(|it| account(op, "acme", it)), [5000, 1, 1]);
+    assert!(call_text(conn, "INFO").contains("maxmemory:2097152\r"));
+    assert_eq!(
+        ["ops-max", "keys", "connections"].map(|it| tenant_info_field(op, "acme", it)),
+        [5000, 1, 1]
+    );
     assert_eq!(format!("{:?}", call(op, "CAIRN.TENANT LIST 0")), "*[$1:0, *[$4:acme, $5:other]]");
 
     check(op, &[("CAIRN.TENANT SUSPEND acme", "OK")]);
@@ -145,15 +148,15 @@ fn a_file_of_users_leaves_tenants_alone() {
 }
 
 /// `b` always acts first, so a leaked message would reach `a` before its own.
-fn hears_only_its_own([a, b]: &[Login; 2], listens: &Node, writes: &Node) {
+fn assert_messages_isolated([a, b]: &[Login; 2], listens: &Node, writes: &Node) {
     let (mut ear, mut cache, mut all) = (a.at(listens), a.at(listens), a.at(listens));
     let (mut own, mut other) = (a.at(writes), b.at(writes));
     check(&mut ear, &[("CONFIG SET notify-keyspace-events E$", "OK"), ("PSUBSCRIBE *", "")]);
-    assert!(eventually(PATIENCE, || said(&mut own, "PUBSUB NUMPAT") == "1"));
+    assert!(eventually(TIMEOUT, || call_text(&mut own, "PUBSUB NUMPAT") == "1"));
     check(&mut other, &[("PUBSUB NUMPAT", "0"), ("PUBLISH c b", "0")]);
     check(&mut writes.connect(), &[("PUBLISH c operator", "0")]);
     check(&mut own, &[("PUBLISH c a", "*")]);
-    assert_eq!(heard(&mut ear), "a");
+    assert_eq!(next_payload(&mut ear), "a");
     check(&mut cache, &[("CLIENT TRACKING ON", "OK"), ("MGET j k", "")]);
     check(&mut all, &[("CLIENT TRACKING ON BCAST", "OK")]);
     check(
@@ -161,19 +164,19 @@ fn hears_only_its_own([a, b]: &[Login; 2], listens: &Node, writes: &Node) {
         &[("SET j b", "OK"), ("FLUSHALL", "OK"), ("EVAL redis.call('PUBLISH','c','b') 0", "")],
     );
     check(&mut own, &[("SET k a", "OK"), ("EVAL redis.call('PUBLISH','c','script') 0", "")]);
-    assert_eq!([&mut cache, &mut all, &mut ear].map(heard), ["k", "k", "k"]);
-    assert_eq!(heard(&mut ear), "script");
-    assert!(said(&mut cache, "INFO keyspace").contains("db0:keys=1,"));
+    assert_eq!([&mut cache, &mut all, &mut ear].map(next_payload), ["k", "k", "k"]);
+    assert_eq!(next_payload(&mut ear), "script");
+    assert!(call_text(&mut cache, "INFO keyspace").contains("db0:keys=1,"));
     drop(ear);
-    assert!(eventually(PATIENCE, || said(&mut own, "PUBSUB NUMPAT") == "0"));
+    assert!(eventually(TIMEOUT, || call_text(&mut own, "PUBSUB NUMPAT") == "0"));
 }
 
 // Promise: tenants.md#a-server-of-its-own
 #[test]
 fn a_tenant_has_its_own_channels_events_and_tracking() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let both = two_tenants(&node);
-    hears_only_its_own(&both, &node, &node);
+    assert_messages_isolated(&both, &node, &node);
     let [a, b] = both;
     let conn = &mut a.at(&node);
     check(conn, &[("SUBSCRIBE c", ""), (&b.0, "OK"), ("PUBLISH c m", "0")]);
@@ -183,14 +186,14 @@ fn a_tenant_has_its_own_channels_events_and_tracking() {
 // Promise: tenants.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
-fn so_it_is_at_nodes_without_its_shard() {
+fn messages_are_isolated_on_nodes_without_the_tenants_shard() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
+    let cluster = Cluster::start_sharded(scratch.path(), 3, 3, "1");
     call_ok(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
     for at in 0..3 {
         // Use new tenants, because a message from the previous round may still be in flight.
         let both = two_tenants(cluster.node(0));
-        hears_only_its_own(&both, cluster.node((at + 1) % 3), cluster.node(at));
+        assert_messages_isolated(&both, cluster.node((at + 1) % 3), cluster.node(at));
         let conn = both[0].at(cluster.node(1));
         check(
             &mut cluster.node(2).connect(),
@@ -203,9 +206,9 @@ fn so_it_is_at_nodes_without_its_shard() {
 // Promise: tenants.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
-fn every_node_goes_by_a_change_once_it_is_answered() {
+fn an_acknowledged_change_applies_on_every_node() {
     let scratch = Scratch::new(Medium::Memory);
-    let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
+    let cluster = Cluster::start_sharded(scratch.path(), 3, 3, "1");
     call_ok(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
     let script = "EVAL return(redis.call('INCR','n')) 0";
     for n in 0..9 {
@@ -227,7 +230,7 @@ fn every_node_goes_by_a_change_once_it_is_answered() {
 
 #[test]
 fn a_tenant_may_use_the_names_that_replies_give_it() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let a = &mut two_tenants(&node)[0].at(&node);
     pipeline(a, ["SET k old", "CAIRN.DB BRANCH NAME x"]);
     assert_eq!(call(a, "CAIRN.IN /x CAIRN.DB INFO").field("name").expect("told").text(), "@a/x");
@@ -248,8 +251,8 @@ fn a_tenant_may_use_the_names_that_replies_give_it() {
 }
 
 #[test]
-fn the_servers_own_commands_do_and_keep_little_for_a_tenant() {
-    let (_scratch, node) = lone_node();
+fn server_commands_bound_a_tenants_work_and_memory() {
+    let (_scratch, node) = standalone_node();
     let ([a, _], long) = (two_tenants(&node), "a".repeat(1000));
     let (conn, ear) = (&mut a.at(&node), &mut a.at(&node));
     for line in [
@@ -269,8 +272,8 @@ fn the_servers_own_commands_do_and_keep_little_for_a_tenant() {
     assert_eq!(call(conn, "PUBSUB CHANNELS *7").items().len(), 20);
     check(&mut node.connect(), &[(&format!("AUTH {} x", long.repeat(100)), "WRONGPASS*")]);
     check(conn, &[("EVAL return{err='MINE\\32x'} 0", "MINE x")]);
-    said(&mut node.connect(), &format!("EVAL return{{err='MINE{long}\\32x'}} 0"));
-    assert!(!said(&mut node.connect(), "INFO errorstats").contains("MINE"));
+    call_text(&mut node.connect(), &format!("EVAL return{{err='MINE{long}\\32x'}} 0"));
+    assert!(!call_text(&mut node.connect(), "INFO errorstats").contains("MINE"));
     pipeline(conn, ["MULTI"].into_iter().chain(["SET k v"; 300]));
     check(conn, &[("CLIENT TRACKING ON OPTIN", "QUEUED")]);
     let log = call(&mut node.connect(), "ACL LOG");
@@ -280,14 +283,14 @@ fn the_servers_own_commands_do_and_keep_little_for_a_tenant() {
 // Promise: databases.md#homes
 #[test]
 fn homes_share_channels_and_hear_nothing_of_each_others_keys() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let [mut a, mut b] = ["a", "b"].map(|name| {
         let rules =
             format!("ACL SETUSER {name} on >pw ~* &{name}:* &all +@all -@admin home={name}");
         check(&mut node.connect(), &[(&rules, "OK")]);
         Login(format!("AUTH {name} pw")).at(&node)
     });
-    let redirect = format!("CLIENT TRACKING ON REDIRECT {}", said(&mut b, "CLIENT ID"));
+    let redirect = format!("CLIENT TRACKING ON REDIRECT {}", call_text(&mut b, "CLIENT ID"));
     check(
         &mut a,
         &[(&redirect, "ERR The client ID*"), ("CLIENT TRACKING ON", "OK"), ("MGET j k", "")],
@@ -297,14 +300,14 @@ fn homes_share_channels_and_hear_nothing_of_each_others_keys() {
         &[("SUBSCRIBE b:c", ""), ("SUBSCRIBE all", ""), ("SET j v", "OK"), ("FLUSHALL", "OK")],
     );
     check(&mut node.connect(), &[("CAIRN.IN a SET k v", "OK")]);
-    assert_eq!(heard(&mut a), "k");
+    assert_eq!(next_payload(&mut a), "k");
     assert_eq!(format!("{:?}", call(&mut a, "PUBSUB CHANNELS")), "*[$3:all]");
     check(&mut a, &[("PUBLISH all m", "1")]);
 }
 
 // Promise: tenants.md#connections
 #[test]
-fn no_crowd_locks_the_operator_out() {
+fn a_connection_flood_does_not_lock_out_the_operator() {
     let scratch = Scratch::new(Medium::Memory);
     let node =
         NodeOptions::new(scratch.path()).set("maxclients", "40").set("requirepass", "pw").start();
@@ -323,15 +326,15 @@ fn no_crowd_locks_the_operator_out() {
         check(&mut silent, &[("PING", "NOAUTH*")]);
         crowd.push(silent);
     }
-    assert_eq!(account(&mut operator.at(&node), "a", "refusals"), 1);
+    assert_eq!(tenant_info_field(&mut operator.at(&node), "a", "refusals"), 1);
     check(&mut crowd[0], &[("PING", "PONG")]);
 }
 
 // Promise: tenants.md#memory
 #[test]
 #[ignore = "slow"]
-fn connections_keep_no_more_than_the_limit() {
-    let (_scratch, node) = lone_node();
+fn connection_buffers_stay_within_the_limit() {
+    let (_scratch, node) = standalone_node();
     let ([a, b], op) = (two_tenants(&node), &mut node.connect());
     let long = "x".repeat(1000);
     check(&mut a.at(&node), &[("FT.CREATE i SCHEMA n NUMERIC", "OK")]);
@@ -342,10 +345,13 @@ fn connections_keep_no_more_than_the_limit() {
         ("MULTI", format!("SET # {long}"), 4200),
         ("PING", "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1".to_owned(), 90),
     ] {
-        assert!(eventually(PATIENCE, || account(op, "a", "buffer-bytes") == 0), "before {each:.9}");
+        assert!(
+            eventually(TIMEOUT, || tenant_info_field(op, "a", "buffer-bytes") == 0),
+            "before {each:.9}"
+        );
         let mut conns = [a.at(&node), a.at(&node)];
         let [taken, refused] = conns.each_mut().map(|conn| {
-            said(conn, first);
+            call_text(conn, first);
             pipeline(conn, (0..count / 2).map(|n| each.replace('#', &n.to_string())))
                 .pop()
                 .expect("some")
@@ -354,11 +360,11 @@ fn connections_keep_no_more_than_the_limit() {
             !taken.is_error() && refused.text().starts_with("OOM this tenant"),
             "{each:.9}: {taken:?} {refused:?}"
         );
-        assert!((3 << 20..5 << 20).contains(&account(op, "a", "buffer-bytes")));
+        assert!((3 << 20..5 << 20).contains(&tenant_info_field(op, "a", "buffer-bytes")));
         check(&mut b.at(&node), &[(&format!("WATCH {long}"), "OK")]);
     }
     let senders: Vec<_> = (0..4).map(|_| begin_request(a.at(&node), 3 << 20)).collect();
-    assert!(eventually(PATIENCE, || senders.iter().filter(|it| it.is_closed()).count() == 2));
+    assert!(eventually(TIMEOUT, || senders.iter().filter(|it| it.is_closed()).count() == 2));
     let conn = &mut b.at(&node);
     pipeline(conn, ["MULTI"].into_iter().chain(["COMMAND DOCS"; 100]));
     assert!(conn.call(&["EXEC"]).is_err(), "its reply would have 30 MB");
@@ -373,35 +379,38 @@ fn begin_request(mut conn: Conn, bytes: usize) -> Conn {
 
 #[test]
 fn maxmemory_clients_closes_the_largest() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut spared = node.connect();
     check(&mut spared, &[("CONFIG SET maxmemory-clients 1mb", "OK"), ("CLIENT NO-EVICT ON", "OK")]);
     let others = [begin_request(spared, 3 << 20), begin_request(node.connect(), 1 << 10)];
     assert_closes(&begin_request(node.connect(), 2 << 20));
-    assert!(eventually(PATIENCE, || node.number("evicted_clients") == 1));
+    assert!(eventually(TIMEOUT, || node.number("evicted_clients") == 1));
     assert!(!others.iter().any(Conn::is_closed));
 }
 
 // Promise: tenants.md#time
 #[test]
 #[ignore = "slow"]
-fn a_tenant_above_its_rates_waits_and_its_account_says_so() {
+fn a_tenant_above_its_rate_limits_is_throttled_and_reported() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();
     let op = &mut node.connect();
     let (conn, start) = (&mut Login::of(op, "CREATE a OPS 100").at(&node), Instant::now());
     assert!(pipeline(conn, ["PING"; 300]).iter().all(|reply| reply.text() == "PONG"));
     assert!(start.elapsed() > Duration::from_secs(1));
-    assert_eq!(["operations", "bytes-in"].map(|it| account(op, "a", it)), [300, 300 * 14]);
-    assert!(account(op, "a", "bytes-out") > 200 * 7);
+    assert_eq!(
+        ["operations", "bytes-in"].map(|it| tenant_info_field(op, "a", it)),
+        [300, 300 * 14]
+    );
+    assert!(tenant_info_field(op, "a", "bytes-out") > 200 * 7);
 
     let conn = &mut Login::of(op, "CREATE b CPU 1 TIMELIMIT 0").at(&node);
     ask(conn, &["EVAL", "for i = 1, 2e7 do end", "0"]);
     conn.send_raw(b"PING\r\n").expect("sent");
-    assert!(eventually(PATIENCE, || account(op, "b", "throttled-ms") > 300));
-    assert_eq!(account(op, "b", "operations"), 1);
+    assert!(eventually(TIMEOUT, || tenant_info_field(op, "b", "throttled-ms") > 300));
+    assert_eq!(tenant_info_field(op, "b", "operations"), 1);
     check(op, &[("CAIRN.TENANT SET b CPU 0", "OK")]);
-    assert_eq!(heard(conn), "PONG");
+    assert_eq!(next_payload(conn), "PONG");
     let metrics = http::get(node.console(), "/metrics", &[]).expect("answered").body;
     assert!(metrics.contains("cairn_tenant_operations_total{tenant=\"a\"} 300"), "{metrics}");
 }

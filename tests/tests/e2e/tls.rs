@@ -22,7 +22,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const MIB: usize = 1 << 20;
 
 /// A node and its TLS address.
@@ -79,8 +79,8 @@ impl TlsNode {
         let name = ServerName::try_from("localhost").expect("a name");
         let session = ClientConnection::new(Arc::new(config), name).expect("a session");
         let socket = TcpStream::connect(self.address).expect("the node listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
-        socket.set_write_timeout(Some(PATIENCE)).expect("a socket");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+        socket.set_write_timeout(Some(TIMEOUT)).expect("a socket");
         Conn::over(StreamOwned::new(session, socket))
     }
 }
@@ -91,7 +91,7 @@ fn text(output: &Output) -> String {
 
 #[needs(redis_tools, python)]
 #[test]
-fn other_peoples_clients_show_their_certificates_and_the_node_its_own() {
+fn mutual_tls_works_with_third_party_clients() {
     let cli = tools::program("redis-cli");
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let python = tools::python_with(base, "redis");
@@ -131,7 +131,7 @@ fn other_peoples_clients_show_their_certificates_and_the_node_its_own() {
         except redis.ConnectionError: print('refused')\n";
     let output = Command::new(python).args(["-c", script, &port, ca, cert, key]).output();
     assert_eq!(text(&output.expect("python runs")), "refused\n");
-    assert!(tls.node.comes_to_log("it has no certificate"), "{}", tls.node.log());
+    assert!(tls.node.eventually_logs("it has no certificate"), "{}", tls.node.log());
 
     let health = |flags: &[&str]| {
         let mut command = Command::new(binary());
@@ -149,7 +149,7 @@ fn other_peoples_clients_show_their_certificates_and_the_node_its_own() {
 #[needs(redis_tools)]
 #[test]
 #[ignore = "slow"]
-fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself() {
+fn x509_v1_client_certificates_signed_by_the_ca_are_accepted() {
     let cli = tools::program("redis-cli");
     for version in ["TLSv1.2", "TLSv1.3"] {
         let tls = TlsNode::start(&[("tls-protocols", version)]);
@@ -188,7 +188,7 @@ fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself(
             std::thread::sleep(Duration::from_millis(1100));
             let said = ping(&refused);
             assert!(!said.contains("PONG"), "{version}: {}", refused.display());
-            let is_told = eventually(PATIENCE, || tls.node.log().contains(why));
+            let is_told = eventually(TIMEOUT, || tls.node.log().contains(why));
             assert!(is_told, "{version}: {why}: {}", tls.node.log());
         }
     }
@@ -196,7 +196,7 @@ fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself(
 
 #[test]
 #[ignore = "slow"]
-fn long_values_cross_in_pipelines_that_are_sent_before_any_reply_is_read() {
+fn large_pipelines_can_be_sent_before_any_reply_is_read() {
     let tls = TlsNode::start(&[("tls-auth-clients", "no")]);
     let mut conn = tls.connect(None);
     let value = Rng::new(7).bytes(6 * MIB + 3);
@@ -241,11 +241,11 @@ fn a_connection_ends_under_tls_as_without() {
     assert!(refusal.text().contains("this port speaks TLS"), "{refusal:?}");
     let mut wrong = tls.connect(None);
     let socket = TcpStream::connect(tls.node.address()).expect("the node listens");
-    socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a socket");
     wrong.stream_mut().sock = socket;
     let start = Instant::now();
-    assert!(wrong.call(&["PING"]).is_err() && start.elapsed() < PATIENCE / 2, "nobody told it");
-    assert!(eventually(PATIENCE, || tls.node.log().contains("it speaks TLS to a plaintext port")));
+    assert!(wrong.call(&["PING"]).is_err() && start.elapsed() < TIMEOUT / 2, "nobody told it");
+    assert!(eventually(TIMEOUT, || tls.node.log().contains("it speaks TLS to a plaintext port")));
 
     let mut last = tls.connect(None);
     assert_eq!(last.call(&["PING"]).expect("a reply").text(), "PONG");
@@ -255,7 +255,7 @@ fn a_connection_ends_under_tls_as_without() {
 }
 
 #[test]
-fn a_new_certificate_is_shown_to_new_clients_and_a_broken_one_to_nobody() {
+fn certificate_reload_applies_to_new_clients_and_rejects_a_bad_pair() {
     let tls = TlsNode::start(&[("tls-auth-clients", "no")]);
     let shown = |conn: &Conn<StreamOwned<ClientConnection, TcpStream>>| {
         conn.stream().conn.peer_certificates().expect("a handshake")[0].clone().into_owned()
@@ -291,7 +291,7 @@ fn a_new_certificate_is_shown_to_new_clients_and_a_broken_one_to_nobody() {
 
 #[test]
 #[ignore = "slow"]
-fn a_thousand_handshakes_that_are_not_gone_on_with_keep_nobody_out() {
+fn stalled_handshakes_do_not_block_other_clients() {
     let tls = TlsNode::start(&[("tls-auth-clients", "no")]);
     let mut idle = Vec::new();
     for at in 0..1200 {
@@ -307,9 +307,9 @@ fn a_thousand_handshakes_that_are_not_gone_on_with_keep_nobody_out() {
     assert_eq!(tls.connect(None).call(&["PING"]).expect("a reply").text(), "PONG");
     assert_eq!(tls.node.connect().call(&["PING"]).expect("a reply").text(), "PONG");
     assert_in_time(start.elapsed(), Duration::from_secs(2));
-    assert!(eventually(PATIENCE, || tls.node.info("connected_clients") == "1"));
+    assert!(eventually(TIMEOUT, || tls.node.info("connected_clients") == "1"));
     // The oldest pending handshake was evicted.
-    idle[0].set_read_timeout(Some(PATIENCE)).expect("a socket");
+    idle[0].set_read_timeout(Some(TIMEOUT)).expect("a socket");
     let end = idle[0].read(&mut [0]);
     let is_closed =
         matches!(&end, Ok(0)) || matches!(&end, Err(e) if e.kind() != ErrorKind::WouldBlock);

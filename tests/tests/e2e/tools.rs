@@ -8,14 +8,14 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use cairn_store::{Db, PoolOptions, Store};
-use cairn_tests::cluster::await_spread;
-use cairn_tests::node::{Node, NodeOptions, binary, lone_node};
+use cairn_tests::cluster::await_sharded;
+use cairn_tests::node::{Node, NodeOptions, binary, standalone_node};
 use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::Value;
 
 const CLEAN: i32 = 0;
-const MENDABLE: i32 = 1;
-const DAMAGED: i32 = 4;
+const REPAIRABLE: i32 = 1;
+const CORRUPT: i32 = 4;
 const REFUSED: i32 = 8;
 
 fn cairn(args: &[&str], dir: &Path) -> Output {
@@ -25,7 +25,7 @@ fn cairn(args: &[&str], dir: &Path) -> Output {
 }
 
 /// Runs a tool and asserts that it exits with `code` and prints all `parts`.
-fn says(args: &[&str], dir: &Path, code: i32, parts: &[&str]) -> String {
+fn assert_output(args: &[&str], dir: &Path, code: i32, parts: &[&str]) -> String {
     let output = cairn(args, dir);
     let text =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
@@ -61,7 +61,7 @@ fn fill(node: &Node) {
 
 /// Creates a data directory with keys of several types, and stops its node gracefully.
 fn filled() -> Scratch {
-    let (scratch, node) = lone_node();
+    let (scratch, node) = standalone_node();
     fill(&node);
     node.stop();
     scratch
@@ -81,37 +81,42 @@ fn find(path: &Path, needle: &[u8]) -> u64 {
 }
 
 #[test]
-fn a_pool_that_arrived_in_part_is_told_and_harms_nothing() {
+fn a_partly_received_pool_is_reported_and_harmless() {
     let scratch = Scratch::new(Medium::Memory);
     NodeOptions::new(scratch.path()).start().stop();
-    assert!(!says(&["check"], scratch.path(), CLEAN, &[]).contains("incoming"));
+    assert!(!assert_output(&["check"], scratch.path(), CLEAN, &[]).contains("incoming"));
     fs::write(scratch.path().join("shard-0.pool.incoming"), [1; 8192]).expect("written");
     let told = ["shard-0.pool.incoming: 8.00K of an incomplete snapshot transfer"];
-    says(&["check"], scratch.path(), CLEAN, &told);
-    says(&["inspect"], scratch.path(), CLEAN, &["incomplete transfer", "8.00K of a peer's pool, in "]);
-    let text = says(&["inspect", "--json"], scratch.path(), CLEAN, &[]);
+    assert_output(&["check"], scratch.path(), CLEAN, &told);
+    assert_output(
+        &["inspect"],
+        scratch.path(),
+        CLEAN,
+        &["incomplete transfer", "8.00K of a peer's pool, in "],
+    );
+    let text = assert_output(&["inspect", "--json"], scratch.path(), CLEAN, &[]);
     let found: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(found["incoming"]["allocated_bytes"], 8192);
 }
 
 #[test]
-fn what_cannot_be_looked_at_is_refused_with_what_to_do() {
+fn an_invalid_directory_is_refused_with_advice() {
     let scratch = Scratch::new(Medium::Memory);
     let (none, empty, file) =
         (scratch.path().join("none"), scratch.path().join("empty"), scratch.path().join("file"));
     fs::create_dir(&empty).expect("a directory");
     fs::write(&file, "x").expect("a file");
     for tool in [&["check"][..], &["check", "--deep"], &["inspect"], &["inspect", "--summary"]] {
-        says(tool, &none, REFUSED, &["there is no directory", "/none", "--dir"]);
-        says(tool, &empty, REFUSED, &["there is no pool in", "shard-0.pool", "--dir"]);
-        says(tool, &file, REFUSED, &["is a file", "--dir"]);
+        assert_output(tool, &none, REFUSED, &["there is no directory", "/none", "--dir"]);
+        assert_output(tool, &empty, REFUSED, &["there is no pool in", "shard-0.pool", "--dir"]);
+        assert_output(tool, &file, REFUSED, &["is a file", "--dir"]);
     }
     assert_eq!(fs::read_dir(&empty).expect("still there").count(), 0, "looking leaves nothing");
 }
 
 // Promise: search.md#checking-indexes
 #[test]
-fn a_deep_check_holds_indexes_against_their_keys() {
+fn a_deep_check_verifies_indexes_against_their_keys() {
     let scratch = Scratch::new(Medium::Memory);
     let (dir, create) = (scratch.path(), "FT.CREATE i SCHEMA t TAG");
     let send = |options: NodeOptions, lines: &[&str]| {
@@ -123,23 +128,23 @@ fn a_deep_check_holds_indexes_against_their_keys() {
         node.stop().0
     };
     let options = send(NodeOptions::new(dir), &[create, "HSET k t red", "CAIRN.SNAPSHOT CREATE s"]);
-    says(&["check", "--deep"], dir, CLEAN, &["indexes: 2 checked against their keys"]);
-    take_out_of_index(&dir.join("shard-0.pool"), b"k");
+    assert_output(&["check", "--deep"], dir, CLEAN, &["indexes: 2 checked against their keys"]);
+    remove_from_index(&dir.join("shard-0.pool"), b"k");
     let told = ["the index 'i' of database 0 lacks 1 of its keys", create, "all keys are intact"];
-    says(&["check", "--deep"], dir, DAMAGED, &told);
+    assert_output(&["check", "--deep"], dir, CORRUPT, &told);
     send(options, &["FT.DROPINDEX i", create]);
-    says(&["check", "--deep"], dir, CLEAN, &["clean"]);
+    assert_output(&["check", "--deep"], dir, CLEAN, &["clean"]);
 }
 
 /// Removes a key from index `i` of database 0, leaving all blocks valid.
-fn take_out_of_index(pool: &Path, key: &[u8]) {
+fn remove_from_index(pool: &Path, key: &[u8]) {
     let kept = PoolOptions { capacity_bytes: 1 << 30, new_hash_key: [0; 2], new_uuid: [0; 16] };
     let (mut store, mut committer, _) = Store::open_file(pool, &kept).expect("it opens");
     let (elements, name) = (store.key(b"ei"), [b"k", key].concat());
     let removed = store.edit(Db(0).derived(), &elements, |edit| edit.remove_named(&name));
     assert_eq!(removed.expect("intact"), Some(true));
     let sealed = store.seal().expect("something has changed");
-    store.release(committer.commit(sealed).expect("it is committed"));
+    store.release(committer.checkpoint(sealed).expect("it is committed"));
 }
 
 #[test]
@@ -148,19 +153,29 @@ fn a_sound_directory_is_clean_and_stays_as_it_is() {
     let scratch = filled();
     let dir = scratch.path();
     let before = fs::read(dir.join("shard-0.pool")).expect("a pool");
-    says(&["check"], dir, CLEAN, &["3205 keys", "not verified", "log", "clean"]);
-    says(&["check", "--deep"], dir, CLEAN, &["checksums verified", "clean"]);
-    says(&["inspect"], dir, CLEAN, &["superblock 0", "slabs by size class", "zset, skiplist"]);
+    assert_output(&["check"], dir, CLEAN, &["3205 keys", "not verified", "log", "clean"]);
+    assert_output(&["check", "--deep"], dir, CLEAN, &["checksums verified", "clean"]);
+    assert_output(
+        &["inspect"],
+        dir,
+        CLEAN,
+        &["superblock 0", "slabs by size class", "zset, skiplist"],
+    );
     assert!(before == fs::read(dir.join("shard-0.pool")).expect("a pool"), "the pool was changed");
 }
 
 #[test]
-fn a_running_node_is_not_checked_and_shows_what_holds_still() {
-    let (scratch, node) = lone_node();
+fn a_running_node_is_not_checked_and_only_partly_inspected() {
+    let (scratch, node) = standalone_node();
     fill(&node);
     let pid = node.pid().to_string();
-    says(&["check"], scratch.path(), REFUSED, &[&pid, "stop it first"]);
-    let text = says(&["inspect"], scratch.path(), CLEAN, &["running with pid", &pid, "superblock 1"]);
+    assert_output(&["check"], scratch.path(), REFUSED, &[&pid, "stop it first"]);
+    let text = assert_output(
+        &["inspect"],
+        scratch.path(),
+        CLEAN,
+        &["running with pid", &pid, "superblock 1"],
+    );
     assert!(!text.contains("slabs by size class"), "a running node's tree was walked: {text}");
     let (options, status) = node.stop();
     assert!(status.success(), "the node was disturbed");
@@ -169,27 +184,32 @@ fn a_running_node_is_not_checked_and_shows_what_holds_still() {
 }
 
 #[test]
-fn epochs_beyond_a_crash_are_explained() {
-    let (scratch, node) = lone_node();
+fn the_epoch_gap_after_a_crash_is_explained() {
+    let (scratch, node) = standalone_node();
     fill(&node);
     let node = node.kill9().start();
     node.connect().call(&["SET", "one", "more"]).expect("a reply");
     node.stop();
     for tool in ["check", "inspect"] {
-        says(&[tool], scratch.path(), CLEAN, &["the numbers skip 16777216 after a crash"]);
+        assert_output(&[tool], scratch.path(), CLEAN, &["the numbers skip 16777216 after a crash"]);
     }
 }
 
 #[test]
-fn a_damaged_superblock_is_mended_by_the_next_start() {
+fn one_corrupt_superblock_is_reported_as_repairable() {
     let scratch = filled();
     let pool = scratch.path().join("shard-0.pool");
     flip(&pool, 60);
-    says(&["check"], scratch.path(), MENDABLE, &["superblock 0", "next start", "intact"]);
-    says(&["inspect", "--summary"], scratch.path(), MENDABLE, &["damaged", ", active"]);
+    assert_output(
+        &["check"],
+        scratch.path(),
+        REPAIRABLE,
+        &["superblock 0", "next start", "intact"],
+    );
+    assert_output(&["inspect", "--summary"], scratch.path(), REPAIRABLE, &["damaged", ", active"]);
     flip(&pool, (1 << 20) + 60);
-    says(&["check"], scratch.path(), DAMAGED, &["both superblocks", "restore"]);
-    says(&["inspect"], scratch.path(), DAMAGED, &["damaged"]);
+    assert_output(&["check"], scratch.path(), CORRUPT, &["both superblocks", "restore"]);
+    assert_output(&["inspect"], scratch.path(), CORRUPT, &["damaged"]);
 }
 
 #[test]
@@ -199,13 +219,13 @@ fn a_flipped_bit_in_a_value_is_found_by_a_deep_check() {
     let pool = scratch.path().join("shard-0.pool");
     let at = find(&pool, "v".repeat(250).as_bytes());
     flip(&pool, at + 99);
-    says(&["check"], scratch.path(), CLEAN, &["--deep does"]);
+    assert_output(&["check"], scratch.path(), CLEAN, &["--deep does"]);
     let parts = ["problem: a block whose checksum does not fit", "at byte", "damaged"];
-    says(&["check", "--deep"], scratch.path(), DAMAGED, &parts);
+    assert_output(&["check", "--deep"], scratch.path(), CORRUPT, &parts);
 }
 
 #[test]
-fn a_log_that_is_missing_or_damaged_is_found() {
+fn a_missing_or_corrupt_log_is_detected() {
     // With a long checkpoint interval and a kill, the writes exist only in the log.
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("epoch-ms", "60000").start();
@@ -216,15 +236,15 @@ fn a_log_that_is_missing_or_damaged_is_found() {
     }
     node.kill9();
     let dir = scratch.path();
-    says(&["check"], dir, CLEAN, &["clean"]);
+    assert_output(&["check"], dir, CLEAN, &["clean"]);
     let segment = dir.join("log/000001.seg");
     let at = find(&segment, b"a-value-to-be-found");
     flip(&segment, at);
     let file = segment.display().to_string();
-    says(&["check"], dir, DAMAGED, &["problem: log:", &file, "at offset"]);
-    says(&["inspect"], dir, DAMAGED, &[&file]);
+    assert_output(&["check"], dir, CORRUPT, &["problem: log:", &file, "at offset"]);
+    assert_output(&["inspect"], dir, CORRUPT, &[&file]);
     fs::remove_dir_all(dir.join("log")).expect("the log can be removed");
-    says(&["check"], dir, DAMAGED, &["log", "missing", "ends at entry 0"]);
+    assert_output(&["check"], dir, CORRUPT, &["log", "missing", "ends at entry 0"]);
 }
 
 #[test]
@@ -250,7 +270,7 @@ fn sum(rows: &Value, field: &str) -> u64 {
 }
 
 #[test]
-fn what_inspect_counts_adds_up() {
+fn inspect_totals_are_consistent() {
     let scratch = filled();
     let output = cairn(&["inspect", "--json"], scratch.path());
     let found: Value = serde_json::from_slice(&output.stdout).expect("JSON");
@@ -290,13 +310,13 @@ fn what_inspect_counts_adds_up() {
 }
 
 #[test]
-fn an_empty_pool_is_damaged_and_not_out_of_reach() {
+fn an_empty_pool_file_is_reported_as_corrupt() {
     let scratch = filled();
     fs::write(scratch.path().join("shard-0.pool"), "").expect("the pool is emptied");
     let parts = ["both superblocks are damaged", "shard-0.pool", "restore"];
-    says(&["check"], scratch.path(), DAMAGED, &parts);
-    says(&["check", "--deep"], scratch.path(), DAMAGED, &parts);
-    let text = says(&["inspect"], scratch.path(), DAMAGED, &["the file ends before it"]);
+    assert_output(&["check"], scratch.path(), CORRUPT, &parts);
+    assert_output(&["check", "--deep"], scratch.path(), CORRUPT, &parts);
+    let text = assert_output(&["inspect"], scratch.path(), CORRUPT, &["the file ends before it"]);
     assert!(!text.contains("ulimit"), "{text}");
 }
 
@@ -321,7 +341,7 @@ fn segment_with(dir: &Path, needle: &[u8]) -> PathBuf {
 // Promise: failures.md#at-a-start
 #[test]
 #[ignore = "slow"]
-fn a_damaged_log_is_repaired_as_far_as_it_can_be() {
+fn a_corrupt_log_is_repaired_as_far_as_possible() {
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path();
     let node = NodeOptions::new(dir).start();
@@ -332,7 +352,7 @@ fn a_damaged_log_is_repaired_as_far_as_it_can_be() {
         node.connect().call(&["SET", key, key]).expect("a reply");
     }
     let options = node.kill9();
-    says(&["repair"], dir, CLEAN, &["nothing to repair"]);
+    assert_output(&["repair"], dir, CLEAN, &["nothing to repair"]);
     let segment = segment_with(dir, b"damaged-by-a-bit");
     flip(&segment, find(&segment, b"damaged-by-a-bit"));
     let refusal = options.try_start().expect_err("the log is damaged");
@@ -340,14 +360,19 @@ fn a_damaged_log_is_repaired_as_far_as_it_can_be() {
 
     let parts =
         ["kept: the pool", "kept: entries", " UTC", "lost: ", "cannot be read", "--accept-loss"];
-    says(&["repair"], dir, DAMAGED, &parts);
+    assert_output(&["repair"], dir, CORRUPT, &parts);
     assert!(options.try_start().is_err(), "nothing was changed");
     // A cluster member is not repaired: it recovers from its peers.
     fs::write(dir.join("node.json"), MEMBER).expect("written");
-    says(&["repair", "--accept-loss"], dir, REFUSED, &["member", "empty --dir", "node.json"]);
+    assert_output(
+        &["repair", "--accept-loss"],
+        dir,
+        REFUSED,
+        &["member", "empty --dir", "node.json"],
+    );
     fs::remove_file(dir.join("node.json")).expect("removed");
-    says(&["repair", "--accept-loss"], dir, CLEAN, &["repaired", "log.damaged-1"]);
-    says(&["check", "--deep"], dir, CLEAN, &["clean"]);
+    assert_output(&["repair", "--accept-loss"], dir, CLEAN, &["repaired", "log.damaged-1"]);
+    assert_output(&["check", "--deep"], dir, CLEAN, &["clean"]);
 
     let node = options.start();
     assert_eq!(get(&node, "committed").as_deref(), Some("long ago"));
@@ -361,20 +386,20 @@ fn a_damaged_log_is_repaired_as_far_as_it_can_be() {
 
     // The whole log is lost, so only the pool's data remains.
     fs::remove_dir_all(dir.join("log")).expect("removed");
-    says(&["repair"], dir, DAMAGED, &["is missing", "kept: the pool"]);
+    assert_output(&["repair"], dir, CORRUPT, &["is missing", "kept: the pool"]);
     let refusal = options.try_start().expect_err("its log was removed");
     assert!(refusal.text.contains("cairn repair"), "{}", refusal.text);
-    says(&["repair", "--accept-loss"], dir, CLEAN, &["repaired"]);
+    assert_output(&["repair", "--accept-loss"], dir, CLEAN, &["repaired"]);
     let node = options.start();
     assert_eq!(get(&node, "later").as_deref(), Some("x"));
     node.stop();
 }
 
 /// Creates a standalone node with two data shards besides shard 0.
-fn spread(dir: &Path) -> NodeOptions {
+fn create_sharded(dir: &Path) -> NodeOptions {
     let options = NodeOptions::new(dir).set("memory", "256mb").set("shards", "2");
     let node = options.start();
-    await_spread(node.address(), 2, Duration::from_secs(60));
+    await_sharded(node.address(), 2, Duration::from_secs(60));
     fill_with(&node, 0..500);
     node.stop().0
 }
@@ -387,12 +412,12 @@ fn fill_with(node: &Node, numbers: std::ops::Range<usize>) {
 
 #[test]
 #[ignore = "slow"]
-fn every_pool_of_a_directory_is_looked_at() {
+fn every_pool_of_a_directory_is_inspected() {
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path();
-    spread(dir);
-    says(&["inspect"], dir, CLEAN, &["shard-0.pool", "shard-1.pool", "shard-2.pool"]);
-    let text = says(&["inspect", "--json"], dir, CLEAN, &[]);
+    create_sharded(dir);
+    assert_output(&["inspect"], dir, CLEAN, &["shard-0.pool", "shard-1.pool", "shard-2.pool"]);
+    let text = assert_output(&["inspect", "--json"], dir, CLEAN, &[]);
     let found: Value = serde_json::from_str(&text).expect("JSON");
     let others = found["other_pools"].as_array().expect("pools").iter();
     let keys: Vec<u64> =
@@ -402,19 +427,19 @@ fn every_pool_of_a_directory_is_looked_at() {
     // Corrupt the last pool's superblocks in turn.
     let pool = dir.join("shard-2.pool");
     flip(&pool, 60);
-    says(&["inspect", "--summary"], dir, MENDABLE, &["damaged"]);
+    assert_output(&["inspect", "--summary"], dir, REPAIRABLE, &["damaged"]);
     flip(&pool, (1 << 20) + 60);
-    says(&["inspect"], dir, DAMAGED, &["shard-2.pool"]);
+    assert_output(&["inspect"], dir, CORRUPT, &["shard-2.pool"]);
 }
 
 /// Entries of other shards after the corruption are kept.
 // Promise: failures.md#at-a-start
 #[test]
 #[ignore = "slow"]
-fn a_damaged_log_of_several_shards_is_repaired_shard_by_shard() {
+fn a_corrupt_log_is_repaired_per_shard() {
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path();
-    let node = spread(dir).set("epoch-ms", "60000").start();
+    let node = create_sharded(dir).set("epoch-ms", "60000").start();
     let mut conn = node.connect();
     // One key in each data shard.
     let [there, other] = ["foo", "bar"];
@@ -424,14 +449,14 @@ fn a_damaged_log_of_several_shards_is_repaired_shard_by_shard() {
         assert_eq!(conn.call(&["SET", key, value]).expect("a reply").text(), "OK");
     }
     let options = node.kill9();
-    says(&["repair"], dir, CLEAN, &["nothing to repair"]);
+    assert_output(&["repair"], dir, CLEAN, &["nothing to repair"]);
     let segment = segment_with(dir, b"damaged-by-a-bit");
     flip(&segment, find(&segment, b"damaged-by-a-bit"));
     options.try_start().expect_err("the log is damaged");
     let parts = ["shard 0:", "shard 1:", "shard 2:", "lost: entries", "cannot be read"];
-    says(&["repair"], dir, DAMAGED, &parts);
-    says(&["repair", "--accept-loss"], dir, CLEAN, &["repaired"]);
-    says(&["check", "--deep"], dir, CLEAN, &["clean"]);
+    assert_output(&["repair"], dir, CORRUPT, &parts);
+    assert_output(&["repair", "--accept-loss"], dir, CLEAN, &["repaired"]);
+    assert_output(&["check", "--deep"], dir, CLEAN, &["clean"]);
     let node = options.start();
     assert_eq!(get(&node, there).as_deref(), Some("before"));
     assert_eq!(get(&node, other).as_deref(), Some("behind"));

@@ -6,27 +6,27 @@ use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-use super::pubsub::{is_greeting, settle};
+use super::pubsub::{drain_until_ping, is_hello_reply};
 
 /// A marker key. Its invalidation follows those of all earlier changes.
-const LAST: &str = "~settled";
+const MARKER_KEY: &str = "~settled";
 
 /// Some connections to a server; the first speaks RESP2, the others RESP3.
-struct Scene {
+struct Scenario {
     conns: Vec<Conn>,
     ids: Vec<String>,
-    /// Receives the invalidations of [`LAST`].
+    /// Receives the invalidations of [`MARKER_KEY`].
     listener: Conn,
 }
 
-impl Scene {
-    fn of(address: SocketAddr) -> Scene {
+impl Scenario {
+    fn of(address: SocketAddr) -> Scenario {
         let open = |proto| Conn::open_with(address, proto).expect("it listens");
         // Advance the client ids so that they cannot collide with other numbers in replies.
         (0..1000).for_each(|_| drop(Conn::open(address).expect("it listens")));
@@ -34,9 +34,9 @@ impl Scene {
         let id = |conn: &mut Conn| conn.call(&["CLIENT", "ID"]).expect("answered").text();
         let ids = conns.iter_mut().map(id).collect();
         let mut listener = open(3);
-        let track = ["CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", LAST];
+        let track = ["CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", MARKER_KEY];
         listener.call(&track).expect("answered");
-        Scene { conns, ids, listener }
+        Scenario { conns, ids, listener }
     }
 
     /// Sends a step's requests on one connection and returns what each connection received. `idN`
@@ -54,8 +54,8 @@ impl Scene {
         }
         let mut sent = format!("{step}:");
         let word = format!("settled-{number}");
-        let mut replies = settle(&mut self.conns[who], &word);
-        self.listener.queue(&["SET", LAST, &word]);
+        let mut replies = drain_until_ping(&mut self.conns[who], &word);
+        self.listener.queue(&["SET", MARKER_KEY, &word]);
         self.listener.flush().expect("it is taken");
         // The listener also receives invalidations for flushes.
         let (mut is_answered, mut is_told) = (false, false);
@@ -66,8 +66,8 @@ impl Scene {
         }
         for (at, conn) in self.conns.iter_mut().enumerate() {
             let mut all = if at == who { std::mem::take(&mut replies) } else { Vec::new() };
-            all.extend(settle(conn, &word));
-            all.retain(|reply| !is_greeting(reply));
+            all.extend(drain_until_ping(conn, &word));
+            all.retain(|reply| !is_hello_reply(reply));
             sent.push_str(&format!("\n  {at} is sent {all:?}"));
         }
         for (at, id) in self.ids.iter().enumerate() {
@@ -128,10 +128,10 @@ const STEPS: &[&str] = &[
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
-fn clients_are_told_what_to_forget_as_by_redis() {
+fn invalidations_match_redis() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = lone_node();
-    let mut scenes = [node.address(), oracle.address()].map(Scene::of);
+    let (_scratch, node) = standalone_node();
+    let mut scenes = [node.address(), oracle.address()].map(Scenario::of);
     for (number, step) in STEPS.iter().enumerate() {
         let [ours, theirs] = scenes.each_mut().map(|scene| scene.play(number, step));
         assert_eq!(ours, theirs);
@@ -139,7 +139,7 @@ fn clients_are_told_what_to_forget_as_by_redis() {
 }
 
 /// Returns the keys of the next invalidation, or `None` if it covers all keys.
-fn forgotten(conn: &mut Conn) -> Option<Vec<String>> {
+fn next_invalidation(conn: &mut Conn) -> Option<Vec<String>> {
     let message = conn.receive().expect("it is told");
     let [kind, keys] = message.items() else { panic!("{message:?}") };
     assert_eq!(kind.text(), "invalidate");
@@ -149,7 +149,7 @@ fn forgotten(conn: &mut Conn) -> Option<Vec<String>> {
 
 #[test]
 #[ignore = "slow"]
-fn what_expires_is_rolled_back_or_too_much_is_forgotten_too() {
+fn expiry_rollback_and_table_overflow_invalidate_keys() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("tracking-table-max-keys", "3").start();
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
@@ -169,23 +169,23 @@ fn what_expires_is_rolled_back_or_too_much_is_forgotten_too() {
         reply.is_some_and(|reply| reply.text() == "1")
     });
     let goes = goes.expect("one of them");
-    while forgotten(&mut conn) != Some(vec![goes.clone()]) {}
+    while next_invalidation(&mut conn) != Some(vec![goes.clone()]) {}
     ask(&mut other, "SET a 1");
     ask(&mut other, "CAIRN.SNAPSHOT CREATE before");
     ask(&mut other, "SET a 2");
     assert_eq!(ask(&mut conn, "GET a").text(), "2");
     ask(&mut other, "CAIRN.SNAPSHOT ROLLBACK before");
     // Skip late invalidations of earlier reads.
-    while forgotten(&mut conn).is_some() {}
+    while next_invalidation(&mut conn).is_some() {}
     assert_eq!(ask(&mut conn, "GET a").text(), "1");
     ask(&mut conn, "MGET b c");
     assert_eq!(node.info("tracking_total_keys"), "3");
     ask(&mut conn, "GET d");
-    assert_eq!(forgotten(&mut conn).map(|keys| keys.len()), Some(1));
+    assert_eq!(next_invalidation(&mut conn).map(|keys| keys.len()), Some(1));
     assert_eq!(node.info("tracking_total_keys"), "3");
     ask(&mut other, "CONFIG SET tracking-table-max-keys 1");
     // Two keys are evicted from the table without any further command.
-    assert_eq!([(); 2].map(|()| forgotten(&mut conn).map(|keys| keys.len())), [Some(1); 2]);
+    assert_eq!([(); 2].map(|()| next_invalidation(&mut conn).map(|keys| keys.len())), [Some(1); 2]);
     assert_eq!(node.info("tracking_total_keys"), "1");
     drop(conn);
     assert!(eventually(Duration::from_secs(60), || node.info("tracking_clients") == "0"));
@@ -196,7 +196,7 @@ fn what_expires_is_rolled_back_or_too_much_is_forgotten_too() {
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
-fn no_change_is_missed_through_a_node_that_does_not_lead() {
+fn no_invalidation_is_missed_through_a_follower() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
@@ -225,7 +225,7 @@ fn no_change_is_missed_through_a_node_that_does_not_lead() {
         kept = reply.text().parse().ok();
         if kept != Some(last) {
             // Another write will follow, so an invalidation must arrive.
-            assert_eq!(forgotten(&mut conn), Some(vec!["n".to_owned()]), "kept {kept:?}");
+            assert_eq!(next_invalidation(&mut conn), Some(vec!["n".to_owned()]), "kept {kept:?}");
         }
     }
     writing.join().expect("all was written");
@@ -233,9 +233,9 @@ fn no_change_is_missed_through_a_node_that_does_not_lead() {
 
 #[needs(redis)]
 #[test]
-fn who_monitors_is_shown_what_redis_shows() {
+fn monitor_matches_redis() {
     let oracle = Peer::oracle();
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let requests = [
         "SET a 1",
         "get a",
@@ -290,8 +290,8 @@ fn who_monitors_is_shown_what_redis_shows() {
 }
 
 #[test]
-fn a_pause_has_clients_wait_and_ends_when_told() {
-    let (_scratch, node) = lone_node();
+fn a_pause_blocks_clients_until_unpause_or_timeout() {
+    let (_scratch, node) = standalone_node();
     let [mut conn, mut other] = [(); 2].map(|()| node.connect());
     let ask = |conn: &mut Conn, request: &str| {
         conn.call(&request.split(' ').collect::<Vec<_>>()).expect("answered").text()
@@ -323,8 +323,8 @@ fn a_pause_has_clients_wait_and_ends_when_told() {
 /// CLIENT PAUSE WRITE blocks the same commands as in Redis 8.8.
 #[test]
 #[ignore = "slow"]
-fn a_pause_of_writes_holds_up_whatever_may_write() {
-    let (_scratch, node) = lone_node();
+fn a_write_pause_blocks_all_commands_that_may_write() {
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let mut ask = |request: &[&str]| conn.call(request).expect("answered");
     ask(&["RPUSH", "l", "a", "b"]);
@@ -373,7 +373,7 @@ fn a_pause_of_writes_holds_up_whatever_may_write() {
 }
 
 /// Sends a PING and returns the keys invalidated before its reply.
-fn told_by_now(conn: &mut Conn) -> Vec<String> {
+fn drain_invalidations(conn: &mut Conn) -> Vec<String> {
     conn.queue(&["PING"]);
     conn.flush().expect("it is taken");
     let mut told = Vec::new();
@@ -391,8 +391,8 @@ fn told_by_now(conn: &mut Conn) -> Vec<String> {
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
-fn the_news_of_a_change_comes_before_the_next_reply() {
-    let (_scratch, node) = lone_node();
+fn an_invalidation_precedes_the_next_reply() {
+    let (_scratch, node) = standalone_node();
     let mut writer = node.connect();
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     conn.call(&["CLIENT", "TRACKING", "ON"]).expect("answered");
@@ -400,7 +400,7 @@ fn the_news_of_a_change_comes_before_the_next_reply() {
         let key = format!("k{}", number % 7);
         conn.call(&["GET", &key]).expect("answered");
         writer.call(&["SET", &key, "v"]).expect("answered");
-        assert_eq!(told_by_now(&mut conn), [key], "change {number}");
+        assert_eq!(drain_invalidations(&mut conn), [key], "change {number}");
     }
     // The same holds with REDIRECT.
     let mut listener = Conn::open_with(node.address(), 3).expect("it listens");
@@ -410,11 +410,11 @@ fn the_news_of_a_change_comes_before_the_next_reply() {
     for number in 0..500 {
         conn.call(&["GET", "k"]).expect("answered");
         writer.call(&["SET", "k", "v"]).expect("answered");
-        assert!(told_by_now(&mut conn).is_empty());
+        assert!(drain_invalidations(&mut conn).is_empty());
         listener.stream().set_nonblocking(true).expect("a socket");
         assert!(listener.stream().peek(&mut [0]).is_ok(), "change {number}");
         listener.stream().set_nonblocking(false).expect("a socket");
-        assert_eq!(forgotten(&mut listener), Some(vec!["k".to_owned()]));
+        assert_eq!(next_invalidation(&mut listener), Some(vec!["k".to_owned()]));
     }
 }
 
@@ -423,9 +423,9 @@ type Row<'a> = (&'a str, &'a [&'a [&'a str]], &'a [&'a str]);
 
 /// Reads in scripts are tracked as in Redis 8.8.
 #[test]
-fn what_a_script_reads_for_a_client_it_is_told_of() {
+fn reads_in_scripts_are_tracked() {
     const GET: &str = "return redis.call('get', KEYS[1])";
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut writer = node.connect();
     let rows: &[Row<'_>] = &[
         ("", &[&["EVAL", GET, "2", "a", "b"]], &["a"]),
@@ -457,10 +457,10 @@ fn what_a_script_reads_for_a_client_it_is_told_of() {
         assert_eq!(conn.call(&track).expect("answered").text(), "OK");
         let requests: Vec<Vec<&str>> = requests.iter().map(|words| words.to_vec()).collect();
         conn.call_all(&requests).expect("answered");
-        assert!(told_by_now(&mut conn).is_empty());
+        assert!(drain_invalidations(&mut conn).is_empty());
         for key in ["a", "b", "c", "d"] {
             writer.call(&["SET", key, "1"]).expect("answered");
         }
-        assert_eq!(told_by_now(&mut conn), *wanted, "{requests:?}");
+        assert_eq!(drain_invalidations(&mut conn), *wanted, "{requests:?}");
     }
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -92,7 +92,7 @@ fn observe(address: SocketAddr, stop: &AtomicBool, protocol: u8) {
 // Promise: consistency.md#transactions-and-watch
 #[test]
 #[ignore = "slow"]
-fn nobody_sees_half_a_transaction_and_none_is_lost() {
+fn transactions_are_atomic_and_durable() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
         let node = NodeOptions::new(scratch.path()).start();
@@ -115,8 +115,8 @@ fn nobody_sees_half_a_transaction_and_none_is_lost() {
 }
 
 #[test]
-fn long_values_go_into_a_transaction_and_come_out_of_it() {
-    let (_scratch, node) = lone_node();
+fn large_values_work_in_transactions() {
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let value = vec![b'v'; 3 << 20];
     let mut other = node.connect();
@@ -146,8 +146,8 @@ fn long_values_go_into_a_transaction_and_come_out_of_it() {
 }
 
 #[test]
-fn a_client_that_goes_takes_its_watches_along() {
-    let (_scratch, node) = lone_node();
+fn a_disconnect_releases_watches() {
+    let (_scratch, node) = standalone_node();
     let watched = |conn: &mut Conn| {
         let info = ask(conn, &["INFO", "clients"]).text();
         let line = info.lines().find_map(|line| line.strip_prefix("total_watched_keys:"));
@@ -171,9 +171,9 @@ fn a_client_that_goes_takes_its_watches_along() {
 
 #[test]
 #[ignore = "slow"]
-fn long_replies_behind_a_write_come_in_order_and_are_not_gathered() {
+fn large_replies_after_a_write_are_ordered_and_not_all_buffered() {
     const READS: usize = 100;
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let long = "x".repeat(1 << 20);
     ask(&mut conn, &["SET", "long", &long]);

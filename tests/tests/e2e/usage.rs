@@ -22,7 +22,7 @@ fn start(scratch: &Scratch) -> (Node, Conn) {
 }
 
 #[test]
-fn large_requests_and_replies_are_kept() {
+fn large_requests_and_replies_are_logged() {
     let scratch = Scratch::new(Medium::Memory);
     let (_node, mut conn) = start(&scratch);
     let sizes = |conn: &mut Conn, log: &str| {
@@ -81,7 +81,7 @@ fn large_requests_and_replies_are_kept() {
 }
 
 #[test]
-fn slots_tell_what_their_commands_take() {
+fn slot_stats_report_usage() {
     let scratch = Scratch::new(Medium::Memory);
     let port = ports::claim(1);
     let options = NodeOptions::new(scratch.path()).set("direct-port", &port.to_string());

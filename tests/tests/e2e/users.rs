@@ -6,32 +6,32 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{Cluster, call_ok, open};
 use cairn_tests::http;
-use cairn_tests::node::{NodeOptions, lone_node};
+use cairn_tests::node::{NodeOptions, standalone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-use crate::shards::said;
+use crate::shards::call_text;
 
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs commands and checks each reply.
 #[track_caller]
 fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
     for (command, wanted) in rows {
-        assert_eq!(said(conn, command), *wanted, "{command}");
+        assert_eq!(call_text(conn, command), *wanted, "{command}");
     }
 }
 
 fn logged_in(address: SocketAddr, name: &str, password: &str) -> Conn {
-    let mut conn = open(address, PATIENCE).expect("it listens");
+    let mut conn = open(address, TIMEOUT).expect("it listens");
     check(&mut conn, &[(&format!("AUTH {name} {password}"), "OK")]);
     conn
 }
 
 #[test]
-fn a_user_does_what_it_may_and_no_more() {
-    let (_scratch, node) = lone_node();
+fn a_user_is_limited_to_its_permissions() {
+    let (_scratch, node) = standalone_node();
     let mut admin = node.connect();
     check(
         &mut admin,
@@ -92,15 +92,15 @@ fn a_user_does_what_it_may_and_no_more() {
     check(&mut app, &[("GET other", "x")]);
     check(&mut admin, &[("CLIENT KILL USER nobody", "ERR No such user 'nobody'")]);
     check(&mut admin, &[("ACL DELUSER app nobody", "1")]);
-    assert!(eventually(PATIENCE, || app.call(&["PING"]).is_err()), "who is gone is let in");
+    assert!(eventually(TIMEOUT, || app.call(&["PING"]).is_err()), "who is gone is let in");
     let again =
-        open(node.address(), PATIENCE).and_then(|mut conn| conn.call(&["AUTH", "app", "pw"]));
+        open(node.address(), TIMEOUT).and_then(|mut conn| conn.call(&["AUTH", "app", "pw"]));
     assert!(again.expect("answered").text().starts_with("WRONGPASS"));
 }
 
 #[test]
-fn subscribers_stay_as_long_as_they_may_listen() {
-    let (_scratch, node) = lone_node();
+fn subscribers_are_disconnected_when_they_lose_a_channel() {
+    let (_scratch, node) = standalone_node();
     let mut admin = node.connect();
     check(&mut admin, &[("ACL SETUSER s on nopass resetchannels &a &b* +@all ~*", "OK")]);
     let mut conn = logged_in(node.address(), "s", "x");
@@ -110,12 +110,12 @@ fn subscribers_stay_as_long_as_they_may_listen() {
     check(&mut admin, &[("ACL SETUSER s resetchannels &a &b* &c", "OK")]);
     conn.call(&["PING"]).expect("it may still listen to what it does");
     check(&mut admin, &[("ACL SETUSER s resetchannels &a", "OK")]);
-    assert!(eventually(PATIENCE, || conn.call(&["PING"]).is_err()));
+    assert!(eventually(TIMEOUT, || conn.call(&["PING"]).is_err()));
 }
 
 #[test]
 fn users_outlive_restarts_and_rollbacks() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut admin = node.connect();
     check(
         &mut admin,
@@ -140,7 +140,7 @@ fn users_outlive_restarts_and_rollbacks() {
     let mut admin = node.connect();
     check(&mut admin, &[("ACL SETUSER default resetpass >secret", "OK"), ("PING", "PONG")]);
     let node = node.kill9().start();
-    let mut conn = open(node.address(), PATIENCE).expect("it listens");
+    let mut conn = open(node.address(), TIMEOUT).expect("it listens");
     check(
         &mut conn,
         &[
@@ -149,7 +149,7 @@ fn users_outlive_restarts_and_rollbacks() {
             ("CONFIG SET requirepass other", "OK"),
         ],
     );
-    let mut conn = open(node.address(), PATIENCE).expect("it listens");
+    let mut conn = open(node.address(), TIMEOUT).expect("it listens");
     check(&mut conn, &[("AUTH other", "OK")]);
 }
 
@@ -158,9 +158,9 @@ fn users_outlive_restarts_and_rollbacks() {
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
-fn a_rollback_brings_nobody_back() {
+fn a_rollback_restores_no_deleted_user() {
     for round in 0..5 {
-        let (_scratch, node) = lone_node();
+        let (_scratch, node) = standalone_node();
         let mut admin = node.connect();
         check(
             &mut admin,
@@ -179,7 +179,7 @@ fn a_rollback_brings_nobody_back() {
         assert_eq!(admin.receive().expect("answered").int(), Some(1));
         std::thread::sleep(Duration::from_millis(round * 20));
         let node = node.kill9().start();
-        let mut conn = open(node.address(), PATIENCE).expect("it listens");
+        let mut conn = open(node.address(), TIMEOUT).expect("it listens");
         let no = "WRONGPASS invalid username-password pair or user is disabled.";
         check(
             &mut conn,
@@ -196,11 +196,12 @@ fn a_rollback_brings_nobody_back() {
 /// A blocked client is subject to the ACL rules in force when data arrives.
 // Promise: consistency.md#users
 #[test]
-fn who_waits_loses_what_its_user_loses() {
-    let (_scratch, node) = lone_node();
+fn revoked_permissions_apply_to_blocked_clients() {
+    let (_scratch, node) = standalone_node();
     let mut admin = node.connect();
-    let waits =
-        |admin: &mut Conn| eventually(PATIENCE, || said(admin, "CLIENT LIST").contains("flags=b"));
+    let waits = |admin: &mut Conn| {
+        eventually(TIMEOUT, || call_text(admin, "CLIENT LIST").contains("flags=b"))
+    };
     check(&mut admin, &[("XGROUP CREATE s g $ MKSTREAM", "OK")]);
     for (asks, ends, comes, is_there) in [
         ("BLPOP q 0", "-blpop", "RPUSH q x", "LLEN q"),
@@ -209,7 +210,7 @@ fn who_waits_loses_what_its_user_loses() {
         ("XREAD BLOCK 0 STREAMS s $", "resetkeys", "XADD s * f v", "XLEN s"),
     ] {
         check(&mut admin, &[("ACL SETUSER w reset on nopass ~* +@all", "OK")]);
-        said(&mut admin, "DEL q");
+        call_text(&mut admin, "DEL q");
         let mut conn = logged_in(node.address(), "w", "x");
         conn.queue(&asks.split(' ').collect::<Vec<_>>());
         conn.flush().expect("sent");
@@ -217,7 +218,7 @@ fn who_waits_loses_what_its_user_loses() {
         // Unrelated ACL changes leave the client blocked.
         check(&mut admin, &[("ACL SETUSER w -flushall", "OK"), ("ACL SETUSER z on", "OK")]);
         assert!(waits(&mut admin), "{asks}");
-        let before = said(&mut admin, is_there).parse::<i64>().unwrap_or(0);
+        let before = call_text(&mut admin, is_there).parse::<i64>().unwrap_or(0);
         let rules = format!("ACL SETUSER w {ends}");
         for command in [&rules[..], comes] {
             admin.queue(&command.split(' ').collect::<Vec<_>>());
@@ -227,7 +228,7 @@ fn who_waits_loses_what_its_user_loses() {
         admin.receive().expect("answered");
         let told = conn.receive().expect("answered").text();
         assert!(told.starts_with("NOPERM"), "{asks}, {ends}: {told}");
-        assert_eq!(said(&mut admin, is_there), (before + 1).to_string(), "{asks}: it is gone");
+        assert_eq!(call_text(&mut admin, is_there), (before + 1).to_string(), "{asks}: it is gone");
     }
     // A deleted user is disconnected, and queued commands never run under rules that they were not
     // checked against.
@@ -247,7 +248,7 @@ fn who_waits_loses_what_its_user_loses() {
 }
 
 #[test]
-fn users_come_from_a_file_and_go_there() {
+fn users_are_loaded_from_and_saved_to_the_aclfile() {
     let scratch = Scratch::new(Medium::Memory);
     let file = scratch.path().join("users.acl");
     std::fs::write(&file, "\u{feff}# ours\r\nuser default on >pw ~* &* +@all\r\nuser a on nopass ~a* (+get ~b) -@all +set\r\n")
@@ -255,7 +256,7 @@ fn users_come_from_a_file_and_go_there() {
     let options =
         NodeOptions::new(&scratch.path().join("node")).set("aclfile", &file.display().to_string());
     let node = options.start();
-    let mut conn = open(node.address(), PATIENCE).expect("it listens");
+    let mut conn = open(node.address(), TIMEOUT).expect("it listens");
     check(
         &mut conn,
         &[
@@ -274,7 +275,7 @@ fn users_come_from_a_file_and_go_there() {
     let users = conn.call(&["ACL", "USERS"]).expect("answered");
     assert_eq!(users.items().len(), 3);
     std::fs::write(&file, "user a on +nothing\nusr b\n").expect("written");
-    let refused = said(&mut conn, "ACL LOAD");
+    let refused = call_text(&mut conn, "ACL LOAD");
     assert!(
         refused.contains("users.acl:1: '+nothing'") && refused.contains("users.acl:2:"),
         "{refused}"
@@ -283,7 +284,7 @@ fn users_come_from_a_file_and_go_there() {
 
 #[test]
 #[ignore = "slow"]
-fn a_cluster_agrees_on_its_users() {
+fn users_are_replicated() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
@@ -297,30 +298,30 @@ fn a_cluster_agrees_on_its_users() {
     let text = app.call(&["EVAL", get, "0", "other"]).expect("answered").text();
     assert_eq!(text, "ERR ACL failure in script: No permissions to access a key");
     let logs_in = |address: SocketAddr| {
-        let reply = open(address, PATIENCE).and_then(|mut conn| conn.call(&["AUTH", "app", "pw"]));
+        let reply = open(address, TIMEOUT).and_then(|mut conn| conn.call(&["AUTH", "app", "pw"]));
         reply.is_ok_and(|reply| reply.text() == "OK")
     };
-    assert!(eventually(PATIENCE, || addresses.iter().all(|address| logs_in(*address))));
+    assert!(eventually(TIMEOUT, || addresses.iter().all(|address| logs_in(*address))));
     cluster.kill9(leader);
     call_ok(follower, &["ACL", "DELUSER", "app"]);
-    assert!(eventually(PATIENCE, || app.call(&["PING"]).is_err()));
+    assert!(eventually(TIMEOUT, || app.call(&["PING"]).is_err()));
     cluster.up(leader);
-    assert!(eventually(PATIENCE, || !logs_in(addresses[leader])));
+    assert!(eventually(TIMEOUT, || !logs_in(addresses[leader])));
     cluster.assert_equal();
 }
 
 /// Asserts that a node that has just started rejects unauthenticated requests and the stale
 /// `logins`.
-fn first_answers(address: SocketAddr, console: SocketAddr, logins: &[&str]) {
+fn assert_rejects_at_startup(address: SocketAddr, console: SocketAddr, logins: &[&str]) {
     let start = Instant::now();
     while start.elapsed() < Duration::from_millis(500) {
         if let Ok(answer) = http::get(console, "/metrics", &[]) {
             assert!([401, 503].contains(&answer.status), "{}", answer.status);
         }
-        let mut conn = open(address, PATIENCE).expect("it listens");
+        let mut conn = open(address, TIMEOUT).expect("it listens");
         check(&mut conn, &[("GET k", "NOAUTH Authentication required.")]);
         for login in logins {
-            let told = said(&mut conn, login);
+            let told = call_text(&mut conn, login);
             assert!(told.starts_with("WRONGPASS"), "{login}: {told}");
         }
     }
@@ -330,7 +331,7 @@ fn first_answers(address: SocketAddr, console: SocketAddr, logins: &[&str]) {
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
-fn a_member_knows_its_users_before_it_lets_anybody_in() {
+fn a_member_syncs_its_users_before_it_admits_clients() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("http-port", "0");
@@ -352,8 +353,8 @@ fn a_member_knows_its_users_before_it_lets_anybody_in() {
         }
         cluster.up(late);
         let node = cluster.node(late);
-        first_answers(node.address(), node.console(), &["AUTH tom pw", "AUTH old"]);
-        let mut conn = open(node.address(), PATIENCE).expect("it listens");
+        assert_rejects_at_startup(node.address(), node.console(), &["AUTH tom pw", "AUTH old"]);
+        let mut conn = open(node.address(), TIMEOUT).expect("it listens");
         check(&mut conn, &[("AUTH root", "OK"), ("GET k", "v")]);
         check(&mut admin, &[("ACL SETUSER tom resetpass >pw", "OK")]);
         check(&mut admin, &[("ACL SETUSER default resetpass >old", "OK")]);
@@ -364,7 +365,7 @@ fn a_member_knows_its_users_before_it_lets_anybody_in() {
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
-fn a_member_without_a_leader_goes_by_what_it_knows_and_closes_whom_it_let_in() {
+fn a_leaderless_member_uses_stale_users_and_later_disconnects_them() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
@@ -378,7 +379,7 @@ fn a_member_without_a_leader_goes_by_what_it_knows_and_closes_whom_it_let_in() {
         let users = call_ok(addresses[late], &["ACL", "USERS"]);
         users.items().len() == 3
     };
-    assert!(eventually(PATIENCE, knows));
+    assert!(eventually(TIMEOUT, knows));
     cluster.stop(late);
     call_ok(told, &["ACL", "SETUSER", "tom", "resetpass", ">new"]);
     let others: Vec<usize> = (0..3).filter(|at| *at != late).collect();
@@ -390,19 +391,19 @@ fn a_member_without_a_leader_goes_by_what_it_knows_and_closes_whom_it_let_in() {
     }
     cluster.up_all(others);
     let [tom, ann] = &mut conns;
-    assert!(eventually(PATIENCE, || tom.call(&["PING"]).is_err()), "he came in by an old password");
+    assert!(eventually(TIMEOUT, || tom.call(&["PING"]).is_err()), "he came in by an old password");
     check(ann, &[("PING", "PONG")]);
 }
 
 /// Protected mode rejects remote clients until a password is set.
 #[test]
-fn a_node_that_other_machines_reach_without_a_password_says_so() {
+fn an_exposed_node_without_a_password_logs_a_warning() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("bind", "0.0.0.0");
     let node = options.start();
-    assert!(node.comes_to_log("no password is set"), "{}", node.log());
+    assert!(node.eventually_logs("no password is set"), "{}", node.log());
     let node = node.kill9().set("requirepass", "pw").start();
     // Any warning has been logged by the time the node accepts connections.
-    drop(open(node.address(), PATIENCE).expect("it listens"));
+    drop(open(node.address(), TIMEOUT).expect("it listens"));
     assert_eq!(node.log().matches("no password is set").count(), 0, "{}", node.log());
 }

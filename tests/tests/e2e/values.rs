@@ -10,12 +10,12 @@ use cairn_client::commands::strings::{Compare, IncrOptions, IncrTtl, SetIf, SetO
 use cairn_client::commands::zsets::{Aggregate, Combine};
 use cairn_client::commands::{Expiry, MemberScanOptions};
 use cairn_client::{Client, Error, Options};
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::resp::Reply;
 
 #[test]
-fn typed_methods_of_newer_commands_mean_what_they_say() {
-    let (_scratch, node) = lone_node();
+fn typed_methods_of_newer_commands_work() {
+    let (_scratch, node) = standalone_node();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let told = runtime.expect("a runtime").block_on(async {
         let client = Client::open(Options::new(node.address().to_string())).await?;
@@ -87,7 +87,7 @@ async fn collections(client: &Client) -> Result<(), Error> {
 
 #[test]
 fn transactions_and_scripts_have_the_newer_commands() {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     // The sequence deletes its keys, so it can be repeated.
     let commands: &[&[&str]] = &[

@@ -6,25 +6,25 @@ pub use serde_json::{Value as Json, json};
 use super::hex;
 
 /// Returns a string, or `{"hex": ...}` for invalid UTF-8.
-pub fn of_bytes(bytes: &[u8]) -> Json {
+pub fn bytes_to_json(bytes: &[u8]) -> Json {
     str::from_utf8(bytes).map_or_else(|_| json!({"hex": hex(bytes)}), Json::from)
 }
 
 /// Fields get `_` in place of `-`, so that jq needs no quotes for them.
-pub fn of_reply(reply: &Value) -> Json {
+pub fn reply_to_json(reply: &Value) -> Json {
     let name =
         |it: &Value| String::from_utf8_lossy(it.as_bytes().unwrap_or_default()).replace('-', "_");
     match reply {
         Value::Int(number) => json!(number),
         Value::Double(number) => json!(number),
-        Value::Array(items) => items.iter().map(of_reply).collect(),
-        Value::Map(pairs) => pairs.iter().map(|(key, it)| (name(key), of_reply(it))).collect(),
-        other => other.as_bytes().map_or(Json::Null, of_bytes),
+        Value::Array(items) => items.iter().map(reply_to_json).collect(),
+        Value::Map(pairs) => pairs.iter().map(|(key, it)| (name(key), reply_to_json(it))).collect(),
+        other => other.as_bytes().map_or(Json::Null, bytes_to_json),
     }
 }
 
 /// Milliseconds since 1970 as `2026-12-28T02:00:00Z`; null for none.
-pub fn of_time(ms: &Json) -> Json {
+pub fn time_to_json(ms: &Json) -> Json {
     let time = ms.as_i64().filter(|ms| *ms > 0).map(|ms| jiff::Timestamp::from_second(ms / 1000));
     json!(time.and_then(Result::ok).map(|time| time.to_string()))
 }

@@ -16,14 +16,14 @@ Examples:
 #[command(after_help = with_program_name(EXAMPLES))]
 pub struct Args {
     #[command(subcommand)]
-    pub order: Order,
+    pub order: DbCommand,
     /// Print JSON
     #[arg(long, global = true)]
     pub json: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Order {
+pub enum DbCommand {
     /// List named databases, databases numbered 16 or higher, and all branches
     List {
         /// Only list names with this prefix

@@ -7,10 +7,10 @@ use cairn_client::commands::merges::{MergeOptions, Winner};
 use cairn_client::{Client, Cmd, List, Options, Value};
 
 pub use args::Args;
-use args::{DiffArgs, MergeArgs, Order};
+use args::{DbCommand, DiffArgs, MergeArgs};
 
 use crate::base::Outcome;
-use crate::base::json::{Json, json, of_bytes, of_reply};
+use crate::base::json::{Json, bytes_to_json, json, reply_to_json};
 use crate::base::terminal::Report;
 use crate::history;
 use crate::history::diff::Diff;
@@ -18,14 +18,14 @@ use crate::history::diff::Diff;
 pub async fn run(args: Args, options: Options) -> Outcome {
     let client = Client::open(options).await?;
     let report = match args.order {
-        Order::List { prefix, limit } => list(&client, prefix, limit).await?,
-        Order::Info { database } => {
+        DbCommand::List { prefix, limit } => list(&client, prefix, limit).await?,
+        DbCommand::Info { database } => {
             Report::fields(history::info(&client.database(database)).await?)
         }
-        Order::Log { database } => text::log(history::log(&client.database(database)).await?),
-        Order::Diff(given) => diff(&client, given).await?,
-        Order::Merge(given) => return merge(&client, given, args.json).await,
-        Order::Snapshot { database, name, replace } => {
+        DbCommand::Log { database } => text::log(history::log(&client.database(database)).await?),
+        DbCommand::Diff(given) => diff(&client, given).await?,
+        DbCommand::Merge(given) => return merge(&client, given, args.json).await,
+        DbCommand::Snapshot { database, name, replace } => {
             let handle = client.database(database);
             let note = note_if_empty(&history::info(&handle).await?);
             let db: u64 = handle.call(history::snapshot(&name, replace)).await?;
@@ -34,23 +34,23 @@ pub async fn run(args: Args, options: Options) -> Outcome {
                 json!({"snapshot": name, "db": db}),
             )
         }
-        Order::Rollback { database, snapshot } => {
+        DbCommand::Rollback { database, snapshot } => {
             let undo = history::rollback(&client.database(database), &snapshot).await?;
             let kept = undo.map_or("was not kept".into(), |name| format!("is the snapshot {name}"));
             let line = format!("rolled back to {snapshot}; the state before {kept}");
             Report::line(line, json!({"snapshot": snapshot, "undo": undo}))
         }
-        Order::Branch { database, name, from } => {
+        DbCommand::Branch { database, name, from } => {
             let (origin, from) = (client.database(&*database), from.as_deref().map(str::as_bytes));
             let db = origin.db_branch_named(&name, from, None).await?;
             let name = format!("{}/{name}", database.split('/').next().unwrap_or_default());
             Report::line(format!("made the branch {name}"), json!({"branch": name, "db": db}))
         }
-        Order::Drop { database, snapshot } => {
+        DbCommand::Drop { database, snapshot } => {
             client.database(database).db_drop(&snapshot).await?;
             Report::line(format!("dropped the snapshot {snapshot}"), json!({"dropped": snapshot}))
         }
-        Order::Forget { database, yes } => {
+        DbCommand::Forget { database, yes } => {
             let handle = client.database(&*database);
             let about = history::info(&handle).await?;
             if !yes && about["kind"] != "branch" {
@@ -77,7 +77,7 @@ async fn list(client: &Client, prefix: Option<String>, limit: usize) -> Outcome<
         let cmd = Cmd::new("CAIRN.DB LIST").arg(cursor).flag("PREFIX", prefix.is_some());
         let page: (String, List<Value>) =
             client.call(cmd.args(&prefix).args(["COUNT", "500"])).await?;
-        found.extend(page.1.0.iter().map(of_reply));
+        found.extend(page.1.0.iter().map(reply_to_json));
         cursor = page.0;
         if cursor == "0" {
             break;
@@ -106,7 +106,7 @@ async fn diff(client: &Client, args: DiffArgs) -> Outcome<Report> {
             true => json!({}),
             false => diff.values(&key, args.value_bytes as usize).await?,
         };
-        (entry["key"], entry["change"]) = (of_bytes(&key), json!(change));
+        (entry["key"], entry["change"]) = (bytes_to_json(&key), json!(change));
         entries.push(entry);
     }
     Ok(text::diff(entries, has_more))
@@ -116,9 +116,10 @@ async fn merge(client: &Client, args: MergeArgs, as_json: bool) -> Outcome {
     let MergeArgs { branch, ours, theirs, allow_equal, dry_run, forget } = args;
     let about = history::info(&client.database(&*branch)).await?;
     let (Some(origin), Some(db)) = (about["merges_into"].as_u64(), about["db"].as_u64()) else {
-        return Err(
-            format!("{branch} is not a branch, or its origin is gone: give DATABASE/BRANCH").into()
-        );
+        return Err(format!(
+            "{branch} is not a branch, or its origin is gone: give DATABASE/BRANCH"
+        )
+        .into());
     };
     let origin = client.database(origin);
     let winner = ours.then_some(Winner::Ours).or(theirs.then_some(Winner::Theirs));

@@ -2,7 +2,7 @@
 
 use cairn_client::commands::merges::Merged;
 
-use crate::base::json::{Json, items, json, of_bytes, of_time};
+use crate::base::json::{Json, bytes_to_json, items, json, time_to_json};
 use crate::base::terminal::{Report, plain, table};
 
 const MORE: &str = "... and more: raise --limit";
@@ -10,7 +10,7 @@ const MORE: &str = "... and more: raise --limit";
 fn databases(all: &[Json], time_heading: &str, time_field: &str) -> Vec<String> {
     let rows = all.iter().map(|it| {
         let name = if it["name"] == "" { &it["db"] } else { &it["name"] };
-        [name, &it["kind"], &it["keys"], &it["bytes"], &of_time(&it[time_field])].map(plain)
+        [name, &it["kind"], &it["keys"], &it["bytes"], &time_to_json(&it[time_field])].map(plain)
     });
     table(["NAME", "KIND", "KEYS", "BYTES", time_heading], rows)
 }
@@ -44,7 +44,8 @@ fn values(key: &Json) -> Vec<String> {
         lines.push(format!("type: {} -> {}", plain(&key["old_type"]), plain(&key["new_type"])));
     }
     if key["old_deadline_ms"] != key["new_deadline_ms"] {
-        let [old, new] = ["old_deadline_ms", "new_deadline_ms"].map(|it| plain(&of_time(&key[it])));
+        let [old, new] =
+            ["old_deadline_ms", "new_deadline_ms"].map(|it| plain(&time_to_json(&key[it])));
         lines.push(format!("deadline: {old} -> {new}"));
     }
     for part in parts {
@@ -66,7 +67,8 @@ pub fn merge(merged: &Merged, is_merged: bool) -> Report {
     let Merged { added, changed, removed, conflict_count, .. } = merged;
     let (mut lines, mut conflicts) = (Vec::new(), Vec::new());
     for conflict in &merged.conflicts {
-        let (key, part) = (of_bytes(&conflict.key), conflict.part.as_deref().map(of_bytes));
+        let (key, part) =
+            (bytes_to_json(&conflict.key), conflict.part.as_deref().map(bytes_to_json));
         let place = part.as_ref().map(|it| format!(", {} {}", conflict.kind, plain(it)));
         lines.push(format!("conflict in {}{}", plain(&key), place.unwrap_or_default()));
         conflicts.push(json!({"key": key, "kind": conflict.kind, "part": part}));

@@ -6,7 +6,7 @@ use cairn_client::{Client, Cmd, Error};
 
 use super::lines::{self, TEXT_BYTES_MAX};
 use crate::base::Outcome;
-use crate::base::json::{Json, json, of_bytes};
+use crate::base::json::{Json, bytes_to_json, json};
 
 /// Maximum number of fields, members or elements shown per key.
 const PARTS_MAX: u64 = 100;
@@ -96,7 +96,7 @@ fn part_json(change: &Change, bytes_max: usize) -> Json {
     let mut put = |name: &str, bytes: Option<&[u8]>, from: usize| {
         let Some(bytes) = bytes else { return };
         let shown = excerpt(bytes, from, bytes_max);
-        part[name] = of_bytes(shown);
+        part[name] = bytes_to_json(shown);
         if shown.len() < bytes.len() {
             part["is_cut"] = json!(true);
         }

@@ -5,14 +5,14 @@ pub const TEXT_BYTES_MAX: usize = 256 << 10;
 /// Diffing may take time quadratic in the number of lines.
 const LINES_MAX: usize = 5000;
 
-fn is_short(text: &str) -> bool {
+fn is_within_limits(text: &str) -> bool {
     text.len() <= TEXT_BYTES_MAX && text.lines().count() <= LINES_MAX
 }
 
 /// The hunks of a unified diff, for texts of several lines.
 pub fn patch(old: &[u8], new: &[u8]) -> Option<String> {
     let (old, new) = (str::from_utf8(old).ok()?, str::from_utf8(new).ok()?);
-    (old.contains('\n') && is_short(old) && is_short(new)).then(|| {
+    (old.contains('\n') && is_within_limits(old) && is_within_limits(new)).then(|| {
         let patch = diffy::DiffOptions::new().set_context_len(1).create_patch(old, new).to_string();
         patch.split_inclusive('\n').skip_while(|line| !line.starts_with("@@")).collect()
     })
@@ -30,7 +30,7 @@ pub fn merge(base: Option<&str>, ours: &str, theirs: &str) -> Option<String> {
     let mut merged = match new.strip_prefix(&old) {
         // Agents append to their notes. If both sides appended, concatenate the additions.
         Some(added) if own.starts_with(&old) && own != new => own + added,
-        _ if [&old, &own, &new].iter().all(|it| is_short(it)) => {
+        _ if [&old, &own, &new].iter().all(|it| is_within_limits(it)) => {
             diffy::merge(&old, &own, &new).ok()?
         }
         _ => return None,

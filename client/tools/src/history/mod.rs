@@ -9,13 +9,14 @@ use cairn_client::{Client, Cmd, Error};
 use cairn_protocol::Cause;
 
 use crate::base::Outcome;
-use crate::base::json::{Json, items, json, of_reply};
+use crate::base::json::{Json, items, json, reply_to_json};
 
 /// Names of the undo snapshots of rollbacks. With only one, a second rollback would overwrite it.
-const UNDOS: [&str; 3] = ["before-rollback", "before-rollback-2", "before-rollback-3"];
+const UNDO_SNAPSHOT_NAMES: [&str; 3] =
+    ["before-rollback", "before-rollback-2", "before-rollback-3"];
 
 pub async fn info(client: &Client) -> Result<Json, Error> {
-    Ok(of_reply(&client.call(Cmd::new("CAIRN.DB INFO")).await?))
+    Ok(reply_to_json(&client.call(Cmd::new("CAIRN.DB INFO")).await?))
 }
 
 /// The database's snapshots and its family's branches, the newest first.
@@ -26,7 +27,7 @@ pub async fn log(client: &Client) -> Outcome<Vec<Json>> {
             "keys": it["keys"], "bytes": it["bytes"],
         })
     };
-    let snapshots = of_reply(&client.call(Cmd::new("CAIRN.DB SNAPSHOTS")).await?);
+    let snapshots = reply_to_json(&client.call(Cmd::new("CAIRN.DB SNAPSHOTS")).await?);
     let mut log: Vec<_> = items(&snapshots).iter().map(|it| entry("snapshot", it)).collect();
     for branch in client.db_info().await?.branches {
         match info(&client.database(branch)).await {
@@ -55,7 +56,7 @@ pub async fn rollback(client: &Client, name: &str) -> Outcome<Option<&'static st
                 return Ok(replies.iter().all(Result::is_ok).then_some(undo));
             }
             // Roll back without an undo snapshot: that may be how the user frees space.
-            Err(Error::Server(why)) if lacks_room(&why) => {}
+            Err(Error::Server(why)) if is_out_of_space(&why) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -64,9 +65,9 @@ pub async fn rollback(client: &Client, name: &str) -> Outcome<Option<&'static st
 }
 
 /// Whether a transaction was rejected for lack of space.
-fn lacks_room(why: &str) -> bool {
+fn is_out_of_space(why: &str) -> bool {
     let cause = why.trim_start_matches("EXECABORT Transaction discarded because of: ");
-    Cause::of(cause).is_some_and(Cause::lacks_room)
+    Cause::of(cause).is_some_and(Cause::is_out_of_space)
 }
 
 /// The name for the state before a rollback to `target`, and whether it replaces the oldest such snapshot.
@@ -77,9 +78,9 @@ async fn next_undo(client: &Client, target: &str) -> Outcome<Option<(&'static st
     let count = snapshots.len() as u64;
     let taken: Vec<_> = snapshots
         .iter()
-        .filter_map(|it| UNDOS.into_iter().find(|undo| it.name == undo.as_bytes()))
+        .filter_map(|it| UNDO_SNAPSHOT_NAMES.into_iter().find(|undo| it.name == undo.as_bytes()))
         .collect();
-    let free = UNDOS.into_iter().find(|undo| count < keep && !taken.contains(undo));
+    let free = UNDO_SNAPSHOT_NAMES.into_iter().find(|undo| count < keep && !taken.contains(undo));
     let oldest = taken.into_iter().rfind(|undo| count <= keep && *undo != target);
     Ok(free.or(oldest).map(|undo| (undo, free.is_none())))
 }

@@ -8,7 +8,7 @@ use crate::base::Outcome;
 use crate::base::json::{Json, items, json};
 use crate::history::diff::{Diff, excerpt};
 
-const CHANGES_A_PAGE: usize = 100;
+const CHANGES_PER_PAGE: usize = 100;
 const VALUE_BYTES_MAX: usize = 2 << 10;
 const KEY_BYTES_MAX: usize = 600;
 
@@ -23,7 +23,7 @@ pub fn kind_and_name(key: &[u8]) -> (&'static str, String) {
 
 pub async fn compare(db: &Client, snapshot: Option<&str>, offset: u32) -> Outcome<Json> {
     let diff = Diff::since(db, snapshot).await?;
-    let (keys, has_more) = diff.keys(offset as usize, CHANGES_A_PAGE).await?;
+    let (keys, has_more) = diff.keys(offset as usize, CHANGES_PER_PAGE).await?;
     let mut page = Page::default();
     for (key, change) in keys {
         let (kind, name) = kind_and_name(&key);

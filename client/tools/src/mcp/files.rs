@@ -18,7 +18,7 @@ pub const WRITTEN_KEY: &str = "mcp:written";
 /// Retry limit of optimistic writes. Each failed attempt means that another writer succeeded.
 pub const ATTEMPTS_MAX: usize = 1000;
 const PATH_BYTES_MAX: usize = 512;
-const PATHS_A_PAGE: usize = 200;
+const PATHS_PER_PAGE: usize = 200;
 const MISSING: &str = "there is no such file: list_files names them, and write_file makes one";
 
 pub struct Files<'a> {
@@ -36,7 +36,7 @@ impl Files<'_> {
                     .filter(|it| *it > after && is_path(it))
                     .map(str::to_owned),
             );
-            if paths.len() > PATHS_A_PAGE + 1 {
+            if paths.len() > PATHS_PER_PAGE + 1 {
                 paths.pop_last();
             }
         };
@@ -44,7 +44,7 @@ impl Files<'_> {
             scan_strings(self.db, &format!("{KEY_PREFIX}{prefix}"), keep_first).await?;
         }
         let mut sizes = self.db.pipeline();
-        for path in paths.iter().take(PATHS_A_PAGE) {
+        for path in paths.iter().take(PATHS_PER_PAGE) {
             sizes = sizes.cmd(Cmd::new("STRLEN").arg(key_of(path)?));
         }
         let sizes: Vec<u64> = sizes.query().await?;
@@ -62,7 +62,7 @@ impl Files<'_> {
         let text = self.text(&key_of(path)?).await?.ok_or(MISSING)?;
         let [start, end] =
             [offset, offset + RESULT_BYTES_MAX].map(|at| text.floor_char_boundary(at));
-        let mut result = about(&text);
+        let mut result = file_metadata(&text);
         result["text"] = json!(text[start..end]);
         if end < text.len() {
             result["next_offset"] = json!(end);
@@ -127,7 +127,7 @@ impl Files<'_> {
             let set =
                 Cmd::new("SET").args([&key, &new]).arg(if old.is_some() { "IFEQ" } else { "NX" });
             if self.store::<Option<()>>(set.args(old)).await?.is_some() {
-                return Ok(about(&new));
+                return Ok(file_metadata(&new));
             }
         }
         Err("others keep changing this file, so nothing was written: try again".into())
@@ -144,7 +144,7 @@ impl Files<'_> {
     }
 }
 
-fn about(text: &str) -> Json {
+fn file_metadata(text: &str) -> Json {
     json!({"bytes": text.len(), "version": version_of(text)})
 }
 

@@ -31,9 +31,9 @@ const TOKEN_BYTES_MIN: usize = 16;
 const CONNECTIONS_MAX: usize = 512;
 /// The longest file fits, even if JSON escapes each of its bytes.
 const BODY_BYTES_MAX: usize = 2 << 20;
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-type Answer = Response<BoxBody<Bytes, Infallible>>;
+type HttpResponse = Response<BoxBody<Bytes, Infallible>>;
 
 struct Endpoint {
     service: StreamableHttpService<Server, NeverSessionManager>,
@@ -56,7 +56,7 @@ pub async fn serve(server: Server, address: SocketAddr, token_file: Option<&Path
             continue;
         };
         tokio::spawn(async move {
-            let service = service_fn(|request| timeout(REQUEST_TIME_MAX, endpoint.answer(request)));
+            let service = service_fn(|request| timeout(REQUEST_TIMEOUT, endpoint.answer(request)));
             // With a timer, hyper closes a connection that sends no request for 30 s.
             let mut http = http1::Builder::new();
             let _ =
@@ -89,15 +89,15 @@ impl Endpoint {
         Ok(Endpoint { service, token })
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Answer {
+    async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
         if request.uri().path().trim_end_matches('/') != "/mcp" {
-            return refusal(StatusCode::NOT_FOUND, "the server is at /mcp\n");
+            return error_response(StatusCode::NOT_FOUND, "the server is at /mcp\n");
         }
         if self
             .token
             .is_some_and(|own| bearer(&request).is_none_or(|it| it.as_ref() != own.as_ref()))
         {
-            return refusal(
+            return error_response(
                 StatusCode::UNAUTHORIZED,
                 "send the header Authorization: Bearer TOKEN\n",
             );
@@ -111,7 +111,7 @@ fn bearer(request: &Request<Incoming>) -> Option<Digest> {
     scheme.eq_ignore_ascii_case("bearer").then(|| digest(&SHA256, token.trim().as_bytes()))
 }
 
-fn refusal(status: StatusCode, why: &'static str) -> Answer {
+fn error_response(status: StatusCode, why: &'static str) -> HttpResponse {
     let mut answer = Response::builder().status(status).header(CONNECTION, "close");
     if status == StatusCode::UNAUTHORIZED {
         answer = answer.header(WWW_AUTHENTICATE, "Bearer");

@@ -9,7 +9,7 @@ use cairn_protocol::Cause;
 use unicode_general_category::get_general_category;
 
 use super::page::Page;
-use crate::base::json::{Json, json, of_reply, of_time};
+use crate::base::json::{Json, json, reply_to_json, time_to_json};
 use crate::base::{Outcome, random_id};
 use crate::history::diff::excerpt;
 
@@ -30,7 +30,8 @@ pub async fn remember(db: &Client, text: &str) -> Outcome<Json> {
     ensure_index(db).await?;
     let (id, now_us) = (random_id()?, jiff::Timestamp::now().as_microsecond());
     let cmd = Cmd::new("HSET").arg(format!("{KEY_PREFIX}{id}"));
-    db.call::<u64>(cmd.args(["text", text, "words", &words(text), "made_us"]).int(now_us)).await?;
+    db.call::<u64>(cmd.args(["text", text, "words", &tokenize(text), "made_us"]).int(now_us))
+        .await?;
     Ok(json!({"id": id}))
 }
 
@@ -44,7 +45,7 @@ pub async fn recall(
         return Err(format!("a query has up to {TEXT_BYTES_MAX} bytes: give fewer words").into());
     }
     let Some(index) = index_info(db).await? else { return Ok(json!({"memories": [], "total": 0})) };
-    let words = words(query.unwrap_or_default());
+    let words = tokenize(query.unwrap_or_default());
     let any = Vec::from_iter(words.split_whitespace().collect::<BTreeSet<_>>()).join("|");
     let options = SearchOptions {
         fields: Some(&[b"text", b"made_us"]),
@@ -71,14 +72,14 @@ fn memory((key, fields): &Document) -> Json {
     let field = |name: &[u8]| fields.iter().find(|it| it.0 == name).map(|it| text(&it.1));
     let made_ms = field(b"made_us").and_then(|us| us.parse().ok()).map(|us: f64| us as i64 / 1000);
     json!({
-        "id": text(key).strip_prefix(KEY_PREFIX), "text": field(b"text"), "made": of_time(&json!(made_ms)),
+        "id": text(key).strip_prefix(KEY_PREFIX), "text": field(b"text"), "made": time_to_json(&json!(made_ms)),
     })
 }
 
 async fn index_info(db: &Client) -> Result<Option<Json>, Error> {
     match db.call(Cmd::new("FT.INFO").arg(INDEX)).await {
         Err(error) if error.code() == Some("SEARCH_INDEX_NOT_FOUND") => Ok(None),
-        reply => Ok(Some(of_reply(&reply?))),
+        reply => Ok(Some(reply_to_json(&reply?))),
     }
 }
 
@@ -97,7 +98,7 @@ pub async fn ensure_index(db: &Client) -> Result<(), Error> {
 }
 
 /// Tokenizes a text into space-separated words, which also strips query operators.
-fn words(text: &str) -> String {
+fn tokenize(text: &str) -> String {
     let (mut words, mut previous) = (String::new(), ' ');
     // Thai and Lao have no spaces, and single letters are not selective, so index bigrams.
     let goes_by_pairs = |letter: char| ('\u{e00}'..='\u{eff}').contains(&letter);

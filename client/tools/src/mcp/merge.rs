@@ -60,7 +60,7 @@ async fn merge_by_lines(main: &Client, branch: u64, prefer: Option<Side>) -> Out
         }
     }
     if prefer.is_none() && !conflicts.is_empty() {
-        return Err(refusal(&conflicts).into());
+        return Err(conflict_message(&conflicts).into());
     }
     let replies: Option<Vec<Value>> = watch.commit(writes).await?;
     let merged = replies.into_iter().flatten().next().map(Merged::from_value).transpose()?;
@@ -97,7 +97,7 @@ async fn merged_text(main: &Client, branch: u64, key: &[u8]) -> Outcome<Option<(
     Ok(tokio::task::spawn_blocking(merge).await?)
 }
 
-fn refusal(conflicts: &[&Conflict]) -> String {
+fn conflict_message(conflicts: &[&Conflict]) -> String {
     let named = conflicts.iter().take(CONFLICTS_NAMED_MAX).map(|it| kind_and_name(&it.key));
     format!(
         "nothing was merged. Write the text that you want in the branch, and merge with `prefer` set to `branch`; \

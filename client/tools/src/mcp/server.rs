@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_client::{Client, Error};
-use cairn_protocol::database_name::{NAME_BYTES_MAX, is_of_branch};
+use cairn_protocol::database_name::{NAME_BYTES_MAX, is_valid_branch_name};
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, Implementation,
     JsonObject, ListToolsResult, PaginatedRequestParams, ServerCapabilities, ServerConfig, Tool,
@@ -16,11 +16,11 @@ use super::page::Page;
 use super::tools::{self, Call, Kind};
 use super::{compare, files, memories, merge};
 use crate::base::Outcome;
-use crate::base::json::{Json, json, of_time};
+use crate::base::json::{Json, json, time_to_json};
 use crate::history;
 
 /// Further calls wait, which bounds the connections to the node and the contention on a file.
-const CALLS_AT_ONCE: usize = 8;
+const CONCURRENT_CALLS_MAX: usize = 8;
 /// An error may quote an argument of any length.
 const ERROR_BYTES_MAX: usize = 8 << 10;
 
@@ -33,12 +33,16 @@ pub struct Server {
 
 impl Server {
     pub fn new(main: Client) -> Server {
-        Server { main, tools: tools::all().into(), turns: Arc::new(Semaphore::new(CALLS_AT_ONCE)) }
+        Server {
+            main,
+            tools: tools::all().into(),
+            turns: Arc::new(Semaphore::new(CONCURRENT_CALLS_MAX)),
+        }
     }
 
     /// Returns a handle for a branch. Validation confines the name to this database's branches.
     fn branch(&self, name: &str) -> Outcome<Client> {
-        if !is_of_branch(name.as_bytes()) {
+        if !is_valid_branch_name(name.as_bytes()) {
             return Err(format!(
                 "a branch's name has 1 to {NAME_BYTES_MAX} letters, digits and characters from \
                  _-.:@+="
@@ -48,8 +52,8 @@ impl Server {
         Ok(self.main.database(format!("/{name}")))
     }
 
-    async fn answer(&self, tool: &str, mut arguments: JsonObject) -> Outcome<Json> {
-        tools::tidy(tool, &mut arguments);
+    async fn dispatch(&self, tool: &str, mut arguments: JsonObject) -> Outcome<Json> {
+        tools::normalize_arguments(tool, &mut arguments);
         let branch = tools::takes_branch(tool).then(|| arguments.remove("branch")).flatten();
         let db = &match &branch {
             Some(name) => self.branch(name.as_str().unwrap_or_default())?,
@@ -122,7 +126,7 @@ impl Server {
 fn history_entry(entry: &Json) -> Option<Json> {
     let (kind, name) = (entry["kind"].as_str()?, entry["name"].as_str()?);
     let name = if kind == "branch" { name.split_once('/')?.1 } else { name };
-    Some(json!({kind: name, "made": of_time(&entry["made_ms"])}))
+    Some(json!({kind: name, "made": time_to_json(&entry["made_ms"])}))
 }
 
 /// Adapts an error for agents: the server's hints name commands that they cannot run.
@@ -166,7 +170,7 @@ impl ServerHandler for Server {
                 None,
             ));
         }
-        let result = match self.answer(&call.name, call.arguments.unwrap_or_default()).await {
+        let result = match self.dispatch(&call.name, call.arguments.unwrap_or_default()).await {
             Ok(json) => CallToolResult::success(vec![ContentBlock::text(json.to_string())]),
             Err(error) => {
                 let advice = error.downcast_ref().and_then(advice);

@@ -145,7 +145,7 @@ pub fn takes_branch(tool: &str) -> bool {
 }
 
 /// Corrects unambiguous mistakes that models make in arguments.
-pub fn tidy(tool: &str, arguments: &mut JsonObject) {
+pub fn normalize_arguments(tool: &str, arguments: &mut JsonObject) {
     // Models pass unused arguments as null or as an empty string.
     arguments.retain(|name, it| !it.is_null() && (it != "" || name.ends_with("text")));
     // Numbers come as "5" or 5.0.

@@ -15,7 +15,7 @@ Examples:
 #[command(after_help = with_program_name(EXAMPLES))]
 pub struct Args {
     #[command(subcommand)]
-    pub order: Order,
+    pub order: ModelCommand,
     /// The database that stores the models [default: the one in --url, or 0]
     #[arg(long, global = true, value_name = "DATABASE", value_parser = database)]
     pub db: Option<String>,
@@ -25,7 +25,7 @@ pub struct Args {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Order {
+pub enum ModelCommand {
     /// List the models
     List,
     /// List a model's versions, the newest first

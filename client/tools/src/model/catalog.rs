@@ -12,14 +12,14 @@ pub const KEY_PREFIX: &str = "model:{";
 
 /// Compare-and-swap: if the catalog still equals ARGV\[1\], replaces it and deletes the other keys.
 /// The deletes come first, because a full server rejects a script that starts with SET.
-const REPLACE: &str = "\
+const REPLACE_SCRIPT: &str = "\
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
 for i = 2, #KEYS do redis.call('DEL', KEYS[i]) end
 if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2]) end
 return 1";
 
 #[derive(Clone, Deserialize, Serialize)]
-pub struct Entry {
+pub struct VersionEntry {
     /// Unique per push, so a file's key is never reused for other contents.
     pub id: String,
     pub files: Vec<String>,
@@ -29,7 +29,7 @@ pub struct Entry {
 #[derive(Default, Deserialize, Serialize)]
 pub struct Catalog {
     /// The oldest first.
-    pub versions: IndexMap<String, Entry>,
+    pub versions: IndexMap<String, VersionEntry>,
     /// The last one is current.
     pub history: Vec<String>,
 }
@@ -39,7 +39,7 @@ impl Catalog {
         self.history.last().map(String::as_str)
     }
 
-    pub fn entry(&self, version: &str) -> Outcome<&Entry> {
+    pub fn entry(&self, version: &str) -> Outcome<&VersionEntry> {
         let why = || {
             let hint = with_program_name("`cairn model log` lists them");
             format!("the model has no version '{version}': {hint}").into()
@@ -47,15 +47,16 @@ impl Catalog {
         self.versions.get(version).ok_or_else(why)
     }
 
-    pub fn whole(&self, version: &str) -> Outcome<&Entry> {
+    pub fn complete_entry(&self, version: &str) -> Outcome<&VersionEntry> {
         let why = || {
-            format!("'{version}' is incomplete: wait for its push, or drop it if the push failed").into()
+            format!("'{version}' is incomplete: wait for its push, or drop it if the push failed")
+                .into()
         };
         Some(self.entry(version)?).filter(|entry| entry.is_whole).ok_or_else(why)
     }
 
     pub fn switch(&mut self, version: &str) -> Outcome {
-        self.whole(version)?;
+        self.complete_entry(version)?;
         self.history.retain(|name| name != version);
         self.history.push(version.to_owned());
         Ok(())
@@ -78,7 +79,7 @@ impl<'a> Model<'a> {
         Model { client, key: key_of(name) }
     }
 
-    pub fn file_key(&self, entry: &Entry, file: &str) -> String {
+    pub fn file_key(&self, entry: &VersionEntry, file: &str) -> String {
         format!("{}:{}:{file}", self.key, entry.id)
     }
 
@@ -114,14 +115,14 @@ impl<'a> Model<'a> {
                 serde_json::to_vec(&catalog)?
             };
             let keys = [&self.key].into_iter().chain(deleted);
-            if self.client.eval(REPLACE, keys, [before, after]).await? {
+            if self.client.eval(REPLACE_SCRIPT, keys, [before, after]).await? {
                 return Ok(result);
             }
         }
     }
 
     /// Deletes an entry's files, and the version unless a later push has its name.
-    pub async fn remove(&self, version: &str, entry: &Entry) -> Outcome {
+    pub async fn remove(&self, version: &str, entry: &VersionEntry) -> Outcome {
         let files: Vec<_> = entry.files.iter().map(|file| self.file_key(entry, file)).collect();
         let edit = |catalog: &mut Catalog| {
             if catalog.versions.get(version).is_some_and(|it| it.id == entry.id) {

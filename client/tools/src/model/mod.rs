@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use cairn_client::{Client, Options};
 
 pub use args::Args;
-use args::Order;
+use args::ModelCommand;
 use catalog::{Catalog, Model};
 
 use crate::base::json::{items, json};
@@ -25,9 +25,9 @@ pub async fn run(args: Args, options: Options) -> Outcome {
     let current =
         |name: String| Report::line(format!("{name} is current"), json!({"current": name}));
     let report = match args.order {
-        Order::List => list(&client).await?,
-        Order::Log { model } => log(&open(&model)).await?,
-        Order::Push { model, version, path, switch } => {
+        ModelCommand::List => list(&client).await?,
+        ModelCommand::Log { model } => log(&open(&model)).await?,
+        ModelCommand::Push { model, version, path, switch } => {
             let (files, bytes) = transfer::push(&open(&model), &version, &path).await?;
             if switch {
                 open(&model).change(&[], |it| it.switch(&version)).await?;
@@ -37,19 +37,21 @@ pub async fn run(args: Args, options: Options) -> Outcome {
                 json!({"version": version, "files": files, "bytes": bytes, "is_current": switch});
             Report::line(format!("pushed {version}, {bytes} bytes; {state}"), json)
         }
-        Order::Pull { model, version, directory } => {
+        ModelCommand::Pull { model, version, directory } => {
             let catalog = open(&model).catalog().await?;
-            let entry = catalog.whole(&version)?;
+            let entry = catalog.complete_entry(&version)?;
             let bytes = transfer::pull(&open(&model), entry, &directory).await?;
             let json = json!({"version": version, "files": entry.files, "bytes": bytes});
             Report::line(format!("pulled {version}, {bytes} bytes"), json)
         }
-        Order::Switch { model, version } => {
+        ModelCommand::Switch { model, version } => {
             open(&model).change(&[], |it| it.switch(&version)).await?;
             current(version)
         }
-        Order::Rollback { model } => current(open(&model).change(&[], Catalog::rollback).await?),
-        Order::Drop { model, version } => {
+        ModelCommand::Rollback { model } => {
+            current(open(&model).change(&[], Catalog::rollback).await?)
+        }
+        ModelCommand::Drop { model, version } => {
             let model = open(&model);
             model.remove(&version, model.catalog().await?.entry(&version)?).await?;
             Report::line(format!("dropped {version}"), json!({"dropped": version}))

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use cairn_client::Error;
 use tokio::fs::File;
 
-use super::catalog::{Catalog, Entry, Model};
+use super::catalog::{Catalog, Model, VersionEntry};
 use super::{checkpoint, safetensors};
 use crate::base::{Outcome, interrupted, random_id};
 
 /// An upload fails if its node is lost, and restarts on the next node.
-const UPLOADS_MAX: u32 = 3;
+const UPLOAD_ATTEMPTS_MAX: u32 = 3;
 
 /// Each file's name in its version, and its path.
 type Sources = Vec<(String, PathBuf)>;
@@ -24,12 +24,12 @@ pub async fn push(model: &Model<'_>, version: &str, path: &Path) -> Outcome<(Vec
         return Err("the version's name is empty: give one such as v1".into());
     }
     let mut sources = Sources::new();
-    gather(path.parent().filter(|_| !path.is_dir()).unwrap_or(path), path, &mut sources)?;
+    collect_sources(path.parent().filter(|_| !path.is_dir()).unwrap_or(path), path, &mut sources)?;
     if sources.is_empty() {
-        return Err(at(path, "a version needs a file that is not hidden").into());
+        return Err(path_error(path, "a version needs a file that is not hidden").into());
     }
     let files = sources.iter().map(|(name, _)| name.clone()).collect();
-    let entry = Entry { id: random_id()?, files, is_whole: false };
+    let entry = VersionEntry { id: random_id()?, files, is_whole: false };
     // The catalog names the files first, so `drop` finds them if this process dies.
     let begin =
         |catalog: &mut Catalog| match catalog.versions.insert(version.to_owned(), entry.clone()) {
@@ -41,7 +41,7 @@ pub async fn push(model: &Model<'_>, version: &str, path: &Path) -> Outcome<(Vec
         };
     model.change(&[], begin).await?;
     let outcome = tokio::select! {
-        outcome = fill(model, version, &entry, &sources) => outcome,
+        outcome = upload_version(model, version, &entry, &sources) => outcome,
         Ok(()) = interrupted() => Err("the push was interrupted".into()),
     };
     if let Err(error) = &outcome
@@ -52,11 +52,17 @@ pub async fn push(model: &Model<'_>, version: &str, path: &Path) -> Outcome<(Vec
     Ok((entry.files, outcome?))
 }
 
-async fn fill(model: &Model<'_>, version: &str, entry: &Entry, sources: &Sources) -> Outcome<u64> {
+async fn upload_version(
+    model: &Model<'_>,
+    version: &str,
+    entry: &VersionEntry,
+    sources: &Sources,
+) -> Outcome<u64> {
     let mut bytes = 0;
     for (name, path) in sources {
-        bytes +=
-            upload(model, &model.file_key(entry, name), path).await.map_err(|why| at(path, why))?;
+        bytes += upload(model, &model.file_key(entry, name), path)
+            .await
+            .map_err(|why| path_error(path, why))?;
     }
     let finish = |catalog: &mut Catalog| {
         let own = catalog.versions.get_mut(version).filter(|it| it.id == entry.id);
@@ -75,7 +81,7 @@ async fn upload(model: &Model<'_>, key: &str, path: &Path) -> Outcome<u64> {
             return Ok(len_bytes);
         };
         let is_lost = matches!(error, Error::ConnectionLost(_) | Error::NotSent);
-        if uploads == UPLOADS_MAX || !(is_lost || error.code() == Some("CLUSTERDOWN")) {
+        if uploads == UPLOAD_ATTEMPTS_MAX || !(is_lost || error.code() == Some("CLUSTERDOWN")) {
             return Err(error.into());
         }
         uploads += 1;
@@ -84,22 +90,22 @@ async fn upload(model: &Model<'_>, key: &str, path: &Path) -> Outcome<u64> {
 
 /// Collects files recursively. Follows symlinks, which Hugging Face's cache consists of; the OS
 /// reports loops as errors.
-fn gather(root: &Path, path: &Path, sources: &mut Sources) -> Outcome {
-    let about = fs::metadata(path).map_err(|why| at(path, why))?;
+fn collect_sources(root: &Path, path: &Path, sources: &mut Sources) -> Outcome {
+    let about = fs::metadata(path).map_err(|why| path_error(path, why))?;
     if about.is_dir() {
         let entries = fs::read_dir(path).and_then(Iterator::collect);
-        let mut entries: Vec<fs::DirEntry> = entries.map_err(|why| at(path, why))?;
+        let mut entries: Vec<fs::DirEntry> = entries.map_err(|why| path_error(path, why))?;
         entries.retain(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
         entries.sort_by_cached_key(|it| (it.path().is_dir(), it.file_name()));
-        return entries.iter().try_for_each(|it| gather(root, &it.path(), sources));
+        return entries.iter().try_for_each(|it| collect_sources(root, &it.path(), sources));
     }
     let name = path.strip_prefix(root)?.to_str().filter(|_| about.is_file());
-    let name =
-        name.ok_or_else(|| at(path, "a version takes only plain files with names in UTF-8"))?;
-    checkpoint::check(path).map_err(|why| at(path, why))?;
+    let name = name
+        .ok_or_else(|| path_error(path, "a version takes only plain files with names in UTF-8"))?;
+    checkpoint::check(path).map_err(|why| path_error(path, why))?;
     if name.ends_with(".safetensors") {
         safetensors::check(path)
-            .map_err(|why| at(path, format!("no valid safetensors file: {why}")))?;
+            .map_err(|why| path_error(path, format!("no valid safetensors file: {why}")))?;
     }
     sources.push((name.to_owned(), path.to_owned()));
     Ok(())
@@ -107,9 +113,9 @@ fn gather(root: &Path, path: &Path, sources: &mut Sources) -> Outcome {
 
 /// Downloads a version into a new directory, which is removed on failure. Returns the size in
 /// bytes.
-pub async fn pull(model: &Model<'_>, entry: &Entry, dir: &Path) -> Outcome<u64> {
-    dir.parent().map_or(Ok(()), fs::create_dir_all).map_err(|why| at(dir, why))?;
-    fs::create_dir(dir).map_err(|why| at(dir, format!("{why}: name a new directory")))?;
+pub async fn pull(model: &Model<'_>, entry: &VersionEntry, dir: &Path) -> Outcome<u64> {
+    dir.parent().map_or(Ok(()), fs::create_dir_all).map_err(|why| path_error(dir, why))?;
+    fs::create_dir(dir).map_err(|why| path_error(dir, format!("{why}: name a new directory")))?;
     let outcome = tokio::select! {
         outcome = download(model, entry, dir) => outcome,
         Ok(()) = interrupted() => Err("the pull was interrupted".into()),
@@ -117,7 +123,7 @@ pub async fn pull(model: &Model<'_>, entry: &Entry, dir: &Path) -> Outcome<u64> 
     outcome.inspect_err(|_| drop(fs::remove_dir_all(dir)))
 }
 
-async fn download(model: &Model<'_>, entry: &Entry, dir: &Path) -> Outcome<u64> {
+async fn download(model: &Model<'_>, entry: &VersionEntry, dir: &Path) -> Outcome<u64> {
     let mut bytes = 0;
     for name in &entry.files {
         if name.split('/').any(|part| ["", ".", ".."].contains(&part)) {
@@ -126,13 +132,15 @@ async fn download(model: &Model<'_>, entry: &Entry, dir: &Path) -> Outcome<u64> 
         let artifact = model.client.artifact(model.file_key(entry, name)).await?;
         let gone = || format!("the file '{name}' was deleted or evicted: push the version again");
         let (artifact, path) = (artifact.ok_or_else(gone)?, dir.join(name));
-        fs::create_dir_all(path.parent().unwrap_or(dir)).map_err(|why| at(&path, why))?;
-        artifact.copy_to(File::create_new(&path).await.map_err(|why| at(&path, why))?).await?;
+        fs::create_dir_all(path.parent().unwrap_or(dir)).map_err(|why| path_error(&path, why))?;
+        artifact
+            .copy_to(File::create_new(&path).await.map_err(|why| path_error(&path, why))?)
+            .await?;
         bytes += artifact.len_bytes;
     }
     Ok(bytes)
 }
 
-fn at(path: &Path, why: impl Display) -> String {
+fn path_error(path: &Path, why: impl Display) -> String {
     format!("{}: {why}", path.display())
 }

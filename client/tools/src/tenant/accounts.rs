@@ -8,10 +8,10 @@ use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
 use crate::base::Outcome;
-use crate::base::json::{Json, items, json, of_reply};
+use crate::base::json::{Json, items, json, reply_to_json};
 use crate::base::terminal::warn;
 
-const OF_NODE: [&str; 8] = [
+const PER_NODE_FIELDS: [&str; 8] = [
     "buffer_bytes",
     "connections",
     "operations",
@@ -23,7 +23,7 @@ const OF_NODE: [&str; 8] = [
 ];
 
 /// CAIRN.TENANT INFO of all nodes that can be reached, with their number in `nodes_counted`.
-pub async fn summed(client: &Client, options: &Options, name: &str) -> Outcome<Json> {
+pub async fn total_usage(client: &Client, options: &Options, name: &str) -> Outcome<Json> {
     let (run_id, mut sum) = account(client, name).await?;
     let members = members(client).await;
     let mut asking = JoinSet::new();
@@ -54,7 +54,7 @@ pub async fn summed(client: &Client, options: &Options, name: &str) -> Outcome<J
 }
 
 fn add(sum: &mut Json, account: &Json) {
-    for field in OF_NODE {
+    for field in PER_NODE_FIELDS {
         let [so_far, more] = [&sum[field], &account[field]].map(|it| it.as_u64().unwrap_or(0));
         sum[field] = json!(so_far.saturating_add(more));
     }
@@ -69,7 +69,7 @@ async fn account(client: &Client, name: &str) -> Result<(Option<String>, Json), 
         client.pipeline().cmd(Cmd::new("INFO server")).cmd(Cmd::new("CAIRN.TENANT INFO").arg(name));
     let (info, Pairs(fields)): (String, Pairs<Value, Value>) = both.query().await?;
     let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:"));
-    Ok((run_id.map(str::to_owned), of_reply(&Value::Map(fields))))
+    Ok((run_id.map(str::to_owned), reply_to_json(&Value::Map(fields))))
 }
 
 /// Returns the addresses that the nodes advertise. Empty when logged in as a tenant.

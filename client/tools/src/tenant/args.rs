@@ -18,14 +18,14 @@ Examples:
 #[command(after_help = with_program_name(EXAMPLES))]
 pub struct Args {
     #[command(subcommand)]
-    pub order: Order,
+    pub order: TenantCommand,
     /// Print JSON
     #[arg(long, global = true)]
     pub json: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Order {
+pub enum TenantCommand {
     /// Create a tenant and print its URL. The token in it is shown only once
     Create {
         name: String,
@@ -95,7 +95,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    pub fn given(&self) -> TenantLimits<'_> {
+    pub fn to_tenant_limits(&self) -> TenantLimits<'_> {
         TenantLimits {
             max_bytes: self.maxmemory,
             policy: self.policy.as_deref(),

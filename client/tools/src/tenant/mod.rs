@@ -9,7 +9,7 @@ use cairn_client::commands::tenants::{Credentials, TenantLimits};
 use cairn_client::{Client, Options};
 
 pub use args::Args;
-use args::Order;
+use args::TenantCommand;
 
 use crate::base::Outcome;
 use crate::base::json::json;
@@ -18,32 +18,36 @@ use crate::base::terminal::{Report, warn};
 pub async fn run(args: Args, options: Options) -> Outcome {
     let client = Client::open(options.clone()).await?;
     let report = match args.order {
-        Order::Create { name, limits } => login(client.tenant_create(&name, limits.given()).await?),
-        Order::Renew { name, keep_old } => login(client.tenant_renew(&name, keep_old).await?),
-        Order::List => list(&client).await?,
-        Order::Info { name } => {
-            let name = name.or_else(|| options.username.clone()).ok_or("give a tenant's name")?;
-            Report::fields(accounts::summed(&client, &options, &name).await?)
+        TenantCommand::Create { name, limits } => {
+            login(client.tenant_create(&name, limits.to_tenant_limits()).await?)
         }
-        Order::Set { name, limits } => {
-            if limits.given() == TenantLimits::default() {
+        TenantCommand::Renew { name, keep_old } => {
+            login(client.tenant_renew(&name, keep_old).await?)
+        }
+        TenantCommand::List => list(&client).await?,
+        TenantCommand::Info { name } => {
+            let name = name.or_else(|| options.username.clone()).ok_or("give a tenant's name")?;
+            Report::fields(accounts::total_usage(&client, &options, &name).await?)
+        }
+        TenantCommand::Set { name, limits } => {
+            if limits.to_tenant_limits() == TenantLimits::default() {
                 return Err("give a limit to change: --help lists them".into());
             }
-            client.tenant_set(&name, limits.given()).await?;
+            client.tenant_set(&name, limits.to_tenant_limits()).await?;
             done("changed", &name)
         }
-        Order::Suspend { name } => {
+        TenantCommand::Suspend { name } => {
             client.tenant_suspend(&name).await?;
             done("suspended", &name)
         }
-        Order::Resume { name } => {
+        TenantCommand::Resume { name } => {
             client.tenant_resume(&name).await?;
             done("resumed", &name)
         }
-        Order::Delete { name, yes: false } => {
+        TenantCommand::Delete { name, yes: false } => {
             return Err(format!("this deletes {name} with all of its data: add --yes").into());
         }
-        Order::Delete { name, yes: true } => {
+        TenantCommand::Delete { name, yes: true } => {
             if !client.tenant_delete(&name).await? {
                 return Err(format!("there is no tenant {name}").into());
             }

@@ -50,7 +50,7 @@ mod tests {
 
     #[cairn_needs::needs(unicode_17)]
     #[test]
-    fn the_table_is_that_of_its_unicode() {
+    fn table_matches_its_unicode_version() {
         assert_eq!(char::UNICODE_VERSION, UNICODE);
         for letter in ('\0'..=char::MAX).filter(|&letter| letter != '\u{130}') {
             assert_eq!(letter.to_lowercase().collect::<Vec<_>>(), [lower(letter)], "{letter:?}");
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_lowered_and_foreign_bytes_stay() {
+    fn lowercasing_preserves_invalid_utf8() {
         let rows: [(&[u8], &[u8]); 6] = [
             (b"Hello_World 12", b"hello_world 12"),
             ("ÀÉÎ Straße".as_bytes(), "àéî straße".as_bytes()),

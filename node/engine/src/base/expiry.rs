@@ -8,37 +8,41 @@ use crate::base::failure::Outcome;
 
 /// The format of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Time {
-    pub(crate) unit: Unit,
-    pub(crate) from: From,
+pub(crate) struct ExpiryFormat {
+    pub(crate) unit: TimeUnit,
+    pub(crate) from: TimeOrigin,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unit {
+pub(crate) enum TimeUnit {
     Seconds,
     Milliseconds,
 }
 
 /// The origin of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum From {
+pub(crate) enum TimeOrigin {
     Now,
     Epoch,
 }
 
-impl Time {
+impl ExpiryFormat {
     /// `EX`, `EXPIRE`
-    pub(crate) const SECONDS: Time = Time { unit: Unit::Seconds, from: From::Now };
+    pub(crate) const SECONDS: ExpiryFormat =
+        ExpiryFormat { unit: TimeUnit::Seconds, from: TimeOrigin::Now };
     /// `PX`, `PEXPIRE`
-    pub(crate) const MILLISECONDS: Time = Time { unit: Unit::Milliseconds, from: From::Now };
+    pub(crate) const MILLISECONDS: ExpiryFormat =
+        ExpiryFormat { unit: TimeUnit::Milliseconds, from: TimeOrigin::Now };
     /// `EXAT`, `EXPIREAT`
-    pub(crate) const UNIX_SECONDS: Time = Time { unit: Unit::Seconds, from: From::Epoch };
+    pub(crate) const UNIX_SECONDS: ExpiryFormat =
+        ExpiryFormat { unit: TimeUnit::Seconds, from: TimeOrigin::Epoch };
     /// `PXAT`, `PEXPIREAT`
-    pub(crate) const UNIX_MILLISECONDS: Time = Time { unit: Unit::Milliseconds, from: From::Epoch };
+    pub(crate) const UNIX_MILLISECONDS: ExpiryFormat =
+        ExpiryFormat { unit: TimeUnit::Milliseconds, from: TimeOrigin::Epoch };
 
     /// Parses a `SET`-style expiry, which must be positive, into Unix milliseconds. Errors name
     /// `command`.
-    pub(crate) fn positive_deadline(
+    pub(crate) fn parse_positive(
         self,
         text: &[u8],
         now_ms: u64,
@@ -47,31 +51,31 @@ impl Time {
         let value = parse_i64(text).ok_or(WireError::NotInteger)?;
         let deadline = match value {
             ..=0 => None,
-            _ => self.deadline(value, now_ms),
+            _ => self.to_unix_ms(value, now_ms),
         };
         Ok(deadline.ok_or(WireError::InvalidExpire(command))?.unsigned_abs())
     }
 
     /// Parses an `EXPIRE`-style expiry, which may be in the past, into Unix milliseconds (negative
     /// before the epoch). Errors name `command`.
-    pub(crate) fn any_deadline(
+    pub(crate) fn parse_signed(
         self,
         text: &[u8],
         now_ms: u64,
         command: &'static str,
     ) -> Outcome<i64> {
         let value = parse_i64(text).ok_or(WireError::NotInteger)?;
-        Ok(self.deadline(value, now_ms).ok_or(WireError::InvalidExpire(command))?)
+        Ok(self.to_unix_ms(value, now_ms).ok_or(WireError::InvalidExpire(command))?)
     }
 
-    fn deadline(self, value: i64, now_ms: u64) -> Option<i64> {
+    fn to_unix_ms(self, value: i64, now_ms: u64) -> Option<i64> {
         let value = match self.unit {
-            Unit::Seconds => value.checked_mul(1000)?,
-            Unit::Milliseconds => value,
+            TimeUnit::Seconds => value.checked_mul(1000)?,
+            TimeUnit::Milliseconds => value,
         };
         match self.from {
-            From::Now => value.checked_add(i64::try_from(now_ms).ok()?),
-            From::Epoch => Some(value),
+            TimeOrigin::Now => value.checked_add(i64::try_from(now_ms).ok()?),
+            TimeOrigin::Epoch => Some(value),
         }
     }
 }
@@ -91,7 +95,7 @@ pub(crate) fn exists_at(
     record: &Record<'_>,
     now_ms: u64,
 ) -> cairn_store::Result<bool> {
-    Ok(!has_passed(record.deadline_ms(), now_ms) && !view.at(now_ms).is_spent(record)?)
+    Ok(!has_passed(record.deadline_ms(), now_ms) && !view.at(now_ms).all_fields_expired(record)?)
 }
 
 /// Milliseconds to seconds, to the nearest, as TTL and EXPIRETIME round.
@@ -115,55 +119,55 @@ mod tests {
     }
 
     #[test]
-    fn positive_deadlines() {
+    fn parses_positive_expiry() {
         let invalid = Err("ERR invalid expire time in 'set' command".to_owned());
         let not_integer = Err("ERR value is not an integer or out of range".to_owned());
         let now = i128::from(NOW_MS);
-        let rows: &[(Time, &str, Result<i128, String>)] = &[
-            (Time::SECONDS, "1", Ok(now + 1000)),
-            (Time::SECONDS, "0", invalid.clone()),
-            (Time::SECONDS, "-1", invalid.clone()),
-            (Time::SECONDS, "x", not_integer.clone()),
-            (Time::SECONDS, "9223372036854775", invalid.clone()),
-            (Time::SECONDS, "9223372036854776", invalid.clone()),
-            (Time::SECONDS, "9223372036854775807", invalid.clone()),
-            (Time::SECONDS, "9223372036854775808", not_integer),
-            (Time::MILLISECONDS, "1", Ok(now + 1)),
-            (Time::MILLISECONDS, "9223372036854775807", invalid.clone()),
-            (Time::UNIX_SECONDS, "1", Ok(1000)),
-            (Time::UNIX_SECONDS, "9223372036854775", Ok(9223372036854775000)),
-            (Time::UNIX_MILLISECONDS, "9223372036854775807", Ok(i64::MAX.into())),
-            (Time::UNIX_MILLISECONDS, "-1", invalid),
+        let rows: &[(ExpiryFormat, &str, Result<i128, String>)] = &[
+            (ExpiryFormat::SECONDS, "1", Ok(now + 1000)),
+            (ExpiryFormat::SECONDS, "0", invalid.clone()),
+            (ExpiryFormat::SECONDS, "-1", invalid.clone()),
+            (ExpiryFormat::SECONDS, "x", not_integer.clone()),
+            (ExpiryFormat::SECONDS, "9223372036854775", invalid.clone()),
+            (ExpiryFormat::SECONDS, "9223372036854776", invalid.clone()),
+            (ExpiryFormat::SECONDS, "9223372036854775807", invalid.clone()),
+            (ExpiryFormat::SECONDS, "9223372036854775808", not_integer),
+            (ExpiryFormat::MILLISECONDS, "1", Ok(now + 1)),
+            (ExpiryFormat::MILLISECONDS, "9223372036854775807", invalid.clone()),
+            (ExpiryFormat::UNIX_SECONDS, "1", Ok(1000)),
+            (ExpiryFormat::UNIX_SECONDS, "9223372036854775", Ok(9223372036854775000)),
+            (ExpiryFormat::UNIX_MILLISECONDS, "9223372036854775807", Ok(i64::MAX.into())),
+            (ExpiryFormat::UNIX_MILLISECONDS, "-1", invalid),
         ];
         for (time, given, wanted) in rows {
-            let got = text(time.positive_deadline(given.as_bytes(), NOW_MS, "set"));
+            let got = text(time.parse_positive(given.as_bytes(), NOW_MS, "set"));
             assert_eq!(got, *wanted, "{time:?} {given}");
         }
     }
 
     #[test]
-    fn any_deadlines() {
+    fn parses_signed_expiry() {
         let invalid = Err("ERR invalid expire time in 'expire' command".to_owned());
         let now = i128::from(NOW_MS);
-        let rows: &[(Time, &str, Result<i128, String>)] = &[
-            (Time::SECONDS, "-1", Ok(now - 1000)),
-            (Time::SECONDS, "0", Ok(now)),
-            (Time::SECONDS, "-9223372036854775", Ok(now - 9223372036854775000)),
-            (Time::SECONDS, "-9223372036854776", invalid.clone()),
-            (Time::SECONDS, "9223372036854775", invalid.clone()),
-            (Time::MILLISECONDS, "-9223372036854775808", Ok(now + i128::from(i64::MIN))),
-            (Time::MILLISECONDS, "9223372036854775807", invalid),
-            (Time::UNIX_MILLISECONDS, "9223372036854775807", Ok(i64::MAX.into())),
-            (Time::UNIX_SECONDS, "-5", Ok(-5000)),
+        let rows: &[(ExpiryFormat, &str, Result<i128, String>)] = &[
+            (ExpiryFormat::SECONDS, "-1", Ok(now - 1000)),
+            (ExpiryFormat::SECONDS, "0", Ok(now)),
+            (ExpiryFormat::SECONDS, "-9223372036854775", Ok(now - 9223372036854775000)),
+            (ExpiryFormat::SECONDS, "-9223372036854776", invalid.clone()),
+            (ExpiryFormat::SECONDS, "9223372036854775", invalid.clone()),
+            (ExpiryFormat::MILLISECONDS, "-9223372036854775808", Ok(now + i128::from(i64::MIN))),
+            (ExpiryFormat::MILLISECONDS, "9223372036854775807", invalid),
+            (ExpiryFormat::UNIX_MILLISECONDS, "9223372036854775807", Ok(i64::MAX.into())),
+            (ExpiryFormat::UNIX_SECONDS, "-5", Ok(-5000)),
         ];
         for (time, given, wanted) in rows {
-            let got = text(time.any_deadline(given.as_bytes(), NOW_MS, "expire"));
+            let got = text(time.parse_signed(given.as_bytes(), NOW_MS, "expire"));
             assert_eq!(got, *wanted, "{time:?} {given}");
         }
     }
 
     #[test]
-    fn a_key_is_gone_at_its_deadline() {
+    fn expiry_time_is_inclusive() {
         assert!(!has_passed(None, u64::MAX));
         assert!(!has_passed(Some(10), 9));
         assert!(has_passed(Some(10), 10));

@@ -4,7 +4,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cairn_protocol::WireError;
-use cairn_protocol::fuel::CutOff;
+use cairn_protocol::fuel::LimitExceeded;
 use cairn_protocol::op::OpRef;
 use cairn_store::StoreError;
 
@@ -17,7 +17,7 @@ pub const PANICKED: &str = "ERR the command failed inside the server, and nothin
 /// # Errors
 /// [`StoreError::Panicked`]. The caller must discard the changes that `run` made.
 #[inline]
-pub fn unless_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
+pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
@@ -29,10 +29,10 @@ pub fn unless_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
 /// the problem.
 #[inline]
 #[cfg_attr(not(debug_assertions), expect(unused_variables))]
-pub(crate) fn foresee<T: Default>(op: &OpRef<'_>, look: impl FnOnce() -> T) -> T {
-    let looked = unless_panic(|| {
+pub(crate) fn inspect_or_default<T: Default>(op: &OpRef<'_>, look: impl FnOnce() -> T) -> T {
+    let looked = catch_panic(|| {
         #[cfg(debug_assertions)]
-        crate::base::trap::pass_ahead(op.argv());
+        crate::base::failpoint::check_forecast(op.argv());
         look()
     });
     looked.unwrap_or_default()
@@ -90,9 +90,9 @@ pub struct Fatal {
     pub source: StoreError,
 }
 
-impl From<CutOff> for Fatal {
+impl From<LimitExceeded> for Fatal {
     /// The caller that set the limit supplies the client's reply.
-    fn from(_: CutOff) -> Fatal {
+    fn from(_: LimitExceeded) -> Fatal {
         Fatal {
             command: "script",
             source: StoreError::Refused("ERR the command was cut off".to_owned()),

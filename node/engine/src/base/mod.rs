@@ -5,8 +5,8 @@ mod case_table;
 pub(crate) mod characters;
 pub(crate) mod effects;
 pub(crate) mod expiry;
+#[cfg(debug_assertions)]
+pub mod failpoint;
 pub(crate) mod failure;
 pub(crate) mod seed;
-#[cfg(debug_assertions)]
-pub mod trap;
 pub(crate) mod version;

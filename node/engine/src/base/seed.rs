@@ -11,12 +11,12 @@ pub(crate) fn mix(seed: u64) -> u64 {
 
 /// A seeded pseudo-random number generator.
 #[derive(Debug, Clone)]
-pub(crate) struct Draws(u64);
+pub(crate) struct SeededRng(u64);
 
-impl Draws {
+impl SeededRng {
     /// Mixes `seed`, so that adjacent seeds give unrelated sequences.
-    pub(crate) fn new(seed: u64) -> Draws {
-        Draws(mix(seed))
+    pub(crate) fn new(seed: u64) -> SeededRng {
+        SeededRng(mix(seed))
     }
 
     /// Returns the next 64 bits.
@@ -36,7 +36,7 @@ impl Draws {
 
 /// An operation's only inputs besides the data: its timestamp and seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct At {
+pub struct OpEnv {
     /// Unix milliseconds, stamped by the proposer. Clamped to at least the shard's clock, which
     /// only [`encode_clock`](crate::encode_clock) can set back.
     pub now_ms: u64,
@@ -49,9 +49,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_repeats_its_draws_and_its_neighbour_has_others() {
+    fn sequences_are_reproducible_and_differ_by_seed() {
         let draws = |seed| {
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             [draws.below(1000), draws.below(1000), draws.below(1000), draws.below(1000)]
         };
         assert_eq!(draws(7), draws(7));
@@ -60,9 +60,9 @@ mod tests {
     }
 
     #[test]
-    fn every_number_under_the_end_is_drawn_about_equally_often() {
+    fn distribution_is_roughly_uniform() {
         let mut counts = [0u32; 10];
-        let mut draws = Draws::new(1);
+        let mut draws = SeededRng::new(1);
         for _ in 0..10_000 {
             counts[draws.below(10) as usize] += 1;
         }

@@ -9,7 +9,7 @@ use cairn_store::artifacts::value_of;
 use cairn_store::{Db, Encoding, Key, Meta, Store, Type};
 
 use crate::base::failure::Outcome;
-use crate::keyspace::admission::Gauge;
+use crate::keyspace::admission::MemoryGauge;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
 const META: Meta = Meta { ty: Type::Artifact, encoding: Encoding::Raw, deadline_ms: None };
@@ -64,7 +64,7 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let cost = Store::cost(key.bytes.len(), value.len() as u64);
     match step {
         ArtifactStep::Stage => {
-            admit_file(cx, &key, &artifact)?;
+            check_file_quota(cx, &key, &artifact)?;
             cx.reserve(cost)?;
             cx.store.put_record(&stage, META, &value)?;
         }
@@ -77,12 +77,12 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
                     .into());
             }
             cx.store.remove_record(&stage)?;
-            cx.room.forget();
+            cx.room.reset_headroom();
             if cx.exists(&key)? && step == ArtifactStep::SetNew {
                 w.null();
                 return Ok(());
             }
-            admit_file(cx, &key, &artifact)?;
+            check_file_quota(cx, &key, &artifact)?;
             cx.reserve(cost)?;
             cx.room.reserved_bytes = artifact.len_bytes.saturating_add(cost);
             cx.put(&key, META, &value)?;
@@ -97,14 +97,14 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 }
 
 /// Checks that the file fits the tenant's quota, allowing for the file that it replaces.
-fn admit_file(cx: &WriteContext<'_>, key: &Key<'_>, artifact: &Artifact) -> Outcome {
-    if !cx.db.is_of_tenant() {
+fn check_file_quota(cx: &WriteContext<'_>, key: &Key<'_>, artifact: &Artifact) -> Outcome {
+    if !cx.db.belongs_to_tenant() {
         return Ok(());
     }
     let freed_bytes = cx.store.get(cx.db, key)?.map_or(0, |record| record.file_bytes());
-    let short =
-        Gauge::of_family(&cx.store, cx.db)?.filter(|it| !it.takes(artifact.len_bytes, freed_bytes));
-    short.map_or(Ok(()), |gauge| Err(gauge.refusal().into()))
+    let short = MemoryGauge::of_family(&cx.store, cx.db)?
+        .filter(|it| !it.fits(artifact.len_bytes, freed_bytes));
+    short.map_or(Ok(()), |gauge| Err(gauge.oom_error().into()))
 }
 
 /// _ARTIFACTOF key
@@ -118,21 +118,21 @@ pub(super) fn describe(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
 
 #[cfg(test)]
 mod tests {
-    use cairn_protocol::artifact::{ArtifactId, KEY_MAX};
+    use cairn_protocol::artifact::{ArtifactId, KEY_BYTES_MAX};
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
     use crate::encode_key;
 
     const ARTIFACT: Artifact = Artifact { id: ArtifactId([5; 16]), len_bytes: 1 << 40, crc32: 7 };
 
-    fn step(bench: &mut Bench, step: ArtifactStep) -> String {
+    fn step(bench: &mut TestEngine, step: ArtifactStep) -> String {
         let reply = bench.internal(|out| step.encode(out, Db(0), b"a", &ARTIFACT));
         String::from_utf8_lossy(&reply).trim_end().to_owned()
     }
 
-    fn sealed() -> Bench {
-        let mut bench = Bench::new();
+    fn sealed() -> TestEngine {
+        let mut bench = TestEngine::new();
         assert_eq!(
             [ArtifactStep::Stage, ArtifactStep::Set].map(|it| step(&mut bench, it)),
             ["+OK"; 2]
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_gets_an_artifact_only_in_the_place_of_its_stage() {
+    fn setting_an_artifact_consumes_its_staging_record() {
         let mut bench = sealed();
         assert_eq!(bench.engine.store().len(Db::STAGE), 0);
         let lost = "-TRYAGAIN the artifact took too long to reach a majority: seal it again";
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_is_like_any_and_its_value_is_out_of_reach() {
+    fn key_commands_work_and_value_commands_fail() {
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let mut bench = sealed();
         bench.check(&[
@@ -168,7 +168,7 @@ mod tests {
             ("MOVE c 1", ":1"),
             ("DUMP a", "-ERR an artifact has no form for DUMP: read it with CAIRN.READ"),
         ]);
-        let (longest, longer) = ("k".repeat(KEY_MAX), "k".repeat(KEY_MAX + 1));
+        let (longest, longer) = ("k".repeat(KEY_BYTES_MAX), "k".repeat(KEY_BYTES_MAX + 1));
         bench.check(&[(&format!("COPY a {longest}"), ":1")]);
         for command in ["COPY", "RENAME"] {
             let reply = bench.run(&[command.as_bytes(), b"a", longer.as_bytes()]);
@@ -180,8 +180,8 @@ mod tests {
     }
 
     #[test]
-    fn the_key_moves_to_another_shard_with_its_deadline() {
-        let (mut here, mut there, mut op) = (sealed(), Bench::new(), Vec::new());
+    fn key_migrates_with_its_ttl() {
+        let (mut here, mut there, mut op) = (sealed(), TestEngine::new(), Vec::new());
         here.check(&[("PEXPIRE a 5000", ":1")]);
         let store = here.engine.store();
         let record = store.get(Db(0), &store.key(b"a")).unwrap().unwrap();

@@ -4,32 +4,32 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 
-use crate::base::expiry::{Time, to_seconds};
+use crate::base::expiry::{ExpiryFormat, to_seconds};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
 /// TTL key
 pub(super) fn ttl(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    report(cx, argv, w, |deadline, now| to_seconds(deadline.saturating_sub(now)))
+    reply_expiry(cx, argv, w, |deadline, now| to_seconds(deadline.saturating_sub(now)))
 }
 
 /// PTTL key
 pub(super) fn pttl(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    report(cx, argv, w, |deadline, now| deadline.saturating_sub(now))
+    reply_expiry(cx, argv, w, |deadline, now| deadline.saturating_sub(now))
 }
 
 /// EXPIRETIME key
 pub(super) fn expiretime(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    report(cx, argv, w, |deadline, _| to_seconds(deadline))
+    reply_expiry(cx, argv, w, |deadline, _| to_seconds(deadline))
 }
 
 /// PEXPIRETIME key
 pub(super) fn pexpiretime(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    report(cx, argv, w, |deadline, _| deadline)
+    reply_expiry(cx, argv, w, |deadline, _| deadline)
 }
 
 /// Replies with `f(expiry time, now)`, -1 if the key has no TTL, or -2 if it does not exist.
-fn report(
+fn reply_expiry(
     cx: &mut ReadContext<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
@@ -46,39 +46,39 @@ fn report(
 
 /// EXPIRE key seconds [NX | XX | GT | LT]
 pub(super) fn expire(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    set_deadline(cx, argv, w, Time::SECONDS, CommandId::Expire)
+    set_expiry(cx, argv, w, ExpiryFormat::SECONDS, CommandId::Expire)
 }
 
 /// PEXPIRE key milliseconds [NX | XX | GT | LT]
 pub(super) fn pexpire(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    set_deadline(cx, argv, w, Time::MILLISECONDS, CommandId::PExpire)
+    set_expiry(cx, argv, w, ExpiryFormat::MILLISECONDS, CommandId::PExpire)
 }
 
 /// EXPIREAT key unix-time-seconds [NX | XX | GT | LT]
 pub(super) fn expireat(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    set_deadline(cx, argv, w, Time::UNIX_SECONDS, CommandId::ExpireAt)
+    set_expiry(cx, argv, w, ExpiryFormat::UNIX_SECONDS, CommandId::ExpireAt)
 }
 
 /// PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]
 pub(super) fn pexpireat(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    set_deadline(cx, argv, w, Time::UNIX_MILLISECONDS, CommandId::PExpireAt)
+    set_expiry(cx, argv, w, ExpiryFormat::UNIX_MILLISECONDS, CommandId::PExpireAt)
 }
 
-fn set_deadline(
+fn set_expiry(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
-    time: Time,
+    time: ExpiryFormat,
     command: CommandId,
 ) -> Outcome {
     let only_if = Conditions::parse(argv)?;
-    let deadline = time.any_deadline(&argv[2], cx.now_ms, command.spec().name)?;
+    let deadline = time.parse_signed(&argv[2], cx.now_ms, command.spec().name)?;
     let key = cx.key(&argv[1]);
     let current = cx.find(&key, |record| Ok(record.deadline_ms()))?;
-    let set = current.is_some_and(|current| only_if.hold(current, deadline));
+    let set = current.is_some_and(|current| only_if.are_met(current, deadline));
     if set {
         // Clamp negative times to the Unix epoch: both are in the past.
-        cx.set_deadline(&key, Some(u64::try_from(deadline).unwrap_or(0)))?;
+        cx.set_expiry(&key, Some(u64::try_from(deadline).unwrap_or(0)))?;
     }
     w.int(set.into());
     Ok(())
@@ -119,7 +119,7 @@ impl Conditions {
     }
 
     /// A key without a TTL counts as having an infinite one.
-    fn hold(&self, current: Option<u64>, wanted: i64) -> bool {
+    fn are_met(&self, current: Option<u64>, wanted: i64) -> bool {
         let current = current.map(i128::from);
         let wanted = i128::from(wanted);
         !(self.nx && current.is_some()
@@ -140,7 +140,7 @@ pub(super) fn persist(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let key = cx.key(&argv[1]);
     let had_deadline = cx.find(&key, |record| Ok(record.deadline_ms().is_some()))? == Some(true);
     if had_deadline {
-        cx.set_deadline(&key, None)?;
+        cx.set_expiry(&key, None)?;
     }
     w.int(had_deadline.into());
     Ok(())
@@ -148,11 +148,11 @@ pub(super) fn persist(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn times_are_reported_in_each_unit() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("TTL k", ":-2"),
             ("PTTL k", ":-2"),
@@ -176,8 +176,8 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_are_set_and_cleared() {
-        let mut bench = Bench::new();
+    fn ttls_are_set_and_cleared() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("EXPIRE k 10", ":0"),
             ("PERSIST k", ":0"),
@@ -196,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_that_is_not_in_the_future_deletes() {
-        let mut bench = Bench::new();
+    fn past_expiry_time_deletes_the_key() {
+        let mut bench = TestEngine::new();
         for command in
             ["EXPIRE k 0", "EXPIRE k -1", "PEXPIRE k -5", "EXPIREAT k 1", "PEXPIREAT k -1"]
         {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_compare_with_the_deadline_there_is() {
+    fn conditions_compare_with_the_current_ttl() {
         // Replies to setting a TTL of 50 and 200 s: first without a TTL, then with one of 100 s.
         let rows: &[(&str, [&str; 4])] = &[
             ("", [":1", ":1", ":1", ":1"]),
@@ -222,7 +222,7 @@ mod tests {
             ("XX GT", [":0", ":0", ":0", ":1"]),
             ("XX LT", [":0", ":0", ":1", ":0"]),
         ];
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for (options, wanted) in rows {
             let cases = [("SET k v", "50"), ("SET k v", "200"), ("SET k v EX 100", "50")];
             for ((set, seconds), wanted) in
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn options_are_checked_before_anything_else() {
         let both = "-ERR NX and XX, GT or LT options at the same time are not compatible";
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("EXPIRE k 1 NX XX", both),
             ("EXPIRE k x LT NX", both),

@@ -9,11 +9,11 @@ use crate::keyspace::{ReadContext, Touch, WriteContext};
 use crate::values::hyperloglog::{self, DENSE_BYTES, Patch, REGISTERS, Run, Sketch};
 
 /// Cost, in elements, of reading all registers of a sketch: about 10 us.
-const ELEMENTS_EACH: u64 = 100;
+const SKETCH_COST_ELEMENTS: u64 = 100;
 
 /// A key's metadata before it is rewritten.
 #[derive(Clone, Copy, Default)]
-struct Stored {
+struct PreviousMeta {
     /// Bytes of content, as the store counts them.
     bytes: u64,
     deadline_ms: Option<u64>,
@@ -24,9 +24,9 @@ struct Stored {
 pub(super) fn pfadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
     let only = argv.get(2).filter(|_| argv.len() == 3);
-    let is_changed = change(cx, &key, only, |sketch, is_new| {
+    let is_changed = edit_sketch(cx, &key, only, |sketch, is_new| {
         if is_new {
-            sketch.forget_count();
+            sketch.invalidate_count();
         }
         argv.iter().skip(2).fold(is_new, |is_changed, element| sketch.add(element) || is_changed)
     })?;
@@ -39,7 +39,7 @@ pub(super) fn pfadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 /// Redis caches the cardinality when called with a single key. Here reads bypass the log, so
 /// nothing is cached: the reply is the same, and reading the registers takes about 10 us.
 pub(super) fn pfcount(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.may_take((argv.len() as u64 - 1) * ELEMENTS_EACH)?;
+    cx.check_element_budget((argv.len() as u64 - 1) * SKETCH_COST_ELEMENTS)?;
     if argv.len() == 2 {
         let record = cx.find(&argv[1], Touch::Use)?;
         let sketch = record.as_ref().map(Sketch::of).transpose()?;
@@ -69,7 +69,7 @@ pub(super) fn pfmerge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         })?;
     }
     let target = cx.key(&argv[1]);
-    change(cx, &target, None, |sketch, _| {
+    edit_sketch(cx, &target, None, |sketch, _| {
         if is_dense {
             sketch.make_dense();
         }
@@ -77,7 +77,7 @@ pub(super) fn pfmerge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         held.for_each(|(index, value)| {
             sketch.raise(index, *value);
         });
-        sketch.forget_count();
+        sketch.invalidate_count();
         true
     })?;
     w.simple("OK");
@@ -110,7 +110,7 @@ pub(super) fn pfdebug(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     } else {
         let mut runs = Vec::new();
         cx.find(&key, |record| {
-            Sketch::of(record)?.for_each(|run| runs.push(decoded(run)));
+            Sketch::of(record)?.for_each(|run| runs.push(format_run(run)));
             Ok(())
         })?;
         w.bulk(runs.join(" ").as_bytes());
@@ -119,7 +119,7 @@ pub(super) fn pfdebug(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
 }
 
 /// Formats a run for PFDEBUG DECODE, which distinguishes short and long runs of zeros.
-fn decoded(run: Run) -> String {
+fn format_run(run: Run) -> String {
     match run {
         Run { value: 0, len: len @ ..=64 } => format!("z:{len}"),
         Run { value: 0, len } => format!("Z:{len}"),
@@ -128,7 +128,7 @@ fn decoded(run: Run) -> String {
 }
 
 fn make_dense(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome {
-    change(cx, key, None, |sketch, _| {
+    edit_sketch(cx, key, None, |sketch, _| {
         let is_changed = !sketch.is_dense();
         sketch.make_dense();
         is_changed
@@ -144,7 +144,7 @@ enum Rewrite {
 /// Applies `edit` to a key's sketch, creating it if needed. `edit` returns whether the sketch
 /// changed and must be written back; that result is returned. If the edit just adds one element,
 /// pass it as `only_adds` to avoid copying a dense sketch's 12 KiB.
-fn change(
+fn edit_sketch(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
     only_adds: Option<&[u8]>,
@@ -152,7 +152,7 @@ fn change(
 ) -> Outcome<bool> {
     let found = cx.find(key, |record| {
         let is_raw = record.encoding() == Encoding::Raw;
-        let old = Stored { bytes: record.bytes(), deadline_ms: record.deadline_ms(), is_raw };
+        let old = PreviousMeta { bytes: record.bytes(), deadline_ms: record.deadline_ms(), is_raw };
         let mut sketch = Sketch::of(record)?;
         let is_plain =
             is_raw && record.value().as_inline().is_some_and(|bytes| bytes.len() == DENSE_BYTES);
@@ -165,7 +165,7 @@ fn change(
     let (old, is_changed, rewrite) = found.unwrap_or_else(|| {
         let mut sketch = Sketch::new();
         let is_changed = edit(&mut sketch, true);
-        (Stored::default(), is_changed, Some(Rewrite::Whole(sketch.into_bytes())))
+        (PreviousMeta::default(), is_changed, Some(Rewrite::Whole(sketch.into_bytes())))
     });
     let growth = |len: usize| Store::cost(key.bytes.len(), len as u64).saturating_sub(old.bytes);
     match rewrite {
@@ -197,16 +197,16 @@ pub(super) fn pfselftest(_: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
     use crate::values::hyperloglog::DENSE_BYTES;
 
-    const NOT_ONE: &[u8] = b"-WRONGTYPE Key is not a valid HyperLogLog string value.\r\n";
+    const NOT_HLL: &[u8] = b"-WRONGTYPE Key is not a valid HyperLogLog string value.\r\n";
     const CORRUPT: &[u8] = b"-INVALIDOBJ Corrupted HLL object detected\r\n";
-    const OTHER: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
+    const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
     fn elements_are_counted() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("PFADD k", ":1"),
             ("PFADD k", ":0"),
@@ -232,9 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn the_strings_are_those_of_redis() {
+    fn encoding_matches_redis() {
         // As redis-server 7.0 writes them.
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.run(&[b"PFADD", b"k"]);
         let empty = b"$18\r\nHYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff\r\n";
         assert_eq!(bench.run(&[b"GET", b"k"]), empty);
@@ -246,8 +246,8 @@ mod tests {
     const THREE: &str = "$27\\r\\nHYLL\\x01\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\x80`\\xf3\\x80P\\xb1\\x84K\\xfb\\x80BZ\\r\\n";
 
     #[test]
-    fn a_kept_count_is_believed_until_registers_change() {
-        let mut bench = Bench::new();
+    fn cached_count_is_used_until_registers_change() {
+        let mut bench = TestEngine::new();
         bench.run(&[b"SET", b"k", b"HYLL\x01\0\0\0\x2a\x01\0\0\0\0\0\0\x7f\xff"]);
         bench.check(&[
             ("PFCOUNT k", ":298"),
@@ -258,19 +258,19 @@ mod tests {
     }
 
     #[test]
-    fn strings_that_are_none_are_refused() {
-        let mut bench = Bench::new();
+    fn invalid_sketches_are_rejected() {
+        let mut bench = TestEngine::new();
         let header = |encoding: u8| [b"HYLL", &[encoding][..], &[0; 10], b"\x80"].concat();
         let with = |runs: &[u8]| [&header(1), runs].concat();
         let rows: [(Vec<u8>, &[u8]); 14] = [
-            (b"".to_vec(), NOT_ONE),
-            (b"12345".to_vec(), NOT_ONE),
-            (b"HYLL".to_vec(), NOT_ONE),
-            (b"hyll\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff".to_vec(), NOT_ONE),
-            (header(1)[..15].to_vec(), NOT_ONE),
-            (header(0), NOT_ONE),
-            (header(2), NOT_ONE),
-            ([header(0), vec![0; DENSE_BYTES - 15]].concat(), NOT_ONE),
+            (b"".to_vec(), NOT_HLL),
+            (b"12345".to_vec(), NOT_HLL),
+            (b"HYLL".to_vec(), NOT_HLL),
+            (b"hyll\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff".to_vec(), NOT_HLL),
+            (header(1)[..15].to_vec(), NOT_HLL),
+            (header(0), NOT_HLL),
+            (header(2), NOT_HLL),
+            ([header(0), vec![0; DENSE_BYTES - 15]].concat(), NOT_HLL),
             (header(1), CORRUPT),
             // Cut off in the middle of a run, too few registers, too many, very many.
             (with(&[0x7f]), CORRUPT),
@@ -298,15 +298,15 @@ mod tests {
         }
         bench.check(&[
             ("RPUSH l x", ":1"),
-            ("PFADD l a", OTHER),
-            ("PFCOUNT l", OTHER),
-            ("PFMERGE d l", OTHER),
+            ("PFADD l a", WRONG_TYPE),
+            ("PFCOUNT l", WRONG_TYPE),
+            ("PFMERGE d l", WRONG_TYPE),
         ]);
     }
 
     #[test]
     fn any_registers_have_a_count() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for byte in [0xff, 0x55, 0xcf, 0] {
             let mut value = vec![byte; DENSE_BYTES];
             value[..16].copy_from_slice(b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80");
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn debugging() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("PFDEBUG ENCODING k", "-ERR The specified key does not exist"),
             ("PFADD k a", ":1"),
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn one_element_at_a_time_leaves_the_same_string_as_several() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..6000 {
             let element = n.to_string();
             let element = element.as_bytes();

@@ -15,10 +15,10 @@ use cairn_store::{Db, Key, Store, Type};
 
 use crate::base::expiry::has_passed;
 use crate::base::failure::Outcome;
-use crate::base::version::LONG_OPERATIONS;
-use crate::keyspace::fetch::{Prefetch, WINDOW};
+use crate::base::version::ENGINE_VERSION_LARGE_OPS;
+use crate::keyspace::prefetch::{PREFETCH_WINDOW, Prefetch};
 use crate::keyspace::staged::missing;
-use crate::keyspace::{RECORD, WriteContext};
+use crate::keyspace::{SYSTEM_RECORD_META, WriteContext};
 use crate::values::limits::{self, Limits};
 
 /// A chunk of a staged argument.
@@ -26,7 +26,7 @@ use crate::values::limits::{self, Limits};
 /// Offset 0 restarts the argument; any other offset must equal its current length. The reply is the
 /// new length, or an error if the offset is wrong or memory is full.
 #[derive(Debug, Clone, Copy)]
-pub struct Piece<'a> {
+pub struct StageChunk<'a> {
     /// The argument's stage ID.
     pub id: u64,
     /// Byte offset of the chunk in the argument.
@@ -35,7 +35,7 @@ pub struct Piece<'a> {
     pub bytes: &'a [u8],
 }
 
-impl Piece<'_> {
+impl StageChunk<'_> {
     /// Appends the chunk's operation, without the payload.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         self.with_op(|op| encode_op_head(out, op.command, op.db, op.argv()));
@@ -49,9 +49,9 @@ impl Piece<'_> {
     }
 }
 
-/// Appends the whole operation of a [`Piece`].
+/// Appends the whole operation of a [`StageChunk`].
 pub fn encode_stage(out: &mut Vec<u8>, id: u64, offset: u64, bytes: &[u8]) {
-    Piece { id, offset, bytes }.encode_head(out);
+    StageChunk { id, offset, bytes }.encode_head(out);
     out.extend_from_slice(bytes);
 }
 
@@ -65,11 +65,11 @@ pub fn encode_drop_stages(out: &mut Vec<u8>, ids: &[u64]) {
 }
 
 /// Maximum total length of the key names in one operation.
-const NAME_BYTES_AT_ONCE: usize = 64 << 10;
+const BATCH_NAME_BYTES_MAX: usize = 64 << 10;
 
 /// Splits keys into batches that each fit one operation: one database, at most `most` names, and at
 /// most 64 KiB unless a single name is longer.
-pub(crate) fn runs_of_names(
+pub(crate) fn batch_key_names(
     names: &[(Db, Vec<u8>)],
     most: usize,
 ) -> impl Iterator<Item = (Db, impl Iterator<Item = &[u8]> + Clone)> {
@@ -79,7 +79,7 @@ pub(crate) fn runs_of_names(
         let mut bytes = 0;
         let fits = |(other, name): &&(Db, Vec<u8>)| {
             bytes += name.len();
-            other == db && bytes <= NAME_BYTES_AT_ONCE
+            other == db && bytes <= BATCH_NAME_BYTES_MAX
         };
         let count = rest.iter().take(most).take_while(fits).count().max(1);
         let (now, later) = rest.split_at(count);
@@ -141,12 +141,12 @@ pub fn encode_fill_limit(out: &mut Vec<u8>) {
 }
 
 /// Appends an operation after which all entries follow the rules of
-/// [`FOURTH_ENGINE`](crate::FOURTH_ENGINE), regardless of their own version. The reply is OK.
+/// [`ENGINE_V4`](crate::ENGINE_V4), regardless of their own version. The reply is OK.
 pub fn encode_upgrade(out: &mut Vec<u8>) {
     encode_op(out, CommandId::InternalUpgrade, 0, Argv::from(&[&b"_upgrade"[..]]));
 }
 
-/// Like [`encode_upgrade`], for [`FIFTH_ENGINE`](crate::FIFTH_ENGINE).
+/// Like [`encode_upgrade`], for [`ENGINE_V5`](crate::ENGINE_V5).
 pub fn encode_upgrade_5(out: &mut Vec<u8>) {
     encode_op(out, CommandId::InternalUpgrade5, 0, Argv::from(&[&b"_upgrade5"[..]]));
 }
@@ -194,9 +194,9 @@ pub fn encode_clock(out: &mut Vec<u8>, now_ms: u64) {
 /// Keys that were expired only by the old clock reappear, unless they were already reclaimed.
 pub(super) fn clock(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.set_clock_ms(number(&argv[1])?);
-    cx.watches.touch_every_one();
+    cx.watches.touch_all_databases();
     // Access times that are now in the future would look like the oldest.
-    cx.recency.forget();
+    cx.recency.clear();
     w.ok();
     Ok(())
 }
@@ -218,7 +218,7 @@ pub(super) fn deny(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 pub(super) fn memory(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let limit_bytes = number(&argv[1])?;
     cx.store.set_limit_bytes(limit_bytes);
-    cx.room.forget();
+    cx.room.reset_headroom();
     w.ok();
     Ok(())
 }
@@ -232,14 +232,14 @@ pub(super) fn fill_limit(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<
 
 /// _UPGRADE
 pub(super) fn upgrade(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.store.begin_fourth_engine();
+    cx.store.enable_engine_v4();
     w.ok();
     Ok(())
 }
 
 /// _UPGRADE5
 pub(super) fn upgrade_5(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.store.begin_fifth_engine();
+    cx.store.enable_engine_v5();
     w.ok();
     Ok(())
 }
@@ -275,7 +275,7 @@ fn each_key(
     first: usize,
     each: impl Fn(&mut WriteContext<'_>, &Key<'_>) -> Outcome,
 ) -> Outcome {
-    for from in (first..argv.len()).step_by(WINDOW) {
+    for from in (first..argv.len()).step_by(PREFETCH_WINDOW) {
         let mut some = Prefetch::default();
         some.extend((from..argv.len()).map(|at| (cx.db, cx.key(&argv[at]))));
         cx.store.view().prefetch(some.keys());
@@ -290,7 +290,7 @@ pub(super) fn limits(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     for (place, value) in pairs() {
         let place = number(place.unwrap_or_default())? as usize;
         let value = number(value.unwrap_or_default())? as i64;
-        cx.store.set_setting(place, limits::kept(place, value))?;
+        cx.store.set_setting(place, limits::stored_value(place, value))?;
     }
     *cx.limits = Limits::of(&cx.store.view());
     w.ok();
@@ -309,13 +309,13 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     };
     let len = len.saturating_add(bytes.len() as u64);
     // The leader has already checked the data that it stages itself against the limit.
-    if cx.entry_version < LONG_OPERATIONS {
+    if cx.entry_version < ENGINE_VERSION_LARGE_OPS {
         cx.reserve(Store::cost(key.bytes.len(), len).saturating_sub(content_bytes))?;
     } else {
-        cx.room.forget();
+        cx.room.reset_headroom();
     }
     match offset {
-        0 => cx.store.put_record(&key, RECORD, bytes)?,
+        0 => cx.store.put_record(&key, SYSTEM_RECORD_META, bytes)?,
         _ => cx.store.write_record(&key, offset, bytes)?,
     }
     w.int(len as i64);
@@ -398,11 +398,11 @@ mod tests {
     use cairn_store::Db;
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn a_staged_value_becomes_the_value() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let large: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
         for (offset, piece) in large.chunks(1 << 20).enumerate() {
             let reply = bench.internal(|out| encode_stage(out, 9, (offset << 20) as u64, piece));
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn commands_that_do_not_keep_a_staged_argument_leave_no_stage() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[("SET k old", "+OK")]);
         bench.stage(1, b"new");
         assert_eq!(bench.run_staged(&[b"SET", b"k", b"", b"NX"], &[(2, 1)]), b"$-1\r\n");
@@ -435,7 +435,7 @@ mod tests {
 
     #[test]
     fn a_small_staged_value_is_encoded_by_its_content() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.stage(1, b"17");
         bench.stage(2, b"text");
         let reply = bench.run_staged(&[b"MSET", b"a", b"", b"b", b""], &[(2, 1), (4, 2)]);
@@ -450,7 +450,7 @@ mod tests {
 
     #[test]
     fn a_lost_stage_fails_the_whole_command() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.stage(1, b"17");
         let reply = bench.run_staged(&[b"MSET", b"a", b"", b"b", b""], &[(2, 1), (4, 2)]);
         assert!(reply.starts_with(b"-TRYAGAIN"), "{}", reply.escape_ascii());
@@ -461,7 +461,7 @@ mod tests {
 
     #[test]
     fn stages_are_dropped_by_id() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for id in 1..=4 {
             bench.stage(id, b"x");
         }
@@ -471,8 +471,8 @@ mod tests {
     }
 
     #[test]
-    fn limits_decide_what_hashes_become_and_outlive_a_reopening() {
-        let mut bench = Bench::new();
+    fn limits_control_hash_encoding_and_persist() {
+        let mut bench = TestEngine::new();
         bench.check(&[("HSET old a 1 b 2 c 3", ":3")]);
         assert_eq!(bench.internal(|out| encode_limits(out, &[(0, 2), (1, 5)])), b"+OK\r\n");
         bench.check(&[
@@ -502,12 +502,12 @@ mod tests {
     }
 
     #[test]
-    fn content_comes_to_all_of_the_limit_once_that_was_agreed_on() {
-        let (mut bench, limit_bytes) = (Bench::beside_older_builds(), 4 << 20);
+    fn fill_limit_makes_the_whole_limit_usable() {
+        let (mut bench, limit_bytes) = (TestEngine::legacy(), 4 << 20);
         bench.internal(|out| encode_memory(out, limit_bytes));
         let value = [b'x'; 1000];
         let mut written = 0;
-        let mut fill = |bench: &mut Bench| {
+        let mut fill = |bench: &mut TestEngine| {
             while bench.run(&[b"SET", format!("k{written}").as_bytes(), &value]) == b"+OK\r\n" {
                 written += 1;
             }
@@ -522,7 +522,7 @@ mod tests {
 
     #[test]
     fn reclaim_deletes_what_expired_up_to_its_limit() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..10 {
             bench.check(&[(&format!("SET k{n} v PX {}", n + 1), "+OK")]);
         }

@@ -8,13 +8,13 @@ use cairn_protocol::resp::Writer;
 use cairn_store::Type;
 
 use crate::base::failure::{Failure, Outcome};
-use crate::values::gathered::Gathered;
+use crate::values::string_list::StringList;
 
 /// Number of elements to examine if COUNT is not given.
 const COUNT_DEFAULT: u64 = 10;
 
 /// Options of SCAN, HSCAN, SSCAN and ZSCAN.
-pub(super) struct Options<'a> {
+pub(super) struct ScanOptions<'a> {
     pub(super) pattern: Option<&'a [u8]>,
     /// Number of elements to examine.
     pub(super) count: u64,
@@ -26,25 +26,25 @@ pub(super) struct Options<'a> {
 
 /// The target of a scan, which determines the valid options.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Scanned {
+enum ScanTarget {
     Keys,
     Members(Type),
 }
 
-impl<'a> Options<'a> {
+impl<'a> ScanOptions<'a> {
     /// Parses the options of SCAN.
-    pub(super) fn of_scan(args: Args<'a>) -> Outcome<Options<'a>> {
-        Options::parse(args, Scanned::Keys)
+    pub(super) fn of_scan(args: Args<'a>) -> Outcome<ScanOptions<'a>> {
+        ScanOptions::parse(args, ScanTarget::Keys)
     }
 
     /// Parses the options of HSCAN, SSCAN or ZSCAN, depending on `ty`.
-    pub(super) fn of_members(args: Args<'a>, ty: Type) -> Outcome<Options<'a>> {
-        Options::parse(args, Scanned::Members(ty))
+    pub(super) fn of_members(args: Args<'a>, ty: Type) -> Outcome<ScanOptions<'a>> {
+        ScanOptions::parse(args, ScanTarget::Members(ty))
     }
 
-    fn parse(mut args: Args<'a>, of: Scanned) -> Outcome<Options<'a>> {
+    fn parse(mut args: Args<'a>, of: ScanTarget) -> Outcome<ScanOptions<'a>> {
         let mut options =
-            Options { pattern: None, count: COUNT_DEFAULT, ty: None, names_alone: false };
+            ScanOptions { pattern: None, count: COUNT_DEFAULT, ty: None, names_alone: false };
         while !args.is_empty() {
             if let Some(pattern) = args.keyword_with_value("MATCH") {
                 options.pattern = Some(pattern);
@@ -54,16 +54,16 @@ impl<'a> Options<'a> {
                     return Err(WireError::Syntax.into());
                 }
             } else if let Some(ty) = args.keyword_with_value("TYPE")
-                && of == Scanned::Keys
+                && of == ScanTarget::Keys
             {
                 options.ty = Some(ty);
             } else if args.keyword("NOVALUES") {
-                if of != Scanned::Members(Type::Hash) {
+                if of != ScanTarget::Members(Type::Hash) {
                     return Err(Failure::reply("ERR NOVALUES option can only be used in HSCAN"));
                 }
                 options.names_alone = true;
             } else if args.keyword("NOSCORES") {
-                if of != Scanned::Members(Type::ZSet) {
+                if of != ScanTarget::Members(Type::ZSet) {
                     return Err(Failure::reply("ERR NOSCORES option can only be used in ZSCAN"));
                 }
                 options.names_alone = true;
@@ -75,7 +75,7 @@ impl<'a> Options<'a> {
     }
 
     /// Returns whether `name` matches the pattern, if there is one.
-    pub(super) fn fits(&self, name: &[u8]) -> bool {
+    pub(super) fn matches(&self, name: &[u8]) -> bool {
         match self.pattern {
             None | Some(b"*") => true,
             Some(pattern) => glob::matches(pattern, name, false),
@@ -99,11 +99,11 @@ pub(super) fn parse_cursor(text: &[u8]) -> Outcome<u64> {
 }
 
 /// Maximum number of random elements per command, including duplicates. Bounds the reply size.
-const REPEATS_MAX: u64 = 1 << 24;
+const SAMPLE_COUNT_MAX: u64 = 1 << 24;
 
 /// Parses an integer that can be negated without overflow, for a count or rank whose sign selects a
 /// mode.
-pub(super) fn invertible(text: &[u8]) -> Outcome<i64> {
+pub(super) fn parse_negatable(text: &[u8]) -> Outcome<i64> {
     match parse_i64(text).ok_or(WireError::NotInteger)? {
         i64::MIN => Err(Failure::reply(
             "ERR value is out of range, value must between -9223372036854775807 and \
@@ -114,12 +114,12 @@ pub(super) fn invertible(text: &[u8]) -> Outcome<i64> {
 }
 
 /// Rejects a count of random elements that would make the reply too large.
-pub(super) fn check_repeats(count: u64) -> Outcome {
-    if count <= REPEATS_MAX { Ok(()) } else { Err(WireError::OutOfRange.into()) }
+pub(super) fn check_sample_count(count: u64) -> Outcome {
+    if count <= SAMPLE_COUNT_MAX { Ok(()) } else { Err(WireError::OutOfRange.into()) }
 }
 
 /// Replies with the next cursor and the elements found.
-pub(super) fn reply_with_cursor(next: u64, found: &Gathered, w: &mut Writer<'_>) {
+pub(super) fn reply_with_cursor(next: u64, found: &StringList, w: &mut Writer<'_>) {
     w.array(2);
     w.bulk(IntText::unsigned(next).as_bytes());
     w.array(found.len());

@@ -428,8 +428,8 @@ pub(crate) const fn handler(command: CommandId) -> Handler {
         Id::InternalExpireFields => Write(internal::expire_fields),
         Id::InternalLong => Write(internal::long),
         Id::InternalSlots => Read(keys::slots),
-        Id::InternalSearch => Read(crate::search::inquiry::answer_part),
-        Id::InternalIndex => Write(crate::keyspace::backlog::take_in),
+        Id::InternalSearch => Read(crate::search::distributed::answer_part),
+        Id::InternalIndex => Write(crate::keyspace::backfill::apply_backfill),
 
         _ => Elsewhere,
     }

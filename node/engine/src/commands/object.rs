@@ -7,7 +7,7 @@ use cairn_store::Encoding;
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};
-use crate::observe::recency::{RecencyPolicy, in_db};
+use crate::observe::recency::{RecencyPolicy, db_scoped_hash};
 use crate::values::string;
 
 /// Redis shares one object for each integer below this, which shows in its reference count.
@@ -48,7 +48,7 @@ pub(super) fn idletime(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
              adjust.",
         ));
     }
-    let hash = in_db(cx.db, cx.view.key(&argv[2]).hash);
+    let hash = db_scoped_hash(cx.db, cx.view.key(&argv[2]).hash);
     w.int(cx.recency.idle_seconds(hash, cx.now_ms) as i64);
     Ok(())
 }
@@ -66,7 +66,7 @@ pub(super) fn freq(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
              time to adjust.",
         ));
     }
-    let hash = in_db(cx.db, cx.view.key(&argv[2]).hash);
+    let hash = db_scoped_hash(cx.db, cx.view.key(&argv[2]).hash);
     w.int(cx.recency.frequency(hash, cx.now_ms).into());
     Ok(())
 }
@@ -93,11 +93,11 @@ pub(super) fn memory_usage(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn reports_encodings_and_references() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("OBJECT ENCODING k", "$-1"),
             ("OBJECT REFCOUNT k", "$-1"),
@@ -115,8 +115,8 @@ mod tests {
     }
 
     #[test]
-    fn idle_time_is_that_of_the_last_use_not_of_the_last_question() {
-        let mut bench = Bench::new();
+    fn introspection_does_not_reset_idle_time() {
+        let mut bench = TestEngine::new();
         bench.check(&[("SET k v", "+OK"), ("OBJECT IDLETIME x", "$-1")]);
         bench.advance_ms(5_000);
         bench.check(&[
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn each_policy_reports_its_own_figure() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[("SET k v", "+OK"), ("OBJECT FREQ x", "$-1")]);
         let reply = bench.run(&[b"OBJECT", b"FREQ", b"k"]);
         assert!(reply.starts_with(b"-ERR An LFU maxmemory policy is not selected, access freq"));
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn memory_usage_counts_the_value() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("MEMORY USAGE k", "$-1"),
             ("MEMORY USAGE k SAMPLES -1", "-ERR syntax error"),

@@ -7,7 +7,7 @@ use cairn_store::{Db, View};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::system;
-use crate::observe::running::Running;
+use crate::observe::running::RunningScript;
 
 /// SCRIPT KILL, FUNCTION KILL
 pub(super) fn kill(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -23,7 +23,7 @@ pub(super) fn kill(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
 pub(super) fn stats(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     w.map(2);
     w.bulk(b"running_script");
-    match cx.running.map(Running::script).as_deref() {
+    match cx.running.map(RunningScript::script).as_deref() {
         Some(Some(about)) if about.is_seen_from(cx.db) => {
             w.map(3);
             w.bulk(b"name");
@@ -50,11 +50,11 @@ pub(super) fn stats(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_
 
 /// Key of the record with the library and function counts, for readers that must not wait for a
 /// running script.
-pub(crate) const COUNTS: &[u8] = b"{script}functions";
+pub(crate) const FUNCTION_COUNTS_KEY: &[u8] = b"{script}functions";
 
 /// Reads the library and function counts from the hidden database.
 fn function_counts(view: View<'_>, db: Db) -> (i64, i64) {
-    let text = system::read(view, Db(database::of_scripts(db.0)), COUNTS);
+    let text = system::read(view, Db(database::scripts_db(db.0)), FUNCTION_COUNTS_KEY);
     let text = text.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
     let mut numbers = text.split(' ').map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))

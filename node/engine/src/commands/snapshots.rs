@@ -13,20 +13,20 @@ use cairn_store::{Db, Meta, Snapshot, SnapshotOutcome, Store, StoreError};
 use crate::base::failure::Outcome;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::shard_map::read_shard_map;
-use crate::keyspace::system::{SystemRecord, scan_but_users};
+use crate::keyspace::system::{SystemRecord, scan_skipping_large_slots};
 use crate::keyspace::{ReadContext, WriteContext, tenants};
 use crate::values::limits::Limits;
 
 /// Maximum number of snapshots. They are traversed under the shard's lock.
 const COUNT_MAX: usize = 256;
 /// Maximum length of a snapshot name.
-const NAME_MAX: usize = 255;
+const NAME_BYTES_MAX: usize = 255;
 /// Maximum number of later snapshots listed in an error.
 const LISTED_MAX: usize = 8;
 
 /// The engine version from which a rollback preserves the cluster's users. In older entries it
 /// restores the snapshot's users: all replicas must behave the same, whenever they apply the entry.
-pub const KEEPS_USERS: u16 = 3;
+pub const ROLLBACK_KEEPS_USERS: u16 = 3;
 
 /// Checks that a snapshot called `name` can be created, given the existing `names`.
 ///
@@ -35,7 +35,7 @@ pub const KEEPS_USERS: u16 = 3;
 pub fn check_create(name: &[u8], names: &[Vec<u8>]) -> Result<(), WireError> {
     check_name(name)?;
     if names.iter().any(|other| other == name) {
-        return Err(exists(name));
+        return Err(exists_error(name));
     }
     if names.len() >= COUNT_MAX {
         return Err(WireError::Custom(format!(
@@ -53,8 +53,8 @@ pub fn check_create(name: &[u8], names: &[Vec<u8>]) -> Result<(), WireError> {
 pub fn check_rollback(name: &[u8], drops_later: bool, names: &[Vec<u8>]) -> Result<(), WireError> {
     check_name(name)?;
     match names.iter().position(|other| other == name) {
-        None => Err(no_such(name)),
-        Some(1..) if !drops_later => Err(later(name, names)),
+        None => Err(not_found_error(name)),
+        Some(1..) if !drops_later => Err(later_snapshots_error(name, names)),
         Some(_) => Ok(()),
     }
 }
@@ -73,8 +73,8 @@ pub(super) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     cx.may_fork()?;
     check_create(name, &names_of(cx.store.snapshots()?))?;
     match cx.store.take_snapshot(name, cx.now_ms)? {
-        SnapshotOutcome::Exists => Err(exists(name).into()),
-        _ => done(w),
+        SnapshotOutcome::Exists => Err(exists_error(name).into()),
+        _ => reply_ok(w),
     }
 }
 
@@ -83,8 +83,8 @@ pub(super) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     let name = name(argv)?;
     cx.may_fork()?;
     match cx.store.drop_snapshot(name)? {
-        SnapshotOutcome::NoSuch => Err(no_such(name).into()),
-        _ => done(w),
+        SnapshotOutcome::NoSuch => Err(not_found_error(name).into()),
+        _ => reply_ok(w),
     }
 }
 
@@ -97,31 +97,34 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         _ => return Err(WireError::Syntax.into()),
     };
     cx.may_fork()?;
-    let users =
-        if cx.version >= KEEPS_USERS { changed_users(&cx.store, name)? } else { Users::new() };
+    let users = if cx.version >= ROLLBACK_KEEPS_USERS {
+        changed_users(&cx.store, name)?
+    } else {
+        Users::new()
+    };
     let tenants = tenants::rules_of_all(&cx.store.view())?;
     match cx.store.roll_back(name, drop_later)? {
-        SnapshotOutcome::NoSuch => return Err(no_such(name).into()),
+        SnapshotOutcome::NoSuch => return Err(not_found_error(name).into()),
         SnapshotOutcome::Later(_) => {
-            return Err(later(name, &names_of(cx.store.snapshots()?)).into());
+            return Err(later_snapshots_error(name, &names_of(cx.store.snapshots()?)).into());
         }
         SnapshotOutcome::Done | SnapshotOutcome::Exists => {}
     }
     // No command will use the arguments that were staged when the snapshot was taken.
     drop_staged(cx)?;
     keep_users(cx, &users)?;
-    cx.keep_tenants(tenants)?;
+    cx.restore_tenant_rules(tenants)?;
     *cx.limits = Limits::of(&cx.store.view());
-    cx.room.forget();
-    cx.watches.touch_every_one();
+    cx.room.reset_headroom();
+    cx.watches.touch_all_databases();
     cx.effects.changed += 1;
-    done(w)
+    reply_ok(w)
 }
 
 /// Removes the hidden database's records that a rollback invalidates. The snapshot's scripts stay.
 fn drop_staged(cx: &mut WriteContext<'_>) -> Outcome {
     let mut staged = Vec::new();
-    scan_but_users(&cx.store.view(), &mut |record| {
+    scan_skipping_large_slots(&cx.store.view(), &mut |record| {
         let name = record.key()?;
         if SystemRecord::named(&name).ends_with_rollback() {
             staged.push(name.into_owned());
@@ -193,7 +196,7 @@ pub(super) fn info(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         w.map(3);
         field(w, "count", snapshots.len() as u64);
         field(w, "count-max", COUNT_MAX as u64);
-        field(w, "kept-bytes", cx.view.snapshots_kept_bytes()?);
+        field(w, "kept-bytes", cx.view.snapshots_retained_bytes()?);
         return Ok(());
     }
     if argv.len() > 3 {
@@ -202,7 +205,7 @@ pub(super) fn info(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     let name = name(argv)?;
     match snapshots.iter().find(|snapshot| snapshot.name == name) {
         Some(snapshot) => describe(snapshot, w),
-        None => return Err(no_such(name).into()),
+        None => return Err(not_found_error(name).into()),
     }
     Ok(())
 }
@@ -222,7 +225,7 @@ fn field(w: &mut Writer<'_>, name: &str, value: u64) {
     w.int(i64::try_from(value).unwrap_or(i64::MAX));
 }
 
-fn done(w: &mut Writer<'_>) -> Outcome {
+fn reply_ok(w: &mut Writer<'_>) -> Outcome {
     w.ok();
     Ok(())
 }
@@ -236,28 +239,28 @@ fn name(argv: Argv<'_>) -> Outcome<&[u8]> {
 fn check_name(name: &[u8]) -> Result<(), WireError> {
     match name.len() {
         0 => Err(WireError::Static("ERR a snapshot needs a name")),
-        1..=NAME_MAX => Ok(()),
+        1..=NAME_BYTES_MAX => Ok(()),
         len => Err(WireError::Custom(format!(
-            "ERR the name of a snapshot has at most {NAME_MAX} bytes, this one has {len}"
+            "ERR the name of a snapshot has at most {NAME_BYTES_MAX} bytes, this one has {len}"
         ))),
     }
 }
 
-fn exists(name: &[u8]) -> WireError {
+fn exists_error(name: &[u8]) -> WireError {
     let name = name.escape_ascii();
     WireError::Custom(format!(
         "SNAPSHOTEXISTS there is a snapshot '{name}' already: drop it first, or take another name"
     ))
 }
 
-fn no_such(name: &[u8]) -> WireError {
+fn not_found_error(name: &[u8]) -> WireError {
     let name = name.escape_ascii();
     Cause::NoSnapshot
         .error(format!("there is no snapshot '{name}': CAIRN.SNAPSHOT LIST shows those there are"))
 }
 
 /// Builds the error that lists the snapshots taken after `name`, newest first.
-fn later(name: &[u8], names: &[Vec<u8>]) -> WireError {
+fn later_snapshots_error(name: &[u8], names: &[Vec<u8>]) -> WireError {
     let later = names.iter().take_while(|other| *other != name);
     let mut names: Vec<String> = later.map(|name| format!("'{}'", name.escape_ascii())).collect();
     let more = names.len().saturating_sub(LISTED_MAX);
@@ -276,14 +279,14 @@ mod tests {
 
     use cairn_store::Db;
 
-    use crate::KEEPS_USERS;
+    use crate::ROLLBACK_KEEPS_USERS;
     use crate::commands::internal::encode_limits;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
     use crate::observe::watch::Watch;
 
     #[test]
-    fn data_come_back_whole_and_the_snapshot_stays() {
-        let mut bench = Bench::new();
+    fn rollback_restores_data_and_keeps_the_snapshot() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k old", "+OK"),
             ("RPUSH list a b", ":2"),
@@ -304,8 +307,8 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_in_the_way() {
-        let mut bench = Bench::new();
+    fn errors_name_the_cause() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("CAIRN.SNAPSHOT CREATE a", "+OK"),
             ("CAIRN.SNAPSHOT CREATE b", "+OK"),
@@ -341,8 +344,8 @@ mod tests {
     }
 
     #[test]
-    fn there_are_so_many_and_no_more() {
-        let mut bench = Bench::new();
+    fn snapshot_count_is_limited() {
+        let mut bench = TestEngine::new();
         for n in 0..super::COUNT_MAX {
             bench.check(&[(&format!("CAIRN.SNAPSHOT CREATE s{n}"), "+OK")]);
         }
@@ -358,8 +361,8 @@ mod tests {
     }
 
     #[test]
-    fn list_and_info_say_what_there_is() {
-        let mut bench = Bench::new();
+    fn list_and_info_describe_snapshots() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("CAIRN.SNAPSHOT LIST", "*0"),
             ("CAIRN.SNAPSHOT INFO", "*6|$5|count|:0|$9|count-max|:256|$10|kept-bytes|:0"),
@@ -382,12 +385,12 @@ mod tests {
         let kept = bench.engine.store().snapshots().unwrap()[1].kept_blocks;
         assert!(kept >= 2, "root and blob at least: {kept}");
         bench.check(&[("CAIRN.SNAPSHOT INFO a", &line(kept as u32, now_ms))]);
-        assert!(bench.engine.store().view().snapshots_kept_bytes().unwrap() > 0);
+        assert!(bench.engine.store().view().snapshots_retained_bytes().unwrap() > 0);
     }
 
     #[test]
-    fn a_rollback_brings_the_limits_of_encodings_back() {
-        let mut bench = Bench::new();
+    fn rollback_restores_encoding_limits() {
+        let mut bench = TestEngine::new();
         bench.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK")]);
         assert_eq!(bench.internal(|out| encode_limits(out, &[(0, 2)])), b"+OK\r\n");
         bench.check(&[
@@ -400,21 +403,21 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_touches_whatever_is_watched_and_taking_one_does_not() {
-        let mut bench = Bench::new();
+    fn only_rollback_invalidates_watches() {
+        let mut bench = TestEngine::new();
         let watch: Arc<Watch> = Arc::default();
         let now_ms = bench.now_ms();
         bench.engine.watch(&watch, bench.db, b"missing", now_ms).unwrap();
         bench.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK"), ("CAIRN.SNAPSHOT CREATE b", "+OK")]);
         bench.check(&[("CAIRN.SNAPSHOT DROP b", "+OK")]);
-        assert!(!watch.is_broken(now_ms));
+        assert!(!watch.is_dirty(now_ms));
         bench.check(&[("CAIRN.SNAPSHOT ROLLBACK a", "+OK")]);
-        assert!(watch.is_broken(now_ms));
+        assert!(watch.is_dirty(now_ms));
     }
 
     #[test]
-    fn what_was_staged_at_the_time_does_not_come_back() {
-        let mut bench = Bench::new();
+    fn rollback_drops_staged_arguments() {
+        let mut bench = TestEngine::new();
         bench.stage(9, b"half");
         bench.check(&[("CAIRN.SNAPSHOT CREATE a", "+OK")]);
         bench.check(&[("CAIRN.SNAPSHOT ROLLBACK a", "+OK")]);
@@ -424,7 +427,7 @@ mod tests {
     }
 
     /// Creates users, takes a snapshot, and then changes them.
-    fn change_users(bench: &mut Bench) {
+    fn change_users(bench: &mut TestEngine) {
         bench.db = Db::STAGE;
         bench.check(&[
             ("SET {acl}user:gone old", "+OK"),
@@ -441,9 +444,9 @@ mod tests {
 
     #[test]
     fn a_rollback_leaves_users_as_they_are() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         change_users(&mut bench);
-        bench.engine.begin_entry(KEEPS_USERS);
+        bench.engine.begin_entry(ROLLBACK_KEEPS_USERS);
         bench.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK a", "+OK"),
             ("GET {acl}user:gone", "$-1"),
@@ -456,8 +459,8 @@ mod tests {
 
     /// Older builds applied such an entry this way, so a replay must do the same.
     #[test]
-    fn a_rollback_of_an_older_entry_does_what_it_did() {
-        let mut bench = Bench::before_the_switch();
+    fn legacy_rollback_restores_users() {
+        let mut bench = TestEngine::before_upgrade();
         change_users(&mut bench);
         bench.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK a", "+OK"),
@@ -468,8 +471,8 @@ mod tests {
     }
 
     #[test]
-    fn users_stay_though_the_data_rolled_back_to_fill_the_limit() {
-        let mut bench = Bench::full_at(4 << 20);
+    fn users_survive_rollback_to_full_memory() {
+        let mut bench = TestEngine::full_at(4 << 20);
         let (value, mut names) = (vec![b'x'; 256 << 10], 0..);
         while !bench
             .run(&[b"SET", format!("{}", names.next().unwrap_or(0)).as_bytes(), &value])
@@ -479,7 +482,7 @@ mod tests {
         bench.db = Db::STAGE;
         let rules = vec![b'r'; 512 << 10];
         assert_eq!(bench.run(&[b"SET", b"{acl}user:made", &rules]), b"+OK\r\n");
-        bench.engine.begin_entry(KEEPS_USERS);
+        bench.engine.begin_entry(ROLLBACK_KEEPS_USERS);
         bench.check(&[
             ("CAIRN.SNAPSHOT ROLLBACK full", "+OK"),
             ("STRLEN {acl}user:made", ":524288"),
@@ -487,10 +490,10 @@ mod tests {
     }
 
     #[test]
-    fn room_is_counted_anew_after_a_rollback() {
-        let mut bench = Bench::full_at(4 << 20);
+    fn rollback_recomputes_free_space() {
+        let mut bench = TestEngine::full_at(4 << 20);
         let (value, mut names) = (vec![b'x'; 256 << 10], 0..);
-        let mut set = |bench: &mut Bench| {
+        let mut set = |bench: &mut TestEngine| {
             let name = format!("{}", names.next().unwrap_or(0));
             bench.run(&[b"SET", name.as_bytes(), &value])
         };

@@ -9,12 +9,12 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::query::arguments::{size, unknown};
 use crate::values::module::suggestions::{STRING_BYTES_MAX, Suggestions, body, split};
-use crate::values::module::{Module, Shape};
+use crate::values::module::{ModuleType, ModuleValue};
 
 /// Score factor for a fuzzy match at edit distance 1: e^-2.
 const MISSPELT_WEIGHT: f32 = 0.135_335_28;
 /// Cost of a seek, in scanned strings.
-const SEEK_STRINGS: u64 = 16;
+const SEEK_COST: u64 = 16;
 
 /// FT.SUGADD key string score [INCR] [PAYLOAD payload]
 pub(crate) fn add(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -32,7 +32,7 @@ pub(crate) fn add(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     let (len, old) = found.unwrap_or_default();
     let (old_score, old_payload) = old.as_deref().map(split).unwrap_or_default();
     let body = body(if adds { old_score + score } else { score }, payload.unwrap_or(old_payload));
-    let is_new = cx.put_entry(&key, Shape::Suggestions, string, &body)?;
+    let is_new = cx.put_entry(&key, ModuleType::Suggestions, string, &body)?;
     w.int(len as i64 + i64::from(is_new));
     Ok(())
 }
@@ -47,7 +47,7 @@ pub(crate) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 
 /// FT.SUGLEN key
 pub(crate) fn len(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let all = cx.module(&argv[1])?.map(Module::suggestions).transpose()?;
+    let all = cx.module(&argv[1])?.map(ModuleValue::suggestions).transpose()?;
     w.int(all.map_or(0, |all| all.len() as i64));
     Ok(())
 }
@@ -65,19 +65,19 @@ pub(crate) fn get(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) 
     if argv[2].len() > STRING_BYTES_MAX {
         return Err(Failure::reply("ERR Invalid query length"));
     }
-    let Some(all) = cx.module(&argv[1])?.map(Module::suggestions).transpose()? else {
+    let Some(all) = cx.module(&argv[1])?.map(ModuleValue::suggestions).transpose()? else {
         w.array(0);
         return Ok(());
     };
     let ([is_fuzzy, with_scores, with_payloads], start) = (flags, w.position());
-    let found = best(cx, all, &lower_case(&argv[2]), is_fuzzy, count)?;
+    let found = top_suggestions(cx, all, &lower_case(&argv[2]), is_fuzzy, count)?;
     w.array(found.len() * (1 + usize::from(with_scores) + usize::from(with_payloads)));
     for (score, string) in found {
         w.bulk(&string);
         with_scores.then(|| w.double(score.into()));
         if with_payloads {
             let body = all.get(&string)?.unwrap_or_default();
-            cx.may_copy((w.position() - start + body.len()) as u64)?;
+            cx.check_copy_budget((w.position() - start + body.len()) as u64)?;
             match split(&body).1 {
                 [] => w.null(),
                 payload => w.bulk(payload),
@@ -88,7 +88,7 @@ pub(crate) fn get(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) 
 }
 
 /// Returns the top suggestions, scored as in RediSearch.
-fn best(
+fn top_suggestions(
     cx: &ReadContext<'_>,
     all: Suggestions<'_>,
     prefix: &[u8],
@@ -109,14 +109,14 @@ fn best(
                 Some([]) => i32::MAX as f32,
                 Some(_) => score,
                 None if !is_fuzzy => return false,
-                None => match hopeless_bytes(prefix, lower) {
+                None => match dead_prefix_len(prefix, lower) {
                     None => score * MISSPELT_WEIGHT,
                     Some(len) => {
                         next = lower
                             .get(..len)
                             .map(|head| [head, b"\xff"].concat())
                             .filter(|it| **it > *lower);
-                        return next.is_none() && cx.may_take(work).is_ok();
+                        return next.is_none() && cx.check_element_budget(work).is_ok();
                     }
                 },
             };
@@ -128,10 +128,10 @@ fn best(
             if found.len() / 2 > count {
                 least = cut(&mut found);
             }
-            cx.may_take(work).is_ok()
+            cx.check_element_budget(work).is_ok()
         })?;
-        work += SEEK_STRINGS;
-        cx.may_take(work)?;
+        work += SEEK_COST;
+        cx.check_element_budget(work)?;
     }
     cut(&mut found);
     Ok(found)
@@ -143,7 +143,7 @@ fn letters(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Returns `None` if `string` starts with `prefix` within edit distance 1. Otherwise returns a
 /// length `n` such that no string with the same first `n` bytes can match.
-fn hopeless_bytes(prefix: &[u8], string: &[u8]) -> Option<usize> {
+fn dead_prefix_len(prefix: &[u8], string: &[u8]) -> Option<usize> {
     let common = |one, other| -> usize {
         letters(one).zip(letters(other)).take_while(|(a, b)| a == b).map(|(a, _)| a.len()).sum()
     };
@@ -165,13 +165,13 @@ fn hopeless_bytes(prefix: &[u8], string: &[u8]) -> Option<usize> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use crate::base::seed::Draws;
-    use crate::commands::test::Bench;
+    use crate::base::seed::SeededRng;
+    use crate::commands::test::TestEngine;
     use crate::query::text::fuzzy::Fuzzy;
 
     #[test]
     fn suggestions_are_ranked_changed_and_restored() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("FT.SUGADD s Éclair 2 PAYLOAD cake", ":1"),
             ("FT.SUGADD s éclat 3", ":2"),
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_fuzzy_search_skips_no_string_that_is_near() {
-        let (mut bench, mut draws) = (Bench::new(), Draws::new(1));
+        let (mut bench, mut draws) = (TestEngine::new(), SeededRng::new(1));
         let mut word = || -> String {
             (0..=draws.below(5)).map(|_| ['a', 'b', 'é', 'è'][draws.below(4) as usize]).collect()
         };

@@ -10,12 +10,12 @@ use cairn_store::persist::Mem;
 use cairn_store::{Db, PoolOptions, Store};
 
 use super::internal::encode_stage;
-use crate::{At, Effects, Engine, Touch};
+use crate::{Effects, Engine, OpEnv, Touch};
 
 const START_MS: u64 = 1_700_000_000_000;
 
 /// An engine with a clock and per-connection state.
-pub(crate) struct Bench {
+pub(crate) struct TestEngine {
     pub(crate) engine: Engine,
     pub(crate) db: Db,
     pub(crate) seed: u64,
@@ -25,27 +25,27 @@ pub(crate) struct Bench {
     proto: Proto,
 }
 
-impl Bench {
-    pub(crate) fn new() -> Bench {
-        let mut bench = Bench::beside_older_builds();
-        bench.engine.store_mut().begin_fifth_engine();
+impl TestEngine {
+    pub(crate) fn new() -> TestEngine {
+        let mut bench = TestEngine::legacy();
+        bench.engine.store_mut().enable_engine_v5();
         bench
     }
 
     /// Creates an engine that follows each entry's version, as before the upgrade to version 4.
-    pub(crate) fn before_the_switch() -> Bench {
-        let mut bench = Bench::beside_older_builds();
-        bench.engine.store_mut().fill_limit();
+    pub(crate) fn before_upgrade() -> TestEngine {
+        let mut bench = TestEngine::legacy();
+        bench.engine.store_mut().enable_full_limit();
         bench
     }
 
     /// Creates an engine that behaves like a replica of an older build.
-    pub(crate) fn beside_older_builds() -> Bench {
+    pub(crate) fn legacy() -> TestEngine {
         let media = HeapMedia::new(32 << 20);
         let options =
             PoolOptions { capacity_bytes: 32 << 20, new_hash_key: [1, 2], new_uuid: [7; 16] };
         let (store, _, _) = Store::open(Arc::new(Mem::new(Box::new(media))), &options).unwrap();
-        Bench {
+        TestEngine {
             engine: Engine::new(store),
             db: Db(0),
             seed: 0,
@@ -56,25 +56,25 @@ impl Bench {
     }
 
     /// An engine that admits about `bytes` of content and no more.
-    pub(crate) fn full_at(bytes: u64) -> Bench {
-        let mut bench = Bench::new();
-        bench.admit_no_more_than(bytes);
+    pub(crate) fn full_at(bytes: u64) -> TestEngine {
+        let mut bench = TestEngine::new();
+        bench.limit_free_space(bytes);
         bench
     }
 
     /// Sets a limit that leaves about `bytes` free.
-    pub(crate) fn admit_no_more_than(&mut self, bytes: u64) {
+    pub(crate) fn limit_free_space(&mut self, bytes: u64) {
         let store = self.engine.store_mut();
         let mut limit_bytes = bytes;
         store.set_limit_bytes(limit_bytes);
         // The store may reserve part of the limit.
-        while !store.room_for(bytes) {
+        while !store.fits_limit(bytes) {
             limit_bytes += 16 << 10;
             store.set_limit_bytes(limit_bytes);
         }
     }
 
-    pub(crate) fn speak(&mut self, proto: Proto) {
+    pub(crate) fn set_proto(&mut self, proto: Proto) {
         self.proto = proto;
     }
 
@@ -183,9 +183,9 @@ impl Bench {
         reply
     }
 
-    fn at(&mut self) -> At {
+    fn at(&mut self) -> OpEnv {
         self.seed = self.seed.wrapping_add(1);
-        At { now_ms: self.now_ms, seed: self.seed }
+        OpEnv { now_ms: self.now_ms, seed: self.seed }
     }
 }
 

@@ -7,65 +7,69 @@ use cairn_store::{Db, StoreError};
 
 use crate::entry::engine::Engine;
 use crate::entry::transaction::is_admitted;
-use crate::keyspace::admission::{Adds, Gauge, Room, Verdict};
+use crate::keyspace::admission::{AdmissionDecision, AdmissionState, ChargedLimits, MemoryGauge};
 
 impl Engine {
     /// Sets whether eviction follows the next operations, until their entry or speculative
     /// execution ends.
     #[inline]
-    pub fn set_evicts_behind(&mut self, evicts_behind: bool) {
+    pub fn set_evicts_after(&mut self, evicts_behind: bool) {
         self.room.evicts_behind = evicts_behind;
     }
 
     /// Sets whether the current speculative execution may use the space reserved for committed
     /// operations.
-    pub fn set_trial_may_exceed(&mut self, may_exceed: bool) {
+    pub fn set_speculation_may_exceed(&mut self, may_exceed: bool) {
         self.room.trial_may_exceed = may_exceed;
     }
 
     /// Whether speculative execution may use the space reserved for committed operations.
-    pub fn trial_may_exceed(&self) -> bool {
+    pub fn speculation_may_exceed(&self) -> bool {
         self.room.trial_may_exceed
     }
 
     /// Returns the error that rejects a write, or None if it is admitted.
     #[inline]
     pub(crate) fn admit(&mut self, op: &OpRef<'_>) -> Result<Option<WireError>, StoreError> {
-        if !self.store.has_fourth_engine() {
+        if !self.store.has_engine_v4() {
             return Ok(None);
         }
-        self.room.ahead_bytes = self.room.ahead_bytes.saturating_sub(Room::UNASKED_BYTES);
+        self.room.ahead_bytes =
+            self.room.ahead_bytes.saturating_sub(AdmissionState::UNRESERVED_BYTES);
         match &self.room.verdict {
-            Verdict::Open => {
+            AdmissionDecision::Open => {
                 // The operation's large arguments are already stored.
                 let own_bytes = if op.has_staged() { self.staged_bytes(op) } else { 0 };
-                self.refusal_of(Adds::of(op.command.spec(), Db(op.db), op.argv()), own_bytes)
+                self.check_memory_limits(
+                    ChargedLimits::of(op.command.spec(), Db(op.db), op.argv()),
+                    own_bytes,
+                )
             }
-            Verdict::Admitted => Ok(None),
-            Verdict::Refused(refusal) => Ok(Some(refusal.clone())),
+            AdmissionDecision::Admitted => Ok(None),
+            AdmissionDecision::Refused(refusal) => Ok(Some(refusal.clone())),
         }
     }
 
     /// Makes one admission decision for all operations of a transaction.
     pub(crate) fn admit_transaction(&mut self, op: &OpRef<'_>) {
-        if !self.store.has_fourth_engine() {
+        if !self.store.has_engine_v4() {
             return;
         }
-        self.room.verdict = Verdict::Admitted;
+        self.room.verdict = AdmissionDecision::Admitted;
         if is_admitted(op) {
             return;
         }
-        let mut last = Adds::default();
+        let mut last = ChargedLimits::default();
         for part in operations(op.argv().get(1).unwrap_or_default()).flatten() {
-            let adds = Adds::of(part.command.spec(), Db(part.db), part.argv());
-            if adds == Adds::default() || std::mem::replace(&mut last, adds) == adds {
+            let adds = ChargedLimits::of(part.command.spec(), Db(part.db), part.argv());
+            if adds == ChargedLimits::default() || std::mem::replace(&mut last, adds) == adds {
                 continue;
             }
-            self.room.verdict = match self.refusal_of(adds, 0) {
+            self.room.verdict = match self.check_memory_limits(adds, 0) {
                 Ok(None) => continue,
-                Ok(Some(refusal)) => Verdict::Refused(refusal),
+                Ok(Some(refusal)) => AdmissionDecision::Refused(refusal),
                 // The operation will hit the same corruption and report it.
-                Err(_) => Verdict::Open,
+                Err(_) => AdmissionDecision::Open,
             };
             return;
         }
@@ -74,20 +78,26 @@ impl Engine {
     /// Returns the error for the first exhausted limit, excluding `own_bytes` from the shard's
     /// usage.
     #[inline]
-    fn refusal_of(&mut self, adds: Adds, own_bytes: u64) -> Result<Option<WireError>, StoreError> {
+    fn check_memory_limits(
+        &mut self,
+        adds: ChargedLimits,
+        own_bytes: u64,
+    ) -> Result<Option<WireError>, StoreError> {
         // Migrated keys already passed their family's quota on the source shard.
         if let Some(db) = adds.to_family.filter(|_| self.puts.is_none())
-            && let Some(family) = Gauge::of_family(&self.store, db)?.filter(Gauge::is_full)
+            && let Some(family) =
+                MemoryGauge::of_family(&self.store, db)?.filter(MemoryGauge::is_full)
         {
-            return Ok(Some(family.refusal()));
+            return Ok(Some(family.oom_error()));
         }
         if !adds.to_shard {
             return Ok(None);
         }
-        let is_full = |shard: &Gauge| {
-            Gauge { held_bytes: shard.held_bytes.saturating_sub(own_bytes), ..*shard }.is_full()
+        let is_full = |shard: &MemoryGauge| {
+            MemoryGauge { held_bytes: shard.held_bytes.saturating_sub(own_bytes), ..*shard }
+                .is_full()
         };
-        Ok(self.room.gauge_if_near(&self.store).filter(is_full).map(|shard| shard.refusal()))
+        Ok(self.room.gauge_if_near(&self.store).filter(is_full).map(|shard| shard.oom_error()))
     }
 
     /// Bytes of the operation's arguments that were staged.

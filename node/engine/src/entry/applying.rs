@@ -14,43 +14,47 @@ use cairn_store::{Key, StoreError};
 
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::At;
+use crate::base::seed::OpEnv;
 use crate::base::version::ENGINE_VERSION;
+use crate::entry::abort::{AbortedOp, OpPosition};
 use crate::entry::engine::Engine;
-use crate::entry::transaction::Parts;
-use crate::entry::void::{Position, Void};
+use crate::entry::transaction::ReplyParts;
 
 /// Progress through the entry being applied.
 #[derive(Clone, Copy, Debug)]
-pub struct Applying {
+pub struct EntryApplier {
     term: Term,
     /// Position of the next operation.
-    position: Position,
+    position: OpPosition,
     /// The time of all operations, and the seed of the first.
-    first: At,
+    first: OpEnv,
     engine_version: u16,
     evicts_behind: bool,
 }
 
-impl Applying {
+impl EntryApplier {
     /// Starts at the entry's first operation.
     ///
     /// # Errors
-    /// [`Unapplied::Newer`].
-    pub fn new(term: Term, index: LogIndex, header: &EntryHeader) -> Result<Applying, Unapplied> {
+    /// [`ApplyError::Newer`].
+    pub fn new(
+        term: Term,
+        index: LogIndex,
+        header: &EntryHeader,
+    ) -> Result<EntryApplier, ApplyError> {
         let EntryHeader { engine_version, now_ms, seed, evicts_behind, .. } = *header;
         if engine_version > ENGINE_VERSION {
-            return Err(Unapplied::Newer(engine_version));
+            return Err(ApplyError::Newer(engine_version));
         }
-        let (position, first) = (Position { entry: index, op: 0 }, At { now_ms, seed });
-        Ok(Applying { term, position, first, engine_version, evicts_behind })
+        let (position, first) = (OpPosition { entry: index, op: 0 }, OpEnv { now_ms, seed });
+        Ok(EntryApplier { term, position, first, engine_version, evicts_behind })
     }
 
     /// Creates a placeholder for serving a batch's reads when there is no entry.
     #[must_use]
-    pub fn without_entry(first: At) -> Applying {
-        let position = Position { entry: LogIndex(0), op: 0 };
-        Applying {
+    pub fn without_entry(first: OpEnv) -> EntryApplier {
+        let position = OpPosition { entry: LogIndex(0), op: 0 };
+        EntryApplier {
             term: Term(0),
             position,
             first,
@@ -67,21 +71,21 @@ impl Applying {
 
     /// The position of the next operation.
     #[must_use]
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> OpPosition {
         self.position
     }
 
     /// The time and the seed of the next operation.
     #[inline]
     #[must_use]
-    pub fn at(&self) -> At {
-        At { seed: self.first.seed.wrapping_add(self.position.op.into()), ..self.first }
+    pub fn at(&self) -> OpEnv {
+        OpEnv { seed: self.first.seed.wrapping_add(self.position.op.into()), ..self.first }
     }
 
     /// Executes the next operation, unless it is aborted, and writes its reply.
     ///
     /// # Errors
-    /// [`Unapplied`]. The position does not advance, `w` is unchanged, and no events are published.
+    /// [`ApplyError`]. The position does not advance, `w` is unchanged, and no events are published.
     /// The operation may be partially applied; only [`Engine::rewind`] restores a consistent state.
     #[inline]
     pub fn next(
@@ -90,7 +94,7 @@ impl Applying {
         op: &OpRef<'_>,
         key: Option<Key<'_>>,
         w: &mut Writer<'_>,
-    ) -> Result<Effects, Unapplied> {
+    ) -> Result<Effects, ApplyError> {
         self.next_in_parts(engine, op, key, w, None)
     }
 
@@ -105,27 +109,27 @@ impl Applying {
         op: &OpRef<'_>,
         key: Option<Key<'_>>,
         w: &mut Writer<'_>,
-        parts: Option<Parts<'_>>,
-    ) -> Result<Effects, Unapplied> {
-        if let Some(void) = Void::of(op).filter(|void| !engine.is_void(void.at)) {
-            return Err(Unapplied::Executed(void));
+        parts: Option<ReplyParts<'_>>,
+    ) -> Result<Effects, ApplyError> {
+        if let Some(void) = AbortedOp::of(op).filter(|void| !engine.is_aborted(void.at)) {
+            return Err(ApplyError::Executed(void));
         }
         engine.begin_entry(self.engine_version);
-        engine.set_evicts_behind(self.evicts_behind);
+        engine.set_evicts_after(self.evicts_behind);
         let start = w.position();
         engine.watches.events.open();
         // An aborted operation's dedup record may itself have caused the failure.
-        let applied = match op.once().filter(|_| !engine.is_void(self.position)) {
+        let applied = match op.dedup_id().filter(|_| !engine.is_aborted(self.position)) {
             None => self.execute(engine, op, key, w, parts),
-            Some(once) => engine.once((op, once), &self.at(), (w, parts), |engine, w| {
+            Some(once) => engine.execute_once((op, once), &self.at(), (w, parts), |engine, w| {
                 self.execute(engine, op, key, w, None)
             }),
         };
         let effects = applied.map_err(|fatal| {
             w.truncate_to(start);
-            engine.break_off();
-            engine.watches.events.take_back();
-            Unapplied::Failed(fatal)
+            engine.abort_operation();
+            engine.watches.events.discard_open();
+            ApplyError::Failed(fatal)
         })?;
         engine.watches.events.close();
         self.position.op += 1;
@@ -139,35 +143,36 @@ impl Applying {
         op: &OpRef<'_>,
         key: Option<Key<'_>>,
         w: &mut Writer<'_>,
-        parts: Option<Parts<'_>>,
+        parts: Option<ReplyParts<'_>>,
     ) -> Result<Effects, Fatal> {
-        let Some(reply) = self.voided(engine, op) else {
+        let Some(reply) = self.abort_error(engine, op) else {
             return engine.apply_in_parts(op, key, &self.at(), w, parts);
         };
         w.error(&reply);
         engine.skip(op, &self.at())
     }
 
-    /// Advances past an operation whose speculative writes were [kept](Engine::keep_trial).
-    pub fn next_is_kept(&mut self) {
+    /// Advances past an operation whose speculative writes were [kept](Engine::keep_speculation).
+    pub fn skip_kept(&mut self) {
         self.position.op += 1;
     }
 
     /// Returns the next operation's error reply if it is aborted.
     #[inline]
-    pub fn voided(&self, engine: &Engine, op: &OpRef<'_>) -> Option<WireError> {
+    pub fn abort_error(&self, engine: &Engine, op: &OpRef<'_>) -> Option<WireError> {
         if engine.voids.is_empty() {
             return None;
         }
         let own = engine.voids.iter().find(|(void, _)| void.at == self.position);
-        let spoiled = || self.spoiled(engine).filter(|_| op.command == CommandId::InternalExec);
+        let spoiled =
+            || self.cascading_abort_error(engine).filter(|_| op.command == CommandId::InternalExec);
         own.map(|(void, _)| void.cause.reply()).or_else(spoiled)
     }
 
     /// Returns the error for the next script if its dry run saw an aborted operation's writes.
     #[inline]
-    pub fn spoiled(&self, engine: &Engine) -> Option<WireError> {
-        engine.voids.iter().any(|(void, _)| void.spoils(self.position)).then_some(WireError::Static(
+    pub fn cascading_abort_error(&self, engine: &Engine) -> Option<WireError> {
+        engine.voids.iter().any(|(void, _)| void.cascades_to(self.position)).then_some(WireError::Static(
             "TRYAGAIN a command before this one failed inside the server, and nothing of this one was done",
         ))
     }
@@ -178,27 +183,27 @@ impl Applying {
     /// The last dedup record could not be stored. No single operation is at fault, and the replica
     /// must stop applying.
     pub fn finish(&self, engine: &mut Engine) -> Result<(), Fatal> {
-        engine.store_receipt()?;
+        engine.flush_dedup_record()?;
         engine.finish_entry(self.term, self.position.entry, self.first.now_ms);
         Ok(())
     }
 }
 
 /// Applies entries that it did not propose.
-pub trait Executes {
+pub trait OpExecutor {
     /// The engine, locked for writing.
     fn engine(&mut self) -> &mut Engine;
 
     /// Executes the next operation.
     ///
     /// # Errors
-    /// As [`Applying::next`].
-    fn execute(&mut self, op: &OpRef<'_>, applying: &mut Applying) -> Result<(), Unapplied> {
+    /// As [`EntryApplier::next`].
+    fn execute(&mut self, op: &OpRef<'_>, applying: &mut EntryApplier) -> Result<(), ApplyError> {
         applying.next(self.engine(), op, None, &mut Writer::suppressed()).map(drop)
     }
 }
 
-impl Executes for &mut Engine {
+impl OpExecutor for &mut Engine {
     fn engine(&mut self) -> &mut Engine {
         self
     }
@@ -206,7 +211,7 @@ impl Executes for &mut Engine {
 
 /// Why an entry could not be applied.
 #[derive(Debug)]
-pub enum Unapplied {
+pub enum ApplyError {
     /// It needs a version of the engine that this build does not have.
     Newer(u16),
     /// Its operations cannot be decoded.
@@ -214,47 +219,47 @@ pub enum Unapplied {
     /// An operation could not be executed.
     Failed(Fatal),
     /// It aborts an operation that this replica has already executed.
-    Executed(Void),
+    Executed(AbortedOp),
 }
 
-impl fmt::Display for Unapplied {
+impl fmt::Display for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unapplied::Newer(needed) => write!(
+            ApplyError::Newer(needed) => write!(
                 f,
                 "it asks for engine version {needed}, this build has {ENGINE_VERSION}: start a newer cairn"
             ),
-            Unapplied::Damaged(damage) => damage.fmt(f),
-            Unapplied::Failed(fatal) => fatal.fmt(f),
-            Unapplied::Executed(void) => {
+            ApplyError::Damaged(damage) => damage.fmt(f),
+            ApplyError::Failed(fatal) => fatal.fmt(f),
+            ApplyError::Executed(void) => {
                 write!(f, "it declares {} void, which was executed here", void.at)
             }
         }
     }
 }
 
-impl From<Fatal> for Unapplied {
-    fn from(fatal: Fatal) -> Unapplied {
-        Unapplied::Failed(fatal)
+impl From<Fatal> for ApplyError {
+    fn from(fatal: Fatal) -> ApplyError {
+        ApplyError::Failed(fatal)
     }
 }
 
 /// Executes an entry's remaining operations, stopping before `until`. The entry must be
-/// [expanded](Engine::unfold).
+/// [expanded](Engine::expand_staged).
 ///
 /// # Errors
-/// As [`Applying::next`].
+/// As [`EntryApplier::next`].
 pub fn apply_entry(
-    to: &mut impl Executes,
+    to: &mut impl OpExecutor,
     entry: &EntryRef<'_>,
-    applying: &mut Applying,
-    until: Option<Position>,
-) -> Result<(), Unapplied> {
+    applying: &mut EntryApplier,
+    until: Option<OpPosition>,
+) -> Result<(), ApplyError> {
     for op in entry.ops().skip(applying.position.op as usize) {
         if until == Some(applying.position) {
             break;
         }
-        to.execute(&op.map_err(Unapplied::Damaged)?, applying)?;
+        to.execute(&op.map_err(ApplyError::Damaged)?, applying)?;
     }
     Ok(())
 }
@@ -267,13 +272,13 @@ impl Engine {
     /// As [`Store::rewind`](cairn_store::Store::rewind).
     pub fn rewind<T>(&mut self, replay: impl FnOnce(&mut Engine) -> T) -> Result<T, StoreError> {
         self.store.rewind()?;
-        self.begin_anew();
-        self.follow_store();
-        self.set_deaf(true);
+        self.reset_entry_state();
+        self.reload_from_store();
+        self.set_muted(true);
         let replayed = replay(self);
         // Messages from scripts are recorded even without listeners.
         drop(self.watches.events.take());
-        self.set_deaf(false);
+        self.set_muted(false);
         Ok(replayed)
     }
 }

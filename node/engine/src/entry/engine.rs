@@ -10,25 +10,25 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::{Epoch, LogIndex, Term};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Writer;
-use cairn_protocol::slot_map::Run;
+use cairn_protocol::slot_map::UnitRange;
 use cairn_store::{Db, Key, Pin, Store, StoreError};
 
 use crate::base::effects::Effects;
-use crate::base::failure::{Failure, Fatal, unless_panic};
-use crate::base::seed::At;
-use crate::base::version::{ENGINE_VERSION_USUAL, FIFTH_ENGINE, FOURTH_ENGINE};
+use crate::base::failure::{Failure, Fatal, catch_panic};
+use crate::base::seed::OpEnv;
+use crate::base::version::{ENGINE_V4, ENGINE_V5, ENGINE_VERSION_BASE};
 use crate::commands::{Handler, handler};
-use crate::entry::allowance::TimeLimits;
-use crate::entry::transaction::{Parts, Transaction};
-use crate::entry::void::Void;
+use crate::entry::abort::AbortedOp;
+use crate::entry::command_limits::TimeLimits;
+use crate::entry::transaction::{ReplyParts, Transaction};
 use crate::index::derived::AllDerived;
-use crate::keyspace::admission::Room;
-use crate::keyspace::receipts::Receipts;
+use crate::keyspace::admission::AdmissionState;
+use crate::keyspace::dedup::DedupRecords;
 use crate::keyspace::staged::{apply_staged, drop_stages};
-use crate::keyspace::units::{Holding, Units};
-use crate::keyspace::{Door, WriteContext, fetch};
+use crate::keyspace::units::{UnitState, Units};
+use crate::keyspace::{StoreWriter, WriteContext, prefetch};
 use crate::observe::recency::Recency;
-use crate::observe::running::Running;
+use crate::observe::running::RunningScript;
 use crate::observe::watch::Watches;
 use crate::values::limits::Limits;
 
@@ -39,14 +39,14 @@ pub struct Engine {
     /// Whether keys are evicted when memory is full.
     evicts: AtomicBool,
     pub(crate) watches: Arc<Watches>,
-    pub(crate) running: Arc<Running>,
+    pub(crate) running: Arc<RunningScript>,
     time_limits: Arc<TimeLimits>,
     /// Swapped with `watches` while notifications are suppressed.
     pub(crate) no_watches: Arc<Watches>,
     pub(crate) is_deaf: bool,
     limits: Limits,
-    pub(crate) room: Room,
-    /// The version in the current entry's header. [`Engine::rules`] returns the effective version.
+    pub(crate) room: AdmissionState,
+    /// The version in the current entry's header. [`Engine::effective_version`] returns the effective version.
     pub(crate) version: u16,
     /// Index of the next operation within its entry.
     pub(crate) number: u32,
@@ -55,17 +55,17 @@ pub struct Engine {
     /// The units this shard owns.
     pub(crate) units: Arc<Units>,
     /// Default ownership, until any is recorded.
-    pub(crate) begins_with: Holding,
+    pub(crate) begins_with: UnitState,
     /// The units that the current transaction imports into.
-    pub(crate) puts: Option<Run>,
+    pub(crate) puts: Option<UnitRange>,
     /// Data derived from keys, such as indexes.
     pub(crate) derived: AllDerived,
     /// Families that a write has put over their quota. Only the leader acts on this.
     pub(crate) crowded: BTreeSet<Db>,
     /// Aborted operations, each with the entry that aborted it. Retained until an epoch includes
     /// that entry.
-    pub(crate) voids: Vec<(Void, LogIndex)>,
-    pub(crate) receipts: Receipts,
+    pub(crate) voids: Vec<(AbortedOp, LogIndex)>,
+    pub(crate) receipts: DedupRecords,
     /// Reply buffer for exactly-once operations.
     pub(crate) reply: Vec<u8>,
 }
@@ -73,21 +73,21 @@ pub struct Engine {
 impl Engine {
     /// Creates an engine over `store` without loading its data.
     pub fn new(store: Store) -> Engine {
-        let mut engine = Engine::over(store, Arc::default(), Arc::default());
-        engine.follow_units();
+        let mut engine = Engine::from_parts(store, Arc::default(), Arc::default());
+        engine.reload_units();
         engine
     }
 
     /// Returns a read snapshot of this engine, valid while the pin lives. It must not apply
     /// operations.
-    pub fn stand_in(&mut self) -> (Engine, Pin) {
-        let (store, pin) = self.store.stand_in();
+    pub fn read_snapshot(&mut self) -> (Engine, Pin) {
+        let (store, pin) = self.store.read_snapshot();
         let engine = Engine {
             evicts: AtomicBool::new(self.evicts()),
             watches: Arc::clone(&self.watches),
             running: Arc::clone(&self.running),
             time_limits: Arc::clone(&self.time_limits),
-            ..Engine::over(store, Arc::clone(&self.recency), Arc::clone(&self.units))
+            ..Engine::from_parts(store, Arc::clone(&self.recency), Arc::clone(&self.units))
         };
         (engine, pin)
     }
@@ -98,7 +98,7 @@ impl Engine {
         self.watches.events.hold(is_held);
     }
 
-    fn over(store: Store, recency: Arc<Recency>, units: Arc<Units>) -> Engine {
+    fn from_parts(store: Store, recency: Arc<Recency>, units: Arc<Units>) -> Engine {
         let limits = Limits::of(&store.view());
         Engine {
             store,
@@ -110,17 +110,17 @@ impl Engine {
             no_watches: Arc::default(),
             is_deaf: false,
             limits,
-            room: Room::default(),
-            version: ENGINE_VERSION_USUAL,
+            room: AdmissionState::default(),
+            version: ENGINE_VERSION_BASE,
             number: 0,
             denied: BTreeSet::new(),
             units,
-            begins_with: Holding::Own,
+            begins_with: UnitState::Own,
             puts: None,
             derived: AllDerived::default(),
             crowded: BTreeSet::new(),
             voids: Vec::new(),
-            receipts: Receipts::default(),
+            receipts: DedupRecords::default(),
             reply: Vec::new(),
         }
     }
@@ -134,7 +134,7 @@ impl Engine {
     /// its content.
     pub fn store_mut(&mut self) -> &mut Store {
         // The limit may be about to change.
-        self.room.forget();
+        self.room.reset_headroom();
         &mut self.store
     }
 
@@ -145,34 +145,34 @@ impl Engine {
     }
 
     /// Returns write access for changes outside a client's operation.
-    pub(crate) fn door(&mut self) -> Door<'_> {
-        Door::new(&mut self.store, &mut self.derived)
+    pub(crate) fn store_writer(&mut self) -> StoreWriter<'_> {
+        StoreWriter::new(&mut self.store, &mut self.derived)
     }
 
     /// Replaces the store, as after a snapshot transfer, and returns the old one. Invalidates all
     /// watches.
     pub fn replace_store(&mut self, store: Store) -> Store {
         self.watches.events.begin_operation(&store, Db(0));
-        self.watches.touch_every_one();
+        self.watches.touch_all_databases();
         let old = std::mem::replace(&mut self.store, store);
         self.voids.clear();
-        self.begin_anew();
-        self.follow_store();
+        self.reset_entry_state();
+        self.reload_from_store();
         old
     }
 
     /// Reloads all in-memory state derived from the store.
-    pub(crate) fn follow_store(&mut self) {
+    pub(crate) fn reload_from_store(&mut self) {
         self.limits = Limits::of(&self.store.view());
-        self.room.forget();
+        self.room.reset_headroom();
         self.receipts.discard();
-        self.forget_tenant_sizes();
-        self.follow_units();
-        self.follow_indexes();
+        self.invalidate_tenant_sizes();
+        self.reload_units();
+        self.reload_indexes();
     }
 
     /// Suppresses or restores watch and event notifications.
-    pub(crate) fn set_deaf(&mut self, is_deaf: bool) {
+    pub(crate) fn set_muted(&mut self, is_deaf: bool) {
         if std::mem::replace(&mut self.is_deaf, is_deaf) != is_deaf {
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
@@ -184,7 +184,7 @@ impl Engine {
     }
 
     /// Returns the state of the script running on a background thread.
-    pub fn running(&self) -> &Arc<Running> {
+    pub fn running(&self) -> &Arc<RunningScript> {
         &self.running
     }
 
@@ -197,7 +197,7 @@ impl Engine {
     pub fn index_counts(&self) -> [[usize; 2]; Db::CLASSIC as usize] {
         let (view, indexes) = (self.store.view(), &self.derived.indexes);
         std::array::from_fn(|db| {
-            indexes.with(&view, Db(db as u64), |set| [set.len(), set.filling().count()])
+            indexes.with(&view, Db(db as u64), |set| [set.len(), set.backfilling().count()])
         })
     }
 
@@ -208,16 +208,16 @@ impl Engine {
 
     /// Returns the engine version that governs the next operation.
     #[inline]
-    pub(crate) fn rules(&self) -> u16 {
-        self.switched_version().unwrap_or(self.version)
+    pub(crate) fn effective_version(&self) -> u16 {
+        self.upgraded_version().unwrap_or(self.version)
     }
 
     /// Returns the version of the last upgrade in the log; None before version 4.
     #[inline]
-    pub fn switched_version(&self) -> Option<u16> {
-        match self.store.has_fifth_engine() {
-            true => Some(FIFTH_ENGINE),
-            false => self.store.has_fourth_engine().then_some(FOURTH_ENGINE),
+    pub fn upgraded_version(&self) -> Option<u16> {
+        match self.store.has_engine_v5() {
+            true => Some(ENGINE_V5),
+            false => self.store.has_engine_v4().then_some(ENGINE_V4),
         }
     }
 
@@ -227,7 +227,12 @@ impl Engine {
     ///
     /// # Errors
     /// [`Fatal`]: the operation may be partially applied. Apply nothing more until the speculative execution is rolled back or the engine is [rewound](Self::rewind).
-    pub fn apply(&mut self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> Result<Effects, Fatal> {
+    pub fn apply(
+        &mut self,
+        op: &OpRef<'_>,
+        at: &OpEnv,
+        w: &mut Writer<'_>,
+    ) -> Result<Effects, Fatal> {
         self.apply_hashed(op, None, at, w)
     }
 
@@ -240,7 +245,7 @@ impl Engine {
         &mut self,
         op: &OpRef<'_>,
         key: Option<Key<'_>>,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
         self.apply_in_parts(op, key, at, w, None)
@@ -252,11 +257,11 @@ impl Engine {
         &mut self,
         op: &OpRef<'_>,
         key: Option<Key<'_>>,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
-        parts: Option<Parts<'_>>,
+        parts: Option<ReplyParts<'_>>,
     ) -> Result<Effects, Fatal> {
-        self.as_agreed(op.command, |engine| match op.fence() {
+        self.run_as_committed(op.command, |engine| match op.fence() {
             None => engine.execute_command(op, key, at, w, parts),
             Some(fence) => engine.execute_fenced(op, fence, at, w),
         })
@@ -265,32 +270,33 @@ impl Engine {
     /// Runs an operation with access to the space reserved for committed operations, converting a
     /// panic into an error.
     #[inline(always)]
-    pub(crate) fn as_agreed(
+    pub(crate) fn run_as_committed(
         &mut self,
         command: CommandId,
         run: impl FnOnce(&mut Engine) -> Result<Effects, Fatal>,
     ) -> Result<Effects, Fatal> {
         self.store.begin_entry();
-        self.store.set_agreed(!self.store.is_on_trial() || self.room.trial_may_exceed);
-        let applied = unless_panic(|| run(self)).unwrap_or_else(|source| {
-            self.break_off();
+        self.store
+            .set_applying_committed(!self.store.is_speculating() || self.room.trial_may_exceed);
+        let applied = catch_panic(|| run(self)).unwrap_or_else(|source| {
+            self.abort_operation();
             Err(Fatal { command: command.spec().name, source })
         });
-        self.store.set_agreed(false);
+        self.store.set_applying_committed(false);
         applied
     }
 
     /// Resets the in-progress state of an operation that failed partway.
     #[cold]
-    pub(crate) fn break_off(&mut self) {
-        self.store.break_off();
+    pub(crate) fn abort_operation(&mut self) {
+        self.store.abort_operation();
         self.end_exec();
     }
 
     /// Skips an aborted or duplicate operation: consumes its operation numbers and drops its staged
     /// arguments.
     #[cold]
-    pub(crate) fn skip(&mut self, op: &OpRef<'_>, at: &At) -> Result<Effects, Fatal> {
+    pub(crate) fn skip(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Effects, Fatal> {
         let parts: Vec<OpRef<'_>> = match op.command {
             // An undecodable transaction never consumed any numbers.
             CommandId::InternalExec => {
@@ -298,9 +304,9 @@ impl Engine {
             }
             _ => vec![*op],
         };
-        self.as_agreed(op.command, |engine| {
+        self.run_as_committed(op.command, |engine| {
             for part in &parts {
-                engine.is_next_denied();
+                engine.take_op_denial();
                 let dropped = drop_stages(&mut engine.context(part.command, Db::STAGE, *at), part);
                 let dropped = dropped.or_else(|failure| write_error(failure).map(drop));
                 dropped.map_err(|source| Fatal { command: part.command.spec().name, source })?;
@@ -313,17 +319,17 @@ impl Engine {
         &mut self,
         op: &OpRef<'_>,
         key: Option<Key<'_>>,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
-        parts: Option<Parts<'_>>,
+        parts: Option<ReplyParts<'_>>,
     ) -> Result<Effects, Fatal> {
         let (spec, argv) = (op.command.spec(), op.argv());
-        let is_denied = op.command != CommandId::InternalExec && self.is_next_denied();
+        let is_denied = op.command != CommandId::InternalExec && self.take_op_denial();
         if !spec.accepts(argv.len()) {
             w.error(&WireError::WrongArity(spec.name));
             return Ok(Effects::default());
         }
-        if self.watches.is_attended() {
+        if self.watches.has_observers() {
             self.watches.events.begin_operation(&self.store, Db(op.db));
         }
         let write = match handler(op.command) {
@@ -334,14 +340,14 @@ impl Engine {
                 let changed = match op.command {
                     CommandId::InternalShardMap => self.change_shard_map(argv, w),
                     CommandId::InternalRecall => Ok(self.recall(op, w)),
-                    CommandId::InternalReceipts => self.change_receipts(argv, w),
+                    CommandId::InternalReceipts => self.change_dedup_records(argv, w),
                     _ => {
                         let before = (Arc::clone(&self.units), self.store.view().totals());
                         let changed = self.change_units(op, w);
                         if !Arc::ptr_eq(&before.0, &self.units)
                             || before.1 != self.store.view().totals()
                         {
-                            self.forget_tenant_sizes();
+                            self.invalidate_tenant_sizes();
                         }
                         changed
                     }
@@ -357,7 +363,7 @@ impl Engine {
             {
                 // Published by a script. Each replica notifies its local subscribers.
                 self.watches.events.begin_operation(&self.store, Db(op.db));
-                self.watches.events.note_published(op);
+                self.watches.events.record_published(op);
                 return Ok(Effects::default());
             }
             Handler::Elsewhere => {
@@ -367,13 +373,13 @@ impl Engine {
         };
         // A fenced step applies to whichever units the shard owns, and runs while clients are
         // blocked.
-        let is_elsewhere = !self.units.has_all()
+        let is_elsewhere = !self.units.owns_all()
             && op.fence().is_none()
-            && (self.lacks(spec, Db(op.db), argv) || self.lacks_fence(op));
+            && (self.is_misrouted(spec, Db(op.db), argv) || self.lacks_fence(op));
         let fatal = |source| Fatal { command: spec.name, source };
         let (db, now_ms) = (Db(op.db), at.now_ms.max(self.store.clock_ms()));
         let may_have_block = self.store.view().may_have_block(db);
-        let mut refusal = self.refuses(spec, db, argv);
+        let mut refusal = self.check_cross_shard(spec, db, argv);
         if may_have_block && refusal.is_none() {
             refusal = self.before_write(op).map_err(fatal)?;
         }
@@ -382,10 +388,13 @@ impl Engine {
         }
         let is_executed = !is_elsewhere && refusal.is_none() && !is_denied;
         let (start, evicts) = (w.position(), self.evicts());
-        let has_unit = !may_have_block || self.has(db, b"");
-        let tenant =
-            db.is_of_tenant().then(|| self.before_tenant_write(op)).transpose().map_err(fatal)?;
-        let mut cx = self.context(op.command, db, At { now_ms, ..*at });
+        let has_unit = !may_have_block || self.owns(db, b"");
+        let tenant = db
+            .belongs_to_tenant()
+            .then(|| self.before_tenant_write(op))
+            .transpose()
+            .map_err(fatal)?;
+        let mut cx = self.context(op.command, db, OpEnv { now_ms, ..*at });
         (cx.has_unit, cx.hashed, cx.op) = (has_unit, key, Some(*op));
         cx.staged = (op.has_staged() && spec.space.adopts_values()).then_some(*op);
         let outcome = if is_elsewhere {
@@ -393,15 +402,15 @@ impl Engine {
         } else if let Some(refusal) = refusal {
             drop_stages(&mut cx, op).and(Err(refusal.into()))
         } else if is_denied {
-            drop_stages(&mut cx, op).and(Err(no_room(&cx.store, evicts).into()))
+            drop_stages(&mut cx, op).and(Err(oom_error(&cx.store, evicts).into()))
         } else if op.has_staged() {
             apply_staged(&mut cx, op, |cx, argv| write(cx, argv, w))
         } else {
             write(&mut cx, argv, w)
         };
         #[cfg(debug_assertions)]
-        crate::base::trap::pass(argv, cx.store.is_on_trial());
-        cx.settle().map_err(fatal)?;
+        crate::base::failpoint::check(argv, cx.store.is_speculating());
+        cx.update_derived().map_err(fatal)?;
         let mut effects = cx.effects;
         if may_have_block && is_executed {
             if let Some(before) = tenant {
@@ -411,11 +420,11 @@ impl Engine {
         }
         match op.command {
             CommandId::SnapshotRollback => {
-                self.follow_units();
-                self.forget_tenant_sizes();
+                self.reload_units();
+                self.invalidate_tenant_sizes();
             }
-            CommandId::FlushAll => self.forget_tenant_sizes(),
-            CommandId::InternalClock => self.follow_clock().map_err(fatal)?,
+            CommandId::FlushAll => self.invalidate_tenant_sizes(),
+            CommandId::InternalClock => self.clamp_dedup_horizons().map_err(fatal)?,
             _ => {}
         }
         match outcome {
@@ -432,13 +441,13 @@ impl Engine {
 
     /// Builds the context for a write without staged arguments, in a database this shard owns.
     #[inline]
-    fn context(&mut self, command: CommandId, db: Db, at: At) -> WriteContext<'_> {
-        let version = self.rules();
+    fn context(&mut self, command: CommandId, db: Db, at: OpEnv) -> WriteContext<'_> {
+        let version = self.effective_version();
         WriteContext {
             now_ms: at.now_ms,
             has_unit: true,
             is_arriving: self.puts.is_some(),
-            store: Door::new(&mut self.store, &mut self.derived),
+            store: StoreWriter::new(&mut self.store, &mut self.derived),
             recency: &self.recency,
             watches: &self.watches,
             command,
@@ -459,7 +468,7 @@ impl Engine {
 
     /// Consumes the next operation number and returns whether that operation is denied.
     #[inline]
-    pub(crate) fn is_next_denied(&mut self) -> bool {
+    pub(crate) fn take_op_denial(&mut self) -> bool {
         let is_denied = self.denies_next();
         self.number = self.number.wrapping_add(1);
         is_denied
@@ -483,28 +492,28 @@ impl Engine {
     }
 
     /// Returns the error for an operation that does not fit in the pool.
-    pub fn no_room(&self) -> WireError {
-        no_room(&self.store, self.evicts())
+    pub fn oom_error(&self) -> WireError {
+        oom_error(&self.store, self.evicts())
     }
 
     /// Resets per-entry state.
     #[inline]
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn reset_entry_state(&mut self) {
         self.number = 0;
-        self.version = ENGINE_VERSION_USUAL;
+        self.version = ENGINE_VERSION_BASE;
         self.room.evicts_behind = false;
         self.denied.clear();
     }
 
     /// Marks the log as applied through `index` and advances the clock to the entry's timestamp.
     pub fn finish_entry(&mut self, term: Term, index: LogIndex, now_ms: u64) {
-        self.begin_anew();
+        self.reset_entry_state();
         let sealed = self.store.sealed_applied().1;
         self.voids.retain(|(_, logged_at)| *logged_at > sealed);
         let clock_ms = self.store.clock_ms().max(now_ms);
         self.store.set_applied(term, index, clock_ms);
         self.store.end_entry();
-        self.watches.events.ring();
+        self.watches.events.wake();
     }
 
     /// Computes a key's slot and hash, for [`prefetch`](Self::prefetch) and the subsequent command.
@@ -515,14 +524,14 @@ impl Engine {
 
     /// Starts fetching what commands on these keys will touch.
     pub fn prefetch(&self, keys: &[(Db, Key<'_>)]) {
-        fetch::fetch(keys, self.store.view(), &self.recency);
+        prefetch::fetch(keys, self.store.view(), &self.recency);
     }
 }
 
 /// Returns an OOM error that names the cause: storage, snapshots or data. The text may differ
 /// between replicas; the effect does not.
-fn no_room(store: &Store, evicts: bool) -> WireError {
-    if let Some(refusal) = store.medium_refusal() {
+fn oom_error(store: &Store, evicts: bool) -> WireError {
+    if let Some(refusal) = store.storage_full_error() {
         return WireError::Custom(format!(
             "OOM {refusal}; free space there, and writes are taken again within a second"
         ));
@@ -566,8 +575,8 @@ fn write_error(failure: Failure) -> Result<WireError, StoreError> {
 
 impl Engine {
     /// Reloads index definitions. Call after changing the store outside an operation.
-    pub(crate) fn follow_indexes(&mut self) {
-        self.derived.indexes.forget_all(&self.store);
+    pub(crate) fn reload_indexes(&mut self) {
+        self.derived.indexes.invalidate_all(&self.store);
     }
 }
 
@@ -579,7 +588,7 @@ mod tests {
 
     use super::*;
     use crate::commands::internal;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     fn op(command: CommandId, words: &[&[u8]]) -> Vec<u8> {
         let mut op = Vec::new();
@@ -594,8 +603,8 @@ mod tests {
     }
 
     #[test]
-    fn operations_that_make_no_sense_are_answered_and_change_nothing() {
-        let mut bench = Bench::new();
+    fn invalid_operations_fail_without_changes() {
+        let mut bench = TestEngine::new();
         let arity = b"-ERR wrong number of arguments for 'set' command\r\n";
         assert_eq!(bench.internal(|out| out.extend(op(CommandId::Set, &[b"SET", b"k"]))), arity);
         let reply = bench.internal(|out| out.extend(op(CommandId::Ping, &[b"PING"])));
@@ -607,7 +616,7 @@ mod tests {
 
     #[test]
     fn a_read_among_the_operations_is_answered() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[("SET k v", "+OK")]);
         let reply = bench.internal(|out| out.extend(op(CommandId::Get, &[b"GET", b"k"])));
         assert_eq!(reply, b"$1\r\nv\r\n");
@@ -622,7 +631,7 @@ mod tests {
             misses,
             ..Effects::default()
         };
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let rows: &[(&[&[u8]], Effects)] = &[
             (&[b"SET", b"k", b"v"], effects(1, 0, 0, 0)),
             (&[b"GET", b"k"], effects(0, 0, 1, 0)),
@@ -648,7 +657,7 @@ mod tests {
 
     #[test]
     fn time_runs_backwards_only_where_an_operation_says_so() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[("SET k v PX 100", "+OK")]);
         let now_ms = bench.now_ms();
         bench.engine.finish_entry(Term(1), LogIndex(1), now_ms + 1000);
@@ -666,9 +675,9 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_known_before_changes_nothing_but_the_cost() {
-        let mut bench = Bench::new();
-        let at = At { now_ms: bench.now_ms(), seed: 0 };
+    fn prehashed_keys_give_the_same_results() {
+        let mut bench = TestEngine::new();
+        let at = OpEnv { now_ms: bench.now_ms(), seed: 0 };
         let set = op(CommandId::Set, &[b"SET", b"k", b"v"]);
         let set = OpRef::decode(&set).unwrap();
         let name = set.argv().get(1).unwrap();
@@ -686,10 +695,10 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_met_whatever_was_asked_before() {
+    fn cached_headroom_does_not_affect_the_limit() {
         // A replica with cached headroom must decide like a restarted one that recomputes it.
-        let mut bench = Bench::full_at(3 << 20);
-        let mut fresh = Bench::full_at(3 << 20);
+        let mut bench = TestEngine::full_at(3 << 20);
+        let mut fresh = TestEngine::full_at(3 << 20);
         let value = vec![b'x'; 30_000];
         let mut refused = 0;
         for n in 0..150 {
@@ -704,17 +713,17 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn what_grows_without_asking_is_counted() {
+    fn unreserved_growth_is_counted() {
         let long_name = [b'n'; 200];
         let growing: [&[&[u8]]; 2] =
             [&[b"EXPIRE", b"KEY", b"100"], &[b"RENAME", b"KEY", &long_name]];
         for (words, keys) in growing.into_iter().zip([60_000, 3000]) {
-            let mut bench = Bench::new();
+            let mut bench = TestEngine::new();
             let names: Vec<String> = (0..keys).map(|n| format!("key:{n}")).collect();
             for name in &names {
                 bench.run(&[b"SET", name.as_bytes(), b"v"]);
             }
-            bench.admit_no_more_than((1 << 20) + 20_000);
+            bench.limit_free_space((1 << 20) + 20_000);
             bench.check(&[("SET asks v", "+OK")]);
             for name in &names {
                 let target = format!("{}{name}", "n".repeat(200));

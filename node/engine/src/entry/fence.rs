@@ -9,9 +9,9 @@ use cairn_store::Db;
 
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::At;
+use crate::base::seed::OpEnv;
 use crate::entry::engine::Engine;
-use crate::keyspace::RECORD;
+use crate::keyspace::SYSTEM_RECORD_META;
 use crate::keyspace::system::{self, FENCE};
 
 impl Engine {
@@ -28,7 +28,7 @@ impl Engine {
 
     /// Whether the shard waits for a coordinator to release it.
     pub fn is_held(&self) -> bool {
-        self.units.stand_still() || self.is_in_operation()
+        self.units.is_paused() || self.is_in_operation()
     }
 
     /// Whether a coordinator-only command lacks its fencing token. The sender has a stale shard
@@ -39,7 +39,7 @@ impl Engine {
             CommandId::FlushAll | CommandId::SnapshotCreate | CommandId::SnapshotRollback => true,
             _ => false,
         };
-        is_step && self.store.has_fifth_engine() && self.puts.is_none()
+        is_step && self.store.has_engine_v5() && self.puts.is_none()
     }
 
     /// Executes a step, unless the shard is past it. A step that fails can be sent again.
@@ -48,11 +48,11 @@ impl Engine {
         &mut self,
         op: &OpRef<'_>,
         fence: Fence,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
         if let Some(stored) = self.fence().filter(|stored| *stored >= fence) {
-            self.is_next_denied();
+            self.take_op_denial();
             match stored.id() == fence.id() {
                 true => w.ok(),
                 false => w.error(&Cause::Superseded.error("a later cluster operation has begun")),
@@ -72,11 +72,11 @@ impl Engine {
         }
         let key = self.store.key(FENCE);
         let stored = match fence {
-            Fence::RESET => self.door().remove_record(&key),
-            _ => self.door().put_record(&key, RECORD, &fence.to_bytes()),
+            Fence::RESET => self.store_writer().remove_record(&key),
+            _ => self.store_writer().put_record(&key, SYSTEM_RECORD_META, &fence.to_bytes()),
         };
         stored.map_err(|source| Fatal { command: op.command.spec().name, source })?;
-        self.room.forget();
+        self.room.reset_headroom();
         w.ok();
         Ok(effects)
     }
@@ -85,14 +85,14 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use cairn_protocol::command::resolve;
-    use cairn_protocol::fence::Step::{self, Execute, Hold, Release};
+    use cairn_protocol::fence::FenceStep::{self, Execute, Hold, Release};
     use cairn_protocol::ids::ShardId;
     use cairn_protocol::op::{encode_op, set_fence};
     use cairn_protocol::resp::Argv;
-    use cairn_protocol::slot_map::{Run, Unit};
+    use cairn_protocol::slot_map::{Unit, UnitRange};
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
     use crate::{UnitsChange, encode_exec, encode_units};
 
     const ELSEWHERE: &str = "-ELSEWHERE another shard has this key";
@@ -104,8 +104,8 @@ mod tests {
     fn encode(out: &mut Vec<u8>, line: &str) {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         match line {
-            "hold" => encode_units(out, UnitsChange::Hold, Run::ALL, 0),
-            "release" => encode_units(out, UnitsChange::Release, Run::ALL, 0),
+            "hold" => encode_units(out, UnitsChange::Hold, UnitRange::ALL, 0),
+            "release" => encode_units(out, UnitsChange::Release, UnitRange::ALL, 0),
             _ => {
                 let argv = Argv::from(&words[..]);
                 encode_op(out, resolve(argv).unwrap().id, 0, argv);
@@ -113,33 +113,37 @@ mod tests {
         }
     }
 
-    fn fenced(bench: &mut Bench, fence: Fence, line: &str) -> String {
+    fn fenced(bench: &mut TestEngine, fence: Fence, line: &str) -> String {
         code(bench.internal(|out| {
             encode(out, line);
             set_fence(out, 0, fence);
         }))
     }
 
-    fn step(bench: &mut Bench, id: u64, step: Step, line: &str) -> String {
+    fn step(bench: &mut TestEngine, id: u64, step: FenceStep, line: &str) -> String {
         fenced(bench, Fence::new(id, step), line)
     }
 
     /// Runs all three steps of an operation and returns the execute step's reply.
-    fn operate(bench: &mut Bench, id: u64, line: &str) -> String {
+    fn operate(bench: &mut TestEngine, id: u64, line: &str) -> String {
         step(bench, id, Hold, "hold");
         let reply = step(bench, id, Execute, line);
         step(bench, id, Release, "release");
         reply
     }
 
-    fn change(bench: &mut Bench, change: UnitsChange) -> String {
+    fn change(bench: &mut TestEngine, change: UnitsChange) -> String {
         let unit = Unit::of(0, b"elsewhere");
-        code(bench.internal(|out| encode_units(out, change, Run { first: unit, last: unit }, 0)))
+        code(
+            bench.internal(|out| {
+                encode_units(out, change, UnitRange { first: unit, last: unit }, 0)
+            }),
+        )
     }
 
     /// A shard that lacks one slot.
-    fn shard() -> Bench {
-        let mut bench = Bench::new();
+    fn shard() -> TestEngine {
+        let mut bench = TestEngine::new();
         change(&mut bench, UnitsChange::Give(ShardId(2)));
         change(&mut bench, UnitsChange::Clear);
         bench
@@ -199,12 +203,12 @@ mod tests {
 
     #[test]
     fn no_keys_arrive_or_leave_during_an_operation() {
-        let mut source = Bench::new();
+        let mut source = TestEngine::new();
         change(&mut source, UnitsChange::Give(ShardId(2)));
         assert_eq!(step(&mut source, 4, Hold, "hold"), "-TRYAGAIN");
 
-        let mut target = Bench::new();
-        target.engine.begin_with_nothing();
+        let mut target = TestEngine::new();
+        target.engine.start_without_units();
         assert_eq!(change(&mut target, UnitsChange::Await(1)), ":0");
         assert_eq!(step(&mut target, 4, Hold, "hold"), "+OK");
         assert!(target.engine.is_held(), "although it has no keys");

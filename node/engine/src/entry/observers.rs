@@ -17,7 +17,7 @@ impl Engine {
     }
 
     /// Returns a key's type at `now_ms`, or None if it is missing or corrupt.
-    pub fn holds(&self, db: Db, name: &[u8], now_ms: u64) -> Option<Type> {
+    pub fn key_type(&self, db: Db, name: &[u8], now_ms: u64) -> Option<Type> {
         let record = self.store().get(db, &self.store().key(name)).ok()??;
         let now_ms = now_ms.max(self.store().clock_ms());
         exists_at(&self.store().view(), &record, now_ms).ok()?.then(|| record.ty())
@@ -41,7 +41,7 @@ impl Engine {
             .and_then(|record| record.deadline_ms())
             .filter(|at| !has_passed(Some(*at), now_ms));
         self.watches.add(watch, db, &key, deadline_ms);
-        if !self.has(db, name) {
+        if !self.owns(db, name) {
             watch.touched.store(true, Ordering::Release);
         }
         Ok(())
@@ -59,7 +59,7 @@ impl Engine {
 
     /// Whether eviction may need access metadata.
     pub fn needs_recency(&self) -> bool {
-        self.evicts() || self.recency.serves_databases()
+        self.evicts() || self.recency.has_db_eviction()
     }
 
     /// Returns the appropriate length of the access metadata's [cells](Recency::cells) for the

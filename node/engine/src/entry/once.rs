@@ -1,13 +1,13 @@
 //! Exactly-once execution. An operation with a [request ID](cairn_protocol::once) runs the first
-//! time; retries are answered from its [dedup record](crate::keyspace::receipts). Every replica
+//! time; retries are answered from its [dedup record](crate::keyspace::dedup). Every replica
 //! decides at apply time, so attempts need no coordination.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId};
 use cairn_protocol::error::{Retry, code_of, retry_of};
-use cairn_protocol::once::{Once, SenderKind};
-use cairn_protocol::op::{OpRef, encode_op, operations, set_once};
+use cairn_protocol::once::{DedupId, SenderKind};
+use cairn_protocol::op::{OpRef, encode_op, operations, set_dedup_id};
 use cairn_protocol::resp::frame::{elements, reply_end};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot_map::Unit;
@@ -15,15 +15,15 @@ use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::At;
+use crate::base::seed::OpEnv;
 use crate::entry::engine::Engine;
-use crate::entry::transaction::Parts;
-use crate::keyspace::Door;
+use crate::entry::transaction::ReplyParts;
+use crate::keyspace::StoreWriter;
 use crate::keyspace::Touch;
-use crate::keyspace::receipts::{Bar, Closed, Kept, Receipts, time_of};
-use crate::keyspace::units::Holding;
+use crate::keyspace::dedup::{Closed, DedupRecords, DedupRejection, SavedOutcome, time_of};
+use crate::keyspace::units::UnitState;
 
-/// The reply to a `_recall` that is the first with its request ID and records [`Kept::Nothing`].
+/// The reply to a `_recall` that is the first with its request ID and records [`SavedOutcome::Nothing`].
 pub const CLAIMED: &[u8] = b"+CLAIMED\r\n";
 /// Reply size beyond which a batch's reads are deferred, to run as the client consumes replies.
 pub const REPLY_BYTES: usize = 8 << 20;
@@ -32,7 +32,7 @@ const READ_BYTES_MAX: u64 = 4 << 20;
 /// Larger reply buffers are freed after use.
 const BUFFER_BYTES: usize = 64 << 10;
 /// How far in-flight requests may predate a clock that was just set back.
-const UNDER_WAY_MS: u64 = 2000;
+const IN_FLIGHT_SLACK_MS: u64 = 2000;
 
 const NO_REPLY: &str =
     "NOREPLY the command was begun before, and its reply is not kept: it is not executed again";
@@ -47,22 +47,27 @@ const CLOSED: &str =
 /// Appends a recall of the request `once`. It returns that request's saved reply, or else records
 /// the outcome `instead` and permanently blocks the request. With `unit`, only the owning shard
 /// decides.
-pub fn encode_recall(out: &mut Vec<u8>, once: Once, instead: Kept<'_>, unit: Option<Unit>) {
+pub fn encode_recall(
+    out: &mut Vec<u8>,
+    once: DedupId,
+    instead: SavedOutcome<'_>,
+    unit: Option<Unit>,
+) {
     let ((form, reply), start) = (instead.encode(), out.len());
     let unit = unit.map_or(u16::MAX, Unit::get).to_le_bytes();
     let words = [&b"_recall"[..], &unit, &[form], reply];
     encode_op(out, CommandId::InternalRecall, 0, Argv::from(&words));
-    set_once(out, start, Some(once));
+    set_dedup_id(out, start, Some(once));
 }
 
 /// Returns the outcome embedded in an operation's last two arguments.
-fn told_by<'a>(op: &OpRef<'a>) -> Option<Kept<'a>> {
+fn embedded_outcome<'a>(op: &OpRef<'a>) -> Option<SavedOutcome<'a>> {
     let at = match op.command {
         CommandId::InternalRecall => 2,
         CommandId::InternalExec => 3,
         _ => return None,
     };
-    Some(Kept::decode(*op.argv().get(at)?.first()?, op.argv().get(at + 1)?))
+    Some(SavedOutcome::decode(*op.argv().get(at)?.first()?, op.argv().get(at + 1)?))
 }
 
 /// The database of an operation; of a transaction, that of its first part.
@@ -72,17 +77,17 @@ fn database_of(op: &OpRef<'_>) -> Db {
 }
 
 /// Whether the client is expected to retry after this outcome.
-fn is_passing(kept: Kept<'_>) -> bool {
+fn is_retryable(kept: SavedOutcome<'_>) -> bool {
     match kept {
-        Kept::Reply(_, [b'-', text @ ..]) => {
+        SavedOutcome::Reply(_, [b'-', text @ ..]) => {
             retry_of(code_of(&String::from_utf8_lossy(text))) != Retry::Never
         }
-        kept => kept == Kept::Elsewhere,
+        kept => kept == SavedOutcome::Elsewhere,
     }
 }
 
 /// Writes a reply, splitting a transaction's into `parts` if requested.
-fn give(reply: &[u8], w: &mut Writer<'_>, parts: Option<Parts<'_>>) {
+fn write_reply(reply: &[u8], w: &mut Writer<'_>, parts: Option<ReplyParts<'_>>) {
     let Some((parts, (_, mut rest))) = parts.and_then(|it| Some((it, elements(reply)?))) else {
         return w.raw(reply);
     };
@@ -99,28 +104,28 @@ fn give(reply: &[u8], w: &mut Writer<'_>, parts: Option<Parts<'_>>) {
 impl Engine {
     /// Runs `execute`, unless deduplication rejects the operation.
     #[inline(never)]
-    pub(crate) fn once(
+    pub(crate) fn execute_once(
         &mut self,
-        (op, once): (&OpRef<'_>, Once),
-        at: &At,
-        (w, parts): (&mut Writer<'_>, Option<Parts<'_>>),
+        (op, once): (&OpRef<'_>, DedupId),
+        at: &OpEnv,
+        (w, parts): (&mut Writer<'_>, Option<ReplyParts<'_>>),
         execute: impl FnOnce(&mut Engine, &mut Writer<'_>) -> Result<Effects, Fatal>,
     ) -> Result<Effects, Fatal> {
         if !self.receipts.is_open_for(&once) {
-            self.with_receipts(|receipts, door| receipts.open(door, &once))?;
+            self.with_dedup_records(|receipts, door| receipts.open(door, &once))?;
         }
-        if let Some(bar) = self.receipts.bar(&once, at.now_ms) {
+        if let Some(bar) = self.receipts.rejection(&once, at.now_ms) {
             match bar {
-                Bar::Seen(Kept::Reply(proto, reply)) if proto == once.proto => {
-                    give(reply, w, parts)
+                DedupRejection::Seen(SavedOutcome::Reply(proto, reply)) if proto == once.proto => {
+                    write_reply(reply, w, parts)
                 }
-                Bar::Seen(Kept::Elsewhere) => w.error(&WireError::Elsewhere),
-                Bar::Seen(_) => w.error_text(NO_REPLY),
-                Bar::TooLate => w.error_text(TOO_LATE),
-                Bar::TooEarly => w.error_text(TOO_EARLY),
-                Bar::Closed => w.error_text(CLOSED),
+                DedupRejection::Seen(SavedOutcome::Elsewhere) => w.error(&WireError::Elsewhere),
+                DedupRejection::Seen(_) => w.error_text(NO_REPLY),
+                DedupRejection::TooLate => w.error_text(TOO_LATE),
+                DedupRejection::TooEarly => w.error_text(TOO_EARLY),
+                DedupRejection::Closed => w.error_text(CLOSED),
             }
-            let elsewhere = (bar == Bar::Seen(Kept::Elsewhere)).into();
+            let elsewhere = (bar == DedupRejection::Seen(SavedOutcome::Elsewhere)).into();
             return Ok(Effects { elsewhere, ..self.skip(op, at)? });
         }
         let is_read = op.command.spec().answered_by == AnsweredBy::Read;
@@ -138,28 +143,28 @@ impl Engine {
             false => execute(self, &mut own)?,
         };
         let is_refused = reply.starts_with(b"-");
-        let (kept, may_pass) = match told_by(op) {
-            _ if effects.elsewhere > 0 && is_refused => (Kept::Elsewhere, true),
-            Some(told) if !is_refused => (told, told == Kept::Elsewhere),
-            _ if effects.deferred => (Kept::Nothing, false),
+        let (kept, may_pass) = match embedded_outcome(op) {
+            _ if effects.elsewhere > 0 && is_refused => (SavedOutcome::Elsewhere, true),
+            Some(told) if !is_refused => (told, told == SavedOutcome::Elsewhere),
+            _ if effects.deferred => (SavedOutcome::Nothing, false),
             // A read error may be local to this replica.
-            _ => (Kept::Reply(once.proto, &reply), !is_read),
+            _ => (SavedOutcome::Reply(once.proto, &reply), !is_read),
         };
-        if once.kind == SenderKind::Node || !(may_pass && is_passing(kept)) {
+        if once.kind == SenderKind::Node || !(may_pass && is_retryable(kept)) {
             // A transaction that imports other dedup records closes this one.
             if !self.receipts.is_open_for(&once) {
-                self.with_receipts(|receipts, door| receipts.open(door, &once))?;
+                self.with_dedup_records(|receipts, door| receipts.open(door, &once))?;
             }
             let kept = match once.kind {
                 SenderKind::Client => {
-                    self.receipts.within_share(&self.store, (&once, database_of(op)), kept)
+                    self.receipts.apply_tenant_quota(&self.store, (&once, database_of(op)), kept)
                 }
                 SenderKind::Node => kept,
             };
             // If the write was denied, its dedup record may not fit either.
             self.receipts.add(&self.store, &once, kept, !is_denied);
         }
-        give(&reply, w, parts);
+        write_reply(&reply, w, parts);
         if reply.capacity() <= BUFFER_BYTES {
             reply.clear();
             self.reply = reply;
@@ -170,15 +175,15 @@ impl Engine {
     /// Answers or defers a read that precedes a write. A retry would no longer see the same data.
     fn read_once(
         &mut self,
-        (op, once): (&OpRef<'_>, &Once),
-        at: &At,
+        (op, once): (&OpRef<'_>, &DedupId),
+        at: &OpEnv,
         comes_late: bool,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
-        self.is_next_denied();
+        self.take_op_denial();
         let (spec, db, argv) = (op.command.spec(), Db(op.db), op.argv());
-        let is_put_off = comes_late || spec.effort == Effort::Long || self.store.is_on_trial();
-        if is_put_off && !self.lacks(spec, db, argv) {
+        let is_put_off = comes_late || spec.effort == Effort::Long || self.store.is_speculating();
+        if is_put_off && !self.is_misrouted(spec, db, argv) {
             return Ok(Effects { deferred: true, ..Effects::default() });
         }
         let touch = if once.peeks { Touch::Peek } else { Touch::Use };
@@ -189,7 +194,7 @@ impl Engine {
             && !matches!(spec.effort, Effort::Count | Effort::Paths);
         let bytes = if is_bounded { self.bytes_of_keys(op) } else { 0 };
         match (1..=READ_BYTES_MAX).contains(&bytes)
-            && self.receipts.has_room(&self.store, once, bytes)
+            && self.receipts.has_capacity(&self.store, once, bytes)
         {
             true => self.read(spec, db, argv, at, w),
             false => Ok(effects),
@@ -200,28 +205,28 @@ impl Engine {
     ///
     /// # Errors
     /// The store is corrupt.
-    pub fn is_first(&self, once: &Once, at: &At) -> Result<bool, Fatal> {
+    pub fn is_first_attempt(&self, once: &DedupId, at: &OpEnv) -> Result<bool, Fatal> {
         if self.receipts.is_open_for(once) {
-            return Ok(self.receipts.bar(once, at.now_ms).is_none());
+            return Ok(self.receipts.rejection(once, at.now_ms).is_none());
         }
-        let mut stored = Receipts::default();
+        let mut stored = DedupRecords::default();
         stored.read(&self.store, once).map_err(|source| Fatal { command: "_receipts", source })?;
-        Ok(stored.bar(once, at.now_ms).is_none())
+        Ok(stored.rejection(once, at.now_ms).is_none())
     }
 
     /// Flushes the open dedup record. Required before an entry ends.
     #[inline]
-    pub(crate) fn store_receipt(&mut self) -> Result<(), Fatal> {
-        if self.receipts.is_open() { self.with_receipts(Receipts::store) } else { Ok(()) }
+    pub(crate) fn flush_dedup_record(&mut self) -> Result<(), Fatal> {
+        if self.receipts.is_open() { self.with_dedup_records(DedupRecords::flush) } else { Ok(()) }
     }
 
     /// Updates dedup records between operations.
-    fn with_receipts(
+    fn with_dedup_records(
         &mut self,
-        change: impl FnOnce(&mut Receipts, &mut Door<'_>) -> Result<(), StoreError>,
+        change: impl FnOnce(&mut DedupRecords, &mut StoreWriter<'_>) -> Result<(), StoreError>,
     ) -> Result<(), Fatal> {
-        let changed = self.as_agreed(CommandId::InternalReceipts, |engine| {
-            let mut door = Door::new(&mut engine.store, &mut engine.derived);
+        let changed = self.run_as_committed(CommandId::InternalReceipts, |engine| {
+            let mut door = StoreWriter::new(&mut engine.store, &mut engine.derived);
             let changed = change(&mut engine.receipts, &mut door).map(|()| Effects::default());
             changed.map_err(|source| Fatal { command: "_receipts", source })
         });
@@ -231,30 +236,34 @@ impl Engine {
     /// Handles `_RECALL unit form reply` when its request ID is new.
     pub(crate) fn recall(&self, op: &OpRef<'_>, w: &mut Writer<'_>) -> Effects {
         let unit = op.argv()[1].try_into().ok().map(u16::from_le_bytes).and_then(Unit::new);
-        let is_here = unit.is_none_or(|unit| self.units.of(unit) == Holding::Own);
-        let kept = if is_here { told_by(op).unwrap_or(Kept::Nothing) } else { Kept::Elsewhere };
+        let is_here = unit.is_none_or(|unit| self.units.of(unit) == UnitState::Own);
+        let kept = if is_here {
+            embedded_outcome(op).unwrap_or(SavedOutcome::Nothing)
+        } else {
+            SavedOutcome::Elsewhere
+        };
         match kept {
-            Kept::Nothing => w.raw(CLAIMED),
-            Kept::Elsewhere => w.error(&WireError::Elsewhere),
-            Kept::Reply(_, reply) => w.raw(reply),
+            SavedOutcome::Nothing => w.raw(CLAIMED),
+            SavedOutcome::Elsewhere => w.error(&WireError::Elsewhere),
+            SavedOutcome::Reply(_, reply) => w.raw(reply),
         }
-        Effects { elsewhere: (kept == Kept::Elsewhere).into(), ..Effects::default() }
+        Effects { elsewhere: (kept == SavedOutcome::Elsewhere).into(), ..Effects::default() }
     }
 
     /// _RECEIPTS merge name value, or _RECEIPTS forget kind,closed,before_us [sender ...]
     #[inline(never)]
-    pub(crate) fn change_receipts(
+    pub(crate) fn change_dedup_records(
         &mut self,
         argv: Argv<'_>,
         w: &mut Writer<'_>,
     ) -> Result<Effects, StoreError> {
-        let door = &mut Door::new(&mut self.store, &mut self.derived);
+        let door = &mut StoreWriter::new(&mut self.store, &mut self.derived);
         match (&argv[1], &argv[2], argv.get(3)) {
             (b"merge", name, Some(value)) => self.receipts.merge(door, name, value)?,
             (b"forget", [kind @ (0 | 1), closed, before_us @ ..], _) => {
                 let (kind, senders) = (SenderKind::ALL[usize::from(*kind)], argv.iter().skip(3));
                 let senders = senders.flat_map(<[u8; 8]>::try_from).map(u64::from_le_bytes);
-                self.receipts.forget(door, (kind, time_of(before_us)), senders)?;
+                self.receipts.purge(door, (kind, time_of(before_us)), senders)?;
                 self.receipts.move_horizon(door, kind, |it| it.closed = Closed::decode(*closed))?;
             }
             _ => {
@@ -268,9 +277,10 @@ impl Engine {
 
     /// Lowers the dedup horizons after the clock is set back. Otherwise they would reject all
     /// senders until it catches up.
-    pub(crate) fn follow_clock(&mut self) -> Result<(), StoreError> {
-        let latest_us = self.store.clock_ms().saturating_sub(UNDER_WAY_MS).saturating_mul(1000);
-        let door = &mut Door::new(&mut self.store, &mut self.derived);
+    pub(crate) fn clamp_dedup_horizons(&mut self) -> Result<(), StoreError> {
+        let latest_us =
+            self.store.clock_ms().saturating_sub(IN_FLIGHT_SLACK_MS).saturating_mul(1000);
+        let door = &mut StoreWriter::new(&mut self.store, &mut self.derived);
         SenderKind::ALL.into_iter().try_for_each(|kind| {
             self.receipts
                 .move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.min(latest_us))

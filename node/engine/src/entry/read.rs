@@ -3,20 +3,20 @@
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::Effort;
-use cairn_protocol::fuel::{self, Bound};
+use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Key, StoreError, View};
 
 use crate::base::effects::Effects;
 use crate::base::expiry::exists_at;
-use crate::base::failure::{Failure, Fatal, PANICKED, unless_panic};
-use crate::base::seed::At;
+use crate::base::failure::{Failure, Fatal, PANICKED, catch_panic};
+use crate::base::seed::OpEnv;
 use crate::commands::{Handler, handler};
 use crate::entry::engine::Engine;
 use crate::keyspace::units::Units;
-use crate::keyspace::{Hold, Lent, ReadContext, Touch, rules};
-use crate::observe::events::{EventClasses, Named};
+use crate::keyspace::{ReadContext, RootHold, Touch, ZeroCopyReply, rules};
+use crate::observe::events::{EventClasses, EventName};
 use crate::observe::recency::Recency;
 
 impl Engine {
@@ -33,7 +33,7 @@ impl Engine {
         spec: &Spec,
         db: Db,
         argv: Argv<'_>,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
         self.read_hashed(spec, db, argv, None, at, w)
@@ -51,10 +51,10 @@ impl Engine {
         db: Db,
         argv: Argv<'_>,
         key: Option<Key<'_>>,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
-        self.read_with((Hold::Call, Touch::Use), spec, db, argv, key, at, w)
+        self.read_with((RootHold::Call, Touch::Use), spec, db, argv, key, at, w)
     }
 
     /// Like [`read_hashed`](Self::read_hashed), for callers that block others: a slow read writes
@@ -71,29 +71,29 @@ impl Engine {
         argv: Argv<'_>,
         key: Option<Key<'_>>,
         touch: Touch,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
-        self.read_with((Hold::Lock, touch), spec, db, argv, key, at, w)
+        self.read_with((RootHold::Lock, touch), spec, db, argv, key, at, w)
     }
 
     #[allow(clippy::too_many_arguments)]
     #[inline(always)]
     fn read_with(
         &self,
-        (hold, touch): (Hold, Touch),
+        (hold, touch): (RootHold, Touch),
         spec: &Spec,
         db: Db,
         argv: Argv<'_>,
         key: Option<Key<'_>>,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
     ) -> Result<Effects, Fatal> {
-        if self.lacks(spec, db, argv) {
+        if self.is_misrouted(spec, db, argv) {
             w.error(&WireError::Elsewhere);
             return Ok(Effects { elsewhere: 1, ..Effects::default() });
         }
-        if let Some(refusal) = self.refuses(spec, db, argv) {
+        if let Some(refusal) = self.check_cross_shard(spec, db, argv) {
             w.error(&refusal);
             return Ok(Effects::default());
         }
@@ -112,15 +112,15 @@ impl Engine {
             effects: Effects::default(),
         };
         let (effects, _) = execute(cx, spec, argv, w)?;
-        if effects.misses > 0 && self.watches.is_attended() {
-            self.tell_missed(spec, db, argv, at.now_ms);
+        if effects.misses > 0 && self.watches.has_observers() {
+            self.notify_misses(spec, db, argv, at.now_ms);
         }
         Ok(effects)
     }
 
     /// Emits `keymiss` events for a command's missing keys.
     #[inline(never)]
-    fn tell_missed(&self, spec: &Spec, db: Db, argv: Argv<'_>, now_ms: u64) {
+    fn notify_misses(&self, spec: &Spec, db: Db, argv: Argv<'_>, now_ms: u64) {
         let events = &self.watches.events;
         if !events.wanted().contains(EventClasses::MISSED) {
             return;
@@ -130,10 +130,10 @@ impl Engine {
             let found = self.store.get(db, &key).ok().flatten();
             let exists = |record| exists_at(&self.store.view(), &record, now_ms).unwrap_or(true);
             if !found.is_some_and(exists) {
-                events.note(&Named::MISSED, db, &key);
+                events.record(&EventName::MISSED, db, &key);
             }
         }
-        events.ring();
+        events.wake();
     }
 }
 
@@ -148,11 +148,11 @@ pub fn read_view(
     (recency, units): (&Recency, &Units),
     (spec, db, argv): (&Spec, Db, Argv<'_>),
     touch: Touch,
-    at: &At,
+    at: &OpEnv,
     w: &mut Writer<'_>,
 ) -> Result<Effects, Fatal> {
     let cx =
-        ReadContext { units, ..ReadContext::of_view(view, recency, db, at, Hold::Call, touch) };
+        ReadContext { units, ..ReadContext::of_view(view, recency, db, at, RootHold::Call, touch) };
     execute(cx, spec, argv, w).map(|(effects, _)| effects)
 }
 
@@ -161,15 +161,16 @@ pub fn read_view(
 ///
 /// # Errors
 /// As [`Engine::read`].
-pub fn read_lent(
+pub fn read_zero_copy(
     view: View<'_>,
     (recency, units): (&Recency, &Units),
     (spec, db, argv): (&Spec, Db, Argv<'_>),
     touch: Touch,
-    at: &At,
+    at: &OpEnv,
     w: &mut Writer<'_>,
-) -> Result<(Effects, Option<Lent>), Fatal> {
-    let cx = ReadContext { units, ..ReadContext::of_view(view, recency, db, at, Hold::Pin, touch) };
+) -> Result<(Effects, Option<ZeroCopyReply>), Fatal> {
+    let cx =
+        ReadContext { units, ..ReadContext::of_view(view, recency, db, at, RootHold::Pin, touch) };
     execute(cx, spec, argv, w)
 }
 
@@ -179,25 +180,25 @@ fn execute(
     spec: &Spec,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
-) -> Result<(Effects, Option<Lent>), Fatal> {
+) -> Result<(Effects, Option<ZeroCopyReply>), Fatal> {
     let Handler::Read(read) = handler(spec.id) else {
         w.error_text("ERR this command is not a read");
         return Ok((Effects::default(), None));
     };
     let start = w.position();
-    let answered = unless_panic(|| {
+    let answered = catch_panic(|| {
         if cx.view.may_have_block(cx.db) {
             enter(&mut cx, spec)?;
-            if cx.hold == Hold::Lock
+            if cx.hold == RootHold::Lock
                 && spec.effort != Effort::Lent
                 && database::tenant(cx.db.0).is_some()
             {
-                return read_briefly(start, &mut || read(&mut cx, argv, w));
+                return read_bounded(start, &mut || read(&mut cx, argv, w));
             }
         }
         let answered = read(&mut cx, argv, w);
         #[cfg(debug_assertions)]
-        crate::base::trap::pass(argv, false);
+        crate::base::failpoint::check(argv, false);
         answered
     });
     if let Err(failure) = answered.unwrap_or_else(|panic| Err(panic.into())) {
@@ -217,18 +218,19 @@ fn execute(
 /// Runs a tenant's read under the lock, deferring it once it exceeds a work budget, regardless of
 /// the handler's estimate. Its reply begins at `start`.
 #[inline(never)]
-fn read_briefly(
+fn read_bounded(
     start: usize,
     read: &mut dyn FnMut() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let bound = Bound { steps: 20_000, deadline: 0, bytes: 2 * start + (1 << 20), ..Bound::NONE };
+    let bound =
+        FuelLimits { steps: 20_000, deadline: 0, bytes: 2 * start + (1 << 20), ..FuelLimits::NONE };
     fuel::within(bound, read).unwrap_or(Err(Failure::Deferred))
 }
 
 /// Begins a read in a database that may have a root block.
 #[inline(never)]
 fn enter(cx: &mut ReadContext<'_>, spec: &Spec) -> Result<(), Failure> {
-    cx.view = cx.view.knowing(cx.db);
+    cx.view = cx.view.with_cached_db(cx.db);
     rules::before_read(cx, spec)?.map_or(Ok(()), |refusal| Err(refusal.into()))
 }
 

@@ -10,11 +10,11 @@ use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
 use crate::entry::engine::Engine;
-use crate::keyspace::tenants::{WEIGH_WITHIN_MS, history_bytes_max};
+use crate::keyspace::tenants::{MEASURE_WITHIN_MS, history_bytes_max};
 
 /// A tenant's usage before a write.
 #[derive(Clone, Copy)]
-pub(super) struct Before {
+pub(super) struct UsageBefore {
     has_history: bool,
     live_bytes: u64,
     /// Size of the write's arguments.
@@ -23,10 +23,13 @@ pub(super) struct Before {
 
 impl Engine {
     #[inline(never)]
-    pub(super) fn before_tenant_write(&mut self, op: &OpRef<'_>) -> Result<Before, StoreError> {
+    pub(super) fn before_tenant_write(
+        &mut self,
+        op: &OpRef<'_>,
+    ) -> Result<UsageBefore, StoreError> {
         self.room.reserved_bytes = 0;
-        let (view, db) = (self.store.view().knowing(Db(op.db).family()), Db(op.db));
-        Ok(Before {
+        let (view, db) = (self.store.view().with_cached_db(Db(op.db).family()), Db(op.db));
+        Ok(UsageBefore {
             has_history: view.history(db)?.bytes_max > 0,
             live_bytes: view.live_bytes(db)?,
             sent_bytes: op.argv().total_bytes() as u64 + self.staged_bytes(op),
@@ -37,7 +40,7 @@ impl Engine {
     pub(super) fn after_tenant_write(
         &mut self,
         op: &OpRef<'_>,
-        before: Before,
+        before: UsageBefore,
         effects: &Effects,
         now_ms: u64,
     ) -> Result<(), StoreError> {
@@ -47,7 +50,7 @@ impl Engine {
         if !before.has_history && !may_fork {
             return Ok(());
         }
-        let view = self.store.view().knowing(db);
+        let view = self.store.view().with_cached_db(db);
         let (mut history, live_bytes) = (view.history(db)?, view.live_bytes(db)?);
         if space == Space::Family {
             // A rollback takes its keys out of the history.
@@ -70,20 +73,20 @@ impl Engine {
             history = History { weighed_at: history.replaced_bytes, ..history };
         }
         self.store.put_history(db, history)?;
-        if history.unweighed_bytes() == 0 {
+        if history.unmeasured_bytes() == 0 {
             return Ok(());
         }
         self.room.tenants.get_mut().unweighed.insert(db);
-        self.store.hasten(db, now_ms + WEIGH_WITHIN_MS)
+        self.store.set_due_if_earlier(db, now_ms + MEASURE_WITHIN_MS)
     }
 
     /// The tenants whose history has changed since the last call.
-    pub fn take_unweighed(&self) -> BTreeSet<Db> {
+    pub fn take_unmeasured(&self) -> BTreeSet<Db> {
         std::mem::take(&mut self.room.tenants.lock().unweighed)
     }
 
     /// Invalidates cached tenant sizes. Call when any tenant may have changed.
-    pub(super) fn forget_tenant_sizes(&mut self) {
+    pub(super) fn invalidate_tenant_sizes(&mut self) {
         self.room.tenants.get_mut().resized = None;
     }
 }

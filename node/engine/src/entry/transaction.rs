@@ -8,10 +8,10 @@ use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
 use crate::base::failure::Fatal;
-use crate::base::seed::{At, Draws};
+use crate::base::seed::{OpEnv, SeededRng};
 use crate::entry::engine::Engine;
-use crate::keyspace::fetch::{Prefetch, WINDOW, first_key};
-use crate::keyspace::receipts::Kept;
+use crate::keyspace::dedup::SavedOutcome;
+use crate::keyspace::prefetch::{PREFETCH_WINDOW, Prefetch, first_key};
 
 const ADMITTED: &[u8] = b"admitted";
 
@@ -23,13 +23,13 @@ pub fn encode_exec(out: &mut Vec<u8>, body: &[u8]) {
 /// Appends a transaction with a script's writes. If the leader admitted them in the dry run, they
 /// skip limit checks. An exactly-once script embeds its outcome, which only the leader knows. Both
 /// require engine version 4.
-pub(crate) fn encode_rehearsed(
+pub(crate) fn encode_script_writes(
     out: &mut Vec<u8>,
     body: &[u8],
     is_admitted: bool,
-    told: Option<Kept<'_>>,
+    told: Option<SavedOutcome<'_>>,
 ) {
-    let (form, reply) = told.map(Kept::encode).unwrap_or_default();
+    let (form, reply) = told.map(SavedOutcome::encode).unwrap_or_default();
     let words = [&b"_exec"[..], body, if is_admitted { ADMITTED } else { b"" }, &[form], reply];
     let count = if told.is_some() { words.len() } else { 2 + usize::from(is_admitted) };
     encode_op(out, CommandId::InternalExec, 0, Argv::from(&words[..count]));
@@ -44,9 +44,9 @@ pub(crate) fn is_admitted(op: &OpRef<'_>) -> bool {
 #[derive(Clone, Debug)]
 pub struct Transaction<'a> {
     ops: Ops<'a>,
-    at: At,
+    at: OpEnv,
     left: usize,
-    draws: Draws,
+    draws: SeededRng,
 }
 
 impl<'a> Transaction<'a> {
@@ -55,7 +55,7 @@ impl<'a> Transaction<'a> {
     /// # Errors
     /// [`Fatal`] if this build cannot decode all of it: partial execution would make replicas
     /// diverge.
-    pub fn new(op: &OpRef<'a>, at: &At) -> Result<Transaction<'a>, Fatal> {
+    pub fn new(op: &OpRef<'a>, at: &OpEnv) -> Result<Transaction<'a>, Fatal> {
         let refuse = |text: String| Fatal {
             command: op.command.spec().name,
             source: StoreError::Stopped(text),
@@ -68,18 +68,18 @@ impl<'a> Transaction<'a> {
             }
             left += 1;
         }
-        Ok(Transaction { ops, at: *at, left, draws: Draws::new(at.seed) })
+        Ok(Transaction { ops, at: *at, left, draws: SeededRng::new(at.seed) })
     }
 }
 
 impl<'a> Iterator for Transaction<'a> {
-    type Item = (OpRef<'a>, At);
+    type Item = (OpRef<'a>, OpEnv);
 
     fn next(&mut self) -> Option<Self::Item> {
         // Validated on construction.
         let op = self.ops.next()?.ok()?;
         self.left -= 1;
-        Some((op, At { seed: self.draws.bits(), ..self.at }))
+        Some((op, OpEnv { seed: self.draws.bits(), ..self.at }))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -90,7 +90,7 @@ impl<'a> Iterator for Transaction<'a> {
 impl ExactSizeIterator for Transaction<'_> {}
 
 /// Receives a transaction's replies individually.
-pub struct Parts<'p> {
+pub struct ReplyParts<'p> {
     /// Wrap the replies in an array, as EXEC does.
     pub is_array: bool,
     /// Called with each reply and its end offset in the writer.
@@ -102,9 +102,9 @@ impl Engine {
     pub(crate) fn exec(
         &mut self,
         op: &OpRef<'_>,
-        at: &At,
+        at: &OpEnv,
         w: &mut Writer<'_>,
-        mut wanted: Option<Parts<'_>>,
+        mut wanted: Option<ReplyParts<'_>>,
     ) -> Result<Effects, Fatal> {
         let mut parts = Transaction::new(op, at)?;
         if !self.begin_exec(op) {
@@ -116,7 +116,7 @@ impl Engine {
         }
         let mut effects = Effects::default();
         while parts.len() > 0 {
-            let (mut window, mut keys) = ([None; WINDOW], Prefetch::default());
+            let (mut window, mut keys) = ([None; PREFETCH_WINDOW], Prefetch::default());
             for (slot, (part, at)) in window.iter_mut().zip(&mut parts) {
                 let key = first_key(part.command.spec(), part.argv()).map(|key| self.hash(key));
                 keys.extend(key.map(|key| (Db(part.db), key)));
@@ -139,7 +139,7 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     fn body(commands: &[(CommandId, u64, &str)]) -> Vec<u8> {
         let mut body = Vec::new();
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn commands_run_in_order_and_errors_are_replies() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let body = body(&[
             (CommandId::Set, 0, "SET a 1"),
             (CommandId::Incr, 0, "INCR a"),
@@ -169,9 +169,9 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_as_a_whole_is_not_executed() {
-        let mut bench = Bench::new();
-        let at = At { now_ms: bench.now_ms(), seed: 0 };
+    fn malformed_transaction_is_not_executed() {
+        let mut bench = TestEngine::new();
+        let at = OpEnv { now_ms: bench.now_ms(), seed: 0 };
         let good = body(&[(CommandId::Set, 0, "SET a 1")]);
         let mut nested = good.clone();
         encode_exec(&mut nested, &good);
@@ -188,13 +188,13 @@ mod tests {
     }
 
     #[test]
-    fn each_operation_draws_from_a_seed_of_its_own() {
+    fn each_operation_has_its_own_seed() {
         let body = body(&[(CommandId::Get, 0, "GET a"), (CommandId::Get, 0, "GET a")]);
         let mut op = Vec::new();
         encode_exec(&mut op, &body);
         let op = OpRef::decode(&op).unwrap();
         let seeds = |seed| -> Vec<u64> {
-            let at = At { now_ms: 5, seed };
+            let at = OpEnv { now_ms: 5, seed };
             Transaction::new(&op, &at).unwrap().map(|(_, at)| at.seed).collect()
         };
         assert_eq!(seeds(1), seeds(1));

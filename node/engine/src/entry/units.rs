@@ -7,49 +7,61 @@ use cairn_protocol::command::spec::{Merge, Shards, Space};
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_protocol::slot_map::{Run, ShardMap, Unit};
+use cairn_protocol::slot_map::{ShardMap, Unit, UnitRange};
 use cairn_protocol::{Cause, WireError};
 use cairn_store::{Db, StoreError};
 
 use crate::base::effects::Effects;
 use crate::entry::engine::Engine;
-use crate::keyspace::RECORD;
-use crate::keyspace::admission::Verdict;
+use crate::keyspace::SYSTEM_RECORD_META;
+use crate::keyspace::admission::AdmissionDecision;
 use crate::keyspace::names;
 use crate::keyspace::shard_map::read_shard_map;
 use crate::keyspace::system::{SHARD_MAP, UNITS};
 use crate::keyspace::units::{
-    Holding, Units, UnitsChange, databases_in, has_whole, reaches_beyond,
+    UnitState, Units, UnitsChange, cross_shard_error, databases_in, owns_database,
 };
 
 /// Whether a command is about a tenant's scripts, which only the tenant's shard has.
 #[inline]
-pub fn is_about_own_scripts(spec: &Spec, db: u64) -> bool {
+pub fn is_tenant_scripting(spec: &Spec, db: u64) -> bool {
     cairn_protocol::database::tenant(db).is_some()
         && spec.categories.contains(cairn_protocol::command::Categories::SCRIPTING)
 }
 
 impl Units {
     /// Whether the shard owns `key`'s unit.
-    pub fn has(&self, db: Db, key: &[u8]) -> bool {
-        self.has_all() || self.of(Unit::of(db.0, key)) == Holding::Own
+    pub fn owns(&self, db: Db, key: &[u8]) -> bool {
+        self.owns_all() || self.of(Unit::of(db.0, key)) == UnitState::Own
     }
 
     /// Whether a command names a key that another shard owns.
     #[inline]
-    pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>, has_fourth_engine: bool) -> bool {
-        !self.has_all() && self.lacks_some(spec, db, argv, has_fourth_engine)
+    pub fn is_misrouted(
+        &self,
+        spec: &Spec,
+        db: Db,
+        argv: Argv<'_>,
+        has_fourth_engine: bool,
+    ) -> bool {
+        !self.owns_all() && self.is_misrouted_slow(spec, db, argv, has_fourth_engine)
     }
 
     #[inline(never)]
-    fn lacks_some(&self, spec: &Spec, db: Db, argv: Argv<'_>, has_fourth_engine: bool) -> bool {
+    fn is_misrouted_slow(
+        &self,
+        spec: &Spec,
+        db: Db,
+        argv: Argv<'_>,
+        has_fourth_engine: bool,
+    ) -> bool {
         // The staging database is shard-local, and internal operations target the shard they are
         // proposed to.
-        if db == Db::STAGE || spec.is_upkeep() {
+        if db == Db::STAGE || spec.is_maintenance() {
             return false;
         }
-        let is_here = |at: usize| self.has(db, &argv[at]);
-        let is_leaving = || self.runs().any(|(_, held)| matches!(held, Holding::Given(_)));
+        let is_here = |at: usize| self.owns(db, &argv[at]);
+        let is_leaving = || self.runs().any(|(_, held)| matches!(held, UnitState::Given(_)));
         match spec.id {
             CommandId::DbSize
             | CommandId::FlushAll
@@ -57,21 +69,21 @@ impl Units {
             | CommandId::Keys
             | CommandId::RandomKey
             | CommandId::Scan
-                if self.stand_still() =>
+                if self.is_paused() =>
             {
                 true
             }
             // The handler checks ownership from its cursor.
             CommandId::DbList => false,
-            _ if is_about_own_scripts(spec, db.0) => !self.has(db, b""),
+            _ if is_tenant_scripting(spec, db.0) => !self.owns(db, b""),
             _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
-                !self.has(db, b"")
+                !self.owns(db, b"")
             }
             // A search needs the whole database. If it is sharded, a node collects partial results
             // from each shard.
-            _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(self, db),
+            _ if spec.shards == Shards::All(Merge::Documents) => !owns_database(self, db),
             _ if spec.shards.spans_indexes() => {
-                self.stand_still()
+                self.is_paused()
                     || db != Db(0) && !self.has_definitions(spec, db, has_fourth_engine)
             }
             // Migrating keys were already copied and would reappear.
@@ -84,10 +96,10 @@ impl Units {
             | CommandId::Scan
                 if db != Db(0) =>
             {
-                !self.has(db, b"")
+                !self.owns(db, b"")
             }
             _ => match only_key(spec, argv) {
-                Some(key) => !self.has(db, key),
+                Some(key) => !self.owns(db, key),
                 None => !keys_of(spec.id.spec(), argv).all(is_here),
             },
         }
@@ -100,8 +112,8 @@ impl Units {
         let is_sent_ahead =
             !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
         match self.of(Unit::of_family(db.0)) {
-            Holding::Awaited(_) => is_sent_ahead || !has_fourth_engine,
-            holding => holding == Holding::Own,
+            UnitState::Awaited(_) => is_sent_ahead || !has_fourth_engine,
+            holding => holding == UnitState::Own,
         }
     }
 }
@@ -109,10 +121,15 @@ impl Units {
 impl Engine {
     /// Returns the error for a command that could access keys outside this shard.
     #[inline]
-    pub(crate) fn refuses(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> Option<WireError> {
-        match self.units.has_all() || self.puts.is_some() || db == Db::STAGE {
+    pub(crate) fn check_cross_shard(
+        &self,
+        spec: &Spec,
+        db: Db,
+        argv: Argv<'_>,
+    ) -> Option<WireError> {
+        match self.units.owns_all() || self.puts.is_some() || db == Db::STAGE {
             true => None,
-            false => reaches_beyond(spec, db.0, argv),
+            false => cross_shard_error(spec, db.0, argv),
         }
     }
 
@@ -122,38 +139,38 @@ impl Engine {
     }
 
     /// Makes the shard own no units by default, as all but a cluster's first shard do.
-    pub fn begin_with_nothing(&mut self) {
-        self.begins_with = Holding::Nothing;
-        self.follow_units();
+    pub fn start_without_units(&mut self) {
+        self.begins_with = UnitState::Nothing;
+        self.reload_units();
     }
 
     /// Reloads unit ownership from the store.
-    pub(crate) fn follow_units(&mut self) {
+    pub(crate) fn reload_units(&mut self) {
         self.units = Arc::new(Units::read(&self.store.view(), self.begins_with));
     }
 
     /// Whether a command names a key that another shard owns.
     #[inline]
-    pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
-        self.units.lacks(spec, db, argv, self.store.has_fourth_engine()) && self.puts.is_none()
+    pub fn is_misrouted(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
+        self.units.is_misrouted(spec, db, argv, self.store.has_engine_v4()) && self.puts.is_none()
     }
 
     /// Whether a command of a client's transaction is for another shard.
-    fn lacks_part(&self, part: &OpRef<'_>) -> bool {
+    fn is_part_misrouted(&self, part: &OpRef<'_>) -> bool {
         let (spec, db) = (part.command.spec(), Db(part.db));
-        let defines = spec.shards.spans_indexes() && self.store.has_fourth_engine();
+        let defines = spec.shards.spans_indexes() && self.store.has_engine_v4();
         // Only a node that believes the data is unsharded sends these in a transaction.
         let spans_shards = matches!(spec.shards, Shards::All(_))
             && (db == Db(0) || spec.space == Space::All)
-            && self.store.has_fifth_engine();
+            && self.store.has_engine_v5();
         spans_shards
-            || self.lacks(spec, db, part.argv())
-            || defines && db != Db(0) && !self.has(db, b"")
+            || self.is_misrouted(spec, db, part.argv())
+            || defines && db != Db(0) && !self.owns(db, b"")
     }
 
     /// Whether this shard owns `key`'s unit.
-    pub fn has(&self, db: Db, key: &[u8]) -> bool {
-        self.units.has(db, key)
+    pub fn owns(&self, db: Db, key: &[u8]) -> bool {
+        self.units.owns(db, key)
     }
 
     /// Begins a transaction. Returns false, and counts its operations as skipped, if another shard
@@ -162,11 +179,11 @@ impl Engine {
         let body = || operations(op.argv().get(1).unwrap_or_default()).flatten();
         let first = body().next().filter(|first| first.command == CommandId::InternalUnits);
         let is_here = match first.map(|first| UnitsChange::read(first.argv())) {
-            None if self.units.has_all() => true,
-            None => !body().any(|part| self.lacks_part(&part)),
+            None if self.units.owns_all() => true,
+            None => !body().any(|part| self.is_part_misrouted(&part)),
             Some(Some((UnitsChange::Put(attempt), run))) => {
                 self.puts = Some(run);
-                run.units().all(|unit| self.units.of(unit) == Holding::Awaited(attempt))
+                run.units().all(|unit| self.units.of(unit) == UnitState::Awaited(attempt))
             }
             // Other ownership changes are not allowed in a transaction.
             Some(_) => false,
@@ -186,7 +203,7 @@ impl Engine {
 
     /// Ends a transaction.
     pub fn end_exec(&mut self) {
-        self.room.verdict = Verdict::Open;
+        self.room.verdict = AdmissionDecision::Open;
         if self.puts.take().is_some() && !self.is_deaf {
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
@@ -216,7 +233,7 @@ impl Engine {
                 w.ok();
                 return Ok(Effects::default());
             }
-            UnitsChange::Await(_) | UnitsChange::Take(_) if all(Holding::Own) => {
+            UnitsChange::Await(_) | UnitsChange::Take(_) if all(UnitState::Own) => {
                 w.int(1);
                 return Ok(Effects::default());
             }
@@ -232,28 +249,28 @@ impl Engine {
             }
             UnitsChange::Await(attempt)
                 if run.units().all(|unit| {
-                    matches!(self.units.of(unit), Holding::Nothing | Holding::Awaited(_))
+                    matches!(self.units.of(unit), UnitState::Nothing | UnitState::Awaited(_))
                 }) =>
             {
                 self.drop_units(run)?;
-                (Holding::Awaited(attempt), 0)
+                (UnitState::Awaited(attempt), 0)
             }
-            UnitsChange::Take(attempt) if all(Holding::Awaited(attempt)) => (Holding::Own, 1),
-            UnitsChange::Give(shard) if all(Holding::Own) => {
-                (Holding::Given(shard), i64::from(run.count()))
+            UnitsChange::Take(attempt) if all(UnitState::Awaited(attempt)) => (UnitState::Own, 1),
+            UnitsChange::Give(shard) if all(UnitState::Own) => {
+                (UnitState::Given(shard), i64::from(run.count()))
             }
             UnitsChange::Clear
-                if run.units().all(|unit| matches!(self.units.of(unit), Holding::Given(_))) =>
+                if run.units().all(|unit| matches!(self.units.of(unit), UnitState::Given(_))) =>
             {
                 self.drop_units(run)?;
-                (Holding::Nothing, 0)
+                (UnitState::Nothing, 0)
             }
             _ => {
                 w.error_text("ERR these keys stand otherwise by now");
                 return Ok(Effects::default());
             }
         };
-        self.keep_units(self.units.with(run, holding))?;
+        self.persist_units(self.units.with(run, holding))?;
         if let UnitsChange::Give(_) = change {
             // Watched keys may now change on another shard.
             self.watches.touch_run(run);
@@ -272,50 +289,50 @@ impl Engine {
         is_held: bool,
         is_fenced: bool,
     ) -> Result<Result<bool, WireError>, StoreError> {
-        if !is_fenced && self.store.has_fifth_engine() {
+        if !is_fenced && self.store.has_engine_v5() {
             return Ok(Err(WireError::Elsewhere));
         }
         let before = Arc::clone(&self.units);
-        let mut units = before.held(is_held);
+        let mut units = before.with_paused(is_held);
         if is_held && is_fenced {
-            if before.runs().any(|(_, holding)| matches!(holding, Holding::Given(_))) {
+            if before.runs().any(|(_, holding)| matches!(holding, UnitState::Given(_))) {
                 return Ok(Err(Cause::TryAgain.error("keys are migrating to another shard")));
             }
-            for (run, _) in before.runs().filter(|(_, it)| matches!(it, Holding::Awaited(_))) {
+            for (run, _) in before.runs().filter(|(_, it)| matches!(it, UnitState::Awaited(_))) {
                 self.drop_units(run)?;
-                units = units.with(run, Holding::Nothing);
+                units = units.with(run, UnitState::Nothing);
             }
         }
-        self.keep_units(units)?;
-        Ok(Ok(is_held || before.stand_still()))
+        self.persist_units(units)?;
+        Ok(Ok(is_held || before.is_paused()))
     }
 
-    fn keep_units(&mut self, units: Units) -> Result<(), StoreError> {
+    fn persist_units(&mut self, units: Units) -> Result<(), StoreError> {
         let key = self.store.key(UNITS);
-        let mut store = self.door();
-        store.put_record(&key, RECORD, &units.encode())?;
-        store.note_spread();
+        let mut store = self.store_writer();
+        store.put_record(&key, SYSTEM_RECORD_META, &units.encode())?;
+        store.mark_sharded();
         self.units = Arc::new(units);
-        self.room.forget();
+        self.room.reset_headroom();
         Ok(())
     }
 
-    fn drop_units(&mut self, run: Run) -> Result<(), StoreError> {
+    fn drop_units(&mut self, run: UnitRange) -> Result<(), StoreError> {
         // Drop a family's other databases before its first.
         for db in databases_in(&self.store.view(), run)?.into_iter().rev() {
-            self.door().forget_db(db)?;
+            self.store_writer().forget_db(db)?;
         }
         for unit in run.units() {
             let db = Db(unit.db());
             if db != Db(0) {
-                self.door().drop_db(db)?;
+                self.store_writer().drop_db(db)?;
                 continue;
             }
             for slot in unit.slots() {
-                self.door().drop_slot(db, slot)?;
+                self.store_writer().drop_slot(db, slot)?;
                 let name = names::record_name(slot);
                 let directory = self.store.key(&name);
-                self.door().remove_record(&directory)?;
+                self.store_writer().remove_record(&directory)?;
             }
         }
         Ok(())
@@ -339,9 +356,9 @@ impl Engine {
         let follows = !keeps && map.is_some_and(|map| map.revision == known + 1);
         if follows {
             let key = self.store.key(SHARD_MAP);
-            let mut store = self.door();
-            store.put_record(&key, RECORD, text)?;
-            store.note_spread();
+            let mut store = self.store_writer();
+            store.put_record(&key, SYSTEM_RECORD_META, text)?;
+            store.mark_sharded();
         }
         w.int(follows.into());
         Ok(Effects::default())
@@ -354,30 +371,30 @@ mod tests {
     use cairn_protocol::op::encode_op;
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
     use crate::encode_exec;
     use crate::keyspace::units::{encode_put, encode_units};
 
     const ELSEWHERE: &str = "-ELSEWHERE another shard has this key";
 
     /// Uses version 4, because later versions require a fencing token for cluster-wide operations.
-    fn fourth_engine() -> Bench {
-        let mut bench = Bench::beside_older_builds();
-        bench.engine.store_mut().begin_fourth_engine();
+    fn engine_v4() -> TestEngine {
+        let mut bench = TestEngine::legacy();
+        bench.engine.store_mut().enable_engine_v4();
         bench
     }
 
-    fn run_of(key: &str) -> Run {
+    fn run_of(key: &str) -> UnitRange {
         let unit = Unit::of(0, key.as_bytes());
-        Run { first: unit, last: unit }
+        UnitRange { first: unit, last: unit }
     }
 
-    fn change(bench: &mut Bench, change: UnitsChange, run: Run) -> String {
+    fn change(bench: &mut TestEngine, change: UnitsChange, run: UnitRange) -> String {
         let reply = bench.internal(|out| encode_units(out, change, run, 0));
         String::from_utf8(reply).unwrap().trim_end().to_owned()
     }
 
-    fn put(bench: &mut Bench, attempt: u64, run: Run, words: &[&[u8]]) -> String {
+    fn put(bench: &mut TestEngine, attempt: u64, run: UnitRange, words: &[&[u8]]) -> String {
         let mut body = Vec::new();
         encode_put(&mut body, attempt, run);
         encode_op(&mut body, CommandId::Set, 0, Argv::from(words));
@@ -387,23 +404,23 @@ mod tests {
 
     #[test]
     fn runs_are_cut_and_joined() {
-        let run = |first, last| Run::new(first, last).unwrap();
+        let run = |first, last| UnitRange::new(first, last).unwrap();
         let units = Units::default();
-        assert!(units.has_all() && units.of(Unit::LAST) == Holding::Own);
+        assert!(units.owns_all() && units.of(Unit::LAST) == UnitState::Own);
         let given =
-            units.with(run(10, 20), Holding::Nothing).with(run(15, 30), Holding::Awaited(7));
+            units.with(run(10, 20), UnitState::Nothing).with(run(15, 30), UnitState::Awaited(7));
         let standing = [9, 10, 14, 15, 30, 31].map(|n| given.of(Unit::new(n).unwrap()));
-        use Holding::{Awaited, Nothing, Own};
+        use UnitState::{Awaited, Nothing, Own};
         assert_eq!(standing, [Own, Nothing, Nothing, Awaited(7), Awaited(7), Own]);
         assert_eq!(given.runs().count(), 4);
-        assert!(given.with(run(10, 30), Own).has_all());
-        assert!(given.with(Run::ALL, Own).has_all());
+        assert!(given.with(run(10, 30), Own).owns_all());
+        assert!(given.with(UnitRange::ALL, Own).owns_all());
     }
 
     #[test]
-    fn a_unit_that_goes_is_executed_nowhere_until_it_is_taken() {
-        let (mut here, mut there) = (Bench::new(), Bench::new());
-        there.engine.begin_with_nothing();
+    fn migrating_unit_is_unavailable_until_taken() {
+        let (mut here, mut there) = (TestEngine::new(), TestEngine::new());
+        there.engine.start_without_units();
         let run = run_of("a");
         here.check(&[("MSET a 1 {a}b 2 other 3", "+OK")]);
         there.check(&[("SET a x", ELSEWHERE), ("GET a", ELSEWHERE), ("DBSIZE", ":0")]);
@@ -437,25 +454,29 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_waits_and_a_snapshot_brings_that_back() {
-        let mut bench = fourth_engine();
+    fn hold_blocks_commands_and_rollback_restores_it() {
+        let mut bench = engine_v4();
         bench.check(&[("MSET a 1 b 2", "+OK")]);
-        assert_eq!(change(&mut bench, UnitsChange::Hold, Run::ALL), ":1");
+        assert_eq!(change(&mut bench, UnitsChange::Hold, UnitRange::ALL), ":1");
         for command in ["GET a", "SET a 2", "DBSIZE", "KEYS *", "SCAN 0", "FLUSHALL"] {
             bench.check(&[(command, ELSEWHERE)]);
         }
         bench.check(&[("CAIRN.SNAPSHOT CREATE moment", "+OK")]);
-        assert_eq!(change(&mut bench, UnitsChange::Release, Run::ALL), ":1");
-        assert_eq!(change(&mut bench, UnitsChange::Release, Run::ALL), ":0", "nobody was held");
+        assert_eq!(change(&mut bench, UnitsChange::Release, UnitRange::ALL), ":1");
+        assert_eq!(
+            change(&mut bench, UnitsChange::Release, UnitRange::ALL),
+            ":0",
+            "nobody was held"
+        );
         bench.check(&[("SET a 2", "+OK"), ("DBSIZE", ":2")]);
         bench.check(&[("CAIRN.SNAPSHOT ROLLBACK moment", "+OK"), ("GET a", ELSEWHERE)]);
-        assert_eq!(change(&mut bench, UnitsChange::Release, Run::ALL), ":1");
+        assert_eq!(change(&mut bench, UnitsChange::Release, UnitRange::ALL), ":1");
         bench.check(&[("GET a", "$1|1")]);
     }
 
     #[test]
-    fn what_reaches_beyond_a_shard_is_refused_in_scripts_too() {
-        let mut bench = Bench::new();
+    fn cross_shard_commands_are_rejected_in_scripts_too() {
+        let mut bench = TestEngine::new();
         bench.check(&[("SET a 1", "+OK"), ("MOVE a 1", ":1"), ("SET a 1", "+OK")]);
         assert_eq!(change(&mut bench, UnitsChange::Give(ShardId(3)), run_of("b")), ":1");
         for refused in [
@@ -477,8 +498,8 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_executed_whole_or_not_at_all() {
-        let mut bench = Bench::new();
+    fn misrouted_transaction_is_rejected_atomically() {
+        let mut bench = TestEngine::new();
         assert_eq!(change(&mut bench, UnitsChange::Give(ShardId(1)), run_of("a")), ":1");
         let mut body = Vec::new();
         for key in [&b"other"[..], b"a"] {
@@ -492,14 +513,14 @@ mod tests {
     }
 
     #[test]
-    fn what_concerns_all_keys_minds_those_that_go() {
-        let mut bench = fourth_engine();
+    fn keyspace_wide_commands_respect_migration() {
+        let mut bench = engine_v4();
         bench.check(&[("MSET a 1 other 2", "+OK")]);
         let watch = Arc::default();
         bench.engine.watch(&watch, Db(0), b"a", 0).unwrap();
-        assert!(!watch.is_broken(0));
+        assert!(!watch.is_dirty(0));
         change(&mut bench, UnitsChange::Give(ShardId(1)), run_of("a"));
-        assert!(watch.is_broken(0), "it may change elsewhere");
+        assert!(watch.is_dirty(0), "it may change elsewhere");
         // Migrating keys would reappear.
         bench.check(&[("FLUSHALL", ELSEWHERE), ("DBSIZE", ":1")]);
         let slot = Unit::of(0, b"a").get();
@@ -512,20 +533,20 @@ mod tests {
         bench.check(&[("FLUSHALL", "+OK"), ("DBSIZE", ":0")]);
         // Other databases are never split across shards.
         let whole = Unit::of(3, b"");
-        change(&mut bench, UnitsChange::Give(ShardId(1)), Run { first: whole, last: whole });
+        change(&mut bench, UnitsChange::Give(ShardId(1)), UnitRange { first: whole, last: whole });
         bench.db = Db(3);
         bench.check(&[("DBSIZE", ELSEWHERE), ("KEYS *", ELSEWHERE), ("FLUSHDB", ELSEWHERE)]);
     }
 
     #[test]
-    fn what_is_kept_is_known_again() {
-        let mut bench = Bench::new();
-        change(&mut bench, UnitsChange::Give(ShardId(4)), Run::new(5, 9).unwrap());
+    fn ownership_survives_reload() {
+        let mut bench = TestEngine::new();
+        change(&mut bench, UnitsChange::Give(ShardId(4)), UnitRange::new(5, 9).unwrap());
         let units = Arc::clone(bench.engine.units());
-        bench.engine.follow_units();
+        bench.engine.reload_units();
         assert_eq!(*bench.engine.units(), units);
-        assert_eq!(units.of(Unit::new(5).unwrap()), Holding::Given(ShardId(4)));
-        let wrong = change(&mut bench, UnitsChange::Take(1), Run::new(5, 9).unwrap());
+        assert_eq!(units.of(Unit::new(5).unwrap()), UnitState::Given(ShardId(4)));
+        let wrong = change(&mut bench, UnitsChange::Take(1), UnitRange::new(5, 9).unwrap());
         assert!(wrong.starts_with("-ERR"), "{wrong}");
     }
 }

@@ -18,18 +18,18 @@ const DATABASE_BYTES: usize = 1024;
 #[derive(Default)]
 pub(crate) struct IndexCache {
     classic: [OnceLock<IndexSet>; Db::CLASSIC as usize],
-    others: Mutex<Others>,
+    others: Mutex<BoundedCache>,
     /// The current speculative execution has changed definitions.
     is_tried: bool,
 }
 
 #[derive(Default)]
-struct Others {
+struct BoundedCache {
     sets: BTreeMap<Db, IndexSet>,
     heap_bytes: usize,
 }
 
-impl Others {
+impl BoundedCache {
     fn take(&mut self, db: Db) -> Option<IndexSet> {
         let set = self.sets.remove(&db)?;
         self.heap_bytes -= set.heap_bytes() + DATABASE_BYTES;
@@ -87,7 +87,7 @@ impl IndexCache {
     }
 
     fn take(&mut self, store: &Store, db: Db) -> Option<IndexSet> {
-        self.is_tried |= store.is_on_trial();
+        self.is_tried |= store.is_speculating();
         match db.0 < Db::CLASSIC {
             true => self.classic[db.0 as usize].take(),
             false => self.others.get_mut().take(db),
@@ -96,7 +96,7 @@ impl IndexCache {
 
     /// Reloads these index or alias names. Call when one is redefined or finishes backfilling.
     pub(crate) fn refresh<N: AsRef<[u8]>>(&mut self, store: &Store, db: Db, names: &[N]) {
-        let view = store.view().knowing(db);
+        let view = store.view().with_cached_db(db);
         let mut set = self.take(store, db).unwrap_or_else(|| IndexSet::read(&view, db));
         names.iter().for_each(|name| set.refresh(&view, db, name.as_ref()));
         if db.0 < Db::CLASSIC {
@@ -107,31 +107,31 @@ impl IndexCache {
     }
 
     /// Invalidates a database. Call when it is flushed or replaced.
-    pub(crate) fn forget(&mut self, store: &Store, db: Db) {
+    pub(crate) fn invalidate(&mut self, store: &Store, db: Db) {
         self.take(store, db);
     }
 
     /// Invalidates all databases.
-    pub(crate) fn forget_all(&mut self, store: &Store) {
-        let is_tried = store.is_on_trial();
+    pub(crate) fn invalidate_all(&mut self, store: &Store) {
+        let is_tried = store.is_speculating();
         *self = IndexCache { is_tried, ..IndexCache::default() };
     }
 
     /// Whether the current speculative execution has changed definitions.
-    pub(crate) fn is_tried(&self) -> bool {
+    pub(crate) fn has_speculative_changes(&self) -> bool {
         self.is_tried
     }
 
     /// Call when speculative changes are hidden, restored or rolled back.
-    pub(crate) fn forget_tried(&mut self) {
+    pub(crate) fn invalidate_speculative(&mut self) {
         if self.is_tried {
             *self = IndexCache { is_tried: true, ..IndexCache::default() };
         }
     }
 
     /// Call when speculative execution ends.
-    pub(crate) fn end_trial(&mut self) {
-        self.forget_tried();
+    pub(crate) fn end_speculation(&mut self) {
+        self.invalidate_speculative();
         self.is_tried = false;
     }
 }

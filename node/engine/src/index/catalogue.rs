@@ -13,9 +13,9 @@ use cairn_protocol::Cause;
 use cairn_protocol::command::newer::{CREATE_ASCII, CREATE_UNICODE};
 use cairn_store::{Db, Encoding, Meta, Record, Store, Tree, Type, View};
 
-use super::definition::{Definition, text_version, words};
-use super::elements::{Index, State};
-use super::runs::Lists;
+use super::definition::{Definition, decode_args, text_version};
+use super::elements::{Index, IndexState};
+use super::runs::PostingLists;
 use crate::base::failure::{Failure, Outcome};
 use crate::query::text::words::TextVersion;
 
@@ -152,19 +152,23 @@ pub(crate) fn aliases(view: &View<'_>, db: Db, index: &[u8]) -> Outcome<Vec<Vec<
 }
 
 /// Returns an index's state without parsing its definition.
-pub(crate) fn state(view: &View<'_>, db: Db, index: &[u8]) -> cairn_store::Result<Option<State>> {
+pub(crate) fn state(
+    view: &View<'_>,
+    db: Db,
+    index: &[u8],
+) -> cairn_store::Result<Option<IndexState>> {
     let tree = elements(view, db, index)?.and_then(|record| view.tree(&record));
-    tree.map(|tree| State::of(&tree)).transpose()
+    tree.map(|tree| IndexState::of(&tree)).transpose()
 }
 
 /// Returns the FT.CREATE arguments for an encoded definition.
-pub(crate) fn creation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
-    [&b"FT.CREATE"[..], name].into_iter().chain(words(kept).unwrap_or_default()).collect()
+pub(crate) fn create_args<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
+    [&b"FT.CREATE"[..], name].into_iter().chain(decode_args(kept).unwrap_or_default()).collect()
 }
 
 /// Returns the arguments that recreate the index on another shard with the same tokenizer version.
-pub(crate) fn recreation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
-    let mut words = creation(name, kept);
+pub(crate) fn recreate_args<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
+    let mut words = create_args(name, kept);
     let is_ascii = text_version(kept) == Some(TextVersion::Ascii);
     words[0] = if is_ascii { CREATE_ASCII } else { CREATE_UNICODE };
     words
@@ -176,15 +180,15 @@ pub(crate) fn create(
     db: Db,
     name: &[u8],
     definition: &[u8],
-    state: State,
+    state: IndexState,
 ) -> cairn_store::Result<()> {
     put_definition(store, db, name, definition)?;
     let elements = elements_name(name);
     let key = store.key(&elements);
-    let is_packed = store.has_fourth_engine();
+    let is_packed = store.has_engine_v4();
     store.build(db.derived(), &key, LISTS, |edit| {
         edit.set_words(state.words())?;
-        if is_packed { Lists::begin_packed(edit) } else { Ok(()) }
+        if is_packed { PostingLists::begin_packed(edit) } else { Ok(()) }
     })
 }
 

@@ -4,14 +4,14 @@
 use cairn_store::Edit;
 
 use super::definition::Definition;
-use super::postings::{Elements, Number, Postings};
-use super::runs::Lists;
+use super::postings::{DocId, Elements, Postings};
+use super::runs::PostingLists;
 use super::vector::approximate::Approximate;
 use super::vector::codes;
 
 /// Pending index updates for one document. They use about as much heap as index space.
 #[derive(Default)]
-pub(crate) struct Change {
+pub(crate) struct IndexUpdate {
     put: Elements,
     gone: Elements,
     /// Net change in the element count.
@@ -23,7 +23,7 @@ pub(crate) struct Change {
     pub(crate) new_bytes: u64,
 }
 
-impl Change {
+impl IndexUpdate {
     /// Diffs a field's old and new postings, skipping unchanged elements.
     pub(crate) fn replace(&mut self, field: usize, old: Postings, new: Postings) {
         cairn_protocol::fuel::burn(old.len as usize + new.len as usize + 1);
@@ -46,12 +46,12 @@ impl Change {
         old.for_each(|(gone, _)| self.gone.push(&[gone], &[]));
     }
 
-    pub(crate) fn make(
+    pub(crate) fn apply(
         &self,
         edit: &mut Edit<'_>,
-        lists: &mut Lists,
+        lists: &mut PostingLists,
         definition: &Definition,
-        number: Number,
+        number: DocId,
     ) -> cairn_store::Result<()> {
         for (field, codes) in &self.codes {
             let codes = Some(&codes[..]).filter(|codes| !codes.is_empty());

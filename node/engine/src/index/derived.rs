@@ -28,11 +28,11 @@ pub(crate) trait Derived: Send + Sync {
 
     /// Returns how many of a value's `bytes` may be tokenized, counting each pass. For a command
     /// that changes only named hash fields, `fields` holds its arguments.
-    fn words_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64;
+    fn tokenized_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64;
 
     /// Returns bounds on the bytes added (excluding terms) and the bytes copied for a value of this
     /// size.
-    fn upkeep(&self, _bytes: u64) -> (u64, u64) {
+    fn maintenance_bytes(&self, _bytes: u64) -> (u64, u64) {
         (0, 0)
     }
 
@@ -57,7 +57,7 @@ pub(crate) struct AllDerived {
 
 impl AllDerived {
     /// Whether any of databases 0 to 15 has derived data.
-    pub(crate) fn follow_classic(&self, view: &View<'_>) -> bool {
+    pub(crate) fn covers_classic(&self, view: &View<'_>) -> bool {
         let has_indexes = |db| self.indexes.with(view, db, |set| !set.is_empty());
         !self.fixed.is_empty() || Db::classic().any(has_indexes)
     }

@@ -8,8 +8,8 @@ use std::ops::Range;
 use cairn_protocol::number::push_f64;
 use cairn_store::{Record, Type, View};
 
-use super::definition::{Definition, Field, Kind, Source};
-use super::vector::Space;
+use super::definition::{Definition, Field, FieldType, Source};
+use super::vector::VectorSpace;
 use crate::base::failure::{Failure, Outcome};
 use crate::query::budget::Budget;
 use crate::query::expression::{VALUE_BYTES, Value as Shown};
@@ -46,7 +46,7 @@ impl Locator {
         match (definition.source, text) {
             (Source::Hash, _) => Ok(Locator::Member(text.to_vec())),
             // RediSearch reads `$t` as `$.t`. Older indexes take the `$` for a part of the name.
-            (Source::Json, [b'$', rest @ ..]) if Path::spells_legacy(text) && !is_older => {
+            (Source::Json, [b'$', rest @ ..]) if Path::is_legacy_text(text) && !is_older => {
                 Path::parse(&[b"$.", rest].concat()).map(Locator::Path)
             }
             (Source::Json, _) => Path::parse(text).map(Locator::Path),
@@ -88,14 +88,14 @@ pub(crate) fn values(
     record: Option<&Record<'_>>,
 ) -> cairn_store::Result<Values> {
     let mut out = Values::new();
-    if let Some(record) = record.filter(|record| is_of(definition.source, record))
+    if let Some(record) = record.filter(|record| has_source_type(definition.source, record))
         && definition.admits(view, record)?
     {
         let language = definition.language_of(view, record)?;
         let mut long: Vec<Range<usize>> = Vec::new();
         for field in &definition.fields {
             let start = out.len();
-            let is_stemmed = matches!(field.kind, Kind::Text { stemmed: true, .. });
+            let is_stemmed = matches!(field.kind, FieldType::Text { stemmed: true, .. });
             push_counted(&mut out, |out| {
                 let language = language.filter(|_| is_stemmed);
                 language.iter().for_each(|it| push_bytes(out, LANGUAGE, it.name().as_bytes()));
@@ -124,7 +124,7 @@ pub(crate) fn values_of(
 }
 
 /// Whether a key has the type that the index is on.
-pub(crate) fn is_of(source: Source, record: &Record<'_>) -> bool {
+pub(crate) fn has_source_type(source: Source, record: &Record<'_>) -> bool {
     match source {
         Source::Hash => record.ty() == Type::Hash,
         Source::Json => record.ty() == Type::Json,
@@ -181,7 +181,7 @@ fn push_matches(
     out: &mut Values,
     document: &Document<'_>,
     path: &Path,
-    kind: Kind,
+    kind: FieldType,
 ) -> Outcome<u32> {
     let (matches, mut count) = (path.find(document.root()?)?, 0);
     if json::bytes_of(&matches) > document.len_bytes() as u64 + REPEATED_BYTES_MAX {
@@ -189,12 +189,12 @@ fn push_matches(
     }
     for node in matches {
         match (kind, node.kind()) {
-            (_, json::Kind::Null) => {}
-            (Kind::Vector(space), _) => {
+            (_, json::JsonType::Null) => {}
+            (FieldType::Vector(space), _) => {
                 push(out, blob(space, &node)?.as_deref().map_or(Value::Other, Value::Text));
                 count += 1;
             }
-            (_, json::Kind::Array) => {
+            (_, json::JsonType::Array) => {
                 for element in node.children() {
                     count += u32::from(push_scalar(out, &element?)?);
                 }
@@ -211,14 +211,14 @@ fn push_scalar(out: &mut Values, node: &Node<'_>) -> Outcome<bool> {
         (Some(text), ..) => push(out, Value::Text(&text)),
         (_, Some(number), _) => push(out, Value::Number(number)),
         (.., Some(value)) => push(out, Value::Bool(value)),
-        _ if node.kind() == json::Kind::Null => return Ok(false),
+        _ if node.kind() == json::JsonType::Null => return Ok(false),
         _ => push(out, Value::Other),
     }
     Ok(true)
 }
 
 /// Converts a JSON array to a vector blob, if it is valid for `space`.
-fn blob(space: Space, node: &Node<'_>) -> Outcome<Option<Vec<u8>>> {
+fn blob(space: VectorSpace, node: &Node<'_>) -> Outcome<Option<Vec<u8>>> {
     let (mut numbers, mut blob) = (Vec::new(), Vec::new());
     if node.len() != space.dimensions || !node.floats(&mut numbers)? {
         return Ok(None);
@@ -229,7 +229,7 @@ fn blob(space: Space, node: &Node<'_>) -> Outcome<Option<Vec<u8>>> {
 
 /// How document values are rendered in replies.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Style {
+pub(crate) struct RenderStyle {
     /// A path yields the JSON array of all its matches, as from dialect 3 on.
     pub(crate) lists_matches: bool,
     /// Keeps numbers numeric, for use in expressions.
@@ -237,18 +237,18 @@ pub(crate) struct Style {
 }
 
 /// Loads the value at `place` in reply form.
-pub(crate) fn shown(
+pub(crate) fn load_value(
     view: &View<'_>,
     record: &Record<'_>,
     place: &Locator,
-    style: Style,
+    style: RenderStyle,
     budget: &mut Budget,
 ) -> Outcome<Option<Shown>> {
     let path = match place {
         Locator::Member(name) => {
             let hash = Members::of(view, record, Type::Hash)?;
             let Some(value) = hash.get(name)? else { return Ok(None) };
-            budget.may_hold(value.len())?;
+            budget.check_memory(value.len())?;
             return Ok(Some(Shown::Text(value.to_vec()?)));
         }
         Locator::Path(path) => path,
@@ -256,44 +256,46 @@ pub(crate) fn shown(
     let Some(document) = Document::open(view, record)? else { return Ok(None) };
     let (matches, mut text) = (budget.find(path, document.root()?)?, Vec::new());
     let Some(first) = matches.first() else { return Ok(None) };
-    budget.may_hold(json::bytes_of([first]))?;
+    budget.check_memory(json::bytes_of([first]))?;
     match (first.string()?, first.as_f64(), first.as_bool()) {
         _ if style.lists_matches && !(style.keeps_numbers && is_one_scalar(&matches)) => {
-            budget.may_hold(json::bytes_of(&matches))?;
+            budget.check_memory(json::bytes_of(&matches))?;
             for node in &matches {
                 text.push(if text.is_empty() { b'[' } else { b',' });
                 node.print(&mut text)?;
                 // A text may be several times as long as the binary form.
-                budget.may_hold(text.len() as u64)?;
+                budget.check_memory(text.len() as u64)?;
             }
             text.push(b']');
         }
         (Some(string), ..) => text = string.into_owned(),
         (_, Some(number), _) if style.keeps_numbers => return Ok(Some(Shown::Number(number))),
-        (_, Some(number), _) if first.kind() == json::Kind::Float => push_f64(&mut text, number),
+        (_, Some(number), _) if first.kind() == json::JsonType::Float => {
+            push_f64(&mut text, number)
+        }
         (.., Some(value)) => return Ok(Some(Shown::Number(u8::from(value).into()))),
-        _ if first.kind() == json::Kind::Null => return Ok(None),
+        _ if first.kind() == json::JsonType::Null => return Ok(None),
         _ => first.print(&mut text)?,
     }
     Ok(Some(Shown::Text(text)))
 }
 
 fn is_one_scalar(matches: &[Node<'_>]) -> bool {
-    matches!(matches, [node] if !matches!(node.kind(), json::Kind::Array | json::Kind::Object))
+    matches!(matches, [node] if !matches!(node.kind(), json::JsonType::Array | json::JsonType::Object))
 }
 
 /// Adds all hash fields, or the whole JSON document, to a row and charges them to the budget.
-pub(crate) fn show_all(
+pub(crate) fn load_all_values(
     view: &View<'_>,
     record: &Record<'_>,
-    style: Style,
+    style: RenderStyle,
     row: &mut Row,
     budget: &mut Budget,
 ) -> Outcome {
     if let Some(document) = Document::open(view, record)? {
-        budget.may_hold(document.len_bytes() as u64)?;
+        budget.check_memory(document.len_bytes() as u64)?;
         let text = document.text()?;
-        budget.hold(VALUE_BYTES + text.len() as u64)?;
+        budget.reserve(VALUE_BYTES + text.len() as u64)?;
         let text = if style.lists_matches { [b"[", &text[..], b"]"].concat() } else { text };
         row.push((WHOLE.to_vec(), Shown::Text(text)));
         return Ok(());
@@ -302,7 +304,7 @@ pub(crate) fn show_all(
     let (mut others, mut outcome) = (Row::new(), Ok(()));
     Members::of(view, record, Type::Hash)?.for_each(&mut |name, value| {
         if !named.contains(name) {
-            outcome = budget.hold(VALUE_BYTES + name.len() as u64 + value.len());
+            outcome = budget.reserve(VALUE_BYTES + name.len() as u64 + value.len());
             if outcome.is_ok() {
                 others.push((name.to_vec(), Shown::Text(value.to_vec()?)));
             }
@@ -365,7 +367,7 @@ impl<'a> Iterator for Fields<'a> {
 }
 
 /// Iterates over the values of a field from [`Fields`].
-pub(crate) fn each(field: &[u8]) -> impl Iterator<Item = Value<'_>> {
+pub(crate) fn decode_values(field: &[u8]) -> impl Iterator<Item = Value<'_>> {
     let mut rest = field.get(4..).unwrap_or_default();
     std::iter::from_fn(move || {
         let (value, behind) = take(rest)?;
@@ -398,7 +400,7 @@ fn take(bytes: &[u8]) -> Option<(Value<'_>, &[u8])> {
 
 /// Describes a field's type mismatch, for FT.INFO.
 pub(crate) fn mismatch(field: &Field, value: Value<'_>) -> String {
-    if let Kind::Vector(space) = field.kind {
+    if let FieldType::Vector(space) = field.kind {
         let (name, dimensions, element) =
             (field.name.escape_ascii(), space.dimensions, space.element.name());
         let found = match value {

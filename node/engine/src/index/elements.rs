@@ -5,12 +5,12 @@ use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Edit, Record, STREAM_WORDS, Store, Tree, View};
 
 use super::catalogue;
-use super::change::Change;
-use super::definition::{Definition, Field, Kind};
+use super::change::IndexUpdate;
+use super::definition::{Definition, Field, FieldType};
 use super::document::{Fields, Locator, values};
 use super::lengths;
-use super::postings::{DOCUMENT, ERROR, KEY, KEY_MAX, Number, Postings, with_number};
-use super::runs::Lists;
+use super::postings::{DOCUMENT, DocId, ERROR, KEY, KEY_BYTES_MAX, Postings, with_doc_id};
+use super::runs::PostingLists;
 use super::vector::approximate;
 use crate::index::derived::Derived;
 
@@ -19,7 +19,7 @@ const POSTING_BYTES: u64 = 32;
 
 /// Index-wide counters and backfill progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct IndexState {
     /// The last document ID assigned.
     pub(crate) last: u64,
     pub(crate) documents: u64,
@@ -35,50 +35,50 @@ pub(crate) struct State {
     pub(crate) identity: u64,
 }
 
-impl State {
-    pub(crate) fn of(tree: &Tree<'_>) -> cairn_store::Result<State> {
+impl IndexState {
+    pub(crate) fn of(tree: &Tree<'_>) -> cairn_store::Result<IndexState> {
         let [last, documents, words, failures, cursor, looked_at, identity] = tree.words()?;
-        Ok(State { last, documents, words, failures, cursor, looked_at, identity })
+        Ok(IndexState { last, documents, words, failures, cursor, looked_at, identity })
     }
 
     /// Whether keys that predate the index, or some of its fields, are still being backfilled.
-    pub(crate) fn is_filling(self) -> bool {
+    pub(crate) fn is_backfilling(self) -> bool {
         self.looked_at != 0
     }
 
     pub(crate) fn words(self) -> [u64; STREAM_WORDS] {
-        let State { last, documents, words, failures, cursor, looked_at, identity } = self;
+        let IndexState { last, documents, words, failures, cursor, looked_at, identity } = self;
         [last, documents, words, failures, cursor, looked_at, identity]
     }
 }
 
 /// Per-document index metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Known {
-    pub(crate) number: Number,
+pub(crate) struct DocMeta {
+    pub(crate) number: DocId,
     /// Number of schema fields indexed for this document. FT.ALTER may have added more.
     pub(crate) fields: usize,
     pub(crate) words: u32,
 }
 
-impl Known {
+impl DocMeta {
     fn value(self) -> [u8; 5] {
         let [a, b, c, d] = self.words.to_le_bytes();
         [self.fields as u8, a, b, c, d]
     }
 
     fn name(self, key: &[u8]) -> Vec<u8> {
-        let mut name = with_number(vec![DOCUMENT], self.number);
+        let mut name = with_doc_id(vec![DOCUMENT], self.number);
         name.extend_from_slice(key);
         name
     }
 
     /// Decodes the metadata from a document's element.
-    pub(crate) fn read(name: &[u8], value: &[u8]) -> Option<Known> {
-        let number = Number::from_be_bytes(*name.get(1..)?.first_chunk()?);
+    pub(crate) fn read(name: &[u8], value: &[u8]) -> Option<DocMeta> {
+        let number = DocId::from_be_bytes(*name.get(1..)?.first_chunk()?);
         let (&fields, words) = value.split_first()?;
         let words = u32::from_le_bytes(words.try_into().ok()?);
-        Some(Known { number, fields: usize::from(fields), words })
+        Some(DocMeta { number, fields: usize::from(fields), words })
     }
 }
 
@@ -87,23 +87,23 @@ fn key_name(key: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a key's document ID, if it is indexed.
-pub(crate) fn number_of(tree: &Tree<'_>, key: &[u8]) -> cairn_store::Result<Option<Number>> {
-    if key.len() > KEY_MAX {
+pub(crate) fn doc_id_of(tree: &Tree<'_>, key: &[u8]) -> cairn_store::Result<Option<DocId>> {
+    if key.len() > KEY_BYTES_MAX {
         return Ok(None);
     }
     let value = tree.named(&key_name(key))?;
-    Ok(value.and_then(|value| value.try_into().ok()).map(Number::from_be_bytes))
+    Ok(value.and_then(|value| value.try_into().ok()).map(DocId::from_be_bytes))
 }
 
 /// Returns a document's key and metadata.
 pub(crate) fn document<'a>(
     tree: &Tree<'a>,
-    number: Number,
-) -> cairn_store::Result<Option<(&'a [u8], Known)>> {
-    let (name, mut found) = (with_number(vec![DOCUMENT], number), None);
+    number: DocId,
+) -> cairn_store::Result<Option<(&'a [u8], DocMeta)>> {
+    let (name, mut found) = (with_doc_id(vec![DOCUMENT], number), None);
     tree.named_from(&name, false, &mut |there, value| {
         if let Some(key) = there.strip_prefix(&name[..]) {
-            found = Known::read(there, value).map(|known| (key, known));
+            found = DocMeta::read(there, value).map(|known| (key, known));
         }
         Ok(false)
     })?;
@@ -132,42 +132,42 @@ impl Derived for Index {
         most_bytes: u64,
     ) -> cairn_store::Result<u64> {
         // The operation itself may have dropped the index.
-        Ok(self.edit(store, |edit| self.follow(edit, key, values, most_bytes))?.unwrap_or(0))
+        Ok(self.edit(store, |edit| self.reindex(edit, key, values, most_bytes))?.unwrap_or(0))
     }
 
     fn lacks(&self, view: &View<'_>, key: &[u8]) -> bool {
         let tree = catalogue::tree(view, self.db, &self.name);
-        tree.is_ok_and(|tree| matches!(number_of(&tree, key), Ok(None)))
+        tree.is_ok_and(|tree| matches!(doc_id_of(&tree, key), Ok(None)))
     }
 
     fn lacks_fields(&self, view: &View<'_>, key: &[u8]) -> bool {
         let known = || {
             let tree = catalogue::tree(view, self.db, &self.name).ok()?;
-            document(&tree, number_of(&tree, key).ok()??).ok()?
+            document(&tree, doc_id_of(&tree, key).ok()??).ok()?
         };
         known().is_none_or(|(_, known)| known.fields < self.definition.fields.len())
     }
 
-    fn upkeep(&self, bytes: u64) -> (u64, u64) {
+    fn maintenance_bytes(&self, bytes: u64) -> (u64, u64) {
         let of_field = |field: &Field| match (field.kind, &field.place) {
             // A number in an array has a digit and a comma at least.
-            (Kind::Numeric | Kind::Geo, Locator::Path(_)) => {
+            (FieldType::Numeric | FieldType::Geo, Locator::Path(_)) => {
                 (bytes / 2).saturating_mul(POSTING_BYTES)
             }
-            (Kind::Vector(_), Locator::Path(_)) => bytes,
-            (Kind::Vector(space), _) => bytes.min(space.blob_bytes() as u64),
+            (FieldType::Vector(_), Locator::Path(_)) => bytes,
+            (FieldType::Vector(space), _) => bytes.min(space.blob_bytes() as u64),
             _ => 0,
         };
-        let (added, copied) = approximate::upkeep(&self.definition, bytes);
+        let (added, copied) = approximate::maintenance_bytes(&self.definition, bytes);
         // Any field may have a posting, if only to say that the key lacks it.
         let fields = self.definition.fields.iter().filter(|it| !it.unindexed || it.missing);
         let postings = fields.map(|field| of_field(field).saturating_add(POSTING_BYTES));
         (postings.fold(added, u64::saturating_add), copied)
     }
 
-    fn words_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64 {
+    fn tokenized_bytes(&self, bytes: u64, fields: Option<Argv<'_>>) -> u64 {
         let has_words = |field: &&Field| {
-            !field.unindexed && matches!(field.kind, Kind::Text { .. } | Kind::Tag(_))
+            !field.unindexed && matches!(field.kind, FieldType::Text { .. } | FieldType::Tag(_))
         };
         let of_field = |field: &Field| match (&field.place, fields) {
             (Locator::Member(name), Some(argv)) => {
@@ -195,7 +195,7 @@ impl Index {
 
     /// Reindexes a key from its old to its new values and returns the size of the new elements.
     /// Beyond `most_bytes`, counting stops and the document is rejected.
-    pub(crate) fn follow(
+    pub(crate) fn reindex(
         &self,
         edit: &mut Edit<'_>,
         key: &[u8],
@@ -203,8 +203,8 @@ impl Index {
         most_bytes: u64,
     ) -> cairn_store::Result<u64> {
         let tree = edit.tree()?;
-        let mut state = State::of(&tree)?;
-        let known = match number_of(&tree, key)? {
+        let mut state = IndexState::of(&tree)?;
+        let known = match doc_id_of(&tree, key)? {
             Some(number) => document(&tree, number)?.map(|(_, known)| known),
             None => None,
         };
@@ -214,12 +214,12 @@ impl Index {
         }
         let number = match known {
             Some(known) => known.number,
-            None => free_number(&tree, state.last)?,
+            None => next_free_doc_id(&tree, state.last)?,
         };
-        let (mut change, mut lists) = (Change::default(), Lists::of(&tree)?);
+        let (mut change, mut lists) = (IndexUpdate::default(), PostingLists::of(&tree)?);
         let are_packed = lists.are_packed();
-        let mut refusal = (!is_gone && key.len() > KEY_MAX)
-            .then(|| format!("its name has {} bytes, and {KEY_MAX} is the most", key.len()));
+        let mut refusal = (!is_gone && key.len() > KEY_BYTES_MAX)
+            .then(|| format!("its name has {} bytes, and {KEY_BYTES_MAX} is the most", key.len()));
         let old = Fields::new(before).take(known.map_or(0, |known| known.fields));
         let postings =
             |at, values| Postings::of((&self.definition, are_packed), number, at, values);
@@ -243,17 +243,17 @@ impl Index {
         }
         let new_bytes = change.new_bytes;
         if is_gone || refusal.is_some() {
-            change = Change::default();
+            change = IndexUpdate::default();
             for (at, had) in old.enumerate() {
                 change.replace(at, postings(at, had).unwrap_or_default(), Postings::default());
             }
         }
-        change.make(edit, &mut lists, &self.definition, number)?;
+        change.apply(edit, &mut lists, &self.definition, number)?;
         let words = known.map_or(0, |known| known.words);
         state.words = state.words.saturating_add_signed(change.words);
         let fields = self.definition.fields.len();
         let changed =
-            Known { number, fields, words: words.saturating_add_signed(change.words as i32) };
+            DocMeta { number, fields, words: words.saturating_add_signed(change.words as i32) };
         let length = (!is_gone && refusal.is_none()).then_some(changed.words);
         if are_packed && length != known.map(|known| known.words) {
             lengths::set(edit, number, length)?;
@@ -276,7 +276,7 @@ impl Index {
         }
         if let Some(reason) = refusal {
             state.failures += 1;
-            note_refusal(edit, key, &reason)?;
+            record_failure(edit, key, &reason)?;
         }
         edit.set_words(state.words())?;
         Ok(new_bytes)
@@ -284,7 +284,7 @@ impl Index {
 }
 
 /// Records why a document was rejected.
-fn note_refusal(edit: &mut Edit<'_>, key: &[u8], reason: &str) -> cairn_store::Result<()> {
+fn record_failure(edit: &mut Edit<'_>, key: &[u8], reason: &str) -> cairn_store::Result<()> {
     for (at, text) in [(0, reason.as_bytes()), (1, key)] {
         edit.put_named(&[ERROR, at], &text[..text.len().min(900)])?;
     }
@@ -292,8 +292,8 @@ fn note_refusal(edit: &mut Edit<'_>, key: &[u8], reason: &str) -> cairn_store::R
 }
 
 /// Returns the next unused document ID, wrapping around.
-fn free_number(tree: &Tree<'_>, last: u64) -> cairn_store::Result<Number> {
-    let mut number = last as Number;
+fn next_free_doc_id(tree: &Tree<'_>, last: u64) -> cairn_store::Result<DocId> {
+    let mut number = last as DocId;
     loop {
         number = number.wrapping_add(1);
         if document(tree, number)?.is_none() {

@@ -6,25 +6,25 @@
 
 use cairn_store::{Edit, Result, Tree};
 
-use super::postings::{LENGTHS, Number};
+use super::postings::{DocId, LENGTHS};
 
 /// Document IDs per element.
-pub(crate) const ROW: Number = 256;
+pub(crate) const DOCS_PER_ROW: DocId = 256;
 /// Stored lengths saturate at this word count.
-pub(crate) const LONG: u32 = u16::MAX as u32 - 1;
+pub(crate) const LENGTH_CAP: u32 = u16::MAX as u32 - 1;
 
-fn name(number: Number) -> [u8; 4] {
+fn name(number: DocId) -> [u8; 4] {
     let [a, b, c, _] = number.to_be_bytes();
     [LENGTHS, a, b, c]
 }
 
 /// Sets or clears a document's word count.
-pub(crate) fn set(edit: &mut Edit<'_>, number: Number, words: Option<u32>) -> Result<()> {
-    let (name, at) = (name(number), (number % ROW) as usize);
-    let mut row = [[0; 2]; ROW as usize];
+pub(crate) fn set(edit: &mut Edit<'_>, number: DocId, words: Option<u32>) -> Result<()> {
+    let (name, at) = (name(number), (number % DOCS_PER_ROW) as usize);
+    let mut row = [[0; 2]; DOCS_PER_ROW as usize];
     let old = edit.tree()?.named(&name)?.unwrap_or_default().as_chunks().0;
     row.iter_mut().zip(old).for_each(|(new, old)| *new = *old);
-    row[at] = words.map_or(0, |words| words.min(LONG) as u16 + 1).to_le_bytes();
+    row[at] = words.map_or(0, |words| words.min(LENGTH_CAP) as u16 + 1).to_le_bytes();
     match row.iter().rposition(|it| *it != [0; 2]) {
         Some(last) => edit.put_named(&name, row[..=last].as_flattened()).map(drop),
         None => edit.remove_named(&name).map(drop),
@@ -34,20 +34,20 @@ pub(crate) fn set(edit: &mut Edit<'_>, number: Number, words: Option<u32>) -> Re
 /// The lengths of one element.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Row<'a> {
-    pub(crate) first: Number,
+    pub(crate) first: DocId,
     lengths: &'a [[u8; 2]],
 }
 
 impl Row<'_> {
-    /// Returns a document's word count, capped at [`LONG`].
+    /// Returns a document's word count, capped at [`LENGTH_CAP`].
     #[inline]
-    pub(crate) fn of(&self, number: Number) -> Option<u32> {
+    pub(crate) fn of(&self, number: DocId) -> Option<u32> {
         let length = self.lengths.get(number.wrapping_sub(self.first) as usize)?;
         u32::from(u16::from_le_bytes(*length)).checked_sub(1)
     }
 
-    pub(crate) fn documents(&self) -> impl Iterator<Item = Number> {
-        let all = (self.first..=self.first + (ROW - 1)).zip(self.lengths);
+    pub(crate) fn documents(&self) -> impl Iterator<Item = DocId> {
+        let all = (self.first..=self.first + (DOCS_PER_ROW - 1)).zip(self.lengths);
         all.filter(|(_, length)| **length != [0; 2]).map(|(number, _)| number)
     }
 }
@@ -55,11 +55,11 @@ impl Row<'_> {
 /// Visits rows, starting with the one containing `from`, until `visit` returns `false`.
 pub(crate) fn walk<'a>(
     tree: &Tree<'a>,
-    from: Number,
+    from: DocId,
     mut visit: impl FnMut(Row<'a>) -> bool,
 ) -> Result<()> {
     tree.named_from(&name(from), false, &mut |name, value| {
         let &[LENGTHS, a, b, c] = name else { return Ok(false) };
-        Ok(visit(Row { first: Number::from_be_bytes([a, b, c, 0]), lengths: value.as_chunks().0 }))
+        Ok(visit(Row { first: DocId::from_be_bytes([a, b, c, 0]), lengths: value.as_chunks().0 }))
     })
 }

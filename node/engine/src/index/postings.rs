@@ -27,33 +27,33 @@
 
 use cairn_protocol::number::parse_f64;
 
-use super::definition::{Definition, Field, Kind, Source};
-use super::document::{Value, each, language, mismatch};
+use super::definition::{Definition, Field, FieldType, Source};
+use super::document::{Value, decode_values, language, mismatch};
 use super::vector::{approximate, codes};
 use crate::query::text::terms::Terms;
 use crate::values::geo::Position;
-use crate::values::stream::bytes::push_number;
+use crate::values::stream::bytes::push_varint;
 
 /// A document ID.
-pub(crate) type Number = u32;
+pub(crate) type DocId = u32;
 
 pub(crate) const KEY: u8 = b'k';
 pub(crate) const DOCUMENT: u8 = b'd';
 pub(crate) const TERM: u8 = b't';
 pub(crate) const TAG: u8 = b'g';
 pub(crate) const NUMERIC: u8 = b'n';
-pub(crate) const PLACE: u8 = b'p';
+pub(crate) const GEO: u8 = b'p';
 pub(crate) const MISSING: u8 = b'm';
 pub(crate) const ERROR: u8 = b'e';
 pub(crate) const SEGMENTS: u8 = b's';
 pub(crate) const RUN: u8 = b'r';
-pub(crate) const APART: u8 = b'o';
+pub(crate) const OVERFLOW: u8 = b'o';
 pub(crate) const LENGTHS: u8 = b'l';
 
 /// Longer tags are truncated, both when indexing and in queries.
-pub(crate) const TAG_MAX: usize = 4096;
+pub(crate) const TAG_BYTES_MAX: usize = 4096;
 /// Maximum length of an indexed key's name.
-pub(crate) const KEY_MAX: usize = 14_000;
+pub(crate) const KEY_BYTES_MAX: usize = 14_000;
 /// Bytes of positions in one element.
 const PART_BYTES: usize = 900;
 /// Maximum size of one posting's positions within a block.
@@ -82,14 +82,14 @@ pub(crate) fn read_word(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Truncates a tag to the indexed length.
-pub(crate) fn cut(tag: &[u8]) -> &[u8] {
-    &tag[..tag.len().min(TAG_MAX)]
+pub(crate) fn truncate_tag(tag: &[u8]) -> &[u8] {
+    &tag[..tag.len().min(TAG_BYTES_MAX)]
 }
 
 /// Returns the name prefix of a tag's postings.
 pub(crate) fn tag_name(field: usize, tag: &[u8]) -> Vec<u8> {
     let mut name = vec![TAG, field as u8];
-    push_word(&mut name, cut(tag));
+    push_word(&mut name, truncate_tag(tag));
     name.push(0);
     name
 }
@@ -116,13 +116,13 @@ pub(crate) fn number_of_bits(bits: u64) -> f64 {
 }
 
 /// Appends a document ID to a name.
-pub(crate) fn with_number(mut name: Vec<u8>, number: Number) -> Vec<u8> {
+pub(crate) fn with_doc_id(mut name: Vec<u8>, number: DocId) -> Vec<u8> {
     name.extend_from_slice(&number.to_be_bytes());
     name
 }
 
 /// Parses `longitude,latitude`.
-pub(crate) fn place(text: &[u8]) -> Option<Position> {
+pub(crate) fn parse_geo_point(text: &[u8]) -> Option<Position> {
     let at = text.iter().position(|&byte| byte == b',' || byte == b' ')?;
     let (longitude, latitude) = (text[..at].trim_ascii(), text[at + 1..].trim_ascii());
     Position::new(parse_f64(longitude)?, parse_f64(latitude)?)
@@ -183,7 +183,7 @@ impl Postings {
     /// Why the document cannot be indexed: a value has the wrong type.
     pub(crate) fn of(
         (definition, are_packed): (&Definition, bool),
-        number: Number,
+        number: DocId,
         at: usize,
         values: &[u8],
     ) -> Result<Postings, String> {
@@ -191,17 +191,17 @@ impl Postings {
         let mut is_missing = true;
         let mut terms = Terms::default();
         terms.language = language(values);
-        for value in each(values) {
+        for value in decode_values(values) {
             is_missing = false;
             if !field.unindexed {
                 postings.add(definition, number, at, value, &mut terms)?;
             }
         }
         if is_missing && field.missing {
-            postings.put(with_number(vec![MISSING, at as u8], number));
+            postings.put(with_doc_id(vec![MISSING, at as u8], number));
         }
-        if let Kind::Text { weight, .. } = field.kind {
-            postings.len = terms.len.saturating_mul(occurrence(weight));
+        if let FieldType::Text { weight, .. } = field.kind {
+            postings.len = terms.len.saturating_mul(occurrence_weight(weight));
         }
         let ([a, b, c, d], mut value) = (number.to_be_bytes(), Vec::new());
         let end = [0, at as u8, a, b, c, d];
@@ -216,7 +216,7 @@ impl Postings {
                 postings.elements.push(&[&[TERM], term, &end], &value);
             } else if are_packed {
                 postings.elements.push(&[&[TERM], term, &end], &[]);
-                postings.put_in_parts(&[&[APART], term, &end].concat(), positions);
+                postings.put_in_parts(&[&[OVERFLOW], term, &end].concat(), positions);
             } else {
                 postings.put_in_parts(&[&[TERM], term, &end].concat(), positions);
             }
@@ -232,34 +232,34 @@ impl Postings {
     fn add(
         &mut self,
         definition: &Definition,
-        number: Number,
+        number: DocId,
         at: usize,
         value: Value<'_>,
         terms: &mut Terms,
     ) -> Result<(), String> {
         let field: &Field = &definition.fields[at];
         match (field.kind, value) {
-            (Kind::Text { stemmed, .. }, Value::Text(text)) => {
+            (FieldType::Text { stemmed, .. }, Value::Text(text)) => {
                 if text.is_empty() && field.empty {
                     terms.add_empty();
                 }
                 terms.add(text, &definition.analysis, stemmed);
             }
-            (Kind::Tag(_), Value::Text(b"")) => {
+            (FieldType::Tag(_), Value::Text(b"")) => {
                 if field.empty {
-                    self.put(with_number(tag_name(at, b""), number));
+                    self.put(with_doc_id(tag_name(at, b""), number));
                 }
             }
-            (Kind::Tag(rules), Value::Text(text)) => {
+            (FieldType::Tag(rules), Value::Text(text)) => {
                 for tag in rules.split(text).filter(|tag| !tag.is_empty()) {
-                    self.put(with_number(tag_name(at, &tag), number));
+                    self.put(with_doc_id(tag_name(at, &tag), number));
                 }
             }
-            (Kind::Tag(_), Value::Bool(value)) => {
+            (FieldType::Tag(_), Value::Bool(value)) => {
                 let tag: &[u8] = if value { b"true" } else { b"false" };
-                self.put(with_number(tag_name(at, tag), number));
+                self.put(with_doc_id(tag_name(at, tag), number));
             }
-            (Kind::Numeric, value @ (Value::Number(_) | Value::Text(_))) => {
+            (FieldType::Numeric, value @ (Value::Number(_) | Value::Text(_))) => {
                 let number_of = match value {
                     Value::Number(number) => Some(number),
                     // JSON strings are not parsed as numbers.
@@ -269,15 +269,15 @@ impl Postings {
                 let bits = ordered_bits(number_of.ok_or_else(|| mismatch(field, value))?);
                 let mut name = vec![NUMERIC, at as u8];
                 name.extend_from_slice(&bits.to_be_bytes());
-                self.put(with_number(name, number));
+                self.put(with_doc_id(name, number));
             }
-            (Kind::Geo, Value::Text(text)) => {
-                let place = place(text).ok_or_else(|| mismatch(field, value))?;
-                let mut name = vec![PLACE, at as u8];
+            (FieldType::Geo, Value::Text(text)) => {
+                let place = parse_geo_point(text).ok_or_else(|| mismatch(field, value))?;
+                let mut name = vec![GEO, at as u8];
                 name.extend_from_slice(&ordered_bits(place.score()).to_be_bytes());
-                self.put(with_number(name, number));
+                self.put(with_doc_id(name, number));
             }
-            (Kind::Vector(space), Value::Text(blob)) => {
+            (FieldType::Vector(space), Value::Text(blob)) => {
                 let numbers = space.numbers(blob).ok_or_else(|| mismatch(field, value))?;
                 codes::push(space, numbers, &mut self.codes);
                 approximate::admit(definition, at, &self.codes)?;
@@ -311,7 +311,7 @@ impl Postings {
 #[inline]
 pub(crate) fn push_positions(value: &mut Vec<u8>, mut last: u32, positions: &[u32]) {
     for &position in positions {
-        push_number(value, position.wrapping_sub(std::mem::replace(&mut last, position)).into());
+        push_varint(value, position.wrapping_sub(std::mem::replace(&mut last, position)).into());
     }
 }
 
@@ -338,14 +338,14 @@ pub(crate) fn read_positions(value: &[u8], mut last: u32, positions: &mut Vec<u3
 /// Splits a posting's name into list and document ID. `None` for other names, including
 /// continuation parts.
 #[inline]
-pub(crate) fn split_posting(name: &[u8]) -> Option<(&[u8], Number)> {
+pub(crate) fn split_posting(name: &[u8]) -> Option<(&[u8], DocId)> {
     let (list, number) = name.split_last_chunk()?;
     let is_posting = match list {
         [TERM, term @ .., 0, _] => !term.contains(&0),
-        [TAG | NUMERIC | PLACE | MISSING, ..] => true,
+        [TAG | NUMERIC | GEO | MISSING, ..] => true,
         _ => false,
     };
-    is_posting.then_some((list, Number::from_be_bytes(*number)))
+    is_posting.then_some((list, DocId::from_be_bytes(*number)))
 }
 
 /// Returns a list's term, or its tag as escaped by [`push_word`], and its field.
@@ -358,7 +358,7 @@ pub(crate) fn word_of(list: &[u8]) -> Option<(&[u8], u8)> {
 }
 
 /// Returns the smallest name greater than all names with this prefix.
-pub(crate) fn behind(prefix: &[u8]) -> Vec<u8> {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut name = prefix.to_vec();
     while name.last() == Some(&0xff) {
         name.pop();
@@ -370,6 +370,6 @@ pub(crate) fn behind(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the integer weight of one occurrence in a text field.
-pub(crate) fn occurrence(weight: f64) -> u32 {
+pub(crate) fn occurrence_weight(weight: f64) -> u32 {
     weight.clamp(1.0, 1e6) as u32
 }

@@ -8,7 +8,7 @@ use cairn_store::{Db, View};
 
 use super::catalogue;
 use super::definition::Field;
-use super::elements::{Index, State};
+use super::elements::{Index, IndexState};
 
 /// Approximate heap size of an index, excluding its fields, and of a prefix.
 const INDEX_BYTES: usize = 1024;
@@ -33,7 +33,7 @@ pub(crate) struct IndexSet {
 impl IndexSet {
     /// Reads and parses all definitions of a database.
     pub(crate) fn read(view: &View<'_>, db: Db) -> IndexSet {
-        let view = &view.knowing(db);
+        let view = &view.with_cached_db(db);
         let aliases = catalogue::all_aliases(view, db).unwrap_or_default();
         let mut set = IndexSet { aliases, ..IndexSet::default() };
         for name in catalogue::indexes(view, db).unwrap_or_default() {
@@ -54,7 +54,7 @@ impl IndexSet {
     fn add(&mut self, view: &View<'_>, db: Db, name: &[u8]) {
         let Ok((index, tree)) = catalogue::find(view, db, name) else { return };
         let (name, index) = (Arc::<[u8]>::from(name), Arc::new(index));
-        if State::of(&tree).is_ok_and(State::is_filling) {
+        if IndexState::of(&tree).is_ok_and(IndexState::is_backfilling) {
             self.filling.insert(Arc::clone(&name));
         }
         for prefix in &index.definition.prefixes {
@@ -111,7 +111,7 @@ impl IndexSet {
     }
 
     /// Returns the backfilling indexes, sorted by name.
-    pub(crate) fn filling(&self) -> impl Iterator<Item = &Arc<Index>> {
+    pub(crate) fn backfilling(&self) -> impl Iterator<Item = &Arc<Index>> {
         self.filling.iter().filter_map(|name| self.by_name.get(name))
     }
 

@@ -1,13 +1,13 @@
 //! Whole-database operations and their notifications.
 
 use cairn_protocol::{WireError, database};
-use cairn_store::{Db, Facts, Role};
+use cairn_store::{Db, DbInfo, Role};
 
-use super::{RECORD, WriteContext};
+use super::{SYSTEM_RECORD_META, WriteContext};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::FOURTH_ENGINE;
+use crate::base::version::ENGINE_V4;
 use crate::keyspace::member_numbers::MemberNumbers;
-use crate::keyspace::rules::{check_writable, renew};
+use crate::keyspace::rules::{check_writable, schedule_maintenance};
 use crate::keyspace::tenants::has_tenants;
 
 impl WriteContext<'_> {
@@ -15,7 +15,7 @@ impl WriteContext<'_> {
     pub(crate) fn database(&self, text: &[u8]) -> Outcome<Db> {
         let db = database::parse(text, Db::CLASSIC)?;
         // Older builds rejected these numbers, so replaying older entries must too.
-        if database::is_newer(db) && self.version < database::ENGINE_VERSION
+        if database::is_extended(db) && self.version < database::ENGINE_VERSION
             || database::is_allocated(db) && self.version < database::NAMES_VERSION
         {
             return Err(WireError::DbOutOfRange.into());
@@ -30,46 +30,46 @@ impl WriteContext<'_> {
     }
 
     /// Returns the metadata in a database's root block, or defaults if it has none.
-    pub(crate) fn facts(&self, db: Db) -> Outcome<Facts> {
-        let new = || Facts { used_ms: self.now_ms, ..Facts::default() };
-        Ok(self.store.view().facts(db)?.unwrap_or_else(new))
+    pub(crate) fn db_meta(&self, db: Db) -> Outcome<DbInfo> {
+        let new = || DbInfo { used_ms: self.now_ms, ..DbInfo::default() };
+        Ok(self.store.view().db_info(db)?.unwrap_or_else(new))
     }
 
     /// Stores a database's metadata and reschedules its maintenance.
-    pub(crate) fn put_facts(&mut self, db: Db, facts: &Facts) -> Outcome {
-        self.room.forget();
+    pub(crate) fn put_db_meta(&mut self, db: Db, facts: &DbInfo) -> Outcome {
+        self.room.reset_headroom();
         self.effects.changed += 1;
-        self.store.inner.put_facts(db, facts)?;
-        Ok(renew(self.store.inner, &self.store.derived.indexes, db)?)
+        self.store.inner.put_db_info(db, facts)?;
+        Ok(schedule_maintenance(self.store.inner, &self.store.derived.indexes, db)?)
     }
 
     /// Removes a database if it has no keys, rules or other family members.
-    pub(crate) fn tidy(&mut self, db: Db) -> Outcome {
-        Ok(self.store.inner.tidy(db)?)
+    pub(crate) fn remove_db_if_unused(&mut self, db: Db) -> Outcome {
+        Ok(self.store.inner.delete_db_if_unused(db)?)
     }
 
     /// Records a read access to a database.
-    pub(crate) fn note_use(&mut self, db: Db) -> Outcome {
-        Ok(self.store.inner.note_use(db, self.now_ms).map(drop)?)
+    pub(crate) fn record_db_access(&mut self, db: Db) -> Outcome {
+        Ok(self.store.inner.touch_db(db, self.now_ms).map(drop)?)
     }
 
     /// Schedules a database's next maintenance.
-    pub(crate) fn renew(&mut self, db: Db) -> Outcome {
-        Ok(renew(self.store.inner, &self.store.derived.indexes, db)?)
+    pub(crate) fn reschedule(&mut self, db: Db) -> Outcome {
+        Ok(schedule_maintenance(self.store.inner, &self.store.derived.indexes, db)?)
     }
 
     /// Reschedules a database after the leader has performed its maintenance.
-    pub(crate) fn renew_tended(&mut self, db: Db) -> Outcome {
-        if self.facts(db)?.rules.schedule.seconds > 0 {
+    pub(crate) fn reschedule_after_maintenance(&mut self, db: Db) -> Outcome {
+        if self.db_meta(db)?.rules.schedule.seconds > 0 {
             self.store.inner.set_due(db, None)?;
         }
-        self.renew(db)
+        self.reschedule(db)
     }
 
     /// Records that a family has assigned the member numbers below `next`. The record outlives the
     /// family.
-    pub(crate) fn note_numbers(&mut self, db: Db, next: u64) -> Outcome {
-        if self.version < FOURTH_ENGINE || next == 0 {
+    pub(crate) fn record_member_numbers(&mut self, db: Db, next: u64) -> Outcome {
+        if self.version < ENGINE_V4 || next == 0 {
             return Ok(());
         }
         let mut numbers = MemberNumbers::of(&self.store.view(), db)?;
@@ -80,13 +80,13 @@ impl WriteContext<'_> {
     pub(crate) fn put_numbers(&mut self, numbers: &MemberNumbers) -> Outcome {
         let Some(name) = numbers.name() else { return Ok(()) };
         let key = self.store.key(&name);
-        self.room.forget();
-        Ok(self.store.put_record(&key, RECORD, &numbers.encode())?)
+        self.room.reset_headroom();
+        Ok(self.store.put_record(&key, SYSTEM_RECORD_META, &numbers.encode())?)
     }
 
     /// Checks that a [fork](Self::fork) is allowed. Call before making any change.
     pub(crate) fn may_fork(&self) -> Outcome {
-        if self.store.is_on_trial() {
+        if self.store.is_speculating() {
             return Err(Failure::reply(
                 "ERR a transaction with a script cannot make snapshots or branches, or go back to one, or drop one",
             ));
@@ -98,62 +98,65 @@ impl WriteContext<'_> {
     pub(crate) fn fork(&mut self, from: Db, to: Db) -> Outcome {
         self.may_fork()?;
         self.watches.touch_all(self.store.view(), self.now_ms, to, Some(from))?;
-        self.fork_unseen(from, to)
+        self.fork_silently(from, to)
     }
 
     /// Forks without notifications, into a new database or a merge base. Not allowed during
     /// speculative execution.
-    pub(crate) fn fork_unseen(&mut self, from: Db, to: Db) -> Outcome {
-        self.room.forget();
+    pub(crate) fn fork_silently(&mut self, from: Db, to: Db) -> Outcome {
+        self.room.reset_headroom();
         self.effects.changed += 1;
-        self.store.forget_indexes(to);
+        self.store.invalidate_indexes(to);
         self.store.inner.fork_db(from, to)?;
-        self.renew(to)
+        self.reschedule(to)
     }
 
     /// Advances the merge base once `origin` has all changes of `branch`. No-op unless it is the
     /// branch's merge target.
-    pub(crate) fn renew_base(&mut self, branch: Db, origin: Db) -> Outcome {
+    pub(crate) fn advance_merge_base(&mut self, branch: Db, origin: Db) -> Outcome {
         let base =
             self.store.view().base_of(branch)?.filter(|(_, it)| it.origin == origin.member());
         let Some((base, facts)) = base else { return Ok(()) };
-        self.put_facts(base, &Facts { made_ms: self.now_ms, ..facts })?;
-        self.fork_unseen(branch, base)
+        self.put_db_meta(base, &DbInfo { made_ms: self.now_ms, ..facts })?;
+        self.fork_silently(branch, base)
     }
 
     /// Deletes a database and its snapshots. Deleting a family's first database deletes the whole
     /// family.
-    pub(crate) fn forget(&mut self, db: Db) -> Outcome {
-        self.forget_relatives(db, None)?;
-        self.forget_one(db)
+    pub(crate) fn delete_db(&mut self, db: Db) -> Outcome {
+        self.delete_dependent_dbs(db, None)?;
+        self.delete_single_db(db)
     }
 
-    fn forget_relatives(&mut self, db: Db, but: Option<Db>) -> Outcome {
-        let goes = |(other, facts): &(Db, Facts)| {
+    fn delete_dependent_dbs(&mut self, db: Db, but: Option<Db>) -> Outcome {
+        let goes = |(other, facts): &(Db, DbInfo)| {
             let is_its_snapshot = facts.role == Role::Snapshot && facts.origin == db.member();
             *other != db && Some(*other) != but && (db.member() == 0 || is_its_snapshot)
         };
         let relatives = self.store.view().family(db)?.into_iter().filter(goes);
-        relatives.map(|(other, _)| other).try_for_each(|db| self.forget_one(db))
+        relatives.map(|(other, _)| other).try_for_each(|db| self.delete_single_db(db))
     }
 
-    /// Like [`forget`](Self::forget), but a home or a family with a memory limit keeps its rules,
+    /// Like [`reset_headroom`](Self::reset_headroom), but a home or a family with a memory limit keeps its rules,
     /// and a tenant its scripts too. Users must not escape the rules by deleting the database or
     /// letting it expire.
-    pub(crate) fn forget_but_rules(&mut self, db: Db, is_home: bool) -> Outcome {
-        let Facts { rules, next_member, .. } = self.facts(db)?;
-        if db.member() == 0 && db.is_of_tenant() {
-            self.forget_relatives(db, Some(Db(database::of_scripts(db.0))))?;
+    pub(crate) fn delete_db_keeping_rules(&mut self, db: Db, is_home: bool) -> Outcome {
+        let DbInfo { rules, next_member, .. } = self.db_meta(db)?;
+        if db.member() == 0 && db.belongs_to_tenant() {
+            self.delete_dependent_dbs(db, Some(Db(database::scripts_db(db.0))))?;
             self.clear(db)?;
         } else {
-            self.forget(db)?;
+            self.delete_db(db)?;
             if rules.limit_bytes == 0
                 && !(is_home && db.member() == 0 && rules != Default::default())
             {
                 return Ok(());
             }
         }
-        self.put_facts(db, &Facts { rules, next_member, used_ms: self.now_ms, ..Facts::default() })
+        self.put_db_meta(
+            db,
+            &DbInfo { rules, next_member, used_ms: self.now_ms, ..DbInfo::default() },
+        )
     }
 
     /// Sets or clears a database's next maintenance time.
@@ -162,17 +165,17 @@ impl WriteContext<'_> {
     }
 
     /// Deletes a single database, and its merge base if it is a branch.
-    pub(crate) fn forget_one(&mut self, db: Db) -> Outcome {
+    pub(crate) fn delete_single_db(&mut self, db: Db) -> Outcome {
         // Numbers assigned before engine version 4 are recorded only in the root block.
-        self.note_numbers(db, self.facts(db.family())?.next_member)?;
-        self.room.forget();
+        self.record_member_numbers(db, self.db_meta(db.family())?.next_member)?;
+        self.room.reset_headroom();
         self.effects.changed += 1;
         self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
         if let Some((base, _)) = self.store.view().base_of(db)? {
             self.store.forget_db(base)?;
         }
-        self.store.forget_indexes(db);
-        Ok(self.store.inner.forget_db(db)?)
+        self.store.invalidate_indexes(db);
+        Ok(self.store.inner.delete_db(db)?)
     }
 
     /// Deletes all keys and all databases with a root block. Tenants themselves are kept.
@@ -183,11 +186,11 @@ impl WriteContext<'_> {
         }
         let keys = u32::try_from(view.all_keys()).unwrap_or(u32::MAX);
         self.effects.changed = self.effects.changed.saturating_add(keys.max(1));
-        self.watches.touch_every_one();
-        self.store.forget_all_indexes();
+        self.watches.touch_all_databases();
+        self.store.invalidate_all_indexes();
         if has_tenants(&self.store.view())? {
-            return self.forget_all_but_tenants();
+            return self.delete_all_except_tenants();
         }
-        Ok(self.store.inner.forget_all()?)
+        Ok(self.store.inner.delete_all_dbs()?)
     }
 }

@@ -4,23 +4,27 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Flags;
 use cairn_store::{Encoding, Key, Meta, Type};
 
-use super::{Hold, ReadContext, Touch, WriteContext};
+use super::{ReadContext, RootHold, Touch, WriteContext};
 use crate::base::failure::Outcome;
-use crate::values::json::{Change, Document, Node, WHOLE_BYTES_MAX, Work};
+use crate::values::json::{Document, DocumentChange, Node, PathBudget, WHOLE_BYTES_MAX};
 
 /// A change that is ready to be made.
-pub(crate) struct Planned {
-    pub(crate) change: Change,
+pub(crate) struct PlannedChange {
+    pub(crate) change: DocumentChange,
     /// The key's expiry time, which is preserved.
     deadline_ms: Option<u64>,
     /// The key's current accounted size.
     held_bytes: u64,
 }
 
-impl Planned {
+impl PlannedChange {
     fn growth(&self, key: &Key<'_>) -> u64 {
         let cost = self.change.cost(key.bytes.len());
-        if let Change::Whole(_) = self.change { cost.saturating_sub(self.held_bytes) } else { cost }
+        if let DocumentChange::Whole(_) = self.change {
+            cost.saturating_sub(self.held_bytes)
+        } else {
+            cost
+        }
     }
 }
 
@@ -37,8 +41,12 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Returns this reader's work budget for a document.
-    pub(crate) fn work_for(&self, root: &Node<'_>) -> Work {
-        if self.hold == Hold::Lock { Work::under_lock() } else { Work::for_document(root) }
+    pub(crate) fn work_for(&self, root: &Node<'_>) -> PathBudget {
+        if self.hold == RootHold::Lock {
+            PathBudget::under_lock()
+        } else {
+            PathBudget::for_document(root)
+        }
     }
 }
 
@@ -48,8 +56,8 @@ impl WriteContext<'_> {
     pub(crate) fn plan_document(
         &mut self,
         key: &Key<'_>,
-        mut plan: impl FnMut(Option<&Document<'_>>) -> Outcome<Option<Change>>,
-    ) -> Outcome<Option<Planned>> {
+        mut plan: impl FnMut(Option<&Document<'_>>) -> Outcome<Option<DocumentChange>>,
+    ) -> Outcome<Option<PlannedChange>> {
         let found = self.find_in(self.db, key, |view, record| {
             let document = Document::open(view, record)?.ok_or(WireError::WrongType)?;
             Ok((plan(Some(&document))?, record.deadline_ms(), record.bytes()))
@@ -58,7 +66,7 @@ impl WriteContext<'_> {
             Some(found) => found,
             None => (plan(None)?, None, 0),
         };
-        Ok(change.map(|change| Planned { change, deadline_ms, held_bytes }))
+        Ok(change.map(|change| PlannedChange { change, deadline_ms, held_bytes }))
     }
 
     /// Plans and applies a change. Returns whether there was one.
@@ -66,7 +74,7 @@ impl WriteContext<'_> {
     pub(crate) fn change_document(
         &mut self,
         key: &Key<'_>,
-        plan: impl FnMut(Option<&Document<'_>>) -> Outcome<Option<Change>>,
+        plan: impl FnMut(Option<&Document<'_>>) -> Outcome<Option<DocumentChange>>,
     ) -> Outcome<bool> {
         let Some(planned) = self.plan_document(key, plan)? else { return Ok(false) };
         self.change_documents(&[(*key, planned)]).map(|()| true)
@@ -74,12 +82,12 @@ impl WriteContext<'_> {
 
     /// Applies changes to distinct keys, or none if they do not all fit.
     #[inline]
-    pub(crate) fn change_documents(&mut self, changes: &[(Key<'_>, Planned)]) -> Outcome {
+    pub(crate) fn change_documents(&mut self, changes: &[(Key<'_>, PlannedChange)]) -> Outcome {
         changes.iter().try_for_each(|(key, _)| self.store.check_key("a key", key.bytes))?;
         match self.command.spec().flags.contains(Flags::DENYOOM) {
             true => self.reserve(changes.iter().map(|(key, planned)| planned.growth(key)).sum())?,
             // Even a removal may unpack an array.
-            false => self.room.forget(),
+            false => self.room.reset_headroom(),
         }
         let mut changes = changes.iter();
         changes.try_for_each(|(key, planned)| {
@@ -92,15 +100,19 @@ impl WriteContext<'_> {
     pub(crate) fn write_document(
         &mut self,
         key: &Key<'_>,
-        change: &Change,
+        change: &DocumentChange,
         deadline_ms: Option<u64>,
     ) -> Outcome {
         let meta = Meta { ty: Type::Json, encoding: Encoding::Raw, deadline_ms };
         match change {
-            Change::Whole(bytes) if bytes.len() <= WHOLE_BYTES_MAX => self.put(key, meta, bytes),
-            Change::Whole(_) => Ok(self.build(key, meta, |edit| change.write_parts(edit))?),
-            Change::Parts { .. } => {
-                Ok(self.edit(key, |edit| change.write_parts(edit).map(|()| ((), true)))?)
+            DocumentChange::Whole(bytes) if bytes.len() <= WHOLE_BYTES_MAX => {
+                self.put(key, meta, bytes)
+            }
+            DocumentChange::Whole(_) => {
+                Ok(self.build(key, meta, |edit| change.write_chunks(edit))?)
+            }
+            DocumentChange::Parts { .. } => {
+                Ok(self.edit(key, |edit| change.write_chunks(edit).map(|()| ((), true)))?)
             }
         }
     }

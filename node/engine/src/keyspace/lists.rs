@@ -5,7 +5,7 @@ use cairn_store::{Encoding, Key, Meta, Store, Type};
 use super::{ReadContext, Touch, WriteContext};
 use crate::base::failure::Outcome;
 use crate::values::list::{List, ListEdit, move_to_tree};
-use crate::values::members::{Stop, require};
+use crate::values::members::{EditError, require};
 use crate::values::packed::{Packed, PackedBuf};
 
 /// Returns the maximum growth from adding these elements. It is 0 for none, so that removals are
@@ -15,7 +15,8 @@ pub(crate) fn cost_of<'e>(elements: impl Iterator<Item = &'e [u8]>) -> u64 {
 }
 
 /// Metadata of a new list.
-const FRESH: Meta = Meta { ty: Type::List, encoding: Encoding::Listpack, deadline_ms: None };
+const NEW_LIST_META: Meta =
+    Meta { ty: Type::List, encoding: Encoding::Listpack, deadline_ms: None };
 
 impl<'a> ReadContext<'a> {
     /// The list at the key, if the key exists now.
@@ -46,18 +47,18 @@ impl WriteContext<'_> {
         &mut self,
         key: &Key<'_>,
         cost: u64,
-        mut change: impl FnMut(&mut ListEdit<'_, '_>) -> Result<T, Stop>,
+        mut change: impl FnMut(&mut ListEdit<'_, '_>) -> Result<T, EditError>,
     ) -> Outcome<T> {
         let mut buf = PackedBuf::new();
-        let held = self.hold_packed(key, Type::List, &mut buf)?;
+        let held = self.load_packed(key, Type::List, &mut buf)?;
         let (mut meta, bytes) = match held {
             Some((_, _, true)) => {
                 self.reserve_unless_free(cost, cost)?;
                 let done = self.edit(key, |edit| Ok((change(&mut ListEdit::Tree(edit))?, true)));
-                return done.map_err(Stop::into_failure);
+                return done.map_err(EditError::into_failure);
             }
             Some((meta, bytes, false)) => (meta, bytes),
-            None => (FRESH, 0),
+            None => (NEW_LIST_META, 0),
         };
         let encoding = &mut meta.encoding;
         match change(&mut ListEdit::Packed { buf: &mut buf, encoding }) {
@@ -65,15 +66,15 @@ impl WriteContext<'_> {
                 self.put_packed(key, cost, meta, bytes, &buf)?;
                 Ok(answer)
             }
-            Err(Stop::Outgrown) => self.outgrow_list(key, cost, change),
-            Err(Stop::Failure(failure)) => Err(failure),
+            Err(EditError::Outgrown) => self.promote_list(key, cost, change),
+            Err(EditError::Failure(failure)) => Err(failure),
         }
     }
 
     /// Loads a list or stream into `buf` if it is packed. Returns its metadata, its size, and
     /// whether it is a tree.
     #[inline]
-    pub(super) fn hold_packed(
+    pub(super) fn load_packed(
         &mut self,
         key: &Key<'_>,
         ty: Type,
@@ -91,15 +92,16 @@ impl WriteContext<'_> {
 
     /// Converts an overflowing packed list to a tree and reruns the change.
     #[cold]
-    fn outgrow_list<T>(
+    fn promote_list<T>(
         &mut self,
         key: &Key<'_>,
         cost: u64,
-        mut change: impl FnMut(&mut ListEdit<'_, '_>) -> Result<T, Stop>,
+        mut change: impl FnMut(&mut ListEdit<'_, '_>) -> Result<T, EditError>,
     ) -> Outcome<T> {
         // Discard the failed attempt's buffer.
         let mut buf = PackedBuf::new();
-        let meta = self.hold_packed(key, Type::List, &mut buf)?.map_or(FRESH, |(meta, ..)| meta);
+        let meta =
+            self.load_packed(key, Type::List, &mut buf)?.map_or(NEW_LIST_META, |(meta, ..)| meta);
         let mut moved_bytes = Store::cost(key.bytes.len(), 0) + Store::list_cost();
         for entry in buf.view().iter() {
             moved_bytes += Store::element_cost(entry?.len() as u64);
@@ -109,16 +111,16 @@ impl WriteContext<'_> {
             move_to_tree(&buf, edit)?;
             change(&mut ListEdit::Tree(edit))
         });
-        done.map_err(Stop::into_failure)
+        done.map_err(EditError::into_failure)
     }
 
     /// Replaces the key with a list built by `fill`. Space must already be reserved.
     pub(crate) fn put_new_list(
         &mut self,
         key: &Key<'_>,
-        fill: impl FnMut(&mut ListEdit<'_, '_>) -> Result<(), Stop>,
+        fill: impl FnMut(&mut ListEdit<'_, '_>) -> Result<(), EditError>,
     ) -> Outcome {
-        self.remove_unseen(key)?;
+        self.remove_silently(key)?;
         self.change_list(key, 0, fill)
     }
 }

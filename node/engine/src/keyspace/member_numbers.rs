@@ -7,13 +7,13 @@
 //! no single family can exhaust its neighbours' numbers. This is the Space-Saving summary of
 //! Metwally, Agrawal and El Abbadi.
 
-use cairn_protocol::slot_map::{Run, Unit};
+use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::{Db, StoreError, View};
 
 use crate::keyspace::system::NUMBERS;
 
 /// Units per system record. Keeps both the size and the number of records small.
-const UNITS_A_RECORD: u16 = 64;
+const UNITS_PER_RECORD: u16 = 64;
 /// A row has the unit (u16), `is_rolled_back` (u16), the floor (u32), and twice a family and its count (u32 each).
 const ROW_BYTES: usize = 24;
 
@@ -97,14 +97,17 @@ impl MemberNumbers {
     }
 
     /// The rows of these units, record by record.
-    pub(crate) fn within(view: &View<'_>, run: Run) -> Result<Vec<MemberNumbers>, StoreError> {
+    pub(crate) fn within(
+        view: &View<'_>,
+        run: UnitRange,
+    ) -> Result<Vec<MemberNumbers>, StoreError> {
         let units = run.first.get()..=run.last.get();
         let of_record = |record: u16| {
-            let mut rows = MemberNumbers::at(view, &name_of(record * UNITS_A_RECORD))?;
+            let mut rows = MemberNumbers::at(view, &name_of(record * UNITS_PER_RECORD))?;
             rows.0.retain(|row| units.contains(&row.unit));
             Ok(rows)
         };
-        (units.start() / UNITS_A_RECORD..=units.end() / UNITS_A_RECORD).map(of_record).collect()
+        (units.start() / UNITS_PER_RECORD..=units.end() / UNITS_PER_RECORD).map(of_record).collect()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> MemberNumbers {
@@ -138,7 +141,7 @@ impl MemberNumbers {
     }
 
     /// Imports the rows of units migrating from another shard.
-    pub(crate) fn take_over(&mut self, rows: &MemberNumbers) {
+    pub(crate) fn import(&mut self, rows: &MemberNumbers) {
         rows.0.iter().for_each(|row| self.put(*row));
     }
 
@@ -163,5 +166,5 @@ impl MemberNumbers {
 }
 
 fn name_of(unit: u16) -> Vec<u8> {
-    [NUMBERS, &(unit / UNITS_A_RECORD).to_le_bytes()].concat()
+    [NUMBERS, &(unit / UNITS_PER_RECORD).to_le_bytes()].concat()
 }

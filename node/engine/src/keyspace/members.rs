@@ -4,13 +4,13 @@ use cairn_store::{Encoding, Key, Meta, Record, Store, Type, View};
 
 use super::WriteContext;
 use crate::base::failure::Outcome;
-use crate::values::gathered::Gathered;
-use crate::values::members::{Members, MembersEdit, Stop, move_to_tree, require};
+use crate::values::members::{EditError, Members, MembersEdit, move_to_tree, require};
 use crate::values::packed::{Packed, PackedBuf};
+use crate::values::string_list::StringList;
 
 /// Parameters of a hash or set update.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Plan {
+pub(crate) struct MembersPlan {
     pub(crate) ty: Type,
     /// The encoding to use if the collection is created.
     pub(crate) fresh: Encoding,
@@ -19,7 +19,7 @@ pub(crate) struct Plan {
 }
 
 /// A key's state before an update.
-struct Held<T> {
+struct StoredMembers<T> {
     meta: Meta,
     /// Bytes of content, as the store counts them.
     bytes: u64,
@@ -43,14 +43,15 @@ impl WriteContext<'_> {
     pub(crate) fn change_members<T>(
         &mut self,
         key: &Key<'_>,
-        plan: Plan,
+        plan: MembersPlan,
         settled: impl FnOnce(&Members<'_>) -> Outcome<Option<T>>,
-        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), Stop>,
+        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
     ) -> Outcome<T> {
         let mut buf = PackedBuf::new();
-        let held = self
-            .find_in(self.db, key, |view, record| hold(view, record, plan.ty, &mut buf, settled))?;
-        let Some(Held { meta, bytes, form }) = held else {
+        let held = self.find_in(self.db, key, |view, record| {
+            load_members(view, record, plan.ty, &mut buf, settled)
+        })?;
+        let Some(StoredMembers { meta, bytes, form }) = held else {
             let meta = Meta { ty: plan.ty, encoding: plan.fresh, deadline_ms: None };
             return self.change_packed(key, plan, meta, 0, buf, change);
         };
@@ -60,13 +61,13 @@ impl WriteContext<'_> {
             Form::Tree => {
                 self.reserve_unless_free(plan.cost, plan.cost)?;
                 let done = self.edit(key, |edit| change(&mut MembersEdit::Tree(edit)));
-                done.map_err(Stop::into_failure)
+                done.map_err(EditError::into_failure)
             }
         }
     }
 
     /// Calls `look` with the hash or set at a key, if the key exists now.
-    pub(crate) fn look_at_members<T>(
+    pub(crate) fn read_members<T>(
         &mut self,
         key: &Key<'_>,
         ty: Type,
@@ -83,7 +84,7 @@ impl WriteContext<'_> {
         names: impl Iterator<Item = &'n [u8]> + Clone,
     ) -> Outcome<i64> {
         // The encoding is unused, since a removal never creates the key.
-        let plan = Plan { ty, fresh: Encoding::Hashtable, cost: 0 };
+        let plan = MembersPlan { ty, fresh: Encoding::Hashtable, cost: 0 };
         let none_is_there = |members: &Members<'_>| {
             for name in names.clone() {
                 if members.contains(name)? {
@@ -107,7 +108,7 @@ impl WriteContext<'_> {
         &mut self,
         key: &Key<'_>,
         meta: Meta,
-        members: &Gathered,
+        members: &StringList,
         refusable: bool,
     ) -> Outcome {
         if members.len() == 0 {
@@ -140,11 +141,11 @@ impl WriteContext<'_> {
     fn change_packed<T>(
         &mut self,
         key: &Key<'_>,
-        plan: Plan,
+        plan: MembersPlan,
         mut meta: Meta,
         bytes: u64,
         mut buf: PackedBuf,
-        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), Stop>,
+        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
     ) -> Outcome<T> {
         let encoding = &mut meta.encoding;
         match change(&mut MembersEdit::Packed { buf: &mut buf, ty: plan.ty, encoding }) {
@@ -154,8 +155,8 @@ impl WriteContext<'_> {
                 }
                 Ok(answer)
             }
-            Err(Stop::Outgrown) => self.outgrow(key, plan, buf, change),
-            Err(Stop::Failure(failure)) => Err(failure),
+            Err(EditError::Outgrown) => self.promote_members(key, plan, buf, change),
+            Err(EditError::Failure(failure)) => Err(failure),
         }
     }
 
@@ -180,16 +181,16 @@ impl WriteContext<'_> {
 
     /// Converts an overflowing packed collection to a tree and reruns the change.
     #[cold]
-    fn outgrow<T>(
+    fn promote_members<T>(
         &mut self,
         key: &Key<'_>,
-        plan: Plan,
+        plan: MembersPlan,
         mut buf: PackedBuf,
-        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), Stop>,
+        mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), EditError>,
     ) -> Outcome<T> {
         // Discard the failed attempt's buffer.
         let held = self.find_in(self.db, key, |view, record| {
-            hold(view, record, plan.ty, &mut buf, |_| Ok(None::<T>))
+            load_members(view, record, plan.ty, &mut buf, |_| Ok(None::<T>))
         })?;
         let meta = match held {
             Some(held) => held.meta,
@@ -209,7 +210,7 @@ impl WriteContext<'_> {
             move_to_tree(&buf, plan.ty, edit)?;
             change(&mut MembersEdit::Tree(edit.at(now_ms)))
         });
-        done.map(|(answer, _)| answer).map_err(Stop::into_failure)
+        done.map(|(answer, _)| answer).map_err(EditError::into_failure)
     }
 
     /// Reserves `bytes` unless `cost` is 0. Such a change is never rejected, even if it needs space
@@ -221,13 +222,13 @@ impl WriteContext<'_> {
 }
 
 #[inline]
-fn hold<'v, T>(
+fn load_members<'v, T>(
     view: &View<'v>,
     record: &Record<'v>,
     ty: Type,
     buf: &mut PackedBuf,
     settled: impl FnOnce(&Members<'_>) -> Outcome<Option<T>>,
-) -> Outcome<Held<T>> {
+) -> Outcome<StoredMembers<T>> {
     require(record, ty)?;
     let form = match view.tree(record) {
         Some(tree) => match settled(&Members::Tree(tree))? {
@@ -239,5 +240,5 @@ fn hold<'v, T>(
             Form::Packed
         }
     };
-    Ok(Held { meta: record.meta, bytes: record.bytes(), form })
+    Ok(StoredMembers { meta: record.meta, bytes: record.bytes(), form })
 }

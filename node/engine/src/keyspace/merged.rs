@@ -2,78 +2,80 @@
 
 use cairn_store::{Db, Encoding, Key, Type};
 
-use super::{Growth, Missing, Plan, WriteContext, ZSetPlan};
+use super::{Growth, MembersPlan, Missing, WriteContext, ZSetPlan};
 use crate::base::failure::Outcome;
 use crate::values::list::End;
-use crate::values::members::{MembersEdit, Stop};
-use crate::values::merging::{Edit, Merged};
-use crate::values::parts::Part;
-use crate::values::zset::Draft;
+use crate::values::members::{EditError, MembersEdit};
+use crate::values::merging::{MergeEdit, MergedKey};
+use crate::values::parts::ElementValue;
+use crate::values::zset::ZSetEdit;
 use crate::values::{hash, set};
 
-type Parts = [(Vec<u8>, Option<Part>)];
+type Parts = [(Vec<u8>, Option<ElementValue>)];
 
 impl WriteContext<'_> {
     /// Applies the result of merging a key with `branch`.
-    pub(crate) fn put_merged(&mut self, name: &[u8], merged: &Merged, branch: Db) -> Outcome {
+    pub(crate) fn put_merged(&mut self, name: &[u8], merged: &MergedKey, branch: Db) -> Outcome {
         let key = &self.key(name);
         self.named = None;
-        self.room.forget();
+        self.room.reset_headroom();
         let old_ms = self.find(key, |record| Ok(record.deadline_ms()))?.flatten();
         match &merged.edit {
-            Edit::Keep => {}
-            Edit::Remove => self.remove(key).map(drop)?,
-            Edit::Take => self.copy((branch, key), self.db, key)?,
-            Edit::Parts(Type::ZSet, parts) => self.put_scores(key, parts)?,
-            Edit::Parts(Type::Module, parts) => {
+            MergeEdit::Keep => {}
+            MergeEdit::Remove => self.remove(key).map(drop)?,
+            MergeEdit::Take => self.copy((branch, key), self.db, key)?,
+            MergeEdit::Parts(Type::ZSet, parts) => self.put_scores(key, parts)?,
+            MergeEdit::Parts(Type::Module, parts) => {
                 for (name, part) in parts {
                     match part {
-                        Some(Part::Entry(shape, body)) => {
+                        Some(ElementValue::Entry(shape, body)) => {
                             self.write_entry(key, *shape, name, body)?
                         }
                         _ => self.remove_entry(key, name)?,
                     };
                 }
             }
-            Edit::Parts(ty, parts) => self.put_members(key, *ty, parts)?,
-            Edit::Append(elements) => {
+            MergeEdit::Parts(ty, parts) => self.put_members(key, *ty, parts)?,
+            MergeEdit::Append(elements) => {
                 let (limit, bytes) = (self.limits.list(), elements.iter().map(Vec::len));
                 let bytes = bytes.sum::<usize>() as u64;
                 self.change_list(key, 0, |list| {
-                    list.will_grow(limit, elements.len() as u64, bytes)?;
+                    list.before_grow(limit, elements.len() as u64, bytes)?;
                     elements.iter().try_for_each(|element| list.push(End::Right, element))
                 })?;
             }
-            Edit::Entries { from, entries, totals } => {
+            MergeEdit::Entries { from, entries, totals } => {
                 self.change_stream(key, Growth::Unasked, |edit| {
                     let later = edit.stream()?.len() - from;
                     if later > 0 {
                         edit.remove(*from, later)?;
                     }
                     entries.iter().try_for_each(|entry| edit.push(entry))?;
-                    edit.set_totals(*totals).map(|()| ((), true))
+                    edit.set_metadata(*totals).map(|()| ((), true))
                 })?;
             }
-            Edit::Document(change) => self.write_document(key, change, old_ms)?,
+            MergeEdit::Document(change) => self.write_document(key, change, old_ms)?,
         }
         match self.find(key, |record| Ok(record.deadline_ms() != merged.deadline_ms))? {
-            Some(true) => self.set_deadline(key, merged.deadline_ms),
+            Some(true) => self.set_expiry(key, merged.deadline_ms),
             _ => Ok(()),
         }
     }
 
     fn put_members(&mut self, key: &Key<'_>, ty: Type, parts: &Parts) -> Outcome {
         let (of_hash, of_set) = (self.limits.hash(), self.limits.set());
-        let change = |members: &mut MembersEdit<'_, '_>| -> Result<_, Stop> {
+        let change = |members: &mut MembersEdit<'_, '_>| -> Result<_, EditError> {
             for (name, part) in parts {
                 match part {
-                    Some(Part::Field { value, deadline_ms }) => {
+                    Some(ElementValue::Field { value, deadline_ms }) => {
                         match deadline_ms {
-                            Some(deadline_ms) => members.put_until(name, value, *deadline_ms)?,
+                            Some(deadline_ms) => {
+                                members.put_with_expiry(name, value, *deadline_ms)?
+                            }
                             None => members.put(name, value)?,
                         };
                         let is_large = of_hash.is_long(name) || of_hash.is_long(value);
-                        hash::settle_encoding(of_hash, members, is_large);
+                        hash::update_encoding(of_hash, members, is_large);
                     }
                     Some(_) => set::add(of_set, members, name).map(drop)?,
                     None => members.remove(name).map(drop)?,
@@ -82,13 +84,13 @@ impl WriteContext<'_> {
             Ok(((), true))
         };
         let fresh = if ty == Type::Set { Encoding::Intset } else { Encoding::Listpack };
-        self.change_members(key, Plan { ty, fresh, cost: 0 }, |_| Ok(None), change)
+        self.change_members(key, MembersPlan { ty, fresh, cost: 0 }, |_| Ok(None), change)
     }
 
     fn put_scores(&mut self, key: &Key<'_>, parts: &Parts) -> Outcome {
-        let change = |draft: &mut Draft<'_, '_>| {
+        let change = |draft: &mut ZSetEdit<'_, '_>| {
             parts.iter().try_for_each(|(name, part)| match part {
-                Some(Part::Score(score)) => {
+                Some(ElementValue::Score(score)) => {
                     let is_new = draft.view()?.score(name)?.is_none();
                     draft.put(name, *score, is_new)
                 }

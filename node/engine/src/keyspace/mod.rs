@@ -4,18 +4,17 @@
 //! keys do not exist. Readers ignore them; writers delete them on access, so that each is counted
 //! as expired once.
 //!
-//! Handlers never mutate the store directly. All writes go through [`door`], including the
+//! Handlers never mutate the store directly. All writes go through [`store_writer`], including the
 //! collection methods in its sibling modules.
 
 pub(crate) mod admission;
-pub(crate) mod backlog;
-pub(crate) mod census;
+pub(crate) mod backfill;
 mod databases;
-mod door;
-pub(crate) mod fetch;
-pub(crate) mod following;
+pub(crate) mod dedup;
+pub(crate) mod derived_updates;
 mod indexes;
 mod json;
+pub(crate) mod key_counts;
 mod lists;
 pub(crate) mod member_numbers;
 mod members;
@@ -23,11 +22,12 @@ mod merged;
 mod modules;
 pub mod names;
 pub(crate) mod policy;
-pub(crate) mod receipts;
+pub(crate) mod prefetch;
 pub(crate) mod rules;
 mod shard;
 pub(crate) mod shard_map;
 pub(crate) mod staged;
+mod store_writer;
 mod streams;
 mod strings;
 pub mod system;
@@ -35,13 +35,13 @@ pub(crate) mod tenants;
 pub(crate) mod units;
 mod zsets;
 
-pub(crate) use door::Door;
-pub(crate) use json::Planned;
+pub(crate) use json::PlannedChange;
 pub(crate) use lists::cost_of;
-pub(crate) use members::Plan;
-pub(crate) use shard::RECORD;
+pub(crate) use members::MembersPlan;
+pub(crate) use shard::SYSTEM_RECORD_META;
+pub(crate) use store_writer::StoreWriter;
 pub(crate) use streams::Growth;
-pub(crate) use strings::PIECE_BYTES;
+pub(crate) use strings::WRITE_CHUNK_BYTES;
 pub(crate) use zsets::{Missing, ZSetPlan};
 
 use std::collections::BTreeSet;
@@ -50,18 +50,18 @@ use std::ops::Range;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Writer;
-use cairn_store::{Db, Key, LongValue, Record, Type, View};
+use cairn_store::{Db, Key, LargeValue, Record, Type, View};
 
 use crate::base::effects::Effects;
 use crate::base::expiry::{exists_at, has_passed};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::seed::At;
-use crate::base::version::FOURTH_ENGINE;
-use crate::keyspace::admission::Room;
+use crate::base::seed::OpEnv;
+use crate::base::version::ENGINE_V4;
+use crate::keyspace::admission::AdmissionState;
 use crate::keyspace::units::Units;
-use crate::observe::events::{EventMark, Named};
-use crate::observe::recency::{Recency, in_db};
-use crate::observe::running::Running;
+use crate::observe::events::{EventMark, EventName};
+use crate::observe::recency::{Recency, db_scoped_hash};
+use crate::observe::running::RunningScript;
 use crate::observe::watch::Watches;
 use crate::values::limits::Limits;
 use crate::values::members::Members;
@@ -90,19 +90,19 @@ pub(crate) struct ReadContext<'a> {
     pub(crate) seed: u64,
     /// A key that was hashed before.
     pub(crate) hashed: Option<Key<'a>>,
-    pub(crate) hold: Hold,
+    pub(crate) hold: RootHold,
     /// Whether lookups update access metadata.
     pub(crate) touch: Touch,
     /// The running script's state, if available.
-    pub(crate) running: Option<&'a Running>,
+    pub(crate) running: Option<&'a RunningScript>,
     /// Reply bytes that the caller sends zero-copy from the pool.
-    pub(crate) lent: Option<Lent>,
+    pub(crate) lent: Option<ZeroCopyReply>,
     pub(crate) effects: Effects,
 }
 
 /// How a reader keeps its root valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub(crate) enum RootHold {
     /// The shard's lock. It blocks others, so slow reads are deferred.
     Lock,
     /// A guard that blocks no other client and ends with the call.
@@ -113,9 +113,9 @@ pub(crate) enum Hold {
 
 /// The payload of a zero-copy bulk reply, excluding its header and final CRLF.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lent {
+pub struct ZeroCopyReply {
     /// The string.
-    pub value: LongValue,
+    pub value: LargeValue,
     /// The bytes to send, within the string's bounds.
     pub range: Range<u64>,
 }
@@ -128,7 +128,7 @@ const COPIED_BYTES_MAX: u64 = 256 << 10;
 pub(crate) const READ_BYTES_MAX: u64 = 256 << 10;
 
 /// Maximum elements visited under the shard's lock, about 100 us.
-const ELEMENTS_AT_ONCE_MAX: u64 = 1000;
+const LOCKED_ELEMENTS_MAX: u64 = 1000;
 
 impl<'a> ReadContext<'a> {
     /// Creates a context on a root protected by `hold`.
@@ -136,11 +136,11 @@ impl<'a> ReadContext<'a> {
         view: View<'a>,
         recency: &'a Recency,
         db: Db,
-        at: &At,
-        hold: Hold,
+        at: &OpEnv,
+        hold: RootHold,
         touch: Touch,
     ) -> ReadContext<'a> {
-        let At { now_ms, seed } = *at;
+        let OpEnv { now_ms, seed } = *at;
         let view = view.at(now_ms);
         ReadContext {
             view,
@@ -161,8 +161,8 @@ impl<'a> ReadContext<'a> {
     /// Call before starting a reply over `elements` elements. If they are too many to visit under
     /// the shard's lock, the read is deferred to a pinned root.
     #[inline]
-    pub(crate) fn may_take(&self, elements: u64) -> Outcome {
-        if self.hold != Hold::Lock || elements <= ELEMENTS_AT_ONCE_MAX {
+    pub(crate) fn check_element_budget(&self, elements: u64) -> Outcome {
+        if self.hold != RootHold::Lock || elements <= LOCKED_ELEMENTS_MAX {
             return Ok(());
         }
         Err(Failure::Deferred)
@@ -170,16 +170,16 @@ impl<'a> ReadContext<'a> {
 
     /// Defers the read if `len_bytes` is too much to scan under the lock.
     #[inline]
-    pub(crate) fn may_read(&self, len_bytes: u64) -> Outcome {
-        if self.hold != Hold::Lock || len_bytes <= READ_BYTES_MAX {
+    pub(crate) fn check_scan_budget(&self, len_bytes: u64) -> Outcome {
+        if self.hold != RootHold::Lock || len_bytes <= READ_BYTES_MAX {
             return Ok(());
         }
         Err(Failure::Deferred)
     }
 
     /// Defers the read if `bytes` is too much to copy under the lock.
-    pub(crate) fn may_copy(&self, bytes: u64) -> Outcome {
-        if self.hold != Hold::Lock || bytes <= COPIED_BYTES_MAX {
+    pub(crate) fn check_copy_budget(&self, bytes: u64) -> Outcome {
+        if self.hold != RootHold::Lock || bytes <= COPIED_BYTES_MAX {
             return Ok(());
         }
         Err(Failure::Deferred)
@@ -195,13 +195,13 @@ impl<'a> ReadContext<'a> {
         w: &mut Writer<'_>,
     ) -> Outcome {
         let len_bytes = range.end - range.start;
-        match (self.hold, record.value().as_long()) {
-            (Hold::Lock, Some(_)) if len_bytes > COPIED_BYTES_MAX => Err(Failure::Deferred),
-            (Hold::Pin, Some(value)) if len_bytes > COPIED_BYTES_MAX => {
+        match (self.hold, record.value().as_large()) {
+            (RootHold::Lock, Some(_)) if len_bytes > COPIED_BYTES_MAX => Err(Failure::Deferred),
+            (RootHold::Pin, Some(value)) if len_bytes > COPIED_BYTES_MAX => {
                 // Detect corruption while an error reply is still possible.
                 record.value().read(range.clone(), |_| {})?;
                 w.bulk_header(len_bytes as usize);
-                self.lent = Some(Lent { value, range });
+                self.lent = Some(ZeroCopyReply { value, range });
                 Ok(())
             }
             _ => string::reply_range(record, range, w),
@@ -211,7 +211,7 @@ impl<'a> ReadContext<'a> {
     /// The key's record, if it exists now; counts a hit or a miss.
     #[inline]
     pub(crate) fn find(&mut self, key: &[u8], touch: Touch) -> Outcome<Option<Record<'a>>> {
-        let key = hashed_before(self.hashed, key).unwrap_or_else(|| self.view.key(key));
+        let key = reuse_hash(self.hashed, key).unwrap_or_else(|| self.view.key(key));
         self.find_hashed(&key, touch)
     }
 
@@ -226,10 +226,10 @@ impl<'a> ReadContext<'a> {
             Some(record) if self.exists(&record)? => {
                 self.effects.hits += 1;
                 if touch == Touch::Use && self.touch != Touch::Peek {
-                    let hash = in_db(self.db, key.hash);
+                    let hash = db_scoped_hash(self.db, key.hash);
                     self.recency.touch_by_read(hash, self.now_ms);
                     if self.touch == Touch::Report {
-                        self.recency.keep_for_leader(hash, self.now_ms);
+                        self.recency.buffer_for_leader(hash, self.now_ms);
                     }
                 }
                 Ok(Some(record))
@@ -258,30 +258,30 @@ impl<'a> ReadContext<'a> {
 
     /// Whether a scanned record is live and owned by this shard.
     #[inline]
-    pub(crate) fn shows(&self, record: &Record<'_>) -> cairn_store::Result<bool> {
-        Ok(self.exists(record)? && self.units.shows(self.db, record)?)
+    pub(crate) fn is_visible(&self, record: &Record<'_>) -> cairn_store::Result<bool> {
+        Ok(self.exists(record)? && self.units.is_key_visible(self.db, record)?)
     }
 }
 
 /// Returns `hashed` if it borrows this exact slice, to avoid rehashing.
 #[inline]
-fn hashed_before<'k>(hashed: Option<Key<'k>>, bytes: &[u8]) -> Option<Key<'k>> {
+fn reuse_hash<'k>(hashed: Option<Key<'k>>, bytes: &[u8]) -> Option<Key<'k>> {
     hashed.filter(|key| std::ptr::eq(key.bytes, bytes))
 }
 
 /// The context of a write command.
 pub(crate) struct WriteContext<'a> {
     /// Read-only for handlers, which write through this context's methods.
-    pub(crate) store: Door<'a>,
+    pub(crate) store: StoreWriter<'a>,
     pub(crate) recency: &'a Recency,
     /// Observers to notify of changes.
     pub(crate) watches: &'a Watches,
     /// The command, and an override for the event name it implies.
     pub(crate) command: CommandId,
-    pub(crate) named: Option<Named>,
+    pub(crate) named: Option<EventName>,
     /// Thresholds at which encodings change.
     pub(crate) limits: &'a mut Limits,
-    pub(crate) room: &'a mut Room,
+    pub(crate) room: &'a mut AdmissionState,
     /// Operations of this entry that are not to be executed, by number.
     pub(crate) denied: &'a mut BTreeSet<u32>,
     /// The effective engine version.
@@ -316,7 +316,7 @@ impl WriteContext<'_> {
             now_ms: self.now_ms,
             seed: self.seed,
             hashed: None,
-            hold: Hold::Call,
+            hold: RootHold::Call,
             touch: Touch::Use,
             running: None,
             lent: None,
@@ -327,7 +327,7 @@ impl WriteContext<'_> {
     /// The key with its slot and hash.
     #[inline]
     pub(crate) fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        match hashed_before(self.hashed, bytes) {
+        match reuse_hash(self.hashed, bytes) {
             Some(known) => Key { bytes, ..known },
             None => self.store.key(bytes),
         }
@@ -368,9 +368,9 @@ impl WriteContext<'_> {
     /// Whether a key with this expiry time is deleted instead of written. A migrating family keeps
     /// its expired keys, since merges need those of the base.
     #[inline]
-    pub(crate) fn is_too_late(&self, deadline_ms: Option<u64>) -> bool {
+    pub(crate) fn expires_immediately(&self, deadline_ms: Option<u64>) -> bool {
         has_passed(deadline_ms, self.now_ms)
-            && !(self.is_arriving && self.db != Db(0) && self.version >= FOURTH_ENGINE)
+            && !(self.is_arriving && self.db != Db(0) && self.version >= ENGINE_V4)
     }
 
     /// As [`find`](Self::find), counting a hit or a miss: for commands that reply with the value.
@@ -384,7 +384,7 @@ impl WriteContext<'_> {
             Some(_) => self.effects.hits += 1,
             None => {
                 self.effects.misses += 1;
-                self.note_event(&Named::MISSED, key);
+                self.emit_event(&EventName::MISSED, key);
             }
         }
         Ok(found)
@@ -402,28 +402,28 @@ impl WriteContext<'_> {
 
     /// Overrides the keyspace event name for subsequent changes.
     #[inline]
-    pub(crate) fn name_changes(&mut self, named: Named) {
+    pub(crate) fn set_event(&mut self, named: EventName) {
         self.named = Some(named);
     }
 
     /// Returns the position of the next event, if there are observers.
     pub(crate) fn event_mark(&self) -> Option<EventMark> {
-        self.watches.is_attended().then(|| self.watches.events.mark())
+        self.watches.has_observers().then(|| self.watches.events.mark())
     }
 
     /// Moves the events since `second` ahead of those between `first` and `second`, to match
     /// Redis's order.
-    pub(crate) fn put_last_first(&self, first: Option<EventMark>, second: Option<EventMark>) {
+    pub(crate) fn reorder_events(&self, first: Option<EventMark>, second: Option<EventMark>) {
         if let (Some(first), Some(second)) = (first, second) {
-            self.watches.events.put_last_first(first, second);
+            self.watches.events.reorder(first, second);
         }
     }
 
     /// Emits an event other than the one a change emits automatically.
     #[inline]
-    pub(crate) fn note_event(&self, named: &Named, key: &Key<'_>) {
-        if self.watches.is_attended() {
-            self.watches.events.note(named, self.db, key);
+    pub(crate) fn emit_event(&self, named: &EventName, key: &Key<'_>) {
+        if self.watches.has_observers() {
+            self.watches.events.record(named, self.db, key);
         }
     }
 }

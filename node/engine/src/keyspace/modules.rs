@@ -4,12 +4,12 @@ use cairn_store::{Key, Meta, Type};
 
 use super::{ReadContext, Touch, WriteContext};
 use crate::base::failure::Outcome;
-use crate::values::module::{Module, Shape};
+use crate::values::module::{ModuleType, ModuleValue};
 
 impl<'a> ReadContext<'a> {
     /// The value at the key, if the key exists now.
-    pub(crate) fn module(&mut self, key: &[u8]) -> Outcome<Option<Module<'a>>> {
-        self.find(key, Touch::Use)?.map(|record| Module::of(&self.view, &record)).transpose()
+    pub(crate) fn module(&mut self, key: &[u8]) -> Outcome<Option<ModuleValue<'a>>> {
+        self.find(key, Touch::Use)?.map(|record| ModuleValue::of(&self.view, &record)).transpose()
     }
 }
 
@@ -18,9 +18,9 @@ impl WriteContext<'_> {
     pub(crate) fn read_module<T>(
         &mut self,
         key: &Key<'_>,
-        read: impl FnOnce(Module<'_>) -> Outcome<T>,
+        read: impl FnOnce(ModuleValue<'_>) -> Outcome<T>,
     ) -> Outcome<Option<T>> {
-        self.find_in(self.db, key, |view, record| read(Module::of(view, record)?))
+        self.find_in(self.db, key, |view, record| read(ModuleValue::of(view, record)?))
     }
 
     /// Adds or replaces an entry in a key that is missing or has this shape. Returns whether the
@@ -28,7 +28,7 @@ impl WriteContext<'_> {
     pub(crate) fn put_entry(
         &mut self,
         key: &Key<'_>,
-        shape: Shape,
+        shape: ModuleType,
         name: &[u8],
         body: &[u8],
     ) -> Outcome<bool> {
@@ -42,12 +42,12 @@ impl WriteContext<'_> {
     pub(super) fn write_entry(
         &mut self,
         key: &Key<'_>,
-        shape: Shape,
+        shape: ModuleType,
         name: &[u8],
         body: &[u8],
     ) -> Outcome<bool> {
         // A partition split uses more than was reserved.
-        self.room.forget();
+        self.room.reset_headroom();
         if self.exists(key)? {
             return self.edit(key, |edit| Ok((shape.put(edit, name, body)?, true)));
         }
@@ -58,7 +58,7 @@ impl WriteContext<'_> {
     /// Removes an entry, deleting the key if it becomes empty. Returns whether it existed.
     pub(crate) fn remove_entry(&mut self, key: &Key<'_>, name: &[u8]) -> Outcome<bool> {
         let found = self.read_module(key, |it| Ok(it.get(name)?.map(|_| (it.shape, it.len()))))?;
-        self.room.forget();
+        self.room.reset_headroom();
         match found.flatten() {
             None => Ok(false),
             Some((_, 1)) => self.remove(key),

@@ -18,7 +18,7 @@ use cairn_store::{Db, Role, Store, StoreError, View};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::system::{HAS_TENANTS, NAMES};
-use crate::keyspace::{RECORD, WriteContext};
+use crate::keyspace::{SYSTEM_RECORD_META, WriteContext};
 
 /// Minimum lifetime of a name after it was seen unmarked.
 pub const VACANT_MS: u64 = 5 * 60_000;
@@ -219,19 +219,19 @@ pub(crate) fn record_name(slot: SlotId) -> [u8; NAMES.len() + 2] {
 impl WriteContext<'_> {
     /// Writes a directory.
     pub(crate) fn put_directory(&mut self, directory: &Directory<'_>) -> Outcome {
-        if directory.entries().any(|entry| entry.db.is_of_tenant()) {
-            self.store.put_record(&self.store.key(HAS_TENANTS), RECORD, b"")?;
+        if directory.entries().any(|entry| entry.db.belongs_to_tenant()) {
+            self.store.put_record(&self.store.key(HAS_TENANTS), SYSTEM_RECORD_META, b"")?;
         }
         let name = record_name(directory.slot);
         let key = self.store.key(&name);
-        self.room.forget();
-        Ok(self.store.put_record(&key, RECORD, &directory.bytes)?)
+        self.room.reset_headroom();
+        Ok(self.store.put_record(&key, SYSTEM_RECORD_META, &directory.bytes)?)
     }
 
     /// Refuses a new name while the shard is at its memory limit.
     pub(crate) fn admit_name(&self) -> Outcome {
         match self.room.gauge(&self.store) {
-            Some(shard) if shard.is_full() => Err(shard.refusal().into()),
+            Some(shard) if shard.is_full() => Err(shard.oom_error().into()),
             _ => Ok(()),
         }
     }

@@ -71,7 +71,7 @@ impl EvictionPolicy {
         }
     }
 
-    pub(crate) fn only_expiring(self) -> bool {
+    pub(crate) fn is_volatile(self) -> bool {
         use EvictionPolicy as P;
         matches!(
             self,

@@ -8,18 +8,18 @@ use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Role, Store, StoreError, View};
 
 use crate::index::cache::IndexCache;
-use crate::keyspace::backlog;
+use crate::keyspace::backfill;
 use crate::keyspace::names::name_of;
-use crate::keyspace::tenants::WEIGH_WITHIN_MS;
+use crate::keyspace::tenants::MEASURE_WITHIN_MS;
 
 /// A logged access covers reads for the database's TTL divided by this. A later read waits until
 /// its own access is logged. Accesses are logged in the background after half that interval, so
 /// reads of a busy database never wait.
-pub(crate) const TTL_PARTS: u64 = 10;
+pub(crate) const TTL_SLACK_DIVISOR: u64 = 10;
 /// Retry delay for a backfill that is out of space.
-const PUT_OFF_MS: u64 = 1000;
+const BACKFILL_RETRY_MS: u64 = 1000;
 /// Interval for logging reads of a database without a TTL.
-const NOTED_EVERY_MS: u64 = 60_000;
+const ACCESS_LOG_INTERVAL_MS: u64 = 60_000;
 
 /// Returns an error for a missing snapshot or branch. Writes never recreate one, or a client with a
 /// stale number would continue as if the keys had been deleted.
@@ -62,31 +62,33 @@ pub(crate) fn check_writable(view: &View<'_>, db: Db) -> Result<Option<WireError
 }
 
 /// Whether a command operates on the client's selected database.
-pub(crate) fn is_about_selected(spec: &Spec) -> bool {
+pub(crate) fn uses_selected_db(spec: &Spec) -> bool {
     let is_for_all = spec.space == Space::All || spec.shards == Shards::Together;
-    !spec.is_upkeep() && !is_for_all && !matches!(spec.id, CommandId::DbList | CommandId::SwapDb)
+    !spec.is_maintenance()
+        && !is_for_all
+        && !matches!(spec.id, CommandId::DbList | CommandId::SwapDb)
 }
 
 /// Whether a command may access its database without writing, so that the access is not logged
 /// implicitly.
-pub fn may_use_by_reading(spec: &Spec) -> bool {
+pub fn may_access_without_write(spec: &Spec) -> bool {
     match spec.answered_by {
         AnsweredBy::Write => false,
         AnsweredBy::Server => !spec.keys.is_empty() || spec.id == CommandId::Exec,
         AnsweredBy::Script | AnsweredBy::Attempt => true,
-        AnsweredBy::Read => is_about_selected(spec) && spec.parent != Some(CommandId::Db),
+        AnsweredBy::Read => uses_selected_db(spec) && spec.parent != Some(CommandId::Db),
     }
 }
 
 /// Returns the expiry time of a database last accessed at `used_ms`. Adds a tenth of the TTL,
 /// during which reads may be unlogged.
-pub(crate) fn deadline_ms(used_ms: u64, ttl_ms: u64) -> Option<u64> {
-    (ttl_ms > 0).then(|| used_ms.saturating_add(ttl_ms).saturating_add(ttl_ms / TTL_PARTS))
+pub(crate) fn db_expiry_ms(used_ms: u64, ttl_ms: u64) -> Option<u64> {
+    (ttl_ms > 0).then(|| used_ms.saturating_add(ttl_ms).saturating_add(ttl_ms / TTL_SLACK_DIVISOR))
 }
 
 /// Whether a read at `now_ms` should be logged.
-pub(crate) fn is_use_due((used_ms, ttl_ms): (u64, u64), now_ms: u64) -> bool {
-    let every_ms = if ttl_ms > 0 { ttl_ms / TTL_PARTS / 2 } else { NOTED_EVERY_MS };
+pub(crate) fn should_log_access((used_ms, ttl_ms): (u64, u64), now_ms: u64) -> bool {
+    let every_ms = if ttl_ms > 0 { ttl_ms / TTL_SLACK_DIVISOR / 2 } else { ACCESS_LOG_INTERVAL_MS };
     now_ms > used_ms.saturating_add(every_ms)
 }
 
@@ -95,14 +97,14 @@ pub(crate) fn before_read(
     cx: &super::ReadContext<'_>,
     spec: &Spec,
 ) -> Result<Option<WireError>, StoreError> {
-    if !is_about_selected(spec) {
+    if !uses_selected_db(spec) {
         return Ok(None);
     }
     if cx.touch == super::Touch::Use && spec.parent != Some(CommandId::Db) {
         for db in with_family(cx.db) {
             let Some((used_ms, ttl_ms)) = cx.view.used_and_ttl_ms(db)? else { continue };
-            if is_use_due((used_ms, ttl_ms), cx.now_ms) {
-                cx.recency.note_database(db, ttl_ms > 0);
+            if should_log_access((used_ms, ttl_ms), cx.now_ms) {
+                cx.recency.record_db_read(db, ttl_ms > 0);
             }
         }
     }
@@ -118,31 +120,35 @@ pub(crate) fn with_family(db: Db) -> impl Iterator<Item = Db> {
 }
 
 /// Schedules a database's next maintenance.
-pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(), StoreError> {
-    let view = store.view().knowing(db);
-    let Some(facts) = view.facts(db)?.filter(|it| it.role != Role::Base) else { return Ok(()) };
+pub(crate) fn schedule_maintenance(
+    store: &mut Store,
+    indexes: &IndexCache,
+    db: Db,
+) -> Result<(), StoreError> {
+    let view = store.view().with_cached_db(db);
+    let Some(facts) = view.db_info(db)?.filter(|it| it.role != Role::Base) else { return Ok(()) };
     // Rules may survive expiry. If nothing else remains, the next write restarts the TTL.
-    let has_limit = view.facts(db.family())?.is_some_and(|first| first.rules.limit_bytes > 0);
+    let has_limit = view.db_info(db.family())?.is_some_and(|first| first.rules.limit_bytes > 0);
     let has_only_rules = view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && has_limit;
     let mut times =
-        vec![deadline_ms(facts.used_ms, facts.rules.ttl_ms).filter(|_| !has_only_rules)];
+        vec![db_expiry_ms(facts.used_ms, facts.rules.ttl_ms).filter(|_| !has_only_rules)];
     // A started period stays due until the leader has handled it.
     let seen_ms = view.due_ms(db)?.map_or(u64::MAX, |due_ms| due_ms - 1).min(store.clock_ms());
     times.push(facts.rules.schedule.next_after(seen_ms));
-    if db.member() == 0 && view.history(db)?.unweighed_bytes() > 0 {
-        times.push(Some(store.clock_ms() + WEIGH_WITHIN_MS));
+    if db.member() == 0 && view.history(db)?.unmeasured_bytes() > 0 {
+        times.push(Some(store.clock_ms() + MEASURE_WITHIN_MS));
     }
     let is_snapshot = facts.role == Role::Snapshot;
     if db.is_in_table() && !is_snapshot {
         // On corruption the database stays due, so that active expiry reports it.
-        let of_fields = view.deadline_of_fields(db, 0).map(|first| first.map(|it| it.ms()));
-        times.extend([view.first_deadline_ms(db), of_fields].map(|ms| ms.unwrap_or(Some(0))));
+        let of_fields = view.field_expiry_entry(db, 0).map(|first| first.map(|it| it.ms()));
+        times.extend([view.first_expiry_ms(db), of_fields].map(|ms| ms.unwrap_or(Some(0))));
     }
-    if db.is_in_table() && (!is_snapshot || store.has_fourth_engine()) {
-        times.push(backlog::waits(indexes, &view, db).then(|| {
+    if db.is_in_table() && (!is_snapshot || store.has_engine_v4()) {
+        times.push(backfill::needs_backfill(indexes, &view, db).then(|| {
             // A backfill that is out of space must not starve other databases.
-            let is_put_off = store.has_fourth_engine() && !backlog::has_room(store, db);
-            if is_put_off { store.clock_ms() + PUT_OFF_MS } else { 0 }
+            let is_put_off = store.has_engine_v4() && !backfill::has_capacity(store, db);
+            if is_put_off { store.clock_ms() + BACKFILL_RETRY_MS } else { 0 }
         }));
     }
     store.set_due(db, times.into_iter().flatten().min())

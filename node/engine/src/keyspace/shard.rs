@@ -2,13 +2,13 @@
 
 use cairn_store::{Db, Encoding, Key, Meta, Result, SnapshotOutcome, Type};
 
-use super::door::Door;
+use super::store_writer::StoreWriter;
 
 /// Metadata of a new system record.
-pub(crate) const RECORD: Meta =
+pub(crate) const SYSTEM_RECORD_META: Meta =
     Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 
-impl Door<'_> {
+impl StoreWriter<'_> {
     /// Sets a [system record](crate::keyspace::system).
     pub(crate) fn put_record(&mut self, name: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
         self.inner.put(Db::STAGE, name, meta, value)
@@ -16,7 +16,7 @@ impl Door<'_> {
 
     /// Overwrites a system record's bytes starting at `offset`.
     pub(crate) fn write_record(&mut self, name: &Key<'_>, offset: u64, bytes: &[u8]) -> Result<()> {
-        self.inner.write_at(Db::STAGE, name, RECORD.encoding, offset, bytes).map(drop)
+        self.inner.write_at(Db::STAGE, name, SYSTEM_RECORD_META.encoding, offset, bytes).map(drop)
     }
 
     /// Deletes a system record, if it exists.
@@ -25,8 +25,8 @@ impl Door<'_> {
     }
 
     /// Marks the data as sharded.
-    pub(crate) fn note_spread(&mut self) {
-        self.inner.note_spread();
+    pub(crate) fn mark_sharded(&mut self) {
+        self.inner.mark_sharded();
     }
 
     /// Sets the shard's clock, even backwards.
@@ -41,17 +41,17 @@ impl Door<'_> {
 
     /// Lets content fill the whole memory limit.
     pub(crate) fn fill_limit(&mut self) {
-        self.inner.fill_limit();
+        self.inner.enable_full_limit();
     }
 
     /// Enables engine version 4 for later entries.
-    pub(crate) fn begin_fourth_engine(&mut self) {
-        self.inner.begin_fourth_engine();
+    pub(crate) fn enable_engine_v4(&mut self) {
+        self.inner.enable_engine_v4();
     }
 
     /// Enables engine version 5 for later entries.
-    pub(crate) fn begin_fifth_engine(&mut self) {
-        self.inner.begin_fifth_engine();
+    pub(crate) fn enable_engine_v5(&mut self) {
+        self.inner.enable_engine_v5();
     }
 
     /// Stores a replicated setting; None restores its default.
@@ -71,7 +71,7 @@ impl Door<'_> {
 
     /// Restores all data, including derived data, from a snapshot.
     pub(crate) fn roll_back(&mut self, name: &[u8], drop_later: bool) -> Result<SnapshotOutcome> {
-        self.forget_all_indexes();
+        self.invalidate_all_indexes();
         self.inner.roll_back(name, drop_later)
     }
 }

@@ -34,12 +34,12 @@ pub fn encode_shard_map(out: &mut Vec<u8>, map: &ShardMap) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
-    fn a_map_is_taken_only_after_the_one_before_it() {
-        let mut bench = Bench::new();
-        let mut map = ShardMap::unspread(3);
+    fn map_revisions_must_be_consecutive() {
+        let mut bench = TestEngine::new();
+        let mut map = ShardMap::unsharded(3);
         let mut push = |revision| {
             map.revision = revision;
             let reply = bench.internal(|out| encode_shard_map(out, &map));

@@ -4,11 +4,12 @@ use cairn_store::{Encoding, Key, Meta, Store, Type};
 
 use super::{ReadContext, Touch, WriteContext};
 use crate::base::failure::Outcome;
-use crate::values::members::Stop;
+use crate::values::members::EditError;
 use crate::values::stream::{self, Stream, StreamEdit};
 
 /// Metadata of a new stream.
-const FRESH: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };
+const NEW_STREAM_META: Meta =
+    Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };
 
 /// How a stream update is admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,17 +47,17 @@ impl WriteContext<'_> {
         &mut self,
         key: &Key<'_>,
         growth: Growth,
-        mut change: impl FnMut(&mut StreamEdit<'_, '_>) -> Result<(T, bool), Stop>,
+        mut change: impl FnMut(&mut StreamEdit<'_, '_>) -> Result<(T, bool), EditError>,
     ) -> Outcome<T> {
         let mut buf = stream::empty();
-        let (meta, bytes) = match self.hold_packed(key, Type::Stream, &mut buf)? {
+        let (meta, bytes) = match self.load_packed(key, Type::Stream, &mut buf)? {
             Some((_, _, true)) => {
                 self.grow(growth, 0)?;
                 let done = self.edit(key, |edit| change(&mut StreamEdit::Tree(edit)));
-                return done.map_err(Stop::into_failure);
+                return done.map_err(EditError::into_failure);
             }
             Some((meta, bytes, false)) => (meta, bytes),
-            None => (FRESH, 0),
+            None => (NEW_STREAM_META, 0),
         };
         match change(&mut StreamEdit::Packed(&mut buf)) {
             Ok((answer, false)) => Ok(answer),
@@ -69,36 +70,38 @@ impl WriteContext<'_> {
                 self.put(key, meta, value)?;
                 Ok(answer)
             }
-            Err(Stop::Outgrown) => self.outgrow_stream(key, growth, change),
-            Err(Stop::Failure(failure)) => Err(failure),
+            Err(EditError::Outgrown) => self.promote_stream(key, growth, change),
+            Err(EditError::Failure(failure)) => Err(failure),
         }
     }
 
     /// Converts a packed stream to trees and reruns the change.
     #[cold]
-    fn outgrow_stream<T>(
+    fn promote_stream<T>(
         &mut self,
         key: &Key<'_>,
         growth: Growth,
-        mut change: impl FnMut(&mut StreamEdit<'_, '_>) -> Result<(T, bool), Stop>,
+        mut change: impl FnMut(&mut StreamEdit<'_, '_>) -> Result<(T, bool), EditError>,
     ) -> Outcome<T> {
         // Discard the failed attempt's buffer.
         let mut buf = stream::empty();
-        let meta = self.hold_packed(key, Type::Stream, &mut buf)?.map_or(FRESH, |(meta, ..)| meta);
+        let meta = self
+            .load_packed(key, Type::Stream, &mut buf)?
+            .map_or(NEW_STREAM_META, |(meta, ..)| meta);
         let own = Store::cost(key.bytes.len(), 0) + Store::list_cost();
         self.grow(growth, own + stream::unpacked_cost(&buf)?)?;
         let done = self.build(key, meta, |edit| {
             stream::move_to_tree(&buf, edit)?;
             change(&mut StreamEdit::Tree(edit))
         });
-        done.map(|(answer, _)| answer).map_err(Stop::into_failure)
+        done.map(|(answer, _)| answer).map_err(EditError::into_failure)
     }
 
     fn grow(&mut self, growth: Growth, more: u64) -> Outcome {
         match growth {
             Growth::Asked(bytes) => self.reserve(bytes.saturating_add(more)),
             Growth::Unasked => {
-                self.room.forget();
+                self.room.reset_headroom();
                 Ok(())
             }
         }

@@ -12,7 +12,7 @@ use crate::keyspace::system;
 use crate::values::string;
 
 /// Bytes of a large string built per step: whole store chunks, so that none is written twice.
-pub(crate) const PIECE_BYTES: u64 = 64 * CHUNK_BYTES as u64;
+pub(crate) const WRITE_CHUNK_BYTES: u64 = 64 * CHUNK_BYTES as u64;
 
 impl WriteContext<'_> {
     /// Replaces the key with a string.
@@ -38,7 +38,7 @@ impl WriteContext<'_> {
         position: usize,
         deadline_ms: Option<u64>,
     ) -> Outcome {
-        if self.is_too_late(deadline_ms) {
+        if self.expires_immediately(deadline_ms) {
             self.remove(key)?;
             return Ok(());
         }
@@ -65,16 +65,16 @@ impl WriteContext<'_> {
 
     /// Builds a large string in chunks in a scratch record, then moves it to the key, which may be
     /// one of the inputs.
-    pub(crate) fn put_pieces(
+    pub(crate) fn put_chunked(
         &mut self,
         key: &Key<'_>,
         len: u64,
         piece: impl Fn(&Self, Range<u64>) -> Outcome<Vec<u8>>,
     ) -> Outcome {
-        let growing = self.store.key(system::GROWING);
+        let growing = self.store.key(system::SCRATCH);
         let mut start = 0;
         while start < len {
-            let end = len.min(start + PIECE_BYTES);
+            let end = len.min(start + WRITE_CHUNK_BYTES);
             let bytes = piece(self, start..end)?;
             // An unwritten chunk reads as zeros and uses no space.
             if end == len || bytes.iter().any(|byte| *byte != 0) {

@@ -3,10 +3,10 @@
 //! | record | owner | after a rollback | shards | garbage-collected |
 //! |---|---|---|---|---|
 //! | staged arguments and operations | `routing::staging`, `shard::replica::proposing` | deleted | local | when unreferenced |
-//! | artifacts being sealed | `server::connection::awaited::artifacts` | deleted | local | like staged arguments |
+//! | artifacts being sealed | `server::connection::async_commands::artifacts` | deleted | local | like staged arguments |
 //! | BITOP's partial result | `keyspace::strings` | deleted | local | never outlives its command |
 //! | users | `server::acl` | unchanged | the first | no |
-//! | scripts and functions, except tenants' | `rehearsal::scripts` | restored | all | no |
+//! | scripts and functions, except tenants' | `dry_run::scripts` | restored | all | no |
 //! | numbers assigned to snapshots and branches | `member_numbers` | unchanged | per shard | no |
 //! | database names | `names` | unchanged | per shard | some minutes after their databases |
 //! | dedup records | `receipts` | unchanged | per shard | after two minutes |
@@ -37,7 +37,7 @@ pub(crate) const UNITS: &[u8] = b"{units}";
 /// The name of the record with the highest fencing token.
 pub(crate) const FENCE: &[u8] = b"{fence}";
 /// Name of the scratch record in which a large value is built.
-pub(crate) const GROWING: &[u8] = b"result of BITOP";
+pub(crate) const SCRATCH: &[u8] = b"result of BITOP";
 
 /// A kind of record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl SystemRecord {
             _ if SenderKind::ALL.iter().any(|it| name.starts_with(it.tag())) => {
                 SystemRecord::Receipt
             }
-            SHARD_MAP | UNITS | FENCE | GROWING => SystemRecord::Other,
+            SHARD_MAP | UNITS | FENCE | SCRATCH => SystemRecord::Other,
             _ => match name.try_into() {
                 Ok(number) => SystemRecord::Staged(u64::from_le_bytes(number)),
                 Err(_) => SystemRecord::Other,
@@ -103,7 +103,7 @@ impl SystemRecord {
 
 /// Scans for other records skip a slot of users, directories or dedup records that is larger than
 /// this.
-const WALKED_MAX: u64 = 10_000;
+const SCANNED_SLOT_LEN_MAX: u64 = 10_000;
 
 /// Returns a slight overestimate of the number of users.
 pub fn count_users(view: &View<'_>) -> u64 {
@@ -115,13 +115,14 @@ pub fn count_users(view: &View<'_>) -> u64 {
 ///
 /// # Errors
 /// As [`View::scan`].
-pub fn scan_but_users<'a>(
+pub fn scan_skipping_large_slots<'a>(
     view: &View<'a>,
     visit: &mut dyn FnMut(&Record<'a>) -> cairn_store::Result<bool>,
 ) -> cairn_store::Result<()> {
     let [nodes, clients] = SenderKind::ALL.map(SenderKind::slot);
-    let crowded = [slot_of(USERS), slot_of(NAMES), nodes, clients]
-        .map(|slot| (view.slot_len(Db::STAGE, slot).unwrap_or(0) > WALKED_MAX).then_some(slot));
+    let crowded = [slot_of(USERS), slot_of(NAMES), nodes, clients].map(|slot| {
+        (view.slot_len(Db::STAGE, slot).unwrap_or(0) > SCANNED_SLOT_LEN_MAX).then_some(slot)
+    });
     let (mut next, mut goes_on) = (Some(0), true);
     while let Some(cursor) = next.take().filter(|_| goes_on) {
         view.scan(Db::STAGE, cursor, &mut |record| {
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_record_is_taken_for_an_argument_because_its_name_has_eight_bytes() {
+    fn eight_byte_system_names_are_not_stage_ids() {
         let kinds = [
             (&b"{acl}abc"[..], SystemRecord::Users),
             (b"{script}", SystemRecord::Script),

@@ -1,7 +1,7 @@
 //! Tenant memory accounting, and tenant state that outlives the data.
 //!
 //! The blocks retained by snapshots and branches, the *history*, differ between replicas. So the
-//! leader [measures](View::weigh) them and logs the result. Until then, replicas count the bytes
+//! leader [measures](View::measure_history) them and logs the result. Until then, replicas count the bytes
 //! that writes may have replaced. That greatly overestimates frequently written keys, so it only
 //! serves to stop a tenant that outpaces the leader.
 
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::database;
 use cairn_store::databases::{History, RELATIVE_BYTES};
-use cairn_store::{Db, Facts, Role, Rules, StoreError, View};
+use cairn_store::{Db, DbInfo, Role, Rules, StoreError, View};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
@@ -17,32 +17,32 @@ use crate::keyspace::names::name_of;
 use crate::keyspace::system::HAS_TENANTS;
 
 /// Delay until a changed history is due for measurement. The schedule also informs a new leader.
-pub(crate) const WEIGH_WITHIN_MS: u64 = 1000;
+pub(crate) const MEASURE_WITHIN_MS: u64 = 1000;
 
 /// The leader's tenant bookkeeping. Replicated decisions never depend on it.
 #[derive(Debug, Default)]
-pub(crate) struct TenantNotes {
+pub(crate) struct TenantTracker {
     /// Tenants whose history has changed.
     pub(crate) unweighed: BTreeSet<Db>,
     /// Tenants resized since eviction last checked; None if all must be checked.
     pub(crate) resized: Option<BTreeSet<Db>>,
     /// The sizes that eviction last saw.
-    pub(crate) sizes: BTreeMap<Db, Size>,
+    pub(crate) sizes: BTreeMap<Db, TenantSize>,
     /// The sum of `sizes`.
-    pub(crate) sum: Size,
+    pub(crate) sum: TenantSize,
     /// The tenants that have keys to evict, by their bytes.
     pub(crate) evictable: BTreeSet<(u64, Db)>,
 }
 
 /// A tenant's share of the database table's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Size {
+pub(crate) struct TenantSize {
     pub(crate) bytes: u64,
     pub(crate) keys: u64,
     pub(crate) expires: u64,
 }
 
-impl TenantNotes {
+impl TenantTracker {
     pub(crate) fn note_resized(&mut self, db: Db) {
         if let Some(resized) = &mut self.resized {
             resized.insert(db.family());
@@ -53,18 +53,18 @@ impl TenantNotes {
 /// Returns the bytes charged to a tenant's quota in its shard. Corruption is left for the scrubber
 /// to report.
 pub fn tenant_bytes(view: &View<'_>, db: Db) -> u64 {
-    held_bytes(view, db).unwrap_or(0)
+    quota_usage_bytes(view, db).unwrap_or(0)
 }
 
 /// Returns the bytes charged to a family's quota.
-pub(crate) fn held_bytes(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
-    let view = view.knowing(db.family());
+pub(crate) fn quota_usage_bytes(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
+    let view = view.with_cached_db(db.family());
     Ok(view.live_bytes(db)?.saturating_add(view.history(db)?.weighed_bytes))
 }
 
 /// Returns the history size assumed for admission.
 pub(crate) fn presumed_bytes(history: &History, limit_bytes: u64) -> u64 {
-    let doubted_bytes = history.unweighed_bytes().saturating_sub(limit_bytes / 2);
+    let doubted_bytes = history.unmeasured_bytes().saturating_sub(limit_bytes / 2);
     history.weighed_bytes.saturating_add(doubted_bytes).min(history.bytes_max)
 }
 
@@ -78,8 +78,11 @@ pub(crate) fn may_evict(history_bytes: u64, limit_bytes: u64) -> bool {
 pub(crate) fn history_bytes_max(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
     let mut sum = 0u64;
     for (db, facts) in view.family(db)?.into_iter().filter(|(_, it)| it.role != Role::Plain) {
-        let bytes =
-            if facts.role.is_frozen() { view.whole_bytes(db) } else { facts.inherited_bytes };
+        let bytes = if facts.role.is_frozen() {
+            view.bytes_with_derived(db)
+        } else {
+            facts.inherited_bytes
+        };
         sum = sum.saturating_add(view.file_bytes(db)?).saturating_add(bytes + RELATIVE_BYTES);
     }
     Ok(sum)
@@ -95,8 +98,8 @@ pub(crate) fn rules_of_all(view: &View<'_>) -> Result<BTreeMap<Db, Rules>, Store
     let mut all = BTreeMap::new();
     if has_tenants(view)? {
         view.databases(0, &mut |db, view| {
-            if db.is_of_tenant() && db.member() == 0 {
-                all.extend(view.facts(db)?.map(|facts| (db, facts.rules)));
+            if db.belongs_to_tenant() && db.member() == 0 {
+                all.extend(view.db_info(db)?.map(|facts| (db, facts.rules)));
             }
             Ok(true)
         })?;
@@ -106,7 +109,7 @@ pub(crate) fn rules_of_all(view: &View<'_>) -> Result<BTreeMap<Db, Rules>, Store
 
 impl WriteContext<'_> {
     /// Records the leader's history measurement, unless a later one exists.
-    pub(crate) fn note_weight(&mut self, weighed_bytes: u64, weighed_at: u64) -> Outcome {
+    pub(crate) fn record_history_size(&mut self, weighed_bytes: u64, weighed_at: u64) -> Outcome {
         let history = self.store.view().history(self.db)?;
         let weighed_at = if self.is_arriving { history.weighed_at } else { weighed_at };
         if (history.weighed_at..=history.replaced_bytes).contains(&weighed_at) {
@@ -118,12 +121,12 @@ impl WriteContext<'_> {
     }
 
     /// Deletes all databases, except tenants' rules and scripts.
-    pub(super) fn forget_all_but_tenants(&mut self) -> Outcome {
+    pub(super) fn delete_all_except_tenants(&mut self) -> Outcome {
         let mut all = Vec::new();
         self.store.view().databases(0, &mut |db, view| {
-            let stays = db.is_of_tenant() && db.member() == 0;
+            let stays = db.belongs_to_tenant() && db.member() == 0;
             if !database::is_hidden(db.0)
-                && (!stays || held_bytes(view, db)? + view.relatives(db)?.0 > 0)
+                && (!stays || quota_usage_bytes(view, db)? + view.relatives(db)?.0 > 0)
             {
                 all.push((db, stays));
             }
@@ -138,7 +141,7 @@ impl WriteContext<'_> {
                 self.store.inner.put_history(db, none)?;
                 self.store.inner.drop_db(db)?;
             } else {
-                self.store.inner.forget_db(db)?;
+                self.store.inner.delete_db(db)?;
             }
         }
         Ok(Db::classic().try_for_each(|db| self.store.inner.drop_db(db))?)
@@ -146,17 +149,17 @@ impl WriteContext<'_> {
 
     /// After a full rollback, restores the tenants' rules from `before` and removes resurrected
     /// tenants.
-    pub(crate) fn keep_tenants(&mut self, mut before: BTreeMap<Db, Rules>) -> Outcome {
+    pub(crate) fn restore_tenant_rules(&mut self, mut before: BTreeMap<Db, Rules>) -> Outcome {
         for db in rules_of_all(&self.store.view())?.into_keys() {
             match name_of(&self.store.view(), db)? {
                 Some(_) => _ = before.entry(db).or_default(),
-                None => self.forget(db)?,
+                None => self.delete_db(db)?,
             }
         }
         for (db, rules) in before {
-            let facts = self.facts(db)?;
+            let facts = self.db_meta(db)?;
             if facts.rules != rules {
-                self.put_facts(db, &Facts { rules, ..facts })?;
+                self.put_db_meta(db, &DbInfo { rules, ..facts })?;
             }
         }
         Ok(())

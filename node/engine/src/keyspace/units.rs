@@ -15,7 +15,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot::{SLOTS, hash_tag, slot_of};
-use cairn_protocol::slot_map::{Run, Unit};
+use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::{Db, Record, StoreError, View, cursor_at};
 
 use crate::keyspace::system::UNITS;
@@ -25,7 +25,7 @@ const RUN_BYTES: usize = 13;
 
 /// A unit's ownership state on this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holding {
+pub enum UnitState {
     /// Not owned.
     Nothing,
     /// Owned.
@@ -38,31 +38,31 @@ pub enum Holding {
     Still,
 }
 
-impl Holding {
+impl UnitState {
     fn to_parts(self) -> (u8, u64) {
         match self {
-            Holding::Nothing => (0, 0),
-            Holding::Own => (1, 0),
-            Holding::Given(shard) => (2, shard.0.into()),
-            Holding::Awaited(attempt) => (3, attempt),
-            Holding::Still => (4, 0),
+            UnitState::Nothing => (0, 0),
+            UnitState::Own => (1, 0),
+            UnitState::Given(shard) => (2, shard.0.into()),
+            UnitState::Awaited(attempt) => (3, attempt),
+            UnitState::Still => (4, 0),
         }
     }
 
-    fn from_parts(kind: u8, number: u64) -> Option<Holding> {
+    fn from_parts(kind: u8, number: u64) -> Option<UnitState> {
         match kind {
-            0 => Some(Holding::Nothing),
-            1 => Some(Holding::Own),
-            2 => Some(Holding::Given(ShardId(number.try_into().ok()?))),
-            3 => Some(Holding::Awaited(number)),
-            4 => Some(Holding::Still),
+            0 => Some(UnitState::Nothing),
+            1 => Some(UnitState::Own),
+            2 => Some(UnitState::Given(ShardId(number.try_into().ok()?))),
+            3 => Some(UnitState::Awaited(number)),
+            4 => Some(UnitState::Still),
             _ => None,
         }
     }
 
     /// Whether the shard may store keys of the unit that clients must not see.
     fn is_hidden(self) -> bool {
-        matches!(self, Holding::Given(_) | Holding::Awaited(_))
+        matches!(self, UnitState::Given(_) | UnitState::Awaited(_))
     }
 }
 
@@ -70,39 +70,39 @@ impl Holding {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Units {
     /// Sorted ranges covering every unit; empty if all are owned.
-    runs: Vec<(Run, Holding)>,
+    runs: Vec<(UnitRange, UnitState)>,
 }
 
 /// Ownership of all units.
 pub(crate) static ALL: Units = Units { runs: Vec::new() };
 
 impl Units {
-    fn of_all(holding: Holding) -> Units {
+    fn of_all(holding: UnitState) -> Units {
         match holding {
-            Holding::Own => Units::default(),
-            holding => Units { runs: vec![(Run::ALL, holding)] },
+            UnitState::Own => Units::default(),
+            holding => Units { runs: vec![(UnitRange::ALL, holding)] },
         }
     }
 
     /// Loads the stored ownership, defaulting all units to `unknown`.
-    pub(crate) fn read(view: &View<'_>, unknown: Holding) -> Units {
+    pub(crate) fn read(view: &View<'_>, unknown: UnitState) -> Units {
         let unread = || Units::of_all(unknown);
         // If the record is corrupt, serve nothing. The scrubber reports it.
         let Ok(found) = view.get(Db::STAGE, &view.key(UNITS)) else {
-            return Units::of_all(Holding::Nothing);
+            return Units::of_all(UnitState::Nothing);
         };
         let Some(record) = found else { return unread() };
         let bytes = record.value().to_vec().unwrap_or_default();
         let runs = bytes.chunks(RUN_BYTES).map(|bytes| {
             let (first, rest) = bytes.split_first_chunk()?;
             let (last, rest) = rest.split_first_chunk()?;
-            let run = Run::new(u16::from_le_bytes(*first), u16::from_le_bytes(*last))?;
+            let run = UnitRange::new(u16::from_le_bytes(*first), u16::from_le_bytes(*last))?;
             let (kind, number) = rest.split_first()?;
             let number = u64::from_le_bytes(number.try_into().ok()?);
-            Some((run, Holding::from_parts(*kind, number)?))
+            Some((run, UnitState::from_parts(*kind, number)?))
         });
         let runs: Option<Vec<_>> = runs.collect();
-        runs.map_or_else(|| Units::of_all(Holding::Nothing), |runs| Units { runs }.shorter())
+        runs.map_or_else(|| Units::of_all(UnitState::Nothing), |runs| Units { runs }.coalesce())
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -119,57 +119,57 @@ impl Units {
 
     /// Whether all units are owned.
     #[inline]
-    pub fn has_all(&self) -> bool {
+    pub fn owns_all(&self) -> bool {
         self.runs.is_empty()
     }
 
     /// Whether clients are blocked for an atomic cluster-wide operation.
-    pub fn stand_still(&self) -> bool {
-        self.runs.iter().any(|(_, holding)| *holding == Holding::Still)
+    pub fn is_paused(&self) -> bool {
+        self.runs.iter().any(|(_, holding)| *holding == UnitState::Still)
     }
 
     /// Returns a copy with all owned units paused or resumed.
-    pub(crate) fn held(&self, is_held: bool) -> Units {
+    pub(crate) fn with_paused(&self, is_held: bool) -> Units {
         let (from, to) = match is_held {
-            true => (Holding::Own, Holding::Still),
-            false => (Holding::Still, Holding::Own),
+            true => (UnitState::Own, UnitState::Still),
+            false => (UnitState::Still, UnitState::Own),
         };
         let change = |(run, holding)| (run, if holding == from { to } else { holding });
-        Units { runs: self.runs().map(change).collect() }.shorter()
+        Units { runs: self.runs().map(change).collect() }.coalesce()
     }
 
     /// Returns sorted ranges covering every unit.
-    pub fn runs(&self) -> impl Iterator<Item = (Run, Holding)> {
-        let all = self.has_all().then_some((Run::ALL, Holding::Own));
+    pub fn runs(&self) -> impl Iterator<Item = (UnitRange, UnitState)> {
+        let all = self.owns_all().then_some((UnitRange::ALL, UnitState::Own));
         self.runs.iter().copied().chain(all)
     }
 
     /// Returns a unit's state.
-    pub fn of(&self, unit: Unit) -> Holding {
+    pub fn of(&self, unit: Unit) -> UnitState {
         let at = self.runs.partition_point(|(run, _)| run.last < unit);
-        self.runs.get(at).map_or(Holding::Own, |(_, holding)| *holding)
+        self.runs.get(at).map_or(UnitState::Own, |(_, holding)| *holding)
     }
 
     /// Returns the first unowned slot of database 0 at or after `slot`, if any.
     pub(crate) fn next_gap(&self, slot: u16) -> Option<u16> {
         let behind = self.runs.iter().filter(|(run, held)| {
-            run.first.db() == 0 && run.last.get() >= slot && *held != Holding::Own
+            run.first.db() == 0 && run.last.get() >= slot && *held != UnitState::Own
         });
         behind.map(|(run, _)| run.first.get().max(slot)).next()
     }
 
     /// Whether clients may see a locally stored key.
     #[inline]
-    pub(crate) fn shows(&self, db: Db, record: &Record<'_>) -> cairn_store::Result<bool> {
-        if self.has_all() || db == Db::STAGE {
+    pub(crate) fn is_key_visible(&self, db: Db, record: &Record<'_>) -> cairn_store::Result<bool> {
+        if self.owns_all() || db == Db::STAGE {
             return Ok(true);
         }
-        Ok(matches!(self.of(Unit::of(db.0, &record.key()?)), Holding::Own | Holding::Still))
+        Ok(matches!(self.of(Unit::of(db.0, &record.key()?)), UnitState::Own | UnitState::Still))
     }
 
     /// Whether clients may see a database that is stored whole on one shard.
-    pub fn shows_family(&self, db: Db) -> bool {
-        matches!(self.of(Unit::of_family(db.0)), Holding::Own | Holding::Still)
+    pub fn is_family_visible(&self, db: Db) -> bool {
+        matches!(self.of(Unit::of_family(db.0)), UnitState::Own | UnitState::Still)
     }
 
     /// Whether the shard may store keys that clients must not see.
@@ -186,22 +186,22 @@ impl Units {
     }
 
     /// Returns a copy with `run` set to `holding`.
-    pub(crate) fn with(&self, run: Run, holding: Holding) -> Units {
+    pub(crate) fn with(&self, run: UnitRange, holding: UnitState) -> Units {
         let before = self.runs().filter(|(old, _)| old.first < run.first).map(|(old, had)| {
             let last = old.last.get().min(run.first.get() - 1);
-            (Run { last: Unit::new(last).unwrap_or(old.last), ..old }, had)
+            (UnitRange { last: Unit::new(last).unwrap_or(old.last), ..old }, had)
         });
         let behind = self.runs().filter(|(old, _)| old.last > run.last).map(|(old, had)| {
             let first = old.first.get().max(run.last.get() + 1);
-            (Run { first: Unit::new(first).unwrap_or(old.first), ..old }, had)
+            (UnitRange { first: Unit::new(first).unwrap_or(old.first), ..old }, had)
         });
         let runs = before.chain([(run, holding)]).chain(behind).collect();
-        Units { runs }.shorter()
+        Units { runs }.coalesce()
     }
 
     /// Merges adjacent ranges with the same state.
-    fn shorter(self) -> Units {
-        let mut runs: Vec<(Run, Holding)> = Vec::with_capacity(self.runs.len());
+    fn coalesce(self) -> Units {
+        let mut runs: Vec<(UnitRange, UnitState)> = Vec::with_capacity(self.runs.len());
         for (run, holding) in self.runs {
             match runs.last_mut() {
                 Some((last, before)) if *before == holding => last.last = run.last,
@@ -209,7 +209,7 @@ impl Units {
             }
         }
         match &runs[..] {
-            [(Run::ALL, Holding::Own)] => Units::default(),
+            [(UnitRange::ALL, UnitState::Own)] => Units::default(),
             _ => Units { runs },
         }
     }
@@ -249,7 +249,7 @@ impl UnitsChange {
     }
 
     /// Decodes a transition and its unit range.
-    pub(crate) fn read(argv: Argv<'_>) -> Option<(UnitsChange, Run)> {
+    pub(crate) fn read(argv: Argv<'_>) -> Option<(UnitsChange, UnitRange)> {
         let (kind, number) = argv.get(2)?.split_first()?;
         let number = u64::from_le_bytes(number.try_into().ok()?);
         let change = match kind {
@@ -264,13 +264,13 @@ impl UnitsChange {
         };
         let (first, last) = argv.get(3)?.split_first_chunk()?;
         let last = u16::from_le_bytes(last.try_into().ok()?);
-        Some((change, Run::new(u16::from_le_bytes(*first), last)?))
+        Some((change, UnitRange::new(u16::from_le_bytes(*first), last)?))
     }
 }
 
 /// Appends an ownership transition. `deadlines` is the number of dropped keys with a TTL, which
 /// determines its running time.
-pub fn encode_units(out: &mut Vec<u8>, change: UnitsChange, run: Run, deadlines: u64) {
+pub fn encode_units(out: &mut Vec<u8>, change: UnitsChange, run: UnitRange, deadlines: u64) {
     let (kind, number) = change.to_parts();
     let change = [&[kind][..], &number.to_le_bytes()].concat();
     let run = [run.first.get().to_le_bytes(), run.last.get().to_le_bytes()].concat();
@@ -279,17 +279,17 @@ pub fn encode_units(out: &mut Vec<u8>, change: UnitsChange, run: Run, deadlines:
 }
 
 /// Appends the first operation of an import transaction.
-pub fn encode_put(out: &mut Vec<u8>, attempt: u64, run: Run) {
+pub fn encode_put(out: &mut Vec<u8>, attempt: u64, run: UnitRange) {
     encode_units(out, UnitsChange::Put(attempt), run, 0);
 }
 
 /// Returns an error if a command cannot run on sharded data, because it would change another
 /// database or access keys by pattern.
-pub fn reaches_beyond(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError> {
+pub fn cross_shard_error(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError> {
     let unit = |db| (db != 0).then(|| Unit::of_family(db));
     let is_apart = |(_, other)| other != db && (unit(db).is_none() || unit(other) != unit(db));
     let why = match spec.id {
-        CommandId::Sort | CommandId::SortRo if db == 0 => return describes_others(argv),
+        CommandId::Sort | CommandId::SortRo if db == 0 => return check_sort_patterns(argv),
         CommandId::Select | CommandId::In => return None,
         // Snapshots that predate sharding can still be read and dropped.
         CommandId::DbSnapshots | CommandId::DbNumber | CommandId::DbDrop | CommandId::DbList => {
@@ -298,8 +298,8 @@ pub fn reaches_beyond(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError>
         _ if db == 0 && spec.parent == Some(CommandId::Db) => {
             "database 0 lies on all of them; use another, or a home"
         }
-        CommandId::SwapDb if db == 0 => APART,
-        _ if databases::named(spec.id, argv).any(is_apart) => APART,
+        CommandId::SwapDb if db == 0 => CROSS_DB_REASON,
+        _ if databases::numeric_args(spec.id, argv).any(is_apart) => CROSS_DB_REASON,
         _ => return None,
     };
     Some(WireError::Custom(format!(
@@ -308,14 +308,14 @@ pub fn reaches_beyond(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError>
     )))
 }
 
-const APART: &str =
+const CROSS_DB_REASON: &str =
     "each database from 1 on is whole on one of them, and may be on another than the next";
 
 /// Returns the databases with a root block in these units, grouped by family.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] if the database table is corrupt.
-pub fn databases_in(view: &View<'_>, run: Run) -> Result<Vec<Db>, StoreError> {
+pub fn databases_in(view: &View<'_>, run: UnitRange) -> Result<Vec<Db>, StoreError> {
     let mut all = Vec::new();
     view.databases(cursor_at(u64::from(run.first.get()), 0), &mut |db, _| {
         let is_in = run.contains(Unit::of_family(db.0));
@@ -326,7 +326,7 @@ pub fn databases_in(view: &View<'_>, run: Run) -> Result<Vec<Db>, StoreError> {
 }
 
 /// Returns an error if SORT's patterns could match keys outside its key's slot.
-fn describes_others(argv: Argv<'_>) -> Option<WireError> {
+fn check_sort_patterns(argv: Argv<'_>) -> Option<WireError> {
     let slot = slot_of(argv.get(1)?);
     let is_other = |at: usize| {
         let is_option =
@@ -351,7 +351,7 @@ pub(crate) fn units_of(db: u64) -> (u16, u16) {
 }
 
 /// Whether the ranges cover each unit of a database exactly once.
-pub fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
+pub fn covers_database(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
     runs.sort_unstable();
     let (first, last) = units_of(db);
     let follows =
@@ -362,12 +362,12 @@ pub fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
 /// Returns the ranges of a database's units that this shard serves.
 pub(crate) fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
     let (first, last) = units_of(db.0);
-    let own = units.runs().filter(|(_, holding)| *holding == Holding::Own);
+    let own = units.runs().filter(|(_, holding)| *holding == UnitState::Own);
     let cut = own.map(|(run, _)| (run.first.get().max(first), run.last.get().min(last)));
     cut.filter(|(first, last)| first <= last).collect()
 }
 
 /// Whether a shard has all keys of a database, so that it can answer alone.
-pub(crate) fn has_whole(units: &Units, db: Db) -> bool {
-    units.has_all() || are_all(db.0, own_units(units, db))
+pub(crate) fn owns_database(units: &Units, db: Db) -> bool {
+    units.owns_all() || covers_database(db.0, own_units(units, db))
 }

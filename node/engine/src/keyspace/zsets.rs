@@ -4,11 +4,12 @@ use cairn_store::{Edit, Encoding, Key, Meta, Record, Store, Type, View};
 
 use super::WriteContext;
 use crate::base::failure::Outcome;
-use crate::values::limits::Listpack;
-use crate::values::members::Stop;
+use crate::values::limits::ListpackLimit;
+use crate::values::members::EditError;
 use crate::values::packed::{Packed, PackedBuf};
 use crate::values::zset::{
-    Draft, Form, Member, ZSet, copy_of, encoding_of, kept_score, member_cost, pack, put_all, sort,
+    Member, ZSet, ZSetEdit, ZSetStorage, copy_of, encoding_of, member_cost, pack, put_all, sort,
+    stored_score,
 };
 
 /// How an update treats a missing key.
@@ -68,7 +69,7 @@ impl WriteContext<'_> {
         key: &Key<'_>,
         plan: ZSetPlan,
         settled: impl FnOnce(&ZSet<'_>) -> Outcome<Option<T>>,
-        mut change: impl FnMut(&mut Draft<'_, '_>) -> Result<T, Stop>,
+        mut change: impl FnMut(&mut ZSetEdit<'_, '_>) -> Result<T, EditError>,
     ) -> Outcome<Option<T>> {
         let mut buf = PackedBuf::new();
         let found =
@@ -86,12 +87,12 @@ impl WriteContext<'_> {
             }
             StoredForm::Packed => {
                 match self.change_packed_zset(key, plan, meta, buf, bytes, &mut change) {
-                    Err(Stop::Outgrown) => self.outgrow_zset(key, plan, meta, &mut change),
+                    Err(EditError::Outgrown) => self.promote_zset(key, plan, meta, &mut change),
                     done => done,
                 }
             }
         };
-        done.map(Some).map_err(Stop::into_failure)
+        done.map(Some).map_err(EditError::into_failure)
     }
 
     fn change_packed_zset<T>(
@@ -101,11 +102,12 @@ impl WriteContext<'_> {
         meta: Meta,
         mut buf: PackedBuf,
         bytes_before: u64,
-        change: &mut impl FnMut(&mut Draft<'_, '_>) -> Result<T, Stop>,
-    ) -> Result<T, Stop> {
-        let mut draft = Draft::new(Form::Packed(&mut buf), self.limits.zset(), meta.encoding);
+        change: &mut impl FnMut(&mut ZSetEdit<'_, '_>) -> Result<T, EditError>,
+    ) -> Result<T, EditError> {
+        let mut draft =
+            ZSetEdit::new(ZSetStorage::Packed(&mut buf), self.limits.zset(), meta.encoding);
         let done = change(&mut draft)?;
-        let Draft { encoding, recoded, changed, .. } = draft;
+        let ZSetEdit { encoding, recoded, changed, .. } = draft;
         if buf.len() == 0 {
             if changed {
                 self.remove(key)?;
@@ -116,20 +118,20 @@ impl WriteContext<'_> {
             plan.reserve(self, cost.saturating_sub(bytes_before))?;
             match changed {
                 true => self.put(key, meta, bytes)?,
-                false => self.put_again(key, meta, bytes)?,
+                false => self.put_silently(key, meta, bytes)?,
             }
         }
         Ok(done)
     }
 
     /// Converts a packed sorted set to a tree and reruns the change.
-    fn outgrow_zset<T>(
+    fn promote_zset<T>(
         &mut self,
         key: &Key<'_>,
         plan: ZSetPlan,
         meta: Meta,
-        change: &mut impl FnMut(&mut Draft<'_, '_>) -> Result<T, Stop>,
-    ) -> Result<T, Stop> {
+        change: &mut impl FnMut(&mut ZSetEdit<'_, '_>) -> Result<T, EditError>,
+    ) -> Result<T, EditError> {
         let members = self.find(key, |record| copy_of(&ZSet::Packed(Packed::of(record)?)))?;
         let members = members.unwrap_or_default();
         plan.reserve(self, tree_cost(key, &members) + plan.cost)?;
@@ -152,7 +154,7 @@ impl WriteContext<'_> {
         }
         let longest = members.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
         let encoding = encoding_of(self.limits.zset(), members.len() as u64, longest);
-        members.iter_mut().for_each(|(_, score)| *score = kept_score(*score, encoding));
+        members.iter_mut().for_each(|(_, score)| *score = stored_score(*score, encoding));
         sort(&mut members);
         let meta = Meta { ty: Type::ZSet, encoding, deadline_ms: None };
         match pack(&members) {
@@ -191,13 +193,13 @@ fn stored<'v, T>(
 /// Runs the change; returns what it returned, and whether it changed a member.
 fn change_tree<T>(
     edit: &mut Edit<'_>,
-    limit: Listpack,
-    change: &mut impl FnMut(&mut Draft<'_, '_>) -> Result<T, Stop>,
-) -> Result<(T, bool), Stop> {
+    limit: ListpackLimit,
+    change: &mut impl FnMut(&mut ZSetEdit<'_, '_>) -> Result<T, EditError>,
+) -> Result<(T, bool), EditError> {
     let encoding = edit.encoding();
-    let mut draft = Draft::new(Form::Tree(edit), limit, encoding);
+    let mut draft = ZSetEdit::new(ZSetStorage::Tree(edit), limit, encoding);
     let done = change(&mut draft)?;
-    let Draft { encoding, recoded, changed, .. } = draft;
+    let ZSetEdit { encoding, recoded, changed, .. } = draft;
     if recoded {
         edit.set_encoding(encoding);
     }

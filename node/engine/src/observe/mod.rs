@@ -1,6 +1,6 @@
 //! Key observers: watches, blocked clients, events and access metadata. None of this is replicated.
 
-pub(crate) mod awaited;
+pub(crate) mod blocking_keys;
 pub(crate) mod events;
 pub(crate) mod recency;
 pub(crate) mod running;

@@ -10,13 +10,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// The script running on a background thread, if any.
 #[derive(Debug, Default)]
-pub struct Running {
-    script: Mutex<Option<About>>,
+pub struct RunningScript {
+    script: Mutex<Option<ScriptInfo>>,
     is_killed: AtomicBool,
 }
 
 #[derive(Debug)]
-pub(crate) struct About {
+pub(crate) struct ScriptInfo {
     /// The function name; empty for a plain script.
     pub(crate) name: Vec<u8>,
     pub(crate) command: Vec<Vec<u8>>,
@@ -24,7 +24,7 @@ pub(crate) struct About {
     db: Db,
 }
 
-impl About {
+impl ScriptInfo {
     /// Whether a client in `db` may see the script. Users bound to databases never select databases
     /// 0 to 15.
     pub(crate) fn is_seen_from(&self, db: Db) -> bool {
@@ -32,16 +32,16 @@ impl About {
     }
 }
 
-impl Running {
+impl RunningScript {
     /// Registers a script started by this command.
     pub fn begin(&self, (spec, db, argv): (&Spec, Db, Argv<'_>), now_ms: u64) {
         let is_function = matches!(spec.id, CommandId::FCall | CommandId::FCallRo);
         let name = argv.get(1).filter(|_| is_function).unwrap_or_default().to_vec();
         let command = argv.iter().map(<[u8]>::to_vec).collect();
-        *self.script.lock() = Some(About { name, command, since_ms: now_ms, db });
+        *self.script.lock() = Some(ScriptInfo { name, command, since_ms: now_ms, db });
     }
 
-    pub(crate) fn script(&self) -> MutexGuard<'_, Option<About>> {
+    pub(crate) fn script(&self) -> MutexGuard<'_, Option<ScriptInfo>> {
         self.script.lock()
     }
 

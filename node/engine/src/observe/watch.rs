@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::ChangedKeys;
 use cairn_protocol::op::{OpRef, operations};
-use cairn_protocol::slot_map::{Run, Unit};
+use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::{Db, Key, StoreError, View};
 use parking_lot::Mutex;
 
 use crate::base::expiry::{exists_at, has_passed};
-use crate::observe::awaited::{Awaited, KeyId};
+use crate::observe::blocking_keys::{BlockingKeys, KeyId};
 use crate::observe::events::{EventClasses, Events};
 
 /// One client's watched keys.
@@ -48,14 +48,14 @@ impl Watch {
 
     /// Whether a watched key has changed or expired. For unapplied operations, see
     /// [`may_be_touched_by`](Self::may_be_touched_by).
-    pub fn is_broken(&self, now_ms: u64) -> bool {
+    pub fn is_dirty(&self, now_ms: u64) -> bool {
         self.touched.load(Ordering::Acquire) || has_passed(self.keys.lock().deadline_ms, now_ms)
     }
 
     /// Whether an operation might change a watched key; it may turn out not to.
     pub fn may_be_touched_by(&self, op: &OpRef<'_>) -> bool {
         let keys = self.keys.lock();
-        keys.count > 0 && keys.concerned_by(op)
+        keys.count > 0 && keys.is_affected_by(op)
     }
 }
 
@@ -73,7 +73,7 @@ impl Watched {
     }
 
     /// Whether `op` names a watched key, in any database, or may change any key.
-    fn concerned_by(&self, op: &OpRef<'_>) -> bool {
+    fn is_affected_by(&self, op: &OpRef<'_>) -> bool {
         let (spec, argv) = (op.command.spec(), op.argv());
         match spec.changes {
             ChangedKeys::Nothing => false,
@@ -81,7 +81,7 @@ impl Watched {
             ChangedKeys::Evicted => argv.iter().skip(2).any(|name| self.places.contains_key(name)),
             ChangedKeys::Any => true,
             ChangedKeys::OfOperations => operations(argv.get(1).unwrap_or_default())
-                .any(|part| part.is_ok_and(|part| self.concerned_by(&part))),
+                .any(|part| part.is_ok_and(|part| self.is_affected_by(&part))),
         }
     }
 }
@@ -98,7 +98,7 @@ pub struct Watches {
     by_key: Mutex<ByKey>,
     /// Number of blocked-on keys.
     awaited_count: AtomicUsize,
-    awaited: Awaited,
+    awaited: BlockingKeys,
     /// Keyspace events.
     pub events: Events,
 }
@@ -126,14 +126,14 @@ impl Watches {
     /// Sets the client that subsequent events are attributed to; 0 means none.
     #[inline]
     pub fn set_origin(&self, origin: u64) {
-        if self.is_attended() {
+        if self.has_observers() {
             self.events.set_origin(origin);
         }
     }
 
     /// Whether key changes have any observers.
     #[inline]
-    pub(crate) fn is_attended(&self) -> bool {
+    pub(crate) fn has_observers(&self) -> bool {
         // Relaxed suffices: observers register under the shard's read lock.
         self.count.load(Ordering::Relaxed) > 0
     }
@@ -186,7 +186,7 @@ impl Watches {
     }
 
     /// Marks a blocked-on key as changed.
-    pub fn look_again(&self, place: KeyId) {
+    pub fn mark_ready(&self, place: KeyId) {
         self.awaited.touch(place);
     }
 
@@ -212,7 +212,7 @@ impl Watches {
     }
 
     /// Signals that keys in these units may now change on another shard.
-    pub(crate) fn touch_run(&self, run: Run) {
+    pub(crate) fn touch_run(&self, run: UnitRange) {
         // Clients blocked on them must move to the new shard.
         self.awaited.touch_all(None);
         for watch in self.by_key.lock().values().flatten() {
@@ -223,16 +223,16 @@ impl Watches {
                 watch.touched.store(true, Ordering::Release);
             }
         }
-        self.events.note_all(None);
+        self.events.record_all_changed(None);
     }
 
     /// Signals that any key may have changed.
-    pub(crate) fn touch_every_one(&self) {
+    pub(crate) fn touch_all_databases(&self) {
         self.awaited.touch_all(None);
         for watch in self.by_key.lock().values().flatten() {
             watch.touched.store(true, Ordering::Release);
         }
-        self.events.note_all(None);
+        self.events.record_all_changed(None);
     }
 
     /// Signals that `db` is flushed, or replaced with `others` as by SWAPDB. As in Redis, only keys
@@ -244,12 +244,12 @@ impl Watches {
         db: Db,
         others: Option<Db>,
     ) -> Result<(), StoreError> {
-        if !self.is_attended() {
+        if !self.has_observers() {
             return Ok(());
         }
         // Wake XREADGROUP clients, whose groups are gone.
         self.awaited.touch_all(Some(db));
-        self.events.note_all(Some(db));
+        self.events.record_all_changed(Some(db));
         let exists = |db, name: &[u8]| -> Result<bool, StoreError> {
             let found = view.get(db, &view.key(name))?;
             found.map_or(Ok(false), |record| exists_at(&view, &record, now_ms))
@@ -280,17 +280,17 @@ mod tests {
     use cairn_protocol::resp::Argv;
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
     use crate::{encode_evict, encode_exec, encode_reclaim};
 
     struct Watcher {
-        bench: Bench,
+        bench: TestEngine,
         watch: Arc<Watch>,
     }
 
     impl Watcher {
         fn new(setup: &[&str]) -> Watcher {
-            let mut bench = Bench::new();
+            let mut bench = TestEngine::new();
             for command in setup {
                 bench.run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
             }
@@ -312,12 +312,12 @@ mod tests {
         }
 
         fn is_broken(&self) -> bool {
-            self.watch.is_broken(self.bench.now_ms())
+            self.watch.is_dirty(self.bench.now_ms())
         }
     }
 
     #[test]
-    fn what_changes_a_watched_key_is_noticed_and_nothing_else() {
+    fn only_changes_to_watched_keys_dirty_the_watch() {
         let rows: &[(&str, bool)] = &[
             ("SET k v", true),
             ("SET other v", false),
@@ -370,7 +370,7 @@ mod tests {
         let watch = Arc::default();
         watcher.bench.engine.watch(&watch, Db(1), b"k", 0).unwrap();
         watcher.run("COPY other k DB 0 REPLACE");
-        assert!(!watch.is_broken(0));
+        assert!(!watch.is_dirty(0));
     }
 
     #[test]
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_that_ended_is_told_nothing() {
+    fn removed_watch_is_not_notified() {
         let mut watcher = Watcher::new(&[]);
         watcher.watch(&["k", "k", "l"]);
         let other = Arc::default();
@@ -404,13 +404,13 @@ mod tests {
         watches.remove(&watcher.watch);
         assert_eq!((watcher.watch.len(), watches.len()), (0, 1));
         watcher.run("SET k v");
-        assert!(!watcher.is_broken() && other.is_broken(0));
+        assert!(!watcher.is_broken() && other.is_dirty(0));
         watches.remove(&other);
         assert!(watches.is_empty() && watches.by_key.lock().is_empty());
     }
 
     #[test]
-    fn keys_that_are_waited_for_are_named_in_the_order_of_their_changes() {
+    fn ready_keys_are_listed_in_change_order() {
         let mut watcher = Watcher::new(&["RPUSH moved 1"]);
         let engine = &watcher.bench.engine;
         let watches = Arc::clone(engine.watches());
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_on_their_way_are_judged_by_the_keys_they_name() {
+    fn in_flight_operations_conflict_by_key_name() {
         let watcher = Watcher::new(&[]);
         let op = |words: &str, command: CommandId| {
             let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();

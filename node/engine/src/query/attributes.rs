@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use super::budget::Budget;
 use crate::base::failure::{Failure, Outcome};
-use crate::values::json::{self, Document, Kind, Node};
+use crate::values::json::{self, Document, JsonType, Node};
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 100;
@@ -50,9 +50,9 @@ impl<'a> Value<'a> {
     /// Returns None for an object, or an array containing one.
     fn of(node: &Node<'a>) -> Option<Value<'a>> {
         Some(match node.kind() {
-            Kind::Null => Value::Null,
-            Kind::String => Value::Text(node.string().ok()??),
-            Kind::Array => {
+            JsonType::Null => Value::Null,
+            JsonType::String => Value::Text(node.string().ok()??),
+            JsonType::Array => {
                 Value::List(node.children().map(|it| Value::of(&it.ok()?)).collect::<Option<_>>()?)
             }
             _ => Value::Number(node.as_f64().or(node.as_bool().map(f64::from))?),
@@ -144,7 +144,7 @@ impl<'a> Condition<'a> {
         let parsed = json::parse(attributes, None).ok();
         let document = parsed.as_ref().map(|parsed| Document::of(&parsed.bytes));
         let object = document.as_ref().map(Document::root).transpose()?;
-        let value = self.root.value(object.as_ref().filter(|it| it.kind() == Kind::Object));
+        let value = self.root.value(object.as_ref().filter(|it| it.kind() == JsonType::Object));
         Ok(value.is_some_and(|value| value.holds()))
     }
 }

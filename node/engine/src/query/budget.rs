@@ -3,22 +3,22 @@
 //! Memory is charged before it is allocated, so even a rejected query stays within its budget.
 
 use crate::base::failure::{Failure, Outcome};
-use crate::values::json::{Node, Path, Work};
+use crate::values::json::{Node, Path, PathBudget};
 
 /// Maximum elements visited per query: a few seconds.
 const WORK_MAX: u64 = 100_000_000;
 /// Maximum elements visited under the shard's lock: about 50 us.
 const WORK_UNDER_LOCK: u64 = 1000;
 /// Maximum size of a query's rows.
-const MEMORY_MAX: u64 = 1 << 30;
+const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// Bytes copied that cost as much as one element.
-const BYTES_AN_ELEMENT: u64 = 256;
+const BYTES_PER_ELEMENT: u64 = 256;
 /// Bytes searched or compared that cost as much as one element.
-const READ_BYTES_AN_ELEMENT: u64 = 64;
+const READ_BYTES_PER_ELEMENT: u64 = 64;
 /// JSON values visited that cost as much as one element.
-const LOOKS_AN_ELEMENT: u64 = 4;
+const VISITS_PER_ELEMENT: u64 = 4;
 /// Small steps that cost as much as one element.
-const STEPS_AN_ELEMENT: u64 = 8;
+const STEPS_PER_ELEMENT: u64 = 8;
 
 /// The work and memory that a query has used.
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,36 +62,37 @@ impl Budget {
     #[inline]
     pub(crate) fn read(&mut self, bytes: u64) -> Outcome {
         let bytes = self.read_bytes.saturating_add(bytes);
-        self.read_bytes = bytes % READ_BYTES_AN_ELEMENT;
-        self.charge(bytes / READ_BYTES_AN_ELEMENT)
+        self.read_bytes = bytes % READ_BYTES_PER_ELEMENT;
+        self.charge(bytes / READ_BYTES_PER_ELEMENT)
     }
 
     /// Counts small steps, such as an addition or the comparison of two numbers.
     #[inline]
     pub(crate) fn step(&mut self, steps: u64) -> Outcome {
-        self.read(steps.saturating_mul(READ_BYTES_AN_ELEMENT / STEPS_AN_ELEMENT))
+        self.read(steps.saturating_mul(READ_BYTES_PER_ELEMENT / STEPS_PER_ELEMENT))
     }
 
     /// Returns a path's matches, charging for the values visited.
     pub(crate) fn find<'d>(&mut self, path: &Path, root: Node<'d>) -> Outcome<Vec<Node<'d>>> {
-        let mut work = if self.is_brief { Work::under_lock() } else { Work::for_document(&root) };
+        let mut work =
+            if self.is_brief { PathBudget::under_lock() } else { PathBudget::for_document(&root) };
         let allowed = work.left();
         let matches = path.find_within(root, &mut work)?;
-        self.charge((allowed - work.left()) / LOOKS_AN_ELEMENT).map(|()| matches)
+        self.charge((allowed - work.left()) / VISITS_PER_ELEMENT).map(|()| matches)
     }
 
     /// Checks that this work would fit, without charging it.
-    pub(crate) fn may_charge(mut self, elements: u64) -> Outcome {
+    pub(crate) fn check_work(mut self, elements: u64) -> Outcome {
         self.charge(elements)
     }
 
     /// Checks that this allocation would fit, without charging it.
-    pub(crate) fn may_hold(mut self, bytes: u64) -> Outcome {
-        self.hold(bytes)
+    pub(crate) fn check_memory(mut self, bytes: u64) -> Outcome {
+        self.reserve(bytes)
     }
 
     /// Returns the memory currently charged.
-    pub(crate) fn held_bytes(&self) -> u64 {
+    pub(crate) fn reserved_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -106,11 +107,11 @@ impl Budget {
     }
 
     /// Charges for memory about to be allocated.
-    pub(crate) fn hold(&mut self, bytes: u64) -> Outcome {
+    pub(crate) fn reserve(&mut self, bytes: u64) -> Outcome {
         self.bytes = self.bytes.saturating_add(bytes);
-        cairn_protocol::fuel::hold(self.bytes as usize);
-        match self.bytes <= MEMORY_MAX || self.is_brief {
-            true => self.charge(bytes / BYTES_AN_ELEMENT),
+        cairn_protocol::fuel::check_size(self.bytes as usize);
+        match self.bytes <= MEMORY_BYTES_MAX || self.is_brief {
+            true => self.charge(bytes / BYTES_PER_ELEMENT),
             false => Err(Failure::reply(
                 "ERR the rows of this query take more than 1 GiB, and it was given up: ask for fewer documents or \
                  fewer fields",
@@ -130,7 +131,7 @@ mod tests {
         assert!(budget.charge(WORK_MAX).is_ok());
         assert!(matches!(budget.charge(1), Err(Failure::Reply(_))));
         let mut budget = Budget::new(false);
-        assert!(budget.hold(MEMORY_MAX).is_ok());
-        assert!(matches!(budget.hold(1), Err(Failure::Reply(_))));
+        assert!(budget.reserve(MEMORY_BYTES_MAX).is_ok());
+        assert!(matches!(budget.reserve(1), Err(Failure::Reply(_))));
     }
 }

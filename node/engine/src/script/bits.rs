@@ -7,12 +7,12 @@ use mlua::{Lua, LuaString, Table};
 use super::context::Context;
 use super::native::{Call, native, number};
 
-type Operation = fn(u32, u32) -> u32;
-type Alone = fn(u32) -> u32;
+type BinaryOp = fn(u32, u32) -> u32;
+type UnaryOp = fn(u32) -> u32;
 
 pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> {
     let bit = lua.create_table()?;
-    let all: [(&str, Operation); 3] =
+    let all: [(&str, BinaryOp); 3] =
         [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, operation) in all {
         let function = move |call: &Call<'_>| {
@@ -24,7 +24,7 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
         };
         bit.raw_set(name, native(lua, context, function)?)?;
     }
-    let shifts: [(&str, Operation); 5] = [
+    let shifts: [(&str, BinaryOp); 5] = [
         ("lshift", |bits, by| bits << by),
         ("rshift", |bits, by| bits >> by),
         ("arshift", |bits, by| (bits as i32 >> by) as u32),
@@ -38,7 +38,7 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
         };
         bit.raw_set(name, native(lua, context, function)?)?;
     }
-    let alone: [(&str, Alone); 3] =
+    let alone: [(&str, UnaryOp); 3] =
         [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", u32::swap_bytes)];
     for (name, operation) in alone {
         let function = move |call: &Call<'_>| Ok(operation(argument(call, 1)?) as i32);
@@ -52,7 +52,7 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
 fn argument(call: &Call<'_>, n: usize) -> mlua::Result<u32> {
     // Adding 2^52 + 2^51 moves the integer part into the low bits of the mantissa.
     const MAGIC: f64 = 6_755_399_441_055_744.0;
-    let number = number(call.lua, call.get(n)).ok_or_else(|| call.expected(n, "number"))?;
+    let number = number(call.lua, call.get(n)).ok_or_else(|| call.type_error(n, "number"))?;
     Ok((number + MAGIC).to_bits() as u32)
 }
 

@@ -13,7 +13,7 @@ use super::random::Random;
 use super::thrown::Thrown;
 
 /// Processing this many bytes takes as long as thousands of instructions.
-pub(super) const NOTICED_BYTES: usize = 64 << 10;
+pub(super) const POLL_THRESHOLD_BYTES: usize = 64 << 10;
 
 /// Shared by an interpreter and its native functions. The lock is never held while Lua runs.
 pub(super) struct Context {
@@ -26,11 +26,11 @@ struct State {
     /// The reason why the script is being aborted.
     ending: Option<String>,
     panicked: bool,
-    failure: Option<Failure>,
+    failure: Option<UncaughtError>,
     /// Whether a library's top-level code is running.
     is_loading: bool,
     /// The functions registered by the library being loaded.
-    registered: Vec<Registered>,
+    registered: Vec<RegisteredFunction>,
     proto: Proto,
     random: Random,
     /// The current user; empty for unrestricted users.
@@ -43,7 +43,7 @@ struct State {
 
 /// An uncaught error, recorded by the error handler.
 #[derive(Debug, Default)]
-pub(super) struct Failure {
+pub(super) struct UncaughtError {
     /// The message, starting with its error code.
     pub(super) text: Vec<u8>,
     /// Source and line.
@@ -52,7 +52,7 @@ pub(super) struct Failure {
 
 /// A library function and its Lua callback.
 #[derive(Clone)]
-pub(super) struct Registered {
+pub(super) struct RegisteredFunction {
     pub(super) function: super::Function,
     pub(super) callback: Function,
 }
@@ -85,16 +85,16 @@ impl Context {
 
     /// Asks the host whether the script may continue.
     pub(super) fn check(&self) -> mlua::Result<()> {
-        host::ask(|host| host.check())?.map_err(|why| self.end(why))
+        host::with_current(|host| host.check())?.map_err(|why| self.abort(why))
     }
 
     /// Calls [`check`](Self::check) if processing `bytes` takes significant time.
-    pub(super) fn spent(&self, bytes: usize) -> mlua::Result<()> {
-        if bytes < NOTICED_BYTES { Ok(()) } else { self.check() }
+    pub(super) fn check_if_large(&self, bytes: usize) -> mlua::Result<()> {
+        if bytes < POLL_THRESHOLD_BYTES { Ok(()) } else { self.check() }
     }
 
     /// Fails if `bytes`, allocated inside or outside Lua, exceed the memory limit.
-    pub(super) fn room_for(&self, bytes: usize) -> mlua::Result<()> {
+    pub(super) fn check_memory(&self, bytes: usize) -> mlua::Result<()> {
         if bytes > self.memory_limit_bytes {
             return Err(Thrown::Text(b"not enough memory".to_vec()).into());
         }
@@ -102,18 +102,18 @@ impl Context {
     }
 
     /// Returns an uncatchable error that aborts the script.
-    pub(super) fn end(&self, why: String) -> mlua::Error {
+    pub(super) fn abort(&self, why: String) -> mlua::Error {
         self.state.lock().ending = Some(why);
         Thrown::End.into()
     }
 
     /// Returns the reason if the script was aborted.
-    pub(super) fn ending(&self) -> Option<String> {
+    pub(super) fn abort_reason(&self) -> Option<String> {
         self.state.lock().ending.clone()
     }
 
     /// Records a panic in a native function.
-    pub(super) fn panicked(&self) {
+    pub(super) fn record_panic(&self) {
         let mut state = self.state.lock();
         state.panicked = true;
         state.ending = Some("ERR The script met an error of the server and was ended".to_owned());
@@ -123,11 +123,11 @@ impl Context {
         self.state.lock().panicked
     }
 
-    pub(super) fn failed(&self, failure: Failure) {
+    pub(super) fn set_failure(&self, failure: UncaughtError) {
         self.state.lock().failure = Some(failure);
     }
 
-    pub(super) fn failure(&self) -> Option<Failure> {
+    pub(super) fn take_failure(&self) -> Option<UncaughtError> {
         self.state.lock().failure.take()
     }
 
@@ -137,7 +137,7 @@ impl Context {
     }
 
     /// Registers a function of the library being loaded. Returns `false` if the name is taken.
-    pub(super) fn register(&self, registered: Registered) -> bool {
+    pub(super) fn register(&self, registered: RegisteredFunction) -> bool {
         let mut state = self.state.lock();
         let name = &registered.function.name;
         if state.registered.iter().any(|other| other.function.name == *name) {
@@ -153,7 +153,7 @@ impl Context {
     }
 
     /// Takes the functions registered since the last call.
-    pub(super) fn take_registered(&self) -> Vec<Registered> {
+    pub(super) fn take_registered(&self) -> Vec<RegisteredFunction> {
         std::mem::take(&mut self.state.lock().registered)
     }
 
@@ -192,7 +192,7 @@ impl Context {
 
     /// Runs `f`, which allocates at most `bytes`. Lifts Lua's memory limit meanwhile if there is
     /// enough headroom, because enforcing it costs more than `f` itself.
-    pub(super) fn unlimited<R>(
+    pub(super) fn without_memory_limit<R>(
         &self,
         lua: &Lua,
         bytes: usize,

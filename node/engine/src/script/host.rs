@@ -9,14 +9,14 @@ use mlua::Value;
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
 use super::Host;
-use super::context::NOTICED_BYTES;
+use super::context::POLL_THRESHOLD_BYTES;
 use super::native::Call;
 use super::redis::{Arguments, error_text};
 use super::reply::to_lua;
 use super::thrown::Thrown;
 
 /// The capacity that each buffer keeps from one run to the next.
-const KEPT_BUFFER_BYTES: usize = 64 << 10;
+const RETAINED_BUFFER_BYTES: usize = 64 << 10;
 
 /// The buffers for a command's arguments and its reply.
 #[derive(Default)]
@@ -30,38 +30,38 @@ impl Buffers {
     pub(super) fn trim(&mut self) {
         for buffer in [&mut self.arguments.bytes, &mut self.reply] {
             buffer.clear();
-            buffer.shrink_to(KEPT_BUFFER_BYTES);
+            buffer.shrink_to(RETAINED_BUFFER_BYTES);
         }
     }
 }
 
 /// The host and buffers of the current run.
-struct Lent<'a>(&'a mut dyn Host, &'a mut Buffers);
+struct HostScope<'a>(&'a mut dyn Host, &'a mut Buffers);
 
-impl<'a> ReborrowMut<'a> for Lent<'_> {
-    type Result = Lent<'a>;
+impl<'a> ReborrowMut<'a> for HostScope<'_> {
+    type Result = HostScope<'a>;
 
-    fn reborrow_mut(&'a mut self) -> Lent<'a> {
-        Lent(self.0, self.1)
+    fn reborrow_mut(&'a mut self) -> HostScope<'a> {
+        HostScope(self.0, self.1)
     }
 }
 
-scoped_thread_local!(static mut LENT: for<'a> Lent<'a>);
+scoped_thread_local!(static mut LENT: for<'a> HostScope<'a>);
 
 /// Calls `run` with `host` as the thread's current host.
-pub(super) fn lend<R>(host: &mut dyn Host, buffers: &mut Buffers, run: impl FnOnce() -> R) -> R {
-    LENT.set(Lent(host, buffers), run)
+pub(super) fn enter<R>(host: &mut dyn Host, buffers: &mut Buffers, run: impl FnOnce() -> R) -> R {
+    LENT.set(HostScope(host, buffers), run)
 }
 
 /// Whether a script runs on this thread.
-pub(super) fn is_lent() -> bool {
+pub(super) fn is_active() -> bool {
     LENT.is_set()
 }
 
 /// Calls `question` with the current host. It must not re-enter Lua.
-pub(super) fn ask<R>(question: impl FnOnce(&mut dyn Host) -> R) -> mlua::Result<R> {
+pub(super) fn with_current<R>(question: impl FnOnce(&mut dyn Host) -> R) -> mlua::Result<R> {
     match LENT.is_set() {
-        true => Ok(LENT.with(|Lent(host, _)| question(host))),
+        true => Ok(LENT.with(|HostScope(host, _)| question(host))),
         false => Err(Thrown::End.into()),
     }
 }
@@ -69,7 +69,7 @@ pub(super) fn ask<R>(question: impl FnOnce(&mut dyn Host) -> R) -> mlua::Result<
 /// Implements `redis.call` if `raise` is set, and `redis.pcall` otherwise.
 pub(super) fn command(call: &Call<'_>, raise: bool) -> mlua::Result<Value> {
     let Call { lua, context, args } = call;
-    LENT.with(|Lent(host, Buffers { arguments, reply })| {
+    LENT.with(|HostScope(host, Buffers { arguments, reply })| {
         if let Err(error) = arguments.fill(args, context) {
             return if raise { Err(error) } else { Thrown::of(&error).into_value(lua) };
         }
@@ -95,9 +95,9 @@ pub(super) fn command(call: &Call<'_>, raise: bool) -> mlua::Result<Value> {
             let text = error_text(reply.strip_suffix(b"\r\n").unwrap_or(reply));
             return Err(Thrown::Reply { text, by_command: true }.into());
         }
-        if reply.len() >= NOTICED_BYTES {
-            host.check().map_err(|why| context.end(why))?;
+        if reply.len() >= POLL_THRESHOLD_BYTES {
+            host.check().map_err(|why| context.abort(why))?;
         }
-        context.unlimited(lua, 16 * reply.len() + 1024, || to_lua(lua, reply))
+        context.without_memory_limit(lua, 16 * reply.len() + 1024, || to_lua(lua, reply))
     })
 }

@@ -1,6 +1,6 @@
 //! The Lua environment of EVAL and FCALL, compatible with Redis 7.2.
 //!
-//! A [`Machine`] is one Lua state. It relies on a [`Host`] to execute commands, to decide whether a
+//! A [`LuaVm`] is one Lua state. It relies on a [`Host`] to execute commands, to decide whether a
 //! script may continue, and to log. It knows neither the data nor the log, and need not be
 //! deterministic across nodes.
 //!
@@ -11,9 +11,9 @@
 mod bits;
 mod context;
 mod host;
+mod interpreter;
 mod json;
 mod library;
-mod machine;
 mod msgpack;
 mod native;
 mod number;
@@ -33,7 +33,7 @@ mod thrown;
 use cairn_lua as _;
 use cairn_protocol::resp::{Argv, Proto};
 
-pub use machine::Machine;
+pub use interpreter::LuaVm;
 pub use redis::REDIS_VERSION;
 pub use shebang::Flags;
 
@@ -80,7 +80,7 @@ impl Sha {
 
     /// Parses a digest, ignoring case. Returns `None` unless it has 40 characters.
     #[must_use]
-    pub fn named(text: &[u8]) -> Option<Sha> {
+    pub fn parse(text: &[u8]) -> Option<Sha> {
         Some(Sha(<[u8; 40]>::try_from(text).ok()?.map(|b| b.to_ascii_lowercase())))
     }
 
@@ -112,14 +112,14 @@ impl<'a> Script<'a> {
     /// # Errors
     /// The error reply, starting with its code, if the line is invalid.
     pub fn flags(&self) -> Result<Flags, String> {
-        shebang::of_script(self.body).map(|(flags, _)| flags)
+        shebang::parse_script(self.body).map(|(flags, _)| flags)
     }
 }
 
 /// Returns whether a script's shebang has the `no-writes` flag.
 #[must_use]
-pub fn says_no_writes(body: &[u8]) -> bool {
-    shebang::of_script(body).is_ok_and(|(flags, _)| flags.no_writes)
+pub fn declares_no_writes(body: &[u8]) -> bool {
+    shebang::parse_script(body).is_ok_and(|(flags, _)| flags.no_writes)
 }
 
 /// A function library loaded by FUNCTION LOAD.

@@ -39,14 +39,14 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
 
 fn pack(call: &Call<'_>) -> mlua::Result<LuaString> {
     if call.args.is_empty() {
-        return Err(call.bad(0, "MessagePack pack needs input."));
+        return Err(call.arg_error(0, "MessagePack pack needs input."));
     }
     let mut packer = Packer { call, out: Vec::new(), unasked: 0 };
     for arg in &call.args {
         packer.value(arg, 0)?;
     }
     let out = packer.out;
-    call.context.unlimited(call.lua, out.len(), || call.lua.create_string(&out))
+    call.context.without_memory_limit(call.lua, out.len(), || call.lua.create_string(&out))
 }
 
 struct Packer<'a> {
@@ -79,7 +79,7 @@ impl Packer<'_> {
             Value::Table(table) if depth < MAX_WRITTEN_DEPTH => self.table(table, depth + 1)?,
             _ => self.out.push(0xc0),
         }
-        self.call.context.room_for(self.out.len())
+        self.call.context.check_memory(self.out.len())
     }
 
     /// Writes the tag `short` and a 16-bit length, or the next tag and a 32-bit length.
@@ -182,12 +182,12 @@ fn unpack(call: &Call<'_>, limit: Option<(i64, i64)>) -> mlua::Result<MultiValue
         let text = format!("Start offset {offset} greater than input length {len}.");
         return Err(fail(call.lua, text));
     };
-    call.context.spent(len)?;
+    call.context.check_if_large(len)?;
     let all = limit == 0 && offset == 0;
     let mut unpacker = Unpacker { lua: call.lua, context: call.context, rest, unasked: 0 };
     let mut values = MultiValue::new();
     // An empty table takes one byte in MessagePack, and about 80 in Lua.
-    call.context.unlimited(call.lua, 80 * len + 1024, || {
+    call.context.without_memory_limit(call.lua, 80 * len + 1024, || {
         while !unpacker.rest.is_empty() && (all || values.len() < limit as usize) {
             if values.len() == MAX_VALUES {
                 let text = "stack overflow (too many return values at once; use unpack_one or \

@@ -25,7 +25,7 @@ pub(super) fn native<R: IntoLuaMulti>(
     lua.create_function(move |lua, args: MultiValue| {
         let call = Call { lua, context: &context, args };
         catch_unwind(AssertUnwindSafe(|| function(&call))).unwrap_or_else(|_| {
-            context.panicked();
+            context.record_panic();
             Err(Thrown::End.into())
         })
     })
@@ -43,15 +43,15 @@ impl Call<'_> {
             Value::String(string) => Ok(string.clone()),
             number @ (Value::Integer(_) | Value::Number(_)) => {
                 let string = self.lua.coerce_string(number.clone())?;
-                string.ok_or_else(|| self.expected(n, "string"))
+                string.ok_or_else(|| self.type_error(n, "string"))
             }
-            _ => Err(self.expected(n, "string")),
+            _ => Err(self.type_error(n, "string")),
         }
     }
 
     /// As `luaL_checknumber`: a number, or a string that reads as one.
     pub(super) fn number(&self, n: usize) -> mlua::Result<f64> {
-        number(self.lua, self.get(n)).ok_or_else(|| self.expected(n, "number"))
+        number(self.lua, self.get(n)).ok_or_else(|| self.type_error(n, "number"))
     }
 
     /// As `luaL_checkinteger`.
@@ -65,12 +65,12 @@ impl Call<'_> {
     }
 
     /// As `luaL_argerror`.
-    pub(super) fn bad(&self, n: usize, what: &str) -> mlua::Error {
+    pub(super) fn arg_error(&self, n: usize, what: &str) -> mlua::Error {
         bad_argument(self.lua, n, what)
     }
 
     /// As `luaL_typerror`.
-    pub(super) fn expected(&self, n: usize, kind: &str) -> mlua::Error {
+    pub(super) fn type_error(&self, n: usize, kind: &str) -> mlua::Error {
         let got = self.args.get(n - 1).map_or("no value", type_name);
         bad_argument(self.lua, n, &format!("{kind} expected, got {got}"))
     }

@@ -103,7 +103,7 @@ impl<'a> Format<'a> {
             }
             other => {
                 let text = format!("invalid format option '{}'", char::from(other));
-                return Err(self.call.bad(1, &text));
+                return Err(self.call.arg_error(1, &text));
             }
         }
         Ok(())
@@ -151,7 +151,7 @@ fn pack(call: &Call<'_>) -> mlua::Result<LuaString> {
                 let text = text.as_bytes();
                 let size = if size == 0 { text.len() } else { size };
                 let Some(text) = text.get(..size) else {
-                    return Err(call.bad(arg + 1, "string too short"));
+                    return Err(call.arg_error(arg + 1, "string too short"));
                 };
                 out.extend_from_slice(text);
                 if option == b's' {
@@ -160,9 +160,9 @@ fn pack(call: &Call<'_>) -> mlua::Result<LuaString> {
             }
             other => format.control(other)?,
         }
-        call.context.room_for(out.len())?;
+        call.context.check_memory(out.len())?;
     }
-    call.context.spent(out.len())?;
+    call.context.check_if_large(out.len())?;
     call.lua.create_string(out)
 }
 
@@ -181,7 +181,7 @@ fn lowest_bits(number: f64) -> u64 {
 /// Like `luaL_checknumber`, but reports a missing argument of `pack` as nil.
 fn argument(call: &Call<'_>, n: usize) -> mlua::Result<f64> {
     if call.args.len() < n {
-        return Err(call.bad(n, "number expected, got nil"));
+        return Err(call.arg_error(n, "number expected, got nil"));
     }
     call.number(n)
 }
@@ -191,11 +191,11 @@ fn unpack(call: &Call<'_>) -> mlua::Result<MultiValue> {
     let (format, data) = (format.as_bytes(), data.as_bytes());
     let position = call.integer_or(3, 1)?;
     if position == 0 {
-        return Err(call.bad(3, "offset must be 1 or greater"));
+        return Err(call.arg_error(3, "offset must be 1 or greater"));
     }
     // C casts a negative offset to unsigned, which is past the end of the data.
     let mut position = usize::try_from(position.saturating_sub(1)).unwrap_or(usize::MAX / 2);
-    let too_short = || call.bad(2, "data string too short");
+    let too_short = || call.arg_error(2, "data string too short");
     let mut format = Format::new(call, &format);
     let mut values = MultiValue::new();
     while let Some(Item { option, mut size, padding }) = format.next(position)? {
@@ -268,8 +268,8 @@ fn size(call: &Call<'_>) -> mlua::Result<i64> {
     let mut position = 0;
     while let Some(Item { option, size, padding }) = format.next(position)? {
         match (option, size) {
-            (b's', _) => return Err(call.bad(1, "option 's' has no fixed size")),
-            (b'c', 0) => return Err(call.bad(1, "option 'c0' has no fixed size")),
+            (b's', _) => return Err(call.arg_error(1, "option 's' has no fixed size")),
+            (b'c', 0) => return Err(call.arg_error(1, "option 'c0' has no fixed size")),
             _ if !option.is_ascii_alphanumeric() => format.control(option)?,
             _ => {}
         }

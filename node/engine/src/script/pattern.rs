@@ -7,13 +7,13 @@
 const MAX_DEPTH: u8 = 200;
 const MAX_CAPTURES: usize = u32::BITS as usize;
 /// Steps between two polls for cancellation.
-const STEPS: usize = 1 << 16;
+const POLL_STEPS: usize = 1 << 16;
 /// Stands for the end of a position capture, `()`.
 const POSITION: usize = usize::MAX;
 
 /// An error during matching.
 #[derive(Debug)]
-pub(super) enum Fault {
+pub(super) enum MatchError {
     /// The pattern is invalid. The message is Lua's.
     Pattern(&'static str),
     /// The match was cancelled.
@@ -45,11 +45,11 @@ enum Class<'a> {
 impl<'a> Class<'a> {
     /// Returns the class that begins with `first`, and the pattern after it.
     #[inline]
-    fn parse(first: u8, rest: &'a [u8]) -> Result<(Self, &'a [u8]), Fault> {
+    fn parse(first: u8, rest: &'a [u8]) -> Result<(Self, &'a [u8]), MatchError> {
         match (first, rest) {
             (b'.', _) => Ok((Class::Any, rest)),
             (b'%', [name, rest @ ..]) => Ok((Class::Escape(*name), rest)),
-            (b'%', []) => Err(Fault::Pattern("malformed pattern (ends with '%')")),
+            (b'%', []) => Err(MatchError::Pattern("malformed pattern (ends with '%')")),
             (b'[', [b'^', rest @ ..]) => Self::parse_set(rest, true),
             (b'[', _) => Self::parse_set(rest, false),
             _ => Ok((Class::Literal(first), rest)),
@@ -57,7 +57,7 @@ impl<'a> Class<'a> {
     }
 
     #[inline]
-    fn parse_set(body: &'a [u8], is_negated: bool) -> Result<(Self, &'a [u8]), Fault> {
+    fn parse_set(body: &'a [u8], is_negated: bool) -> Result<(Self, &'a [u8]), MatchError> {
         let mut unread = body;
         while let [b'%', _, rest @ ..] | [_, rest @ ..] = unread {
             if let [b']', rest @ ..] = rest {
@@ -66,7 +66,7 @@ impl<'a> Class<'a> {
             }
             unread = rest;
         }
-        Err(Fault::Pattern("malformed pattern (missing ']')"))
+        Err(MatchError::Pattern("malformed pattern (missing ']')"))
     }
 
     #[inline]
@@ -169,12 +169,12 @@ impl<'a> Matcher<'a> {
     }
 
     /// The end of the match that starts exactly at `start`.
-    pub(super) fn at(&mut self, start: usize) -> Result<Option<usize>, Fault> {
+    pub(super) fn match_at(&mut self, start: usize) -> Result<Option<usize>, MatchError> {
         self.retries.clear();
         let mut state = State { rest: self.pattern, at: start, ..State::default() };
         loop {
             if state.depth >= MAX_DEPTH {
-                return Err(Fault::Pattern("pattern too complex"));
+                return Err(MatchError::Pattern("pattern too complex"));
             }
             self.spend(1)?;
             let Some(&first) = state.rest.split_off_first() else {
@@ -189,13 +189,13 @@ impl<'a> Matcher<'a> {
     }
 
     /// Start and end of the first match from `start` on.
-    pub(super) fn from(
+    pub(super) fn find_from(
         &mut self,
         start: usize,
         anchored: bool,
-    ) -> Result<Option<(usize, usize)>, Fault> {
+    ) -> Result<Option<(usize, usize)>, MatchError> {
         for start in start..=self.text.len() {
-            if let Some(end) = self.at(start)? {
+            if let Some(end) = self.match_at(start)? {
                 return Ok(Some((start, end)));
             }
             if anchored {
@@ -211,21 +211,28 @@ impl<'a> Matcher<'a> {
     }
 
     /// Capture `i` of the last match, which went from `start` to `end`. Without captures, 0 is the whole match.
-    pub(super) fn capture(&self, i: usize, start: usize, end: usize) -> Result<Capture<'a>, Fault> {
+    pub(super) fn capture(
+        &self,
+        i: usize,
+        start: usize,
+        end: usize,
+    ) -> Result<Capture<'a>, MatchError> {
         match self.spans[..self.captures()].get(i) {
             None if i == 0 => Ok(Capture::Text(&self.text[start..end])),
-            None => Err(Fault::Pattern("invalid capture index")),
-            _ if self.matched.unclosed & (1 << i) != 0 => Err(Fault::Pattern("unfinished capture")),
+            None => Err(MatchError::Pattern("invalid capture index")),
+            _ if self.matched.unclosed & (1 << i) != 0 => {
+                Err(MatchError::Pattern("unfinished capture"))
+            }
             Some(&(at, POSITION)) => Ok(Capture::Position(at + 1)),
             Some(&(from, to)) => Ok(Capture::Text(&self.text[from..to])),
         }
     }
 
-    fn spend(&mut self, steps: usize) -> Result<(), Fault> {
+    fn spend(&mut self, steps: usize) -> Result<(), MatchError> {
         self.steps += steps;
-        if self.steps >= STEPS {
+        if self.steps >= POLL_STEPS {
             self.steps = 0;
-            (self.may_go_on)().map_err(Fault::Stopped)?;
+            (self.may_go_on)().map_err(MatchError::Stopped)?;
         }
         Ok(())
     }
@@ -252,12 +259,12 @@ impl<'a> Matcher<'a> {
     }
 
     /// Consumes the pattern item that begins with `first`, and returns whether it matches.
-    fn advance(&mut self, first: u8, state: &mut State<'a>) -> Result<bool, Fault> {
+    fn advance(&mut self, first: u8, state: &mut State<'a>) -> Result<bool, MatchError> {
         match (first, state.rest) {
             (b'$', []) => return Ok(state.at == self.text.len()),
             (b'(', rest) => {
                 let span = self.spans.get_mut(usize::from(state.captures));
-                let Some(span) = span else { return Err(Fault::Pattern("too many captures")) };
+                let Some(span) = span else { return Err(MatchError::Pattern("too many captures")) };
                 *span = (state.at, POSITION);
                 match rest {
                     [b')', rest @ ..] => state.rest = rest,
@@ -268,7 +275,7 @@ impl<'a> Matcher<'a> {
             }
             (b')', _) => {
                 let Some(innermost) = state.unclosed.checked_ilog2() else {
-                    return Err(Fault::Pattern("invalid pattern capture"));
+                    return Err(MatchError::Pattern("invalid pattern capture"));
                 };
                 self.spans[innermost as usize].1 = state.at;
                 state.unclosed ^= 1 << innermost;
@@ -280,7 +287,7 @@ impl<'a> Matcher<'a> {
                 };
                 (state.at, state.rest) = (end, rest);
             }
-            (b'%', [b'b', ..]) => return Err(Fault::Pattern("unbalanced pattern")),
+            (b'%', [b'b', ..]) => return Err(MatchError::Pattern("unbalanced pattern")),
             (b'%', [b'f', b'[', rest @ ..]) => {
                 let (set, rest) = Class::parse(b'[', rest)?;
                 state.rest = rest;
@@ -288,7 +295,9 @@ impl<'a> Matcher<'a> {
                 let has = |at: usize| set.contains(self.text.get(at).copied().unwrap_or(0));
                 return Ok(has(state.at) && !has(state.at.wrapping_sub(1)));
             }
-            (b'%', [b'f', ..]) => return Err(Fault::Pattern("missing '[' after '%f' in pattern")),
+            (b'%', [b'f', ..]) => {
+                return Err(MatchError::Pattern("missing '[' after '%f' in pattern"));
+            }
             (b'%', [digit @ b'0'..=b'9', rest @ ..]) => {
                 state.rest = rest;
                 return self.back_reference(digit.wrapping_sub(b'1'), state);
@@ -299,7 +308,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Consumes a class with its optional quantifier, and records the alternatives.
-    fn repetition(&mut self, first: u8, state: &mut State<'a>) -> Result<bool, Fault> {
+    fn repetition(&mut self, first: u8, state: &mut State<'a>) -> Result<bool, MatchError> {
         let (class, rest) = Class::parse(first, state.rest)?;
         let text = self.text;
         let accepts = |at: usize| text.get(at).is_some_and(|byte| class.contains(*byte));
@@ -337,9 +346,9 @@ impl<'a> Matcher<'a> {
         Ok(true)
     }
 
-    fn back_reference(&mut self, index: u8, state: &mut State<'a>) -> Result<bool, Fault> {
+    fn back_reference(&mut self, index: u8, state: &mut State<'a>) -> Result<bool, MatchError> {
         if index >= state.captures || state.unclosed & (1 << index) != 0 {
-            return Err(Fault::Pattern("invalid capture index"));
+            return Err(MatchError::Pattern("invalid capture index"));
         }
         let (from, to) = self.spans[usize::from(index)];
         // A position capture has no text, and never matches.
@@ -351,7 +360,12 @@ impl<'a> Matcher<'a> {
     }
 
     /// `%b`: the position after the `close` that pairs with an `open` at `start`.
-    fn balanced_end(&mut self, start: usize, open: u8, close: u8) -> Result<Option<usize>, Fault> {
+    fn balanced_end(
+        &mut self,
+        start: usize,
+        open: u8,
+        close: u8,
+    ) -> Result<Option<usize>, MatchError> {
         if self.text.get(start) != Some(&open) {
             return Ok(None);
         }

@@ -35,14 +35,14 @@ pub(super) fn random(call: &Call<'_>) -> mlua::Result<f64> {
         1 => {
             let upper = bound(1)?;
             if upper < 1.0 {
-                return Err(call.bad(1, "interval is empty"));
+                return Err(call.arg_error(1, "interval is empty"));
             }
             Ok((fraction * upper).floor() + 1.0)
         }
         2 => {
             let (lower, upper) = (bound(1)?, bound(2)?);
             if lower > upper {
-                return Err(call.bad(2, "interval is empty"));
+                return Err(call.arg_error(2, "interval is empty"));
             }
             Ok((fraction * (upper - lower + 1.0)).floor() + lower)
         }

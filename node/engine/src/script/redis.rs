@@ -78,7 +78,7 @@ pub(super) fn error_text(message: &[u8]) -> Vec<u8> {
     [code, b" ", &text[start..end]].concat()
 }
 
-pub(super) fn refuse(message: &str) -> mlua::Error {
+pub(super) fn redis_error(message: &str) -> mlua::Error {
     Thrown::Reply { text: error_text(message.as_bytes()), by_command: false }.into()
 }
 
@@ -95,7 +95,9 @@ impl Arguments {
         self.bytes.clear();
         self.ends.clear();
         if args.is_empty() {
-            return Err(refuse("Please specify at least one argument for this redis lib call"));
+            return Err(redis_error(
+                "Please specify at least one argument for this redis lib call",
+            ));
         }
         for arg in args {
             match arg {
@@ -108,11 +110,11 @@ impl Arguments {
                 Value::Number(number) => push_f64_17_digits(&mut self.bytes, *number),
                 _ => {
                     let text = "Lua redis lib command arguments must be strings or integers";
-                    return Err(refuse(text));
+                    return Err(redis_error(text));
                 }
             }
             // The same long string may be given thousands of times.
-            context.room_for(self.bytes.len() / 2)?;
+            context.check_memory(self.bytes.len() / 2)?;
             self.ends.push(self.bytes.len());
         }
         Ok(())
@@ -127,10 +129,10 @@ impl Arguments {
 
 fn sha1hex(call: &Call<'_>) -> mlua::Result<Value> {
     if call.args.len() != 1 {
-        return Err(refuse("wrong number of arguments"));
+        return Err(redis_error("wrong number of arguments"));
     }
     let text = call.lua.coerce_string(call.get(1).clone())?;
-    call.context.spent(text.as_ref().map_or(0, |text| text.as_bytes().len()))?;
+    call.context.check_if_large(text.as_ref().map_or(0, |text| text.as_bytes().len()))?;
     let sha = text.map_or_else(|| Sha::of(b""), |text| Sha::of(&text.as_bytes()));
     Ok(Value::String(call.lua.create_string(sha.as_bytes())?))
 }
@@ -161,12 +163,12 @@ fn wrong_arguments(call: &Call<'_>) -> mlua::Result<Value> {
 
 fn setresp(call: &Call<'_>) -> mlua::Result<()> {
     if call.args.len() != 1 {
-        return Err(refuse("redis.setresp() requires one argument."));
+        return Err(redis_error("redis.setresp() requires one argument."));
     }
     let proto = match number(call.lua, call.get(1)).map(truncated) {
         Some(2) => Proto::Resp2,
         Some(3) => Proto::Resp3,
-        _ => return Err(refuse("RESP version must be 2 or 3.")),
+        _ => return Err(redis_error("RESP version must be 2 or 3.")),
     };
     call.context.set_proto(proto);
     Ok(())
@@ -175,11 +177,11 @@ fn setresp(call: &Call<'_>) -> mlua::Result<()> {
 /// Only validates its argument: a script's writes are always replicated.
 fn set_repl(call: &Call<'_>) -> mlua::Result<()> {
     if call.args.len() != 1 {
-        return Err(refuse("redis.set_repl() requires two arguments."));
+        return Err(redis_error("redis.set_repl() requires two arguments."));
     }
     match number(call.lua, call.get(1)).map_or(0, truncated) {
         0..=3 => Ok(()),
-        _ => Err(refuse(
+        _ => Err(redis_error(
             "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
         )),
     }
@@ -189,19 +191,19 @@ fn acl_check_cmd(call: &Call<'_>) -> mlua::Result<bool> {
     let mut arguments = Arguments::default();
     arguments.fill(&call.args, call.context)?;
     let argv: Vec<&[u8]> = arguments.iter().collect();
-    let permitted = host::ask(|host| host.permits(Argv::from(&argv[..])))?;
-    permitted.ok_or_else(|| refuse("Invalid command passed to redis.acl_check_cmd()"))
+    let permitted = host::with_current(|host| host.permits(Argv::from(&argv[..])))?;
+    permitted.ok_or_else(|| redis_error("Invalid command passed to redis.acl_check_cmd()"))
 }
 
 fn log(call: &Call<'_>) -> mlua::Result<()> {
     if call.args.len() < 2 {
-        return Err(refuse("redis.log() requires two arguments or more."));
+        return Err(redis_error("redis.log() requires two arguments or more."));
     }
     let Some(level) = number(call.lua, call.get(1)).map(truncated) else {
-        return Err(refuse("First argument must be a number (log level)."));
+        return Err(redis_error("First argument must be a number (log level)."));
     };
     if !(0..=3).contains(&level) {
-        return Err(refuse("Invalid debug level."));
+        return Err(redis_error("Invalid debug level."));
     }
     let mut text = Vec::new();
     for (i, arg) in call.args.iter().skip(1).enumerate() {
@@ -210,7 +212,7 @@ fn log(call: &Call<'_>) -> mlua::Result<()> {
             text.push(b' ');
         }
         text.extend_from_slice(&arg.as_bytes());
-        call.context.room_for(text.len())?;
+        call.context.check_memory(text.len())?;
     }
-    host::ask(|host| host.log(level, &text))
+    host::with_current(|host| host.log(level, &text))
 }

@@ -25,26 +25,27 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Reads a line without its CRLF. Fails if the reply is truncated.
     fn line(&mut self) -> mlua::Result<&'a [u8]> {
-        let end = self.rest.windows(2).position(|end| end == b"\r\n").ok_or_else(broken)?;
+        let end =
+            self.rest.windows(2).position(|end| end == b"\r\n").ok_or_else(malformed_reply)?;
         let line = &self.rest[..end];
         self.rest = &self.rest[end + 2..];
         Ok(line)
     }
 
     fn bulk(&mut self, len: i64) -> mlua::Result<&'a [u8]> {
-        let len = usize::try_from(len).map_err(|_| broken())?;
-        let bytes = self.rest.get(..len).ok_or_else(broken)?;
-        self.rest = self.rest.get(len + 2..).ok_or_else(broken)?;
+        let len = usize::try_from(len).map_err(|_| malformed_reply())?;
+        let bytes = self.rest.get(..len).ok_or_else(malformed_reply)?;
+        self.rest = self.rest.get(len + 2..).ok_or_else(malformed_reply)?;
         Ok(bytes)
     }
 
     fn value(&mut self, depth: usize) -> mlua::Result<Value> {
         let lua = self.lua;
         let line = self.line()?;
-        let (kind, text) = line.split_first().ok_or_else(broken)?;
-        let number = || parse_i64(text).ok_or_else(broken);
+        let (kind, text) = line.split_first().ok_or_else(malformed_reply)?;
+        let number = || parse_i64(text).ok_or_else(malformed_reply);
         if depth > MAX_DEPTH {
-            return Err(broken());
+            return Err(malformed_reply());
         }
         Ok(match kind {
             b':' => Value::Number(number()? as f64),
@@ -61,7 +62,7 @@ impl<'a> Reader<'a> {
             b'*' => match number()? {
                 -1 => Value::Boolean(false),
                 len => {
-                    let list = lua.create_table_with_capacity(self.plausible(len), 0)?;
+                    let list = lua.create_table_with_capacity(self.bounded_capacity(len), 0)?;
                     for i in 1..=len {
                         list.raw_set(i, self.value(depth + 1)?)?;
                     }
@@ -88,14 +89,14 @@ impl<'a> Reader<'a> {
             b',' => {
                 let number = match text {
                     b"nan" | b"-nan" => f64::NAN,
-                    text => parse_f64(text).ok_or_else(broken)?,
+                    text => parse_f64(text).ok_or_else(malformed_reply)?,
                 };
                 self.field("double", Value::Number(number))?
             }
             b'(' => self.field("big_number", Value::String(lua.create_string(text)?))?,
             b'=' => {
                 let text = self.bulk(number()?)?;
-                let (format, text) = text.split_at_checked(4).ok_or_else(broken)?;
+                let (format, text) = text.split_at_checked(4).ok_or_else(malformed_reply)?;
                 let verbatim = lua.create_table()?;
                 verbatim.raw_set("string", lua.create_string(text)?)?;
                 verbatim.raw_set("format", lua.create_string(&format[..3])?)?;
@@ -109,7 +110,7 @@ impl<'a> Reader<'a> {
                 }
                 self.value(depth + 1)?
             }
-            _ => return Err(broken()),
+            _ => return Err(malformed_reply()),
         })
     }
 
@@ -120,19 +121,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Caps a preallocation at the number of elements that the remaining input can hold.
-    fn plausible(&self, len: i64) -> usize {
+    fn bounded_capacity(&self, len: i64) -> usize {
         usize::try_from(len).unwrap_or(0).min(self.rest.len() / 3)
     }
 }
 
 /// Returns the error for a malformed reply from the host.
 #[cold]
-fn broken() -> mlua::Error {
-    super::redis::refuse("The reply of a command could not be read")
+fn malformed_reply() -> mlua::Error {
+    super::redis::redis_error("The reply of a command could not be read")
 }
 
 /// The field names that give a table a reply type other than array.
-pub(super) struct Names {
+pub(super) struct ReplyFieldNames {
     err: LuaString,
     ok: LuaString,
     double: LuaString,
@@ -142,9 +143,9 @@ pub(super) struct Names {
     set: LuaString,
 }
 
-impl Names {
-    pub(super) fn new(lua: &Lua) -> mlua::Result<Names> {
-        Ok(Names {
+impl ReplyFieldNames {
+    pub(super) fn new(lua: &Lua) -> mlua::Result<ReplyFieldNames> {
+        Ok(ReplyFieldNames {
             err: lua.create_string("err")?,
             ok: lua.create_string("ok")?,
             double: lua.create_string("double")?,
@@ -157,8 +158,8 @@ impl Names {
 }
 
 /// Writes a script's return value as a RESP reply.
-pub(super) struct Replier<'a> {
-    pub(super) names: &'a Names,
+pub(super) struct ReplyEncoder<'a> {
+    pub(super) names: &'a ReplyFieldNames,
     pub(super) context: &'a Context,
     /// The protocol of the client.
     pub(super) proto: Proto,
@@ -169,7 +170,7 @@ pub(super) struct Replier<'a> {
     pub(super) unasked: usize,
 }
 
-impl Replier<'_> {
+impl ReplyEncoder<'_> {
     fn writer(&mut self) -> Writer<'_> {
         Writer::new(self.out, self.proto)
     }
@@ -196,13 +197,13 @@ impl Replier<'_> {
             _ => self.writer().null(),
         }
         // The same long string may be in a table a million times.
-        self.context.room_for(self.out.len() - self.start)
+        self.context.check_memory(self.out.len() - self.start)
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         let names = self.names;
         if let Value::String(text) = table.raw_get(&names.err)? {
-            self.line(b'-', without_end(c_string(&text.as_bytes())));
+            self.line(b'-', trim_line_end(c_string(&text.as_bytes())));
         } else if let Value::String(text) = table.raw_get(&names.ok)? {
             self.line(b'+', c_string(&text.as_bytes()));
         } else if let Some(number) = double(&table.raw_get(&names.double)?) {
@@ -293,7 +294,7 @@ pub(super) fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
 }
 
 /// Strips trailing CR and LF.
-pub(super) fn without_end(text: &[u8]) -> &[u8] {
+pub(super) fn trim_line_end(text: &[u8]) -> &[u8] {
     let last = text.iter().rposition(|b| !matches!(b, b'\r' | b'\n'));
     &text[..last.map_or(0, |last| last + 1)]
 }

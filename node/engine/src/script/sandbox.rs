@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
 
-use super::context::{Context, Failure};
+use super::context::{Context, UncaughtError};
 use super::native::{Call, native};
-use super::thrown::{Thrown, bad_argument, bare, fail, is_prelude};
+use super::thrown::{Thrown, bad_argument, fail, is_prelude, strip_prelude_location};
 use super::{bits, json, msgpack, packing, random, redis, strings};
 
 /// The chunk name of `prelude.lua` in messages and stack frames. The prelude hard-codes it too.
@@ -95,7 +95,7 @@ impl Builder<'_> {
         self.put(&strings, "find", strings::find)?;
         self.put(&strings, "match", strings::match_)?;
         self.put(&strings, "rep", strings::rep)?;
-        let string_guard = self.guard(&strings)?;
+        let string_guard = self.readonly_proxy(&strings)?;
         globals.raw_set("string", &string_guard)?;
 
         let tables: Table = original.raw_get("table")?;
@@ -119,20 +119,20 @@ impl Builder<'_> {
             ("cmsgpack", &msgpack::library(lua, self.context)?),
             ("struct", &packing::library(lua, self.context)?),
         ] {
-            globals.raw_set(name, self.guard(library)?)?;
+            globals.raw_set(name, self.readonly_proxy(library)?)?;
         }
         // String methods use the real table, but `getmetatable` returns a read-only proxy.
         if let Some(metatable) = lua.type_metatable::<LuaString>() {
             let shown = lua.create_table()?;
             shown.raw_set("__index", string_guard)?;
-            metatable.raw_set("__metatable", self.guard(&shown)?)?;
+            metatable.raw_set("__metatable", self.readonly_proxy(&shown)?)?;
         }
 
         let function_globals = lua.create_table()?;
         copy(&globals, &function_globals)?;
         let (script_env, _) = self.env(&globals)?;
         let (function_env, function_env_metatable) = self.env(&function_globals)?;
-        let handler = native(lua, self.context, handle)?;
+        let handler = native(lua, self.context, handle_error)?;
         let (start_script, start_function) = starters.call((&globals, &handler))?;
         Ok(Sandbox {
             xpcall: original.raw_get("xpcall")?,
@@ -159,7 +159,7 @@ impl Builder<'_> {
             Err(bad_argument(call.lua, call.integer(1)? as usize, &what))
         })?;
         self.put(&natives, "expected", expected)?;
-        self.put(&natives, "settle", settle)?;
+        self.put(&natives, "settle", caught_value)?;
         self.put(&natives, "compile", load_string)?;
         self.put(&natives, "gsub", strings::gsub)?;
         self.put(&natives, "gsub_arguments", strings::gsub_arguments)?;
@@ -178,13 +178,13 @@ impl Builder<'_> {
     }
 
     /// Creates a read-only proxy for `real`.
-    fn guard(&self, real: &Table) -> mlua::Result<Table> {
+    fn readonly_proxy(&self, real: &Table) -> mlua::Result<Table> {
         let metatable = self.lua.create_table()?;
         metatable.raw_set("__metatable", false)?;
-        self.stand_for(real, &metatable)
+        self.create_proxy(real, &metatable)
     }
 
-    fn stand_for(&self, real: &Table, metatable: &Table) -> mlua::Result<Table> {
+    fn create_proxy(&self, real: &Table, metatable: &Table) -> mlua::Result<Table> {
         metatable.raw_set("__index", real)?;
         metatable.raw_set("__newindex", &self.readonly)?;
         let guard = self.lua.create_table()?;
@@ -199,8 +199,8 @@ impl Builder<'_> {
         let shown = self.lua.create_table()?;
         shown.raw_set("__index", &self.missing)?;
         let metatable = self.lua.create_table()?;
-        metatable.raw_set("__metatable", self.guard(&shown)?)?;
-        let env = self.stand_for(globals, &metatable)?;
+        metatable.raw_set("__metatable", self.readonly_proxy(&shown)?)?;
+        let env = self.create_proxy(globals, &metatable)?;
         globals.raw_set("_G", &env)?;
         Ok((env, metatable))
     }
@@ -216,7 +216,7 @@ impl Builder<'_> {
         let redis = redis::loading_library(self.lua, self.context)?;
         self.refuse_missing(&redis)?;
         let globals = self.lua.create_table()?;
-        globals.raw_set("redis", self.guard(&redis)?)?;
+        globals.raw_set("redis", self.readonly_proxy(&redis)?)?;
         self.refuse_missing(&globals)?;
         Ok(globals)
     }
@@ -252,11 +252,11 @@ fn load_string(call: &Call<'_>) -> mlua::Result<MultiValue> {
     let name = if call.get(2).is_nil() { source.clone() } else { call.string(2)? };
     let name = name.as_bytes();
     let name = name.split(|&b| b == 0).next().unwrap_or_default();
-    call.context.spent(source.as_bytes().len())?;
+    call.context.check_if_large(source.as_bytes().len())?;
     let compiled = compile(call.lua, &source.as_bytes(), &String::from_utf8_lossy(name));
     Ok(match compiled {
         Ok(function) => MultiValue::from_vec(vec![Value::Function(function)]),
-        Err(_) if call.context.ending().is_some() => return Err(Thrown::End.into()),
+        Err(_) if call.context.abort_reason().is_some() => return Err(Thrown::End.into()),
         Err(error) => {
             let message = call.lua.create_string(message(&error))?;
             MultiValue::from_vec(vec![Value::Nil, Value::String(message)])
@@ -307,21 +307,23 @@ fn expected(call: &Call<'_>) -> mlua::Result<()> {
 }
 
 /// Converts an error thrown by Lua or a native function to the value that a script catches.
-fn settle(call: &Call<'_>) -> mlua::Result<Value> {
+fn caught_value(call: &Call<'_>) -> mlua::Result<Value> {
     match call.get(1) {
         Value::Error(error) => Thrown::of(error).into_value(call.lua),
-        Value::String(text) => Ok(Value::String(call.lua.create_string(bare(&text.as_bytes()))?)),
+        Value::String(text) => {
+            Ok(Value::String(call.lua.create_string(strip_prelude_location(&text.as_bytes()))?))
+        }
         other => Ok(other.clone()),
     }
 }
 
 /// The error handler under which scripts run. It sees Lua's stack as it was when the error was thrown.
-fn handle(call: &Call<'_>) -> mlua::Result<()> {
+fn handle_error(call: &Call<'_>) -> mlua::Result<()> {
     let text = match call.get(1) {
         Value::Error(error) => match Thrown::of(error) {
             Thrown::Text(text) => [b"ERR ", &text[..]].concat(),
             Thrown::Reply { text, .. } => text,
-            Thrown::End => call.context.ending().unwrap_or_default().into_bytes(),
+            Thrown::End => call.context.abort_reason().unwrap_or_default().into_bytes(),
         },
         Value::Table(table) => match call.lua.coerce_string(table.raw_get("err")?)? {
             Some(text) => text.as_bytes().to_vec(),
@@ -330,12 +332,12 @@ fn handle(call: &Call<'_>) -> mlua::Result<()> {
         Value::Nil => b"ERR nil".to_vec(),
         Value::Boolean(value) => format!("ERR {value}").into_bytes(),
         other => match call.lua.coerce_string(other.clone())? {
-            Some(text) => [b"ERR ", bare(&text.as_bytes())].concat(),
+            Some(text) => [b"ERR ", strip_prelude_location(&text.as_bytes())].concat(),
             None => format!("ERR {}: {:p}", super::native::type_name(other), other.to_pointer())
                 .into_bytes(),
         },
     };
-    call.context.failed(Failure { text, at: thrown_at(call.lua) });
+    call.context.set_failure(UncaughtError { text, at: thrown_at(call.lua) });
     Ok(())
 }
 
@@ -373,6 +375,6 @@ fn collect_garbage(call: &Call<'_>) -> mlua::Result<Value> {
         "stop" | "restart" => Value::Integer(0),
         // Lua's defaults.
         "setpause" | "setstepmul" => Value::Integer(200),
-        _ => return Err(call.bad(1, &format!("invalid option '{option}'"))),
+        _ => return Err(call.arg_error(1, &format!("invalid option '{option}'"))),
     })
 }

@@ -51,7 +51,7 @@ impl Flags {
 
 /// Returns a script's flags and its source after the shebang. The newline is kept, so that line
 /// numbers in errors stay correct.
-pub(super) fn of_script(body: &[u8]) -> Result<(Flags, &[u8]), String> {
+pub(super) fn parse_script(body: &[u8]) -> Result<(Flags, &[u8]), String> {
     if !body.starts_with(b"#!") {
         return Ok((Flags::default(), body));
     }
@@ -78,8 +78,8 @@ pub(super) fn of_script(body: &[u8]) -> Result<(Flags, &[u8]), String> {
     Ok((flags, source))
 }
 
-/// The name of a library, and its source as [`of_script`] gives it.
-pub(super) fn of_library(code: &[u8]) -> Result<(String, &[u8]), String> {
+/// The name of a library, and its source as [`parse_script`] gives it.
+pub(super) fn parse_library(code: &[u8]) -> Result<(String, &[u8]), String> {
     if !code.starts_with(b"#!") {
         return Err("ERR Missing library metadata".to_owned());
     }
@@ -101,7 +101,7 @@ pub(super) fn of_library(code: &[u8]) -> Result<(String, &[u8]), String> {
         }
     }
     let name = name.ok_or("ERR Library name was not given")?;
-    if !is_name(name.as_bytes()) {
+    if !is_valid_name(name.as_bytes()) {
         return Err("ERR Library names can only contain letters, numbers, or underscores(_) and \
                     must be at least one character long"
             .to_owned());
@@ -113,7 +113,7 @@ pub(super) fn of_library(code: &[u8]) -> Result<(String, &[u8]), String> {
 }
 
 /// Returns whether `name` is a valid library or function name.
-pub(super) fn is_name(name: &[u8]) -> bool {
+pub(super) fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|&b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_are_refused_in_redis_words() {
+    fn shebang_errors_match_redis() {
         let rows = [
             ("#!lua", "ERR Invalid script shebang"),
             ("#!lua flags=bad\n", "ERR Unexpected flag in script shebang: bad"),
@@ -153,17 +153,17 @@ mod tests {
             ("#!lua \"x\n", "ERR Invalid engine in script shebang"),
         ];
         for (body, error) in rows {
-            assert_eq!(of_script(body.as_bytes()), Err(error.to_owned()), "{body}");
+            assert_eq!(parse_script(body.as_bytes()), Err(error.to_owned()), "{body}");
         }
     }
 
     #[test]
     fn flags_are_gathered_and_lines_keep_their_numbers() {
         let body = b"#!lua flags=no-writes,allow-stale \"flags=no-cluster\" flags=\nreturn 1";
-        let (flags, source) = of_script(body).unwrap();
+        let (flags, source) = parse_script(body).unwrap();
         assert_eq!(source, b"\nreturn 1");
         assert_eq!(flags.names().collect::<Vec<_>>(), ["no-writes", "allow-stale", "no-cluster"]);
         assert!(flags.declared);
-        assert_eq!(of_script(b"return 1"), Ok((Flags::default(), &b"return 1"[..])));
+        assert_eq!(parse_script(b"return 1"), Ok((Flags::default(), &b"return 1"[..])));
     }
 }

@@ -2,15 +2,15 @@
 
 use mlua::{LuaString, MultiValue, Table, Value};
 
-use super::context::NOTICED_BYTES;
+use super::context::POLL_THRESHOLD_BYTES;
 use super::native::{Call, truncated, type_name};
-use super::pattern::{Capture, Fault, Matcher};
+use super::pattern::{Capture, MatchError, Matcher};
 use super::thrown::fail;
 
-fn thrown(call: &Call<'_>, fault: Fault) -> mlua::Error {
+fn thrown(call: &Call<'_>, fault: MatchError) -> mlua::Error {
     match fault {
-        Fault::Pattern(text) => fail(call.lua, text),
-        Fault::Stopped(error) => error,
+        MatchError::Pattern(text) => fail(call.lua, text),
+        MatchError::Stopped(error) => error,
     }
 }
 
@@ -39,15 +39,15 @@ fn push_captures(
 
 /// `string.find`.
 pub(super) fn find(call: &Call<'_>) -> mlua::Result<MultiValue> {
-    look(call, true)
+    find_or_match(call, true)
 }
 
 /// `string.match`.
 pub(super) fn match_(call: &Call<'_>) -> mlua::Result<MultiValue> {
-    look(call, false)
+    find_or_match(call, false)
 }
 
-fn look(call: &Call<'_>, find: bool) -> mlua::Result<MultiValue> {
+fn find_or_match(call: &Call<'_>, find: bool) -> mlua::Result<MultiValue> {
     let (text, pattern) = (call.string(1)?, call.string(2)?);
     let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
     let len = text.len() as i64;
@@ -57,7 +57,7 @@ fn look(call: &Call<'_>, find: bool) -> mlua::Result<MultiValue> {
     } as usize;
     let mut values = MultiValue::with_capacity(3);
     if find && (is_true(call.get(4)) || is_plain(pattern)) {
-        call.context.spent(text.len() - start)?;
+        call.context.check_if_large(text.len() - start)?;
         match memchr::memmem::find(&text[start..], pattern) {
             Some(at) => {
                 values.push_back(Value::Integer((start + at) as i64 + 1));
@@ -70,7 +70,7 @@ fn look(call: &Call<'_>, find: bool) -> mlua::Result<MultiValue> {
     let (pattern, anchored) = unanchored(pattern);
     let may_go_on = || call.context.check();
     let mut matcher = Matcher::new(text, pattern, &may_go_on);
-    match matcher.from(start, anchored).map_err(|fault| thrown(call, fault))? {
+    match matcher.find_from(start, anchored).map_err(|fault| thrown(call, fault))? {
         Some((start, end)) => {
             if find {
                 values.push_back(Value::Integer(start as i64 + 1));
@@ -104,7 +104,8 @@ pub(super) fn search(call: &Call<'_>) -> mlua::Result<MultiValue> {
     let may_go_on = || call.context.check();
     let mut matcher = Matcher::new(text, pattern, &may_go_on);
     let start = call.integer(3)? as usize;
-    let found = matcher.from(start, is_true(call.get(4))).map_err(|fault| thrown(call, fault))?;
+    let found =
+        matcher.find_from(start, is_true(call.get(4))).map_err(|fault| thrown(call, fault))?;
     let mut values = MultiValue::with_capacity(3);
     if let Some((start, end)) = found {
         values.push_back(Value::Integer(start as i64));
@@ -145,7 +146,7 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
         Value::String(_) | Value::Integer(_) | Value::Number(_) => {
             Replacement::Text(call.string(3)?)
         }
-        _ => return Err(call.bad(3, "string/function/table expected")),
+        _ => return Err(call.arg_error(3, "string/function/table expected")),
     };
     let text = &*text.as_bytes();
     let most = call.integer_or(4, text.len() as i64 + 1)?;
@@ -156,16 +157,16 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
     let (mut out, mut at, mut count) = (Vec::with_capacity(text.len()), 0, 0);
     // The template is scanned for each match, even if it expands to nothing.
     let with_bytes = call.get(3).as_string().map_or(0, |with| with.as_bytes().len());
-    let ask_every = (NOTICED_BYTES / (with_bytes + 1)).max(1) as i64;
+    let ask_every = (POLL_THRESHOLD_BYTES / (with_bytes + 1)).max(1) as i64;
     while count < most {
-        let end = matcher.at(at).map_err(|fault| thrown(call, fault))?;
+        let end = matcher.match_at(at).map_err(|fault| thrown(call, fault))?;
         if let Some(end) = end {
             count += 1;
             if count % ask_every == 0 {
                 call.context.check()?;
             }
-            put(call, &matcher, (at, end), &replacement, text, &mut out)?;
-            call.context.room_for(out.len())?;
+            push_replacement(call, &matcher, (at, end), &replacement, text, &mut out)?;
+            call.context.check_memory(out.len())?;
         }
         match end {
             Some(end) if end > at => at = end,
@@ -181,11 +182,11 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
         }
     }
     out.extend_from_slice(&text[at..]);
-    call.context.spent(out.len())?;
+    call.context.check_if_large(out.len())?;
     Ok((call.lua.create_string(out)?, count))
 }
 
-fn put(
+fn push_replacement(
     call: &Call<'_>,
     matcher: &Matcher<'_>,
     (start, end): (usize, usize),
@@ -214,7 +215,7 @@ fn put(
                     },
                     other => out.push(other),
                 }
-                call.context.room_for(out.len())?;
+                call.context.check_memory(out.len())?;
             }
         }
         Replacement::Table(table) => match table.get(value(call, capture(0)?)?)? {
@@ -238,8 +239,8 @@ pub(super) fn rep(call: &Call<'_>) -> mlua::Result<LuaString> {
     let text = text.as_bytes();
     let times = usize::try_from(times).unwrap_or(0);
     let len = text.len().saturating_mul(times);
-    call.context.room_for(len)?;
+    call.context.check_memory(len)?;
     let repeated =
         call.lua.create_string(if len == 0 { Vec::new() } else { text.repeat(times) })?;
-    call.context.spent(len).map(|()| repeated)
+    call.context.check_if_large(len).map(|()| repeated)
 }

@@ -55,7 +55,7 @@ impl Thrown {
             // Strip the traceback that mlua appends.
             Error::RuntimeError(text) => {
                 let text = text.split("\nstack traceback:").next().unwrap_or_default();
-                Thrown::Text(bare(text.as_bytes()).to_vec())
+                Thrown::Text(strip_prelude_location(text.as_bytes()).to_vec())
             }
             other => Thrown::Text(other.to_string().into_bytes()),
         }
@@ -81,7 +81,7 @@ impl Thrown {
 /// Like `luaL_error`: prefixes the message with the caller's source location.
 #[cold]
 pub(super) fn fail(lua: &Lua, message: impl AsRef<[u8]>) -> Error {
-    let mut text = place(lua).into_bytes();
+    let mut text = caller_location(lua).into_bytes();
     text.extend_from_slice(message.as_ref());
     Thrown::Text(text).into()
 }
@@ -108,7 +108,7 @@ pub(super) fn bad_argument(lua: &Lua, n: usize, what: &str) -> Error {
 }
 
 /// `file:line: ` of the script that called the running function; nothing when no script did.
-fn place(lua: &Lua) -> String {
+fn caller_location(lua: &Lua) -> String {
     let mut level = 1;
     while is_prelude(lua, level) {
         level += 1;
@@ -127,7 +127,7 @@ pub(super) fn is_prelude(lua: &Lua, level: usize) -> bool {
 
 /// Strips a prelude source location from `message`. The C functions that the prelude replaces have
 /// none.
-pub(super) fn bare(message: &[u8]) -> &[u8] {
+pub(super) fn strip_prelude_location(message: &[u8]) -> &[u8] {
     let Some(rest) = message.strip_prefix(PRELUDE.as_bytes()) else { return message };
     let end = rest.windows(2).position(|pair| pair == b": ");
     end.map_or(message, |end| &rest[end + 2..])

@@ -6,15 +6,15 @@ use cairn_store::{Db, Record, Result, Role, Store, Tree, View};
 
 use crate::base::failure::Failure;
 use crate::index::catalogue;
-use crate::index::change::Change;
-use crate::index::document::{Fields, is_of, values};
-use crate::index::elements::{Index, State, document, number_of};
+use crate::index::change::IndexUpdate;
+use crate::index::document::{Fields, has_source_type, values};
+use crate::index::elements::{Index, IndexState, doc_id_of, document};
 use crate::index::lengths;
-use crate::index::postings::{ERROR, KEY_MAX, Number, Postings};
-use crate::index::runs::Lists;
+use crate::index::postings::{DocId, ERROR, KEY_BYTES_MAX, Postings};
+use crate::index::runs::PostingLists;
 use crate::index::set::IndexSet;
 use crate::index::vector::{approximate, codes};
-use crate::keyspace::backlog::{TAKEN_BYTES, position};
+use crate::keyspace::backfill::{BATCH_GROWTH_BYTES, position};
 
 /// Bytes of a key's name that a finding shows.
 const SHOWN_BYTES: usize = 100;
@@ -104,7 +104,7 @@ fn faults<'n>(view: &View<'_>, db: Db, names: &'n [Vec<u8>]) -> Result<Vec<(&'n 
     let (mut faults, mut tallies) = (Vec::new(), BTreeMap::new());
     for name in names {
         match catalogue::find(view, db, name) {
-            Ok((index, tree)) => match approximate::fault(&index.definition, &tree)? {
+            Ok((index, tree)) => match approximate::find_inconsistency(&index.definition, &tree)? {
                 Some(fault) => faults.push((&name[..], fault)),
                 None => drop(tallies.insert(&name[..], Tally::new(tree)?)),
             },
@@ -147,8 +147,8 @@ impl Keys {
 /// An index and the totals expected from the keys checked so far.
 struct Tally<'a> {
     tree: Tree<'a>,
-    lists: Lists,
-    state: State,
+    lists: PostingLists,
+    state: IndexState,
     missing: Keys,
     differing: Keys,
     documents: u64,
@@ -159,15 +159,16 @@ struct Tally<'a> {
 
 impl<'a> Tally<'a> {
     fn new(tree: Tree<'a>) -> Result<Tally<'a>> {
-        let (state, missing, differing) = (State::of(&tree)?, Keys::default(), Keys::default());
+        let (state, missing, differing) =
+            (IndexState::of(&tree)?, Keys::default(), Keys::default());
         let (documents, elements, vectors, words) = (0, 0, 0, 0);
-        let lists = Lists::of(&tree)?;
+        let lists = PostingLists::of(&tree)?;
         Ok(Tally { tree, lists, state, missing, differing, documents, elements, vectors, words })
     }
 
     fn add(&mut self, view: &View<'_>, index: &Index, key: &[u8], of: &Record<'_>) -> Result<()> {
         let definition = &index.definition;
-        if !is_of(definition.source, of) || key.len() > KEY_MAX {
+        if !has_source_type(definition.source, of) || key.len() > KEY_BYTES_MAX {
             return Ok(());
         }
         let values = values(definition, view, Some(of))?;
@@ -182,13 +183,13 @@ impl<'a> Tally<'a> {
         };
         let (all, is_ahead) = (
             definition.fields.len(),
-            self.state.is_filling() && position(view, index.db, key) >= self.state.cursor,
+            self.state.is_backfilling() && position(view, index.db, key) >= self.state.cursor,
         );
-        let Some(number) = number_of(&self.tree, key)? else {
+        let Some(number) = doc_id_of(&self.tree, key)? else {
             // A key with a mistyped value is not indexed, and a large one may have hit a memory
             // limit.
-            let most_bytes = if self.state.failures > 0 { TAKEN_BYTES } else { u64::MAX };
-            let mut change = Change::default();
+            let most_bytes = if self.state.failures > 0 { BATCH_GROWTH_BYTES } else { u64::MAX };
+            let mut change = IndexUpdate::default();
             let is_taken = |(at, values)| {
                 let new = Postings::of(form, 0, at, values);
                 new.map(|new| change.replace(at, Postings::default(), new)).is_ok()
@@ -214,7 +215,7 @@ impl<'a> Tally<'a> {
     }
 
     /// Whether the index has all postings of a document, which are counted.
-    fn has(&mut self, number: Number, words: u32, fields: &[Postings]) -> Result<bool> {
+    fn has(&mut self, number: DocId, words: u32, fields: &[Postings]) -> Result<bool> {
         let len: u64 = fields.iter().map(|postings| u64::from(postings.len)).sum();
         self.documents += 1;
         self.words += len;
@@ -228,7 +229,7 @@ impl<'a> Tally<'a> {
                 length = row.of(number);
                 false
             })?;
-            has_all &= length == Some(words.min(lengths::LONG));
+            has_all &= length == Some(words.min(lengths::LENGTH_CAP));
         }
         for (at, postings) in fields.iter().enumerate() {
             self.elements += postings.elements.iter().len() as u64;
@@ -284,7 +285,7 @@ fn finding(
     name: &[u8],
     fault: &str,
 ) -> Result<String> {
-    let facts = view.facts(db)?.unwrap_or_default();
+    let facts = view.db_info(db)?.unwrap_or_default();
     let mut place = match facts.role {
         Role::Plain => db.to_string(),
         Role::Branch | Role::Base => format!("the branch {} of {}", db.0, db.family()),
@@ -300,7 +301,7 @@ fn finding(
         false => "start the node, and in that database",
     };
     let kept = catalogue::definition(view, db, name).unwrap_or_default();
-    let creation = catalogue::creation(name, &kept).into_iter().map(quoted);
+    let creation = catalogue::create_args(name, &kept).into_iter().map(quoted);
     Ok(format!(
         "the index '{}' of {place} {fault}: {when} send FT.DROPINDEX {} (without DD), then {}, and add its \
          aliases again",

@@ -3,12 +3,12 @@
 //! Each query node evaluates to a document set. An intersection starts with its most selective
 //! child, and probes the remaining documents individually where other children have many matches.
 
+pub(super) mod doc_sets;
 mod expand;
 mod nearest;
-mod nearness;
-pub(super) mod numbers;
-mod places;
+mod phrases;
 pub(super) mod postings;
+mod proximity;
 mod single;
 
 use std::collections::{BTreeMap, HashMap};
@@ -16,30 +16,30 @@ use std::collections::{BTreeMap, HashMap};
 use cairn_store::{Db, Record, Tree, View};
 use roaring::RoaringBitmap;
 
-pub(crate) use nearest::{Among, Near, Reach};
+pub(crate) use nearest::{DocFilter, KnnLimits, Neighbour};
 
-use self::numbers::Union;
-use self::postings::{Blocks, POSTINGS_AN_ELEMENT};
+use self::doc_sets::Union;
+use self::postings::{Blocks, POSTINGS_PER_ELEMENT};
 use super::expired::ExpiredFields;
 use crate::base::failure::Outcome;
 use crate::index::definition::{Definition, Field};
-use crate::index::elements::{Known, State, document};
+use crate::index::elements::{DocMeta, IndexState, document};
 use crate::index::lengths;
 use crate::index::postings::{
-    DOCUMENT, MISSING, NUMERIC, Number, PLACE, TERM, behind, number_of_bits, ordered_bits,
-    tag_name, term_name, with_number, word_of,
+    DOCUMENT, DocId, GEO, MISSING, NUMERIC, TERM, number_of_bits, ordered_bits, prefix_end,
+    tag_name, term_name, with_doc_id, word_of,
 };
-use crate::index::runs::Lists;
-use crate::keyspace::{Hold, ReadContext};
+use crate::index::runs::PostingLists;
+use crate::keyspace::{ReadContext, RootHold};
 use crate::query::budget::Budget;
-use crate::query::syntax::ast::{Bound, Kind, Node, TagValue};
+use crate::query::syntax::ast::{Bound, Node, NodeKind, TagValue};
 use crate::query::text::terms::stem_term;
 use crate::values::geo::{Area, Position, Shape};
 
 /// Cost of reading a key's field, in elements.
 pub(crate) const FIELD_WORK: u64 = 32;
 /// Cost of looking up a document in an index, in elements.
-pub(crate) const LOOK_UP: u64 = 16;
+pub(crate) const LOOKUP_WORK: u64 = 16;
 /// Cost of counting a name range, in elements.
 const COUNT_WORK: u64 = 8;
 
@@ -48,7 +48,7 @@ pub(crate) struct Evaluation<'a> {
     pub(crate) view: View<'a>,
     pub(crate) db: Db,
     pub(crate) tree: Tree<'a>,
-    pub(crate) lists: Lists,
+    pub(crate) lists: PostingLists,
     known_blocks: BTreeMap<Vec<u8>, Blocks<'a>>,
     /// Cached document frequencies of terms that occur in several fields.
     pub(super) known_counts: BTreeMap<Vec<u8>, u64>,
@@ -59,7 +59,7 @@ pub(crate) struct Evaluation<'a> {
     pub(crate) slop: Option<u32>,
     pub(crate) in_order: bool,
     /// The distances that the query yields, each kind under its name.
-    pub(crate) distances: Vec<(Vec<u8>, HashMap<Number, f64>)>,
+    pub(crate) distances: Vec<(Vec<u8>, HashMap<DocId, f64>)>,
 }
 
 impl<'a> Evaluation<'a> {
@@ -73,12 +73,12 @@ impl<'a> Evaluation<'a> {
             view: cx.view,
             db: cx.db,
             tree,
-            lists: Lists::of(&tree)?,
+            lists: PostingLists::of(&tree)?,
             known_blocks: BTreeMap::new(),
             known_counts: BTreeMap::new(),
             definition,
             expired: ExpiredFields::of(&cx.view, cx.db, definition, cx.now_ms)?,
-            budget: Budget::new(cx.hold == Hold::Lock),
+            budget: Budget::new(cx.hold == RootHold::Lock),
             slop: None,
             in_order: false,
             distances: Vec::new(),
@@ -92,8 +92,8 @@ impl<'a> Evaluation<'a> {
     }
 
     /// The key of a document, and its record.
-    pub(crate) fn key_of(&mut self, number: Number) -> Outcome<Option<(&'a [u8], Record<'a>)>> {
-        self.charge(LOOK_UP)?;
+    pub(crate) fn key_of(&mut self, number: DocId) -> Outcome<Option<(&'a [u8], Record<'a>)>> {
+        self.charge(LOOKUP_WORK)?;
         let Some((key, _)) = document(&self.tree, number)? else { return Ok(None) };
         Ok(self.view.get(self.db, &self.view.key(key))?.map(|record| (key, record)))
     }
@@ -102,20 +102,20 @@ impl<'a> Evaluation<'a> {
     /// know.
     pub(crate) fn name_distances(&mut self, node: &Node) -> Outcome {
         match &node.kind {
-            Kind::VectorRange { distance_as: Some(name), .. } => {
+            NodeKind::VectorRange { distance_as: Some(name), .. } => {
                 self.yield_distances(name, &[]);
                 self.budget.step(self.distances.len() as u64)
             }
-            Kind::And(parts) | Kind::Or(parts) => {
+            NodeKind::And(parts) | NodeKind::Or(parts) => {
                 parts.iter().try_for_each(|part| self.name_distances(part))
             }
-            Kind::Not(part) | Kind::Optional(part) => self.name_distances(part),
+            NodeKind::Not(part) | NodeKind::Optional(part) => self.name_distances(part),
             _ => Ok(()),
         }
     }
 
     /// Keeps distances for the reply, under a name.
-    pub(crate) fn yield_distances(&mut self, name: &[u8], found: &[Near]) {
+    pub(crate) fn yield_distances(&mut self, name: &[u8], found: &[Neighbour]) {
         let known = self.distances.iter().position(|(other, _)| other == name);
         let at = known.unwrap_or_else(|| {
             self.distances.push((name.to_vec(), HashMap::new()));
@@ -127,12 +127,15 @@ impl<'a> Evaluation<'a> {
     /// Intersects `found` with a node's matches, choosing the method by cardinality.
     pub(crate) fn narrow(&mut self, found: &RoaringBitmap, part: &Node) -> Outcome<RoaringBitmap> {
         // Cost of probing one document, in postings.
-        let postings = LOOK_UP * if self.lists.are_packed() { 2 * POSTINGS_AN_ELEMENT } else { 1 };
+        let postings =
+            LOOKUP_WORK * if self.lists.are_packed() { 2 * POSTINGS_PER_ELEMENT } else { 1 };
         match &part.kind {
             _ if found.is_empty() => Ok(RoaringBitmap::new()),
-            Kind::VectorRange { .. } => self.within_radius(part, Among::These(found)),
-            _ => match self.look_ups(part) {
-                Some(each) if self.most(part)? / each.max(1) > found.len() * postings => {
+            NodeKind::VectorRange { .. } => self.within_radius(part, DocFilter::These(found)),
+            _ => match self.lookups_per_document(part) {
+                Some(each)
+                    if self.estimate_matches(part)? / each.max(1) > found.len() * postings =>
+                {
                     self.retain(found, part)
                 }
                 _ => Ok(self.matches(part)? & found),
@@ -141,11 +144,12 @@ impl<'a> Evaluation<'a> {
     }
 
     /// VECTOR_RANGE
-    fn within_radius(&mut self, part: &Node, among: Among<'_>) -> Outcome<RoaringBitmap> {
-        let Kind::VectorRange { field, radius, blob, distance_as, effort, .. } = &part.kind else {
+    fn within_radius(&mut self, part: &Node, among: DocFilter<'_>) -> Outcome<RoaringBitmap> {
+        let NodeKind::VectorRange { field, radius, blob, distance_as, effort, .. } = &part.kind
+        else {
             return Ok(RoaringBitmap::new());
         };
-        let reach = Reach::new(u64::MAX, Some(*radius), effort);
+        let reach = KnnLimits::new(u64::MAX, Some(*radius), effort);
         let found = self.nearest((field, blob), among, reach)?;
         if let Some(name) = distance_as {
             self.yield_distances(name, &found);
@@ -156,29 +160,29 @@ impl<'a> Evaluation<'a> {
     /// Returns the documents that a node matches.
     pub(crate) fn matches(&mut self, node: &Node) -> Outcome<RoaringBitmap> {
         match &node.kind {
-            Kind::All | Kind::Optional(_) => self.all(),
-            Kind::Nothing => Ok(RoaringBitmap::new()),
-            Kind::Prefix(prefix) => {
+            NodeKind::All | NodeKind::Optional(_) => self.all(),
+            NodeKind::Nothing => Ok(RoaringBitmap::new()),
+            NodeKind::Prefix(prefix) => {
                 let (from, fields) = ([&[TERM], &prefix[..]].concat(), self.fields_of(node));
                 let has = |field| fields.as_ref().is_none_or(|fields| fields.contains(&field));
-                self.between([&from, &behind(&from)], &|list| {
+                self.between([&from, &prefix_end(&from)], &|list| {
                     word_of(list).is_some_and(|it| has(it.1))
                 })
             }
-            Kind::Word { .. }
-            | Kind::Suffix(_)
-            | Kind::Infix(_)
-            | Kind::Wildcard(_)
-            | Kind::Fuzzy { .. } => {
+            NodeKind::Word { .. }
+            | NodeKind::Suffix(_)
+            | NodeKind::Infix(_)
+            | NodeKind::Wildcard(_)
+            | NodeKind::Fuzzy { .. } => {
                 let (terms, fields) = (self.terms_in(node)?, self.fields_of(node));
                 self.with_terms(&terms, fields.as_deref())
             }
-            Kind::Phrase(words) => self.phrase(node, words),
-            Kind::And(parts) => self.all_of(node, parts),
-            Kind::Or(parts) => {
+            NodeKind::Phrase(words) => self.phrase(node, words),
+            NodeKind::And(parts) => self.all_of(node, parts),
+            NodeKind::Or(parts) => {
                 // One set for all words costs less than joining a set of each.
                 let is_word = |part: &&Node| {
-                    matches!(part.kind, Kind::Word { .. }) && part.fields == parts[0].fields
+                    matches!(part.kind, NodeKind::Word { .. }) && part.fields == parts[0].fields
                 };
                 let (mut terms, fields) =
                     (Vec::new(), parts.first().and_then(|it| self.fields_of(it)));
@@ -191,21 +195,21 @@ impl<'a> Evaluation<'a> {
                 }
                 Ok(found)
             }
-            Kind::Not(part) => Ok(self.all()? - self.matches(part)?),
-            Kind::Tags { field, values } => self.tags(field, values),
-            Kind::Range { field, min, max } => match self.range(field, *min, *max) {
+            NodeKind::Not(part) => Ok(self.all()? - self.matches(part)?),
+            NodeKind::Tags { field, values } => self.tags(field, values),
+            NodeKind::Range { field, min, max } => match self.range(field, *min, *max) {
                 Some([from, to]) => self.between([&from, &to], &|_| true),
                 None => Ok(RoaringBitmap::new()),
             },
-            Kind::Geo { field, lon, lat, radius, unit } => {
+            NodeKind::Geo { field, lon, lat, radius, unit } => {
                 self.near(field, *lon, *lat, radius * unit.metres())
             }
-            Kind::Missing { field } => match self.definition.field(field) {
+            NodeKind::Missing { field } => match self.definition.field(field) {
                 Some((at, field)) if field.missing => self.missing(at as u8),
                 _ => Ok(RoaringBitmap::new()),
             },
-            Kind::VectorRange { .. } => {
-                self.within_radius(node, Among::AllBut(&RoaringBitmap::new()))
+            NodeKind::VectorRange { .. } => {
+                self.within_radius(node, DocFilter::AllBut(&RoaringBitmap::new()))
             }
         }
     }
@@ -219,17 +223,18 @@ impl<'a> Evaluation<'a> {
     pub(crate) fn each_document(
         &mut self,
         documents: u64,
-        mut visit: impl FnMut(Known),
+        mut visit: impl FnMut(DocMeta),
     ) -> Outcome {
-        self.charge(documents + LOOK_UP)?;
+        self.charge(documents + LOOKUP_WORK)?;
         Ok(self.tree.named_from(&[DOCUMENT], false, &mut |name, value| {
-            Ok(name.starts_with(&[DOCUMENT]) && Known::read(name, value).map(&mut visit).is_some())
+            Ok(name.starts_with(&[DOCUMENT])
+                && DocMeta::read(name, value).map(&mut visit).is_some())
         })?)
     }
 
     /// The documents that lack a field.
     fn missing(&mut self, field: u8) -> Outcome<RoaringBitmap> {
-        let mut found = self.below(&[MISSING, field])?;
+        let mut found = self.with_prefix(&[MISSING, field])?;
         if self.expired.exist() {
             let all = self.all()?;
             found |= self.expired_in(field, &all)?;
@@ -238,21 +243,21 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Returns the documents of all lists with this name prefix.
-    pub(super) fn below(&mut self, prefix: &[u8]) -> Outcome<RoaringBitmap> {
-        self.between([prefix, &behind(prefix)], &|_| true)
+    pub(super) fn with_prefix(&mut self, prefix: &[u8]) -> Outcome<RoaringBitmap> {
+        self.between([prefix, &prefix_end(prefix)], &|_| true)
     }
 
     /// Every document.
     pub(crate) fn all(&mut self) -> Outcome<RoaringBitmap> {
-        let (mut found, state) = (RoaringBitmap::new(), State::of(&self.tree)?);
+        let (mut found, state) = (RoaringBitmap::new(), IndexState::of(&self.tree)?);
         if self.has_no_gaps(state)? {
             self.charge(state.documents / 1024)?;
-            found.insert_range(1..=state.last as Number);
+            found.insert_range(1..=state.last as DocId);
             return Ok(found);
         }
         let mut found = Union::default();
         if self.lists.are_packed() {
-            self.charge(state.documents / POSTINGS_AN_ELEMENT)?;
+            self.charge(state.documents / POSTINGS_PER_ELEMENT)?;
             lengths::walk(&self.tree, 0, |row| {
                 found.extend(row.documents());
                 true
@@ -264,11 +269,11 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Whether all document IDs from 1 to the last assigned are in use.
-    fn has_no_gaps(&self, state: State) -> Outcome<bool> {
-        let before = |number| self.tree.names_before(&with_number(vec![DOCUMENT], number));
+    fn has_no_gaps(&self, state: IndexState) -> Outcome<bool> {
+        let before = |number| self.tree.names_before(&with_doc_id(vec![DOCUMENT], number));
         Ok(state.documents == state.last
-            && state.last < u64::from(Number::MAX)
-            && before(state.last as Number + 1)? - before(1)? == state.documents)
+            && state.last < u64::from(DocId::MAX)
+            && before(state.last as DocId + 1)? - before(1)? == state.documents)
     }
 
     /// Returns the numbers of the text fields that a node searches; `None` for all.
@@ -283,16 +288,16 @@ impl<'a> Evaluation<'a> {
         let Some((at, _)) = self.field(field, "TAG") else { return Ok(found) };
         for value in values {
             found |= match value {
-                TagValue::Exact(tag) => self.below(&tag_name(at, tag))?,
+                TagValue::Exact(tag) => self.with_prefix(&tag_name(at, tag))?,
                 TagValue::Prefix(tag) => {
                     let mut name = tag_name(at, tag);
                     name.pop();
-                    self.below(&name)?
+                    self.with_prefix(&name)?
                 }
                 _ => {
                     let mut all = RoaringBitmap::new();
                     for tag in self.expand_tags(at, value)? {
-                        all |= self.below(&tag_name(at, &tag))?;
+                        all |= self.with_prefix(&tag_name(at, &tag))?;
                     }
                     all
                 }
@@ -312,7 +317,7 @@ impl<'a> Evaluation<'a> {
     fn near(&mut self, field: &[u8], lon: f64, lat: f64, radius_m: f64) -> Outcome<RoaringBitmap> {
         let mut found = RoaringBitmap::new();
         let Some((at, _)) = self.field(field, "GEO") else { return Ok(found) };
-        let prefix = [PLACE, at as u8];
+        let prefix = [GEO, at as u8];
         let Some(area) = area(lon, lat, radius_m) else { return Ok(found) };
         for cell in area.cells() {
             let (first, last) = cell.scores();
@@ -327,13 +332,15 @@ impl<'a> Evaluation<'a> {
 
     /// The documents that all parts match.
     fn all_of(&mut self, node: &Node, parts: &[Node]) -> Outcome<RoaringBitmap> {
-        let is_needed = |part: &&Node| !matches!(part.kind, Kind::Not(_) | Kind::Optional(_));
+        let is_needed =
+            |part: &&Node| !matches!(part.kind, NodeKind::Not(_) | NodeKind::Optional(_));
         let mut needed = Vec::new();
         for part in parts.iter().filter(is_needed) {
-            needed.push((self.most(part)?, part));
+            needed.push((self.estimate_matches(part)?, part));
         }
         // Vectors are compared last, when the fewest documents are left.
-        needed.sort_by_key(|(most, part)| (matches!(part.kind, Kind::VectorRange { .. }), *most));
+        needed
+            .sort_by_key(|(most, part)| (matches!(part.kind, NodeKind::VectorRange { .. }), *most));
         let mut needed = needed.into_iter();
         let mut found = match needed.next() {
             Some((_, part)) => self.matches(part)?,
@@ -343,7 +350,7 @@ impl<'a> Evaluation<'a> {
             found = self.narrow(&found, part)?;
         }
         for part in parts {
-            if let Kind::Not(part) = &part.kind {
+            if let NodeKind::Not(part) = &part.kind {
                 found -= self.narrow(&found, part)?;
             }
         }
@@ -355,13 +362,13 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Cheaply estimates an upper bound on a node's matches.
-    fn most(&mut self, node: &Node) -> Outcome<u64> {
+    fn estimate_matches(&mut self, node: &Node) -> Outcome<u64> {
         self.charge(match &node.kind {
-            Kind::Tags { values, .. } => values.len() as u64 * COUNT_WORK,
+            NodeKind::Tags { values, .. } => values.len() as u64 * COUNT_WORK,
             _ => COUNT_WORK,
         })?;
         Ok(match &node.kind {
-            Kind::Word { word, stem } => {
+            NodeKind::Word { word, stem } => {
                 let mut sum = 0;
                 for term in terms_of(word, stem.as_deref()) {
                     let name = term_name(&term);
@@ -370,39 +377,39 @@ impl<'a> Evaluation<'a> {
                         true => {
                             self.blocks(&term)?.iter().map(|(_, block)| block.len() as u64).sum()
                         }
-                        false => self.lists.count(&self.tree, &name, &behind(&name))?,
+                        false => self.lists.count(&self.tree, &name, &prefix_end(&name))?,
                     };
                 }
                 sum
             }
-            Kind::Tags { field, values } => {
+            NodeKind::Tags { field, values } => {
                 let (Some((at, _)), mut sum) = (self.field(field, "TAG"), 0) else { return Ok(0) };
                 for value in values {
                     let TagValue::Exact(tag) = value else { return Ok(u64::MAX) };
                     let name = tag_name(at, tag);
-                    sum += self.lists.count(&self.tree, &name, &behind(&name))?;
+                    sum += self.lists.count(&self.tree, &name, &prefix_end(&name))?;
                 }
                 sum
             }
-            Kind::Range { field, min, max } => match self.range(field, *min, *max) {
+            NodeKind::Range { field, min, max } => match self.range(field, *min, *max) {
                 Some([from, to]) => self.lists.count(&self.tree, &from, &to)?,
                 None => 0,
             },
-            Kind::Or(parts) => {
+            NodeKind::Or(parts) => {
                 let mut sum = 0u64;
                 for part in parts {
-                    sum = sum.saturating_add(self.most(part)?);
+                    sum = sum.saturating_add(self.estimate_matches(part)?);
                 }
                 sum
             }
-            Kind::And(parts) => {
+            NodeKind::And(parts) => {
                 let mut least = u64::MAX;
                 for part in parts {
-                    least = least.min(self.most(part)?);
+                    least = least.min(self.estimate_matches(part)?);
                 }
                 least
             }
-            Kind::Nothing => 0,
+            NodeKind::Nothing => 0,
             _ => u64::MAX,
         })
     }
@@ -423,7 +430,7 @@ pub(crate) fn terms_of(word: &[u8], stem: Option<&[u8]>) -> Vec<Vec<u8>> {
 /// Returns the half-open name range of the lists for `first..=last`.
 fn names_between(prefix: [u8; 2], first: u64, last: u64) -> [Vec<u8>; 2] {
     let [from, last] = [first, last].map(|bits| [&prefix[..], &bits.to_be_bytes()].concat());
-    [from, behind(&last)]
+    [from, prefix_end(&last)]
 }
 
 pub(super) fn area(lon: f64, lat: f64, radius_m: f64) -> Option<Area> {

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use cairn_store::{Db, Record, View};
 use roaring::RoaringBitmap;
 
-use super::evaluate::numbers::Union;
+use super::evaluate::doc_sets::Union;
 use super::evaluate::{Evaluation, FIELD_WORK};
 use crate::base::failure::Outcome;
 use crate::index::definition::{Definition, Source};
 use crate::index::document::Locator;
-use crate::index::elements::number_of;
-use crate::index::postings::Number;
+use crate::index::elements::doc_id_of;
+use crate::index::postings::DocId;
 use crate::index::runs::Block;
 
 /// A query's state for the hashes with expired fields.
@@ -47,7 +47,7 @@ impl ExpiredFields {
 
 /// Whether more than `count` hashes of a database have expired fields.
 fn are_more_than(view: &View<'_>, db: Db, count: u64, now_ms: u64) -> Outcome<bool> {
-    Ok(view.deadline_of_fields(db, count)?.is_some_and(|first| first.ms() <= now_ms))
+    Ok(view.field_expiry_entry(db, count)?.is_some_and(|first| first.ms() <= now_ms))
 }
 
 /// Matching postings, grouped by field only if some may have expired.
@@ -88,7 +88,7 @@ impl Evaluation<'_> {
         among: &RoaringBitmap,
     ) -> Outcome<RoaringBitmap> {
         let mut expired = RoaringBitmap::new();
-        for number in self.suspects(among)? {
+        for number in self.maybe_expired(among)? {
             if self.has_expired(field, number)? {
                 expired.insert(number);
             }
@@ -97,14 +97,14 @@ impl Evaluation<'_> {
     }
 
     /// Whether a field of a document has expired.
-    pub(super) fn has_expired(&mut self, field: u8, number: Number) -> Outcome<bool> {
+    pub(super) fn has_expired(&mut self, field: u8, number: DocId) -> Outcome<bool> {
         let place = self.definition.fields.get(usize::from(field)).map(|field| &field.place);
         let Some(Locator::Member(name)) = place.filter(|_| self.expired.exist) else {
             return Ok(false);
         };
         let Some((_, record)) = self.key_of(number)? else { return Ok(false) };
         // A view at time 0 includes expired fields.
-        let Some(hash) = self.view.at(0).tree(&record).filter(|it| it.has_deadlines()) else {
+        let Some(hash) = self.view.at(0).tree(&record).filter(|it| it.has_ttls()) else {
             return Ok(false);
         };
         let deadline_ms = hash.member(name)?.as_ref().and_then(Record::deadline_ms);
@@ -113,7 +113,7 @@ impl Evaluation<'_> {
 
     /// Returns the documents in `among` that may have expired fields: all of them, unless listing
     /// the affected hashes is cheaper.
-    pub(super) fn suspects(&mut self, among: &RoaringBitmap) -> Outcome<RoaringBitmap> {
+    pub(super) fn maybe_expired(&mut self, among: &RoaringBitmap) -> Outcome<RoaringBitmap> {
         let (view, db, now_ms) = (self.view, self.db, self.expired.now_ms);
         if !self.expired.exist {
             return Ok(RoaringBitmap::new());
@@ -126,10 +126,10 @@ impl Evaluation<'_> {
         }
         let mut documents = RoaringBitmap::new();
         for rank in 0.. {
-            let first = view.deadline_of_fields(db, rank)?;
+            let first = view.field_expiry_entry(db, rank)?;
             let Some(first) = first.filter(|first| first.ms() <= now_ms) else { break };
             self.charge(FIELD_WORK)?;
-            documents.extend(number_of(&self.tree, &view.key_of(&first)?.key()?)?);
+            documents.extend(doc_id_of(&self.tree, &view.key_of(&first)?.key()?)?);
         }
         Ok(&*self.expired.documents.insert(documents) & among)
     }

@@ -7,19 +7,19 @@
 //! | Each shard matches and scores its documents into a partial result, a `part`. | `evaluate`, `score`, `gather` |
 //! | The partial results are merged into one reply. | `answer` |
 //!
-//! `inquiry` drives the last two steps when a node queries shards by message. `check` verifies each
+//! `distributed` drives the last two steps when a node queries shards by message. `check` verifies each
 //! index against its keys.
 
 pub(crate) mod answer;
 pub(crate) mod check;
+pub(crate) mod distributed;
+mod doc_attributes;
 pub(crate) mod evaluate;
 mod expired;
 pub(crate) mod gather;
-pub(crate) mod gone;
-pub(crate) mod inquiry;
-mod own;
 pub(crate) mod part;
 pub(crate) mod redefinition;
 pub(crate) mod request;
 pub(crate) mod score;
 pub(crate) mod survey;
+pub(crate) mod visibility;

@@ -6,54 +6,54 @@ use std::collections::BTreeSet;
 
 pub(crate) use wire::{decode, encode};
 
-use super::score::Counts;
-use crate::index::elements::State;
-use crate::index::postings::Number;
+use super::score::CorpusStats;
+use crate::index::elements::IndexState;
+use crate::index::postings::DocId;
 use crate::query::expression::Value;
 use crate::query::pipeline::Row;
 
 /// Context sent to a shard along with the command's arguments.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Question {
+pub(crate) struct ShardRequest {
     /// The patterns of the keys that the client may read; `None` where it may read all.
     pub(crate) readable: Option<Vec<Vec<u8>>>,
     /// Other shards have documents of the index, too.
     pub(crate) is_shared: bool,
     /// Scoring statistics of all shards, once known.
-    pub(crate) counts: Option<Counts>,
+    pub(crate) counts: Option<CorpusStats>,
 }
 
 /// A shard's partial result.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Part {
+pub(crate) struct ShardResult {
     /// The inclusive unit ranges that the shard covered.
     pub(crate) units: Vec<(u16, u16)>,
     /// The shard's encoded index definition.
     pub(crate) definition: Vec<u8>,
-    pub(crate) body: Body,
+    pub(crate) body: ResultBody,
 }
 
 /// The content of a partial result.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) enum Body {
+pub(crate) enum ResultBody {
     /// The shard has no keys of the database.
     #[default]
     Nothing,
     /// The index covers keys that the client may not read.
     Denied,
     /// The shard's own statistics. It needs those of all shards before it can score.
-    Counts(Counts),
-    Facts(Facts),
+    Counts(CorpusStats),
+    Facts(IndexInfo),
     Tags(Vec<Vec<u8>>),
-    Found(Found),
+    Found(SearchHits),
 }
 
 /// The statistics for FT.INFO.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Facts {
+pub(crate) struct IndexInfo {
     pub(crate) name: Vec<u8>,
     pub(crate) aliases: Vec<Vec<u8>>,
-    pub(crate) state: State,
+    pub(crate) state: IndexState,
     /// Keys of the database, in the index or not.
     pub(crate) keys: u64,
     pub(crate) elements: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Facts {
 
 /// The documents of one shard that may be in the reply.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Found {
+pub(crate) struct SearchHits {
     /// The number of documents that match.
     pub(crate) total: u64,
     /// The `k` of a KNN query, which limits the merged result.
@@ -87,7 +87,7 @@ pub(crate) struct Found {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Hit {
     pub(crate) key: Vec<u8>,
-    pub(crate) number: Number,
+    pub(crate) number: DocId,
     pub(crate) score: f64,
     pub(crate) distance: f64,
     pub(crate) sort_key: Value,

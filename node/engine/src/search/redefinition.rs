@@ -1,4 +1,4 @@
-//! Coordinates an index or alias change across shards. The node sends [`Redefinition::question`] to
+//! Coordinates an index or alias change across shards. The node sends [`Redefinition::survey_args`] to
 //! each shard, [`Redefinition::plan`] turns the replies into commands, and this repeats until they
 //! converge.
 //!
@@ -17,10 +17,10 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::resp::Argv;
 
-use super::survey::{Meaning, Survey};
+use super::survey::{IndexSurvey, ResolvedIndex};
 use crate::index::catalogue;
-use crate::index::definition::{self, Definition, SEAM};
-use crate::keyspace::units::are_all;
+use crate::index::definition::{self, Definition, FIELD_SEPARATOR};
+use crate::keyspace::units::covers_database;
 
 /// Repair rounds before giving up under contention.
 const ROUNDS_MAX: u32 = 100;
@@ -30,7 +30,7 @@ const CONTENDED: &[u8] =
 
 /// A command for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
+pub struct ShardCommand {
     /// The shard.
     pub shard: ShardId,
     /// The command.
@@ -43,17 +43,17 @@ pub struct Order {
 
 /// The next step of a change.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Plan {
+pub enum RedefinitionStep {
     /// Keys are migrating: survey again shortly.
     Wait,
-    /// Execute these, [record](Redefinition::note) the replies, then survey again.
-    Tell(Vec<Order>),
+    /// Execute these, [record](Redefinition::record_reply) the replies, then survey again.
+    Tell(Vec<ShardCommand>),
     /// The client's reply.
     Done(Vec<u8>),
 }
 
 /// A shard with keys, and what the name resolves to there.
-type Holder = (ShardId, Option<Meaning>);
+type Holder = (ShardId, Option<ResolvedIndex>);
 
 /// A client's command and its progress.
 #[derive(Debug)]
@@ -67,9 +67,9 @@ pub struct Redefinition {
     /// The reply is final, whatever the shards have.
     is_over: bool,
     /// The previous survey's results.
-    seen: BTreeMap<ShardId, Option<Meaning>>,
+    seen: BTreeMap<ShardId, Option<ResolvedIndex>>,
     /// Repairs that have failed once, which is harmless if they lost a race with another client.
-    failed: Vec<Order>,
+    failed: Vec<ShardCommand>,
     rounds: u32,
 }
 
@@ -94,8 +94,8 @@ impl Redefinition {
     }
 
     /// The arguments of `_search` for each shard that may have keys of the database.
-    pub fn question(&self) -> Vec<Vec<u8>> {
-        Survey::question(self.name())
+    pub fn survey_args(&self) -> Vec<Vec<u8>> {
+        IndexSurvey::request_args(self.name())
     }
 
     /// Returns the client's reply once it is final.
@@ -105,39 +105,50 @@ impl Redefinition {
 
     /// Plans the next step from the survey replies, sorted by shard ID. `givers` are the sources of
     /// pending migrations.
-    pub fn plan(&mut self, replies: &[(ShardId, Vec<u8>)], givers: &BTreeSet<ShardId>) -> Plan {
+    pub fn plan(
+        &mut self,
+        replies: &[(ShardId, Vec<u8>)],
+        givers: &BTreeSet<ShardId>,
+    ) -> RedefinitionStep {
         let (mut holders, mut units) = (Vec::<Holder>::new(), Some(Vec::new()));
         for (shard, reply) in replies {
-            let Some(survey) = Survey::read(reply) else { return Plan::Done(reply.clone()) };
+            let Some(survey) = IndexSurvey::read(reply) else {
+                return RedefinitionStep::Done(reply.clone());
+            };
             if survey.has_keys() {
                 holders.push((*shard, survey.meaning));
                 units = units.zip(survey.units).map(|(all, own)| [all, own].concat());
             }
         }
-        if holders.is_empty() || units.is_some_and(|units| !are_all(self.db, units)) {
-            return Plan::Wait;
+        if holders.is_empty() || units.is_some_and(|units| !covers_database(self.db, units)) {
+            return RedefinitionStep::Wait;
         }
         let by_alias = matches!(
             self.command,
             CommandId::FtAlter | CommandId::FtDropIndex | CommandId::FtSynUpdate
         );
-        if let Some(Meaning { index, .. }) = &holders[0].1
+        if let Some(ResolvedIndex { index, .. }) = &holders[0].1
             && by_alias
             && self.told.is_empty()
             && index != self.name()
         {
             self.words[1] = index.clone();
-            return Plan::Tell(Vec::new());
+            return RedefinitionStep::Tell(Vec::new());
         }
         let before = std::mem::replace(&mut self.seen, holders.iter().cloned().collect());
-        let orders = self.own_orders(&holders, givers);
-        if orders.is_empty() { self.repairs(&holders, &before) } else { Plan::Tell(orders) }
+        let orders = self.client_commands(&holders, givers);
+        if orders.is_empty() {
+            self.repairs(&holders, &before)
+        } else {
+            RedefinitionStep::Tell(orders)
+        }
     }
 
     /// Returns the client's command for the shards that must execute it next.
-    fn own_orders(&self, holders: &[Holder], givers: &BTreeSet<ShardId>) -> Vec<Order> {
+    fn client_commands(&self, holders: &[Holder], givers: &BTreeSet<ShardId>) -> Vec<ShardCommand> {
         let (command, decider) = (self.command, holders[0].0);
-        let order = |shard| Order { shard, command, words: self.words.clone(), is_repair: false };
+        let order =
+            |shard| ShardCommand { shard, command, words: self.words.clone(), is_repair: false };
         if command != CommandId::FtDropIndex {
             // The authoritative shard may have migrated its last keys before executing the command.
             let is_due = self.reply.as_deref().is_none_or(|reply| reply == OK);
@@ -156,7 +167,11 @@ impl Redefinition {
     }
 
     /// Plans a repair for each shard that differs from the authoritative one.
-    fn repairs(&mut self, holders: &[Holder], before: &BTreeMap<ShardId, Option<Meaning>>) -> Plan {
+    fn repairs(
+        &mut self,
+        holders: &[Holder],
+        before: &BTreeMap<ShardId, Option<ResolvedIndex>>,
+    ) -> RedefinitionStep {
         let (wanted, mut orders, mut differs) = (holders[0].1.as_ref(), Vec::new(), false);
         for (shard, has) in &holders[1..] {
             let Some((command, words)) = self.repair(wanted, has.as_ref()) else { continue };
@@ -164,25 +179,27 @@ impl Redefinition {
             // A shard surveyed after the authoritative one may be ahead of it, unless it is
             // unchanged since the last survey.
             if before.get(shard) == Some(has) {
-                orders.push(Order { shard: *shard, command, words, is_repair: true });
+                orders.push(ShardCommand { shard: *shard, command, words, is_repair: true });
             }
         }
         self.rounds += 1;
         match differs {
-            false => Plan::Done(self.reply.take().unwrap_or_else(|| CONTENDED.to_vec())),
-            true if self.rounds > ROUNDS_MAX => Plan::Done(CONTENDED.to_vec()),
-            true => Plan::Tell(orders),
+            false => {
+                RedefinitionStep::Done(self.reply.take().unwrap_or_else(|| CONTENDED.to_vec()))
+            }
+            true if self.rounds > ROUNDS_MAX => RedefinitionStep::Done(CONTENDED.to_vec()),
+            true => RedefinitionStep::Tell(orders),
         }
     }
 
     /// The command that brings what a shard `has` nearer to what is `wanted`; None if they agree.
     fn repair(
         &self,
-        wanted: Option<&Meaning>,
-        has: Option<&Meaning>,
+        wanted: Option<&ResolvedIndex>,
+        has: Option<&ResolvedIndex>,
     ) -> Option<(CommandId, Vec<Vec<u8>>)> {
         let name = self.name();
-        let is_alias = |meaning: &Meaning| meaning.index != name;
+        let is_alias = |meaning: &ResolvedIndex| meaning.index != name;
         let drop_index = (CommandId::FtDropIndex, vec![&b"FT.DROPINDEX"[..], name]);
         let (command, words) = match (wanted, has) {
             (None, None) => return None,
@@ -200,21 +217,22 @@ impl Redefinition {
             }
             (None, Some(_)) => drop_index,
             (Some(wanted), None) => {
-                (CommandId::FtCreate, catalogue::recreation(name, &wanted.kept))
+                (CommandId::FtCreate, catalogue::recreate_args(name, &wanted.kept))
             }
             (Some(wanted), Some(has)) if wanted == has => return None,
-            (Some(wanted), Some(has)) => match further_fields(&has.kept, &wanted.kept) {
+            (Some(wanted), Some(has)) => match added_fields(&has.kept, &wanted.kept) {
                 Some(fields) if !is_alias(wanted) && fields.is_empty() => {
                     let [has, wanted] = [has, wanted].map(|it| definition::split(&it.kept).0);
-                    wanted.beyond(has).map_or(drop_index, |group| {
+                    wanted.missing_from(has).map_or(drop_index, |group| {
                         // The explicit option keeps the first term from being parsed as an option.
                         let head = [b"FT.SYNUPDATE", name, group[0], b"SKIPINITIALSCAN"];
                         (CommandId::FtSynUpdate, [&head, &group[1..]].concat())
                     })
                 }
-                Some(fields) if !is_alias(wanted) => {
-                    (CommandId::FtAlter, [&[&b"FT.ALTER"[..], name][..], &SEAM, &fields].concat())
-                }
+                Some(fields) if !is_alias(wanted) => (
+                    CommandId::FtAlter,
+                    [&[&b"FT.ALTER"[..], name][..], &FIELD_SEPARATOR, &fields].concat(),
+                ),
                 _ => drop_index,
             },
         };
@@ -222,13 +240,13 @@ impl Redefinition {
     }
 
     /// Records a shard's reply to a command, unless the shard no longer has the keys.
-    pub fn note(&mut self, order: Order, reply: Vec<u8>) {
+    pub fn record_reply(&mut self, order: ShardCommand, reply: Vec<u8>) {
         let cause = Cause::of_reply(&reply);
         if self.is_over || cause == Some(Cause::KeysLeft) {
             return;
         }
         if order.is_repair {
-            return self.note_repair(order, reply);
+            return self.record_repair(order, reply);
         }
         self.told.insert(order.shard);
         let is_drop = self.command == CommandId::FtDropIndex;
@@ -241,7 +259,7 @@ impl Redefinition {
         }
     }
 
-    fn note_repair(&mut self, order: Order, reply: Vec<u8>) {
+    fn record_repair(&mut self, order: ShardCommand, reply: Vec<u8>) {
         let is_own_index = self.command == CommandId::FtCreate
             && order.command == self.command
             && order.words[1..] == self.words[1..];
@@ -273,9 +291,9 @@ impl Redefinition {
 }
 
 /// Returns the FT.ALTER arguments that turn `has` into `wanted`, if possible.
-fn further_fields<'a>(has: &'a [u8], wanted: &'a [u8]) -> Option<Vec<&'a [u8]>> {
-    let behind = definition::further_words(has, wanted)?;
-    let fields = behind.strip_prefix(&SEAM).unwrap_or(&behind);
+fn added_fields<'a>(has: &'a [u8], wanted: &'a [u8]) -> Option<Vec<&'a [u8]>> {
+    let behind = definition::appended_args(has, wanted)?;
+    let fields = behind.strip_prefix(&FIELD_SEPARATOR).unwrap_or(&behind);
     Definition::decode(has).ok()?.extend(Argv::from(fields)).ok()?;
     Some(fields.to_vec())
 }

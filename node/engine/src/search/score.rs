@@ -1,23 +1,23 @@
 //! Relevance scoring, compatible with RediSearch 8. Scores are computed locally and are not
 //! replicated state.
 
-mod contenders;
+mod max_score;
 
 use std::collections::BTreeMap;
 
 use roaring::RoaringBitmap;
 
-use super::evaluate::numbers::Ranked;
-use super::evaluate::postings::{Blocks, POSTINGS_AN_ELEMENT, work_of};
-use super::evaluate::{Evaluation, FIELD_WORK, LOOK_UP};
+use super::evaluate::doc_sets::Ranked;
+use super::evaluate::postings::{Blocks, POSTINGS_PER_ELEMENT, work_of};
+use super::evaluate::{Evaluation, FIELD_WORK, LOOKUP_WORK};
 use crate::base::failure::{Failure, Outcome};
-use crate::index::definition::Kind as FieldKind;
-use crate::index::document::{Value, each, values_of};
-use crate::index::elements::{State, document};
+use crate::index::definition::FieldType as FieldKind;
+use crate::index::document::{Value, decode_values, values_of};
+use crate::index::elements::{IndexState, document};
 use crate::index::lengths;
-use crate::index::postings::{Number, occurrence};
+use crate::index::postings::{DocId, occurrence_weight};
 use crate::index::runs::POSTINGS_MAX;
-use crate::query::syntax::ast::{Kind, Node};
+use crate::query::syntax::ast::{Node, NodeKind};
 use crate::query::text::terms::{STEM_MARK, Terms};
 
 /// RediSearch keeps this constant as an f32.
@@ -68,7 +68,7 @@ impl Scorer {
     }
 
     /// Returns a term's inverse document frequency.
-    fn rarity(self, documents: f64, with_term: f64) -> f64 {
+    fn idf(self, documents: f64, with_term: f64) -> f64 {
         match self {
             Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => {
                 libm::log(1.0 + ((documents - with_term).max(0.0) + 0.5) / (with_term + 0.5))
@@ -80,7 +80,7 @@ impl Scorer {
 
     /// Returns the term frequency factor for a document of `len` words, given the `average` length.
     #[inline]
-    fn share(self, frequency: f64, len: f64, average: f64) -> f64 {
+    fn tf_factor(self, frequency: f64, len: f64, average: f64) -> f64 {
         match self {
             Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => {
                 let fullness = if average > 0.0 { len / average } else { 1.0 };
@@ -96,15 +96,15 @@ impl Scorer {
 /// Corpus statistics for scoring. They are summed across shards first, so that a document scores
 /// the same on any shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct CorpusStats {
     pub(crate) documents: u64,
     pub(crate) words: u64,
     /// The number of documents that have each term of the query.
     pub(crate) with_term: BTreeMap<Vec<u8>, u64>,
 }
 
-impl Counts {
-    pub(crate) fn add(&mut self, other: Counts) {
+impl CorpusStats {
+    pub(crate) fn add(&mut self, other: CorpusStats) {
         self.documents += other.documents;
         self.words += other.words;
         for (term, count) in other.with_term {
@@ -116,12 +116,12 @@ impl Counts {
 /// Document scores, sorted by ID.
 #[derive(Default)]
 pub(crate) struct Scores {
-    numbers: Vec<Number>,
+    numbers: Vec<DocId>,
     values: Vec<f64>,
 }
 
 impl Scores {
-    pub(crate) fn of(&self, number: Number) -> f64 {
+    pub(crate) fn of(&self, number: DocId) -> f64 {
         self.numbers.binary_search(&number).map_or(0.0, |at| self.values[at])
     }
 
@@ -130,7 +130,7 @@ impl Scores {
     }
 
     /// The documents with the highest scores; the older of two equal ones comes first.
-    pub(crate) fn best(&self, most: usize) -> Vec<Number> {
+    pub(crate) fn best(&self, most: usize) -> Vec<DocId> {
         let keep_best = |places: &mut Vec<usize>| {
             places.sort_by(|one, other| self.values[*other].total_cmp(&self.values[*one]));
             places.truncate(most);
@@ -155,24 +155,26 @@ impl Scores {
 /// Whether a node has text terms, and so can rank its matches.
 pub(crate) fn has_words(node: &Node) -> bool {
     match &node.kind {
-        Kind::And(parts) | Kind::Or(parts) => parts.iter().any(has_words),
-        Kind::Optional(part) => has_words(part),
-        Kind::Word { .. } | Kind::Prefix(_) | Kind::Suffix(_) | Kind::Infix(_) => true,
-        Kind::Wildcard(_) | Kind::Fuzzy { .. } | Kind::Phrase(_) => true,
+        NodeKind::And(parts) | NodeKind::Or(parts) => parts.iter().any(has_words),
+        NodeKind::Optional(part) => has_words(part),
+        NodeKind::Word { .. } | NodeKind::Prefix(_) | NodeKind::Suffix(_) | NodeKind::Infix(_) => {
+            true
+        }
+        NodeKind::Wildcard(_) | NodeKind::Fuzzy { .. } | NodeKind::Phrase(_) => true,
         _ => false,
     }
 }
 
 /// Whether a node is a conjunction.
-fn needs_all(node: &Node) -> bool {
-    matches!(node.kind, Kind::And(_) | Kind::Phrase(_))
+fn is_conjunction(node: &Node) -> bool {
+    matches!(node.kind, NodeKind::And(_) | NodeKind::Phrase(_))
 }
 
 /// Shared inputs for scoring one query.
 struct Scoring<'s> {
     scorer: Scorer,
     /// Global statistics, if there are several shards.
-    shared: Option<&'s Counts>,
+    shared: Option<&'s CorpusStats>,
     average: f64,
     ranked: &'s Ranked,
     /// The length of each document in `ranked`.
@@ -182,42 +184,42 @@ struct Scoring<'s> {
 impl Scoring<'_> {
     /// Returns a term's score for the document at index `at`.
     fn score(&self, at: usize, weight: f64, frequency: f64) -> f64 {
-        weight * self.scorer.share(frequency, self.lens[at].into(), self.average)
+        weight * self.scorer.tf_factor(frequency, self.lens[at].into(), self.average)
     }
 }
 
 impl Evaluation<'_> {
     /// Returns this shard's scoring statistics for a query.
-    pub(crate) fn counts(&mut self, root: &Node) -> Outcome<Counts> {
-        let State { documents, words, .. } = State::of(&self.tree)?;
+    pub(crate) fn counts(&mut self, root: &Node) -> Outcome<CorpusStats> {
+        let IndexState { documents, words, .. } = IndexState::of(&self.tree)?;
         let mut with_term = BTreeMap::new();
         for term in self.terms_in(root)? {
             let blocks = self.blocks(&term)?;
             let count = self.documents_with(&term, &blocks)?;
             with_term.insert(term, count);
         }
-        Ok(Counts { documents, words, with_term })
+        Ok(CorpusStats { documents, words, with_term })
     }
 
     /// Returns the global document count and average document length.
-    fn totals(&self, shared: Option<&Counts>) -> Outcome<(f64, f64)> {
-        let state = State::of(&self.tree)?;
+    fn totals(&self, shared: Option<&CorpusStats>) -> Outcome<(f64, f64)> {
+        let state = IndexState::of(&self.tree)?;
         let (documents, words) =
             shared.map_or((state.documents, state.words), |all| (all.documents, all.words));
         Ok((documents as f64, words as f64 / documents.max(1) as f64))
     }
 
     /// Returns a term's inverse document frequency.
-    fn rarity(
+    fn idf(
         &mut self,
         (term, blocks): (&[u8], &Blocks<'_>),
-        (scorer, shared): (Scorer, Option<&Counts>),
+        (scorer, shared): (Scorer, Option<&CorpusStats>),
     ) -> Outcome<f64> {
         let with_term = match shared.and_then(|all| all.with_term.get(term)) {
             Some(shared) => *shared,
             None => self.documents_with(term, blocks)?,
         };
-        Ok(scorer.rarity(self.totals(shared)?.0, with_term as f64))
+        Ok(scorer.idf(self.totals(shared)?.0, with_term as f64))
     }
 
     /// Scores the matches, covering at least the best `most`.
@@ -225,21 +227,21 @@ impl Evaluation<'_> {
         &mut self,
         (root, found): (&Node, &RoaringBitmap),
         most: usize,
-        (scorer, shared): (Scorer, Option<&Counts>),
+        (scorer, shared): (Scorer, Option<&CorpusStats>),
     ) -> Outcome<Scores> {
         let is_plain_sum = matches!(scorer, Scorer::Bm25Std | Scorer::Bm25StdNorm)
             && self.definition.score == 1.0
             && self.definition.score_field.is_none();
         let contenders =
-            if is_plain_sum { self.contenders((root, found), most, shared)? } else { None };
+            if is_plain_sum { self.top_k_candidates((root, found), most, shared)? } else { None };
         let found = contenders.as_ref().unwrap_or(found);
-        self.charge(2 * found.len() / POSTINGS_AN_ELEMENT)?;
+        self.charge(2 * found.len() / POSTINGS_PER_ELEMENT)?;
         let ranked = Ranked::of(found);
         if scorer == Scorer::DocScore {
-            let values = found.iter().map(|it| self.own_score(it)).collect::<Outcome<_>>()?;
+            let values = found.iter().map(|it| self.document_score(it)).collect::<Outcome<_>>()?;
             return Ok(Scores { numbers: ranked.numbers, values });
         }
-        let lens = self.lens(&ranked.numbers, State::of(&self.tree)?.documents)?;
+        let lens = self.lens(&ranked.numbers, IndexState::of(&self.tree)?.documents)?;
         let scoring =
             Scoring { scorer, shared, average: self.totals(shared)?.1, ranked: &ranked, lens };
         let mut values = vec![0.0; ranked.numbers.len()];
@@ -249,7 +251,7 @@ impl Evaluation<'_> {
             return Ok(Scores { numbers, values });
         }
         for (value, number) in values.iter_mut().zip(&numbers) {
-            let own = self.own_score(*number)?;
+            let own = self.document_score(*number)?;
             *value = match scorer {
                 Scorer::DisMax => *value,
                 Scorer::Bm25StdTanh => libm::tanh(*value * own / 4.0),
@@ -265,38 +267,40 @@ impl Evaluation<'_> {
     }
 
     /// Returns each document's word count.
-    fn lens(&mut self, numbers: &[Number], documents: u64) -> Outcome<Vec<u32>> {
+    fn lens(&mut self, numbers: &[DocId], documents: u64) -> Outcome<Vec<u32>> {
         let mut lens = Vec::with_capacity(numbers.len());
         while self.lists.are_packed()
             && let Some(&from) = numbers.get(lens.len())
         {
-            self.charge(LOOK_UP)?;
+            self.charge(LOOKUP_WORK)?;
             let before = lens.len();
             lengths::walk(&self.tree, from, |row| {
-                let (rest, last) = (&numbers[lens.len()..], row.first + (lengths::ROW - 1));
-                let count =
-                    rest[..rest.len().min(lengths::ROW as usize)].partition_point(|it| *it <= last);
+                let (rest, last) =
+                    (&numbers[lens.len()..], row.first + (lengths::DOCS_PER_ROW - 1));
+                let count = rest[..rest.len().min(lengths::DOCS_PER_ROW as usize)]
+                    .partition_point(|it| *it <= last);
                 lens.extend(rest[..count].iter().map(|number| row.of(*number).unwrap_or(0)));
-                rest.get(count)
-                    .is_some_and(|next| u64::from(next.wrapping_sub(last) / lengths::ROW) < LOOK_UP)
+                rest.get(count).is_some_and(|next| {
+                    u64::from(next.wrapping_sub(last) / lengths::DOCS_PER_ROW) < LOOKUP_WORK
+                })
             })?;
             if lens.len() == before {
                 break;
             }
         }
-        if lens.is_empty() && numbers.len() as u64 * LOOK_UP > documents {
+        if lens.is_empty() && numbers.len() as u64 * LOOKUP_WORK > documents {
             self.each_document(documents, |known| {
                 lens.extend(
                     (numbers.get(lens.len()) == Some(&known.number)).then_some(known.words),
                 );
             })?;
         }
-        lens.resize(numbers.len(), lengths::LONG);
-        if lens.contains(&lengths::LONG) {
+        lens.resize(numbers.len(), lengths::LENGTH_CAP);
+        if lens.contains(&lengths::LENGTH_CAP) {
             for (len, number) in
-                lens.iter_mut().zip(numbers).filter(|(len, _)| **len == lengths::LONG)
+                lens.iter_mut().zip(numbers).filter(|(len, _)| **len == lengths::LENGTH_CAP)
             {
-                self.charge(LOOK_UP)?;
+                self.charge(LOOKUP_WORK)?;
                 *len = document(&self.tree, *number)?.map_or(0, |(_, known)| known.words);
             }
         }
@@ -312,7 +316,7 @@ impl Evaluation<'_> {
         found: &RoaringBitmap,
         values: &mut [f64],
     ) -> Outcome {
-        let is_union = !needs_all(node);
+        let is_union = !is_conjunction(node);
         // DISMAX counts only the best of alternatives.
         let copied = if scoring.scorer == Scorer::DisMax { size_of_val(values) as u64 } else { 0 };
         self.budget.read(copied)?;
@@ -325,9 +329,9 @@ impl Evaluation<'_> {
             Ok(())
         };
         let parts = match &node.kind {
-            Kind::And(parts) | Kind::Or(parts) => &parts[..],
-            Kind::Optional(part) => std::slice::from_ref(&**part),
-            Kind::All => {
+            NodeKind::And(parts) | NodeKind::Or(parts) => &parts[..],
+            NodeKind::Optional(part) => std::slice::from_ref(&**part),
+            NodeKind::All => {
                 self.charge(found.len())?;
                 for at in found
                     .iter()
@@ -343,7 +347,7 @@ impl Evaluation<'_> {
                 for term in self.terms_in(node)? {
                     let blocks = self.blocks(&term)?;
                     let weight =
-                        weight * self.rarity((&term, &blocks), (scoring.scorer, scoring.shared))?;
+                        weight * self.idf((&term, &blocks), (scoring.scorer, scoring.shared))?;
                     // A pattern may have many terms, so each touches only its own documents.
                     let add = |places: &[u32], frequencies: &[u32]| {
                         let all = places.iter().map(|at| *at as usize).zip(frequencies);
@@ -362,9 +366,9 @@ impl Evaluation<'_> {
                 return Ok(());
             }
         };
-        for part in parts.iter().filter(|part| has_words(part) || part.kind == Kind::All) {
+        for part in parts.iter().filter(|part| has_words(part) || part.kind == NodeKind::All) {
             // A conjunction scores only documents that match all of it.
-            let is_whole = is_union && needs_all(part);
+            let is_whole = is_union && is_conjunction(part);
             let narrowed = if is_whole { Some(self.narrow(found, part)?) } else { None };
             let (found, weight) = (narrowed.as_ref().unwrap_or(found), weight * part.weight);
             alternative(values, &mut |values| {
@@ -401,12 +405,12 @@ impl Evaluation<'_> {
             self.charge(work_of(block))?;
             let Some(own) = self.definition.fields.get(usize::from(*field)) else { continue };
             let (count, (places, frequencies)) =
-                (count_of(own.kind, term), ranked.meet(block, &mut columns));
+                (term_weight(own.kind, term), ranked.intersect(block, &mut columns));
             if count > 1 || frequencies.contains(&0) {
                 for (&at, frequency) in places.iter().zip(&mut *frequencies) {
                     let mut apart = Vec::new();
                     if *frequency == 0 {
-                        self.positions_apart(
+                        self.overflow_positions(
                             (term, *field),
                             ranked.numbers[at as usize],
                             &mut apart,
@@ -434,7 +438,7 @@ impl Evaluation<'_> {
 
     /// Returns a document's maximum term frequency. Only TFIDF needs it, so it is computed on
     /// demand.
-    fn highest_frequency(&mut self, number: Number) -> Outcome<f64> {
+    fn highest_frequency(&mut self, number: DocId) -> Outcome<f64> {
         let Some((_, record)) = self.key_of(number)? else { return Ok(1.0) };
         let (definition, mut frequencies) = (self.definition, BTreeMap::<Vec<u8>, u64>::new());
         for field in definition.fields.iter().filter(|field| !field.unindexed) {
@@ -442,13 +446,13 @@ impl Evaluation<'_> {
             let (values, mut terms) = (values_of(&self.view, &record, field)?, Terms::default());
             self.charge(FIELD_WORK + values.len() as u64)?;
             terms.language = definition.language_of(&self.view, &record)?;
-            for value in each(&values) {
+            for value in decode_values(&values) {
                 if let Value::Text(text) = value {
                     terms.add(text, &definition.analysis, stemmed);
                 }
             }
             terms.each(|term, positions| {
-                let count = u64::from(count_of(field.kind, term)) * positions.len() as u64;
+                let count = u64::from(term_weight(field.kind, term)) * positions.len() as u64;
                 *frequencies.entry(term.to_vec()).or_default() += count;
             });
         }
@@ -461,12 +465,12 @@ fn is_in_one_field(blocks: &Blocks<'_>) -> bool {
 }
 
 /// Returns the weight of one occurrence of a term in a field.
-fn count_of(field: FieldKind, term: &[u8]) -> u32 {
+fn term_weight(field: FieldKind, term: &[u8]) -> u32 {
     match field {
         FieldKind::Text { weight, .. } if term.first() == Some(&STEM_MARK) => {
-            occurrence(weight * STEM_WEIGHT)
+            occurrence_weight(weight * STEM_WEIGHT)
         }
-        FieldKind::Text { weight, .. } => occurrence(weight),
+        FieldKind::Text { weight, .. } => occurrence_weight(weight),
         _ => 1,
     }
 }

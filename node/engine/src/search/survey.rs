@@ -4,8 +4,8 @@
 use cairn_protocol::command::CommandId;
 use cairn_protocol::{Cause, WireError};
 
-use super::inquiry::part_in;
-use super::part::{Body, Facts, Part, Question, encode};
+use super::distributed::decode_shard_reply;
+use super::part::{IndexInfo, ResultBody, ShardRequest, ShardResult, encode};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::catalogue;
 use crate::keyspace::ReadContext;
@@ -16,41 +16,42 @@ pub(super) const SURVEY: &[u8] = b"_survey";
 
 /// A shard's answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct IndexSurvey {
     /// The shard's units of the database. None if it has some but its build does not report which.
     pub(super) units: Option<Vec<(u16, u16)>>,
-    pub(super) meaning: Option<Meaning>,
+    pub(super) meaning: Option<ResolvedIndex>,
     is_filling: bool,
 }
 
 /// The index that a name or alias resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Meaning {
+pub(super) struct ResolvedIndex {
     pub(super) index: Vec<u8>,
     /// The encoded definition.
     pub(super) kept: Vec<u8>,
 }
 
-impl Survey {
+impl IndexSurvey {
     /// The arguments of the `_search` that asks about a name.
-    pub fn question(name: &[u8]) -> Vec<Vec<u8>> {
+    pub fn request_args(name: &[u8]) -> Vec<Vec<u8>> {
         let number = CommandId::FtInfo.number().to_le_bytes();
-        let words: [&[u8]; 5] = [b"_search", &number, &encode(&Question::default()), SURVEY, name];
+        let words: [&[u8]; 5] =
+            [b"_search", &number, &encode(&ShardRequest::default()), SURVEY, name];
         words.map(<[u8]>::to_vec).into()
     }
 
     /// Reads a shard's reply; None if that is an error.
-    pub fn read(reply: &[u8]) -> Option<Survey> {
+    pub fn read(reply: &[u8]) -> Option<IndexSurvey> {
         if reply.starts_with(b"-") {
-            return (Cause::of_reply(reply) == Some(Cause::NoIndex)).then(Survey::default);
+            return (Cause::of_reply(reply) == Some(Cause::NoIndex)).then(IndexSurvey::default);
         }
-        let (Part { units, definition: kept, body }, mut survey) =
-            (part_in(reply)?, Survey::default());
-        if let Body::Facts(Facts { name: index, state, .. }) = body {
+        let (ShardResult { units, definition: kept, body }, mut survey) =
+            (decode_shard_reply(reply)?, IndexSurvey::default());
+        if let ResultBody::Facts(IndexInfo { name: index, state, .. }) = body {
             (survey.meaning, survey.is_filling) =
-                (Some(Meaning { index, kept }), state.is_filling());
+                (Some(ResolvedIndex { index, kept }), state.is_backfilling());
         }
-        Some(Survey { units: Some(units), ..survey })
+        Some(IndexSurvey { units: Some(units), ..survey })
     }
 
     /// Whether the shard serves any keys of the database. If not, its definitions are ignored.
@@ -59,22 +60,22 @@ impl Survey {
     }
 
     /// Whether the index is still backfilling.
-    pub fn is_filling(&self) -> bool {
+    pub fn is_backfilling(&self) -> bool {
         self.is_filling
     }
 }
 
 /// Builds this shard's reply, without parsing the definition or reading other names.
-pub(super) fn answer(cx: &ReadContext<'_>, name: &[u8]) -> Outcome<Part> {
-    if cx.units.stand_still() {
+pub(super) fn answer(cx: &ReadContext<'_>, name: &[u8]) -> Outcome<ShardResult> {
+    if cx.units.is_paused() {
         return Err(WireError::Elsewhere.into());
     }
-    let mut part = Part { units: own_units(cx.units, cx.db), ..Part::default() };
+    let mut part = ShardResult { units: own_units(cx.units, cx.db), ..ShardResult::default() };
     match catalogue::resolve(&cx.view, cx.db, name) {
         Ok(name) if !part.units.is_empty() => {
             part.definition = catalogue::definition(&cx.view, cx.db, &name)?;
             let state = catalogue::state(&cx.view, cx.db, &name)?.unwrap_or_default();
-            part.body = Body::Facts(Facts { name, state, ..Facts::default() });
+            part.body = ResultBody::Facts(IndexInfo { name, state, ..IndexInfo::default() });
         }
         Ok(_) | Err(Failure::Reply(_)) => {}
         Err(failure) => return Err(failure),

@@ -12,17 +12,17 @@ use cairn_store::{Db, Encoding, Record, Role, Type, View};
 
 use crate::base::expiry::exists_at;
 use crate::base::failure::Failure;
+use crate::dry_run::library_codes;
 use crate::index::catalogue;
-use crate::keyspace::census::Census;
+use crate::keyspace::key_counts::KeyCounts;
 use crate::keyspace::names::name_of;
 use crate::keyspace::units::Units;
-use crate::rehearsal::library_codes;
-use crate::values::dumped::Dumped;
+use crate::values::dumped::RdbValue;
 use crate::values::rdb::{FileWriter, Target, fields, payload, write};
-use crate::values::typed::{Piece, Typed};
+use crate::values::typed::{RdbChunk, TypedValue};
 
 /// Output chunk size.
-const PIECE_BYTES: usize = 1 << 20;
+const OUTPUT_CHUNK_BYTES: usize = 1 << 20;
 /// Databases below this number keep it, unless the server's `databases` is known.
 const KEPT_NUMBERS: u64 = 1 << 16;
 
@@ -39,7 +39,7 @@ pub struct ExportOptions {
 
 /// Statistics of an export.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Exported {
+pub struct ExportStats {
     /// Keys of all databases.
     pub keys: u64,
     /// Libraries of functions.
@@ -69,7 +69,7 @@ pub struct Exported {
 }
 
 /// Receives the file's chunks in order, with the key count so far. An error aborts the export.
-pub type Put<'p> = dyn FnMut(&[u8], u64) -> Result<(), String> + 'p;
+pub type ExportSink<'p> = dyn FnMut(&[u8], u64) -> Result<(), String> + 'p;
 
 /// Writes all data live at `now_ms` to `put`. Each shard comes with its unit ownership; `about`
 /// identifies the writer.
@@ -81,8 +81,8 @@ pub fn export(
     now_ms: u64,
     about: &[(&str, &str)],
     options: ExportOptions,
-    put: &mut Put<'_>,
-) -> Result<Exported, String> {
+    put: &mut ExportSink<'_>,
+) -> Result<ExportStats, String> {
     let mut out = Vec::new();
     let mut version = payload::VERSION;
     for (view, _) in shards.iter().filter(|_| options.has_field_ttls) {
@@ -91,7 +91,7 @@ pub fn export(
         }
     }
     let mut writer = FileWriter::begin_version(version, about, &mut out);
-    let mut done = Exported::default();
+    let mut done = ExportStats::default();
     // Every shard has all libraries.
     let codes: BTreeSet<_> =
         shards.iter().flat_map(|(view, _)| library_codes(*view, Db::STAGE)).collect();
@@ -105,7 +105,7 @@ pub fn export(
     for shard in shards {
         let listed = shard.0.databases(0, &mut |db, view| {
             match view.role(db)? {
-                _ if !db.is_in_table() || !shard.1.shows_family(db) => {}
+                _ if !db.is_in_table() || !shard.1.is_family_visible(db) => {}
                 Some(Role::Plain) => all.push((db, shard)),
                 Some(Role::Base) => {}
                 _ => done.left_out += 1,
@@ -153,7 +153,7 @@ pub fn export(
             continue;
         }
         let walked = view.scan(db, 0, &mut |record| {
-            if !exists_at(view, record, now_ms)? || !units.shows(db, record)? {
+            if !exists_at(view, record, now_ms)? || !units.is_key_visible(db, record)? {
                 return Ok(true);
             }
             if record.ty() == Type::Artifact {
@@ -164,10 +164,10 @@ pub fn export(
             let mut write = || {
                 let value = value_of(view, record, options, &mut done)?;
                 writer.key(value.kind(), &key, record.deadline_ms(), &mut out);
-                value.each_piece(&mut |piece| {
+                value.for_each_chunk(&mut |piece| {
                     match piece {
-                        Piece::Short(bytes) => writer.value(bytes, &mut out),
-                        Piece::Long(value) => {
+                        RdbChunk::Short(bytes) => writer.value(bytes, &mut out),
+                        RdbChunk::Long(value) => {
                             value.read(0..value.len(), |bytes| {
                                 writer.value(bytes, &mut out);
                                 flush(&mut out, done.keys, put, &mut failed);
@@ -227,18 +227,18 @@ fn value_of<'a>(
     view: &View<'a>,
     record: &Record<'a>,
     options: ExportOptions,
-    done: &mut Exported,
-) -> Result<Dumped<'a>, Failure> {
+    done: &mut ExportStats,
+) -> Result<RdbValue<'a>, Failure> {
     done.documents += u64::from(record.ty() == Type::Json);
     done.vector_sets += u64::from(record.encoding() == Encoding::VectorSet);
     done.suggestions += u64::from(record.encoding() == Encoding::Suggestions);
     let (value, is_specific) =
-        Dumped::of(view, record)?.with_graph()?.for_target(options.target)?;
+        RdbValue::of(view, record)?.with_graph()?.for_target(options.target)?;
     done.specific_streams += u64::from(is_specific);
     match value {
-        Dumped::Expiring(..) if !options.has_field_ttls => {
+        RdbValue::Expiring(..) if !options.has_field_ttls => {
             done.lasting_hashes += 1;
-            Ok(Dumped::Stored(write::HASH, Typed::of(view, record)?))
+            Ok(RdbValue::Stored(write::HASH, TypedValue::of(view, record)?))
         }
         // No graph could be built for it.
         value if value.vectors().is_some() => Err(Failure::reply(
@@ -253,10 +253,10 @@ fn value_of<'a>(
 fn has_field_ttls(view: &View<'_>) -> cairn_store::Result<bool> {
     let mut found = false;
     for db in Db::classic() {
-        found |= view.deadline_of_fields(db, 0)?.is_some();
+        found |= view.field_expiry_entry(db, 0)?.is_some();
     }
     view.databases(0, &mut |db, view| {
-        found |= view.deadline_of_fields(db, 0)?.is_some();
+        found |= view.field_expiry_entry(db, 0)?.is_some();
         Ok(!found)
     })?;
     Ok(found)
@@ -265,15 +265,15 @@ fn has_field_ttls(view: &View<'_>) -> cairn_store::Result<bool> {
 /// Returns a database's key and TTL counts, as size hints for the loader.
 fn sizes(shards: &[(View<'_>, &Units)], db: Db, now_ms: u64) -> (u64, u64) {
     shards.iter().fold((0, 0), |(all, expiring), (view, units)| {
-        let Census { keys, expires, .. } = Census::of(view, db, now_ms);
+        let KeyCounts { keys, expires, .. } = KeyCounts::of(view, db, now_ms);
         let keys = keys.saturating_sub(units.hidden_keys(view, db));
         (all + keys, expiring + expires.min(keys))
     })
 }
 
 /// Passes the buffer to `put` once it is full, or discards it after an error.
-fn flush(out: &mut Vec<u8>, keys: u64, put: &mut Put<'_>, failed: &mut Option<String>) {
-    if out.len() < PIECE_BYTES {
+fn flush(out: &mut Vec<u8>, keys: u64, put: &mut ExportSink<'_>, failed: &mut Option<String>) {
+    if out.len() < OUTPUT_CHUNK_BYTES {
         return;
     }
     if failed.is_none() {

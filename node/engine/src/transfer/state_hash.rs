@@ -7,7 +7,7 @@ use crate::commands::databases::internal::DatabaseChange;
 use crate::keyspace::system::SystemRecord;
 use crate::values::json::Document;
 use crate::values::limits::{FIRST_LATE_LIMIT, LIMITS};
-use crate::values::module::Module;
+use crate::values::module::ModuleValue;
 use crate::values::rdb::entries;
 
 /// The input is not adversarial, so the key need only be the same everywhere.
@@ -20,7 +20,7 @@ const KEY: [u64; 2] = [0x6361_6972_6e2d_7374, 0x6174_652d_6861_7368];
 /// # Errors
 /// [`StoreError::Corrupt`] if the pool is corrupt.
 pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
-    let mut state = State(0);
+    let mut state = StateHasher(0);
     for number in 0..LIMITS.len() {
         let value = view.setting(number);
         // Skip newer settings if unset, so that older builds compute the same hash.
@@ -34,9 +34,9 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
     }
     view.databases(0, &mut |db, view| {
         let mut facts = Vec::new();
-        DatabaseChange::Put(view.facts(db)?.unwrap_or_default()).encode(&mut facts, db);
+        DatabaseChange::Put(view.db_info(db)?.unwrap_or_default()).encode(&mut facts, db);
         state.bytes(&facts);
-        if db.is_of_tenant() {
+        if db.belongs_to_tenant() {
             state.word(view.file_bytes(db)?);
             view.history(db)?.to_words().into_iter().for_each(|word| state.word(word));
         }
@@ -54,9 +54,9 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
 /// # Errors
 /// As [`state_hash`].
 pub fn value_hash(view: &View<'_>, record: &Record<'_>) -> Result<u64, StoreError> {
-    let mut state = State(0);
+    let mut state = StateHasher(0);
     state.word(record.ty() as u64);
-    match Module::of(view, record) {
+    match ModuleValue::of(view, record) {
         // The partitions of a vector set depend on the order of its writes.
         Ok(value) => entries::write(&value, &mut |bytes| {
             state.bytes(bytes);
@@ -67,9 +67,9 @@ pub fn value_hash(view: &View<'_>, record: &Record<'_>) -> Result<u64, StoreErro
     Ok(state.0)
 }
 
-struct State(u64);
+struct StateHasher(u64);
 
-impl State {
+impl StateHasher {
     fn word(&mut self, word: u64) {
         self.0 = mix(self.0 ^ word);
     }

@@ -12,12 +12,12 @@ const BITS_MAX: u32 = 64;
 pub(crate) struct Field {
     /// Its first bit.
     pub(crate) offset: u64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: IntType,
 }
 
 /// The type of an integer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Kind {
+pub(crate) struct IntType {
     pub(crate) bits: u32,
     is_signed: bool,
 }
@@ -34,9 +34,9 @@ pub(crate) enum Overflow {
     Fail,
 }
 
-impl Kind {
+impl IntType {
     /// `i` or `u` with a width: signed ones have 64 bits at most, unsigned ones 63.
-    pub(crate) fn parse(text: &[u8]) -> Option<Kind> {
+    pub(crate) fn parse(text: &[u8]) -> Option<IntType> {
         let (sign, width) = text.split_first()?;
         let is_signed = match sign {
             b'i' => true,
@@ -45,7 +45,7 @@ impl Kind {
         };
         let bits = cairn_protocol::number::parse_u64(width)?;
         let most = if is_signed { BITS_MAX } else { BITS_MAX - 1 };
-        (1..=most.into()).contains(&bits).then_some(Kind { bits: bits as u32, is_signed })
+        (1..=most.into()).contains(&bits).then_some(IntType { bits: bits as u32, is_signed })
     }
 
     fn mask(self) -> u64 {
@@ -75,7 +75,7 @@ impl Kind {
     /// Interprets a SET operand as Redis does. For an unsigned field, a negative value is
     /// reinterpreted as a `u64`. For a signed field, a value more than `i64::MAX` below the field's
     /// maximum counts as above it.
-    pub(crate) fn given(self, value: i64) -> i128 {
+    pub(crate) fn set_operand(self, value: i64) -> i128 {
         let is_far_below = self.is_signed
             && self.bits < BITS_MAX
             && (1i64 << (self.bits - 1)) - 1 > value.saturating_add(i64::MAX);
@@ -92,7 +92,7 @@ impl Field {
 
 /// A write buffer over a string. It holds modified 64-bit words, so a field spans at most two, and
 /// the cost is independent of the string's length.
-pub(crate) struct Canvas<'a> {
+pub(crate) struct WordOverlay<'a> {
     value: Value<'a>,
     words: BTreeMap<u64, u64>,
 }
@@ -100,9 +100,9 @@ pub(crate) struct Canvas<'a> {
 /// Bytes of a word.
 pub(crate) const WORD_BYTES: u64 = 8;
 
-impl<'a> Canvas<'a> {
-    pub(crate) fn new(value: Value<'a>) -> Canvas<'a> {
-        Canvas { value, words: BTreeMap::new() }
+impl<'a> WordOverlay<'a> {
+    pub(crate) fn new(value: Value<'a>) -> WordOverlay<'a> {
+        WordOverlay { value, words: BTreeMap::new() }
     }
 
     fn word(&self, number: u64) -> Result<u64> {
@@ -114,7 +114,7 @@ impl<'a> Canvas<'a> {
 
     /// Returns the two words that hold `field`, the index of the first, and the field's shift
     /// within them.
-    fn around(&self, field: Field) -> Result<(u128, u64, u32)> {
+    fn containing_words(&self, field: Field) -> Result<(u128, u64, u32)> {
         let first = field.offset / 64;
         let both = u128::from(self.word(first)?) << 64 | u128::from(self.word(first + 1)?);
         Ok((both, first, 128 - (field.offset % 64) as u32 - field.kind.bits))
@@ -122,13 +122,13 @@ impl<'a> Canvas<'a> {
 
     /// Reads a field.
     pub(crate) fn get(&self, field: Field) -> Result<i64> {
-        let (both, _, shift) = self.around(field)?;
+        let (both, _, shift) = self.containing_words(field)?;
         Ok(field.kind.value((both >> shift) as u64))
     }
 
     /// Writes a field.
     pub(crate) fn set(&mut self, field: Field, value: i64) -> Result<()> {
-        let (both, first, shift) = self.around(field)?;
+        let (both, first, shift) = self.containing_words(field)?;
         let mask = u128::from(field.kind.mask());
         let both = both & !(mask << shift) | (value as u128 & mask) << shift;
         self.words.insert(first, (both >> 64) as u64);
@@ -158,21 +158,21 @@ fn word_of(value: Value<'_>, number: u64) -> Result<u64> {
 mod tests {
     use super::*;
 
-    fn kind(text: &str) -> Kind {
-        Kind::parse(text.as_bytes()).expect("a type")
+    fn kind(text: &str) -> IntType {
+        IntType::parse(text.as_bytes()).expect("a type")
     }
 
     #[test]
     fn types() {
         for bad in ["", "i", "u", "i0", "i65", "u0", "u64", "u-1", "x8", "I8", "8", "i 8", "u08"] {
-            assert_eq!(Kind::parse(bad.as_bytes()), None, "{bad}");
+            assert_eq!(IntType::parse(bad.as_bytes()), None, "{bad}");
         }
-        assert_eq!(kind("i64"), Kind { bits: 64, is_signed: true });
-        assert_eq!(kind("u63"), Kind { bits: 63, is_signed: false });
+        assert_eq!(kind("i64"), IntType { bits: 64, is_signed: true });
+        assert_eq!(kind("u63"), IntType { bits: 63, is_signed: false });
     }
 
     #[test]
-    fn what_does_not_fit_is_wrapped_or_cut_or_refused() {
+    fn overflow_wraps_saturates_or_fails() {
         use Overflow::{Fail, Saturate, Wrap};
         let rows = [
             ("u8", 256, Some(0), Some(255)),
@@ -202,7 +202,7 @@ mod tests {
             ("i64", i64::MIN, i64::MIN),
         ] {
             assert_eq!(
-                kind(ty).fit(kind(ty).given(value), Saturate),
+                kind(ty).fit(kind(ty).set_operand(value), Saturate),
                 Some(saturated),
                 "{ty} {value}"
             );
@@ -210,12 +210,12 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_all_widths_lie_anywhere_and_leave_the_rest_alone() {
+    fn writes_change_only_their_field() {
         let ground: Vec<u8> = (0..40u8).map(|n| n.wrapping_mul(89)).collect();
         for offset in 0..130 {
             for bits in 1..=64 {
-                let field = Field { offset, kind: Kind { bits, is_signed: true } };
-                let mut canvas = Canvas::new(Value::Inline(&ground));
+                let field = Field { offset, kind: IntType { bits, is_signed: true } };
+                let mut canvas = WordOverlay::new(Value::Inline(&ground));
                 let old = canvas.get(field).unwrap();
                 let new = !old;
                 canvas.set(field, new).unwrap();

@@ -6,7 +6,7 @@ use std::ops::Range;
 use cairn_store::{Result, Value};
 
 /// Bytes that a search reads between checks for a result.
-const STRETCH_BYTES: u64 = 256 << 10;
+const SCAN_CHUNK_BYTES: u64 = 256 << 10;
 
 /// Returns the byte range that covers `bits`.
 pub(crate) fn bytes_of(bits: &Range<u64>) -> Range<u64> {
@@ -62,10 +62,11 @@ pub(crate) fn first_bit(value: Value<'_>, bits: &Range<u64>, ones: bool) -> Resu
     let mut at = bytes.start + 1;
     while at < bytes.end {
         let mut place = None;
-        let end = bytes.end.min(at + STRETCH_BYTES);
+        let end = bytes.end.min(at + SCAN_CHUNK_BYTES);
         value.read(at..end, |piece| {
             if place.is_none() {
-                place = first_but(piece, others).map(|index| (at + index as u64, piece[index]));
+                place =
+                    first_byte_not(piece, others).map(|index| (at + index as u64, piece[index]));
                 at += piece.len() as u64;
             }
         })?;
@@ -78,7 +79,7 @@ pub(crate) fn first_bit(value: Value<'_>, bits: &Range<u64>, ones: bool) -> Resu
 }
 
 /// Returns the index of the first byte other than `others`.
-fn first_but(piece: &[u8], others: u8) -> Option<usize> {
+fn first_byte_not(piece: &[u8], others: u8) -> Option<usize> {
     let (words, _) = piece.as_chunks::<8>();
     let equal = words.iter().take_while(|word| **word == [others; 8]).count() * 8;
     let rest = &piece[equal..];
@@ -124,8 +125,10 @@ impl BitOp {
     /// Computes the bytes `range` of the result. Shorter sources are zero-padded.
     pub(crate) fn result(self, sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
         match self {
-            BitOp::Diff | BitOp::Diff1 | BitOp::AndOr => return self.beside_others(sources, range),
-            BitOp::One => return in_one_alone(sources, range),
+            BitOp::Diff | BitOp::Diff1 | BitOp::AndOr => {
+                return self.first_against_rest(sources, range);
+            }
+            BitOp::One => return exactly_one(sources, range),
             BitOp::And | BitOp::Or | BitOp::Xor | BitOp::Not => {}
         }
         let mut result = vec![0; (range.end - range.start) as usize];
@@ -154,7 +157,7 @@ impl BitOp {
     }
 
     /// Computes DIFF, DIFF1 or ANDOR, which combine the first source with the OR of the others.
-    fn beside_others(self, sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
+    fn first_against_rest(self, sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
         let Some((first, others)) = sources.split_first() else { return Ok(Vec::new()) };
         let first = BitOp::Or.result(&[*first], range.clone())?;
         let mut result = BitOp::Or.result(others, range)?;
@@ -169,7 +172,7 @@ impl BitOp {
     }
 }
 
-fn in_one_alone(sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
+fn exactly_one(sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
     let mut in_any = vec![0u8; (range.end - range.start) as usize];
     let mut in_several = in_any.clone();
     for source in sources {
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn any_range_is_counted_and_searched_as_one_would_bit_by_bit() {
+    fn count_and_search_match_a_bitwise_model() {
         let all = [0, 0, 0xff, 0x80, 0xff, 0xff, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x7f, 0xfe];
         for from in 0..all.len() {
             let bytes = &all[from..];
@@ -222,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_string_that_ends_early_goes_on_with_zeros() {
+    fn short_sources_are_zero_padded() {
         let sources = [&[0xf0, 0x0f, 0xff][..], &[0xff], &[0x3c, 0xff]].map(Value::Inline);
         for (op, wanted) in [
             (BitOp::And, [0x30, 0, 0]),

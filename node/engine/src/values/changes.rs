@@ -6,21 +6,21 @@ use cairn_protocol::number::push_f64;
 use cairn_store::{Record, Type, Value, View};
 
 use super::equal::{same_bytes, same_nodes};
-use super::json::{Document, Kind, Node, escape, push_step};
-use super::parts::{ByName, Part, Sequence};
+use super::json::{Document, JsonType, Node, escape, push_step};
+use super::parts::{ElementValue, KeyedCollection, Sequence};
 use super::stream::entry;
 use super::typed::same_value;
 use crate::base::failure::Outcome;
 
 /// Callback for a changed part, with its name and its old and new text. A scalar value has no part
 /// name.
-pub(crate) type Each<'e> = dyn FnMut(Option<&[u8]>, [Option<Value<'_>>; 2]) -> Outcome + 'e;
+pub(crate) type DiffVisitor<'e> = dyn FnMut(Option<&[u8]>, [Option<Value<'_>>; 2]) -> Outcome + 'e;
 
 /// Calls `each` for every difference between the old and the new value.
 pub(crate) fn each_change<'a>(
     view: &View<'a>,
     [old, new]: [Option<&Record<'a>>; 2],
-    each: &mut Each<'_>,
+    each: &mut DiffVisitor<'_>,
 ) -> Outcome {
     let Some(ty) = old.or(new).map(Record::ty) else { return Ok(()) };
     if new.is_some_and(|new| new.ty() != ty) {
@@ -28,19 +28,18 @@ pub(crate) fn each_change<'a>(
         return each_change(view, [None, new], each);
     }
     match ty {
-        Type::Hash | Type::Set | Type::ZSet | Type::Module => {
-            ByName::of(view, new)?.changes_since(&ByName::of(view, old)?, &mut |name, old, new| {
-                show(each, Some(name), [old.map(text_of_part), new.map(text_of_part)])
-            })
-        }
-        Type::List => of_lists(&Sequence::of(view, old)?, &Sequence::of(view, new)?, each),
-        Type::Stream => of_streams(&Sequence::of(view, old)?, &Sequence::of(view, new)?, each),
+        Type::Hash | Type::Set | Type::ZSet | Type::Module => KeyedCollection::of(view, new)?
+            .changes_since(&KeyedCollection::of(view, old)?, &mut |name, old, new| {
+                emit(each, Some(name), [old.map(text_of_part), new.map(text_of_part)])
+            }),
+        Type::List => diff_lists(&Sequence::of(view, old)?, &Sequence::of(view, new)?, each),
+        Type::Stream => diff_streams(&Sequence::of(view, old)?, &Sequence::of(view, new)?, each),
         Type::Json => {
             let [old, new] =
                 [old, new].map(|it| it.map_or(Ok(None), |it| Document::open(view, it)));
             let documents = [old?, new?];
             let [old, new] = documents.each_ref().map(|it| it.as_ref().map(Document::root));
-            of_nodes(&mut b"$".to_vec(), [old.transpose()?, new.transpose()?], each)
+            diff_nodes(&mut b"$".to_vec(), [old.transpose()?, new.transpose()?], each)
         }
         Type::String | Type::Artifact => {
             if old.zip(new).map_or(Ok(false), |(old, new)| same_value(view, old, new))? {
@@ -49,30 +48,30 @@ pub(crate) fn each_change<'a>(
             let size = |it: &Record<'_>| Some(format!("{} bytes", it.artifact()?.len_bytes).into());
             match ty {
                 Type::String => each(None, [old, new].map(|it| it.map(Record::value))),
-                _ => show(each, None, [old.and_then(size), new.and_then(size)]),
+                _ => emit(each, None, [old.and_then(size), new.and_then(size)]),
             }
         }
     }
 }
 
-fn show(each: &mut Each<'_>, part: Option<&[u8]>, texts: [Option<Vec<u8>>; 2]) -> Outcome {
+fn emit(each: &mut DiffVisitor<'_>, part: Option<&[u8]>, texts: [Option<Vec<u8>>; 2]) -> Outcome {
     each(part, texts.each_ref().map(|text| text.as_deref().map(Value::Inline)))
 }
 
-fn text_of_part(part: Part) -> Vec<u8> {
+fn text_of_part(part: ElementValue) -> Vec<u8> {
     let mut text = Vec::new();
     match part {
-        Part::Field { value, .. } => text = value,
-        Part::Member => {}
-        Part::Entry(shape, body) => text = shape.text(&body),
-        Part::Score(score) => push_f64(&mut text, score),
+        ElementValue::Field { value, .. } => text = value,
+        ElementValue::Member => {}
+        ElementValue::Entry(shape, body) => text = shape.text(&body),
+        ElementValue::Score(score) => push_f64(&mut text, score),
     }
     text
 }
 
 /// Compares the elements between the common head and the common tail, index by index.
-fn of_lists<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut Each<'_>) -> Outcome {
-    let head = old.common_head(new)?;
+fn diff_lists<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut DiffVisitor<'_>) -> Outcome {
+    let head = old.common_prefix_len(new)?;
     let (rest, mut tail) = (old.len().min(new.len()) - head, 0);
     for (was, is) in old.elements(old.len() - rest).zip(new.elements(new.len() - rest)) {
         tail = if same_bytes(was?, is?)? { tail + 1 } else { 0 };
@@ -92,8 +91,8 @@ fn differ([old, new]: [Option<Value<'_>>; 2]) -> Outcome<bool> {
     Ok(!old.zip(new).map_or(Ok(false), |(old, new)| same_bytes(old, new))?)
 }
 
-fn of_streams<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut Each<'_>) -> Outcome {
-    let (head, mut by_id) = (old.common_head(new)?, BTreeMap::new());
+fn diff_streams<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut DiffVisitor<'_>) -> Outcome {
+    let (head, mut by_id) = (old.common_prefix_len(new)?, BTreeMap::new());
     for (side, stream) in [old, new].into_iter().enumerate() {
         for kept in stream.elements(head) {
             let kept = kept?;
@@ -103,7 +102,7 @@ fn of_streams<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut Each<'_>) -
     for (id, pair) in by_id {
         if differ(pair)? {
             let [old, new] = pair.map(|kept| kept.map(text_of_entry).transpose());
-            show(each, Some(format!("{}-{}", id.ms, id.seq).as_bytes()), [old?, new?])?;
+            emit(each, Some(format!("{}-{}", id.ms, id.seq).as_bytes()), [old?, new?])?;
         }
     }
     Ok(())
@@ -121,12 +120,18 @@ fn text_of_entry(kept: Value<'_>) -> Outcome<Vec<u8>> {
     Ok(text)
 }
 
-fn of_nodes(path: &mut Vec<u8>, nodes: [Option<Node<'_>>; 2], each: &mut Each<'_>) -> Outcome {
+fn diff_nodes(
+    path: &mut Vec<u8>,
+    nodes: [Option<Node<'_>>; 2],
+    each: &mut DiffVisitor<'_>,
+) -> Outcome {
     match nodes {
-        [Some(old), Some(new)] if old.kind() == Kind::Object && new.kind() == Kind::Object => {
-            for (name, members) in Node::side_by_side(nodes)? {
+        [Some(old), Some(new)]
+            if old.kind() == JsonType::Object && new.kind() == JsonType::Object =>
+        {
+            for (name, members) in Node::zip_members(nodes)? {
                 let len = push_step(path, &name);
-                of_nodes(path, members, each)?;
+                diff_nodes(path, members, each)?;
                 path.truncate(len);
             }
             Ok(())
@@ -137,7 +142,7 @@ fn of_nodes(path: &mut Vec<u8>, nodes: [Option<Node<'_>>; 2], each: &mut Each<'_
             for (node, text) in nodes.iter().zip(&mut texts) {
                 node.map(|node| node.print(text.insert(Vec::new()))).transpose()?;
             }
-            show(each, Some(path), texts)
+            emit(each, Some(path), texts)
         }
     }
 }

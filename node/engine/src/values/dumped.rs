@@ -4,35 +4,35 @@ use cairn_store::{Record, Tree, Value, View};
 
 use super::module::vector_set::VectorSet;
 use super::rdb::{Target, fields, graph, newer, payload, write};
-use super::stream::serial::{self, Written};
-use super::typed::{EachPiece, Piece, Typed, string};
+use super::stream::serial::{self, SerializedStream};
+use super::typed::{ChunkVisitor, RdbChunk, TypedValue, string};
 use crate::base::failure::Outcome;
 
-pub(crate) enum Dumped<'a> {
+pub(crate) enum RdbValue<'a> {
     /// The RDB type and the stored value.
-    Stored(u8, Typed<'a>),
+    Stored(u8, TypedValue<'a>),
     /// A hash with field TTLs, and its earliest expiry time.
     Expiring(Tree<'a>, u64),
     /// The RDB type and the serialized body.
     Ready(u8, Vec<u8>),
 }
 
-impl<'a> Dumped<'a> {
-    pub(crate) fn of(view: &View<'a>, record: &Record<'a>) -> Outcome<Dumped<'a>> {
+impl<'a> RdbValue<'a> {
+    pub(crate) fn of(view: &View<'a>, record: &Record<'a>) -> Outcome<RdbValue<'a>> {
         if let Some(tree) = view.tree(record)
-            && let Some(earliest_ms) = tree.next_deadline()?
+            && let Some(earliest_ms) = tree.next_expiry()?
         {
-            return Ok(Dumped::Expiring(tree, earliest_ms));
+            return Ok(RdbValue::Expiring(tree, earliest_ms));
         }
-        let value = Typed::of(view, record)?;
-        Ok(Dumped::Stored(value.kind()?, value))
+        let value = TypedValue::of(view, record)?;
+        Ok(RdbValue::Stored(value.kind()?, value))
     }
 
     /// Returns the RDB version that the value requires.
     pub(crate) fn version(&self) -> u16 {
         match self.kind() {
             fields::KIND => fields::VERSION,
-            newer::STREAM_WITH_RETURNS => newer::WITH_RETURNS,
+            newer::STREAM_WITH_NACKS => newer::NACK_VERSION,
             _ => payload::VERSION,
         }
     }
@@ -40,55 +40,64 @@ impl<'a> Dumped<'a> {
     /// Returns the number of elements.
     pub(crate) fn len(&self) -> u64 {
         match self {
-            Dumped::Stored(_, value) => value.len(),
-            Dumped::Expiring(tree, _) => tree.len(),
-            Dumped::Ready(..) => 1,
+            RdbValue::Stored(_, value) => value.len(),
+            RdbValue::Expiring(tree, _) => tree.len(),
+            RdbValue::Ready(..) => 1,
         }
     }
 
     /// Returns the RDB type byte.
     pub(crate) fn kind(&self) -> u8 {
         match self {
-            Dumped::Stored(kind, _) | Dumped::Ready(kind, _) => *kind,
-            Dumped::Expiring(..) => fields::KIND,
+            RdbValue::Stored(kind, _) | RdbValue::Ready(kind, _) => *kind,
+            RdbValue::Expiring(..) => fields::KIND,
         }
     }
 
     /// The value, if it is a vector set.
     pub(crate) fn vectors(&self) -> Option<VectorSet<'a>> {
-        if let Dumped::Stored(_, Typed::Module(value)) = self { value.vectors().ok() } else { None }
+        if let RdbValue::Stored(_, TypedValue::Module(value)) = self {
+            value.vectors().ok()
+        } else {
+            None
+        }
     }
 
     /// Adds the HNSW graph that Redis requires in a vector set.
-    pub(crate) fn with_graph(self) -> Outcome<Dumped<'a>> {
+    pub(crate) fn with_graph(self) -> Outcome<RdbValue<'a>> {
         let (Some(set), kind) = (self.vectors(), self.kind()) else { return Ok(self) };
-        Ok(graph::written(&set)?.map_or(self, |bytes| Dumped::Ready(kind, bytes)))
+        Ok(graph::serialize(&set)?.map_or(self, |bytes| RdbValue::Ready(kind, bytes)))
     }
 
     /// Serializes a stream for `target`. Also returns whether only that target can read it.
-    pub(crate) fn for_target(self, target: Target) -> Outcome<(Dumped<'a>, bool)> {
-        let Dumped::Stored(_, Typed::Stream(stream)) = &self else { return Ok((self, false)) };
-        let Written { kind, bytes, is_specific } = serial::written(stream, target)?;
-        Ok((Dumped::Ready(kind, bytes), is_specific))
+    pub(crate) fn for_target(self, target: Target) -> Outcome<(RdbValue<'a>, bool)> {
+        let RdbValue::Stored(_, TypedValue::Stream(stream)) = &self else {
+            return Ok((self, false));
+        };
+        let SerializedStream { kind, bytes, is_specific } =
+            serial::serialize_stream(stream, target)?;
+        Ok((RdbValue::Ready(kind, bytes), is_specific))
     }
 
     /// Serializes the value now if it cannot be streamed, so that repeated passes are cheap.
-    pub(crate) fn ready(self) -> Outcome<Dumped<'a>> {
-        let Dumped::Stored(kind, value) = &self else { return Ok(self) };
+    pub(crate) fn materialize(self) -> Outcome<RdbValue<'a>> {
+        let RdbValue::Stored(kind, value) = &self else { return Ok(self) };
         let kind = *kind;
-        Ok(value.written_whole()?.map_or(self, |bytes| Dumped::Ready(kind, bytes)))
+        Ok(value.serialize_whole()?.map_or(self, |bytes| RdbValue::Ready(kind, bytes)))
     }
 
     /// Calls `each` with the chunks of the body, between the type byte and the footer.
-    pub(crate) fn each_piece(&self, each: &mut EachPiece<'_>) -> Outcome {
+    pub(crate) fn for_each_chunk(&self, each: &mut ChunkVisitor<'_>) -> Outcome {
         match self {
-            Dumped::Stored(_, value) => value.each_piece(each),
-            Dumped::Ready(_, bytes) => Ok(each(Piece::Short(bytes))?),
-            Dumped::Expiring(tree, earliest_ms) => {
-                each(Piece::Short(&earliest_ms.to_le_bytes()))?;
-                each(Piece::Short(write::length(tree.len()).as_bytes()))?;
-                Ok(tree.for_each_as_listed(&mut |field| {
-                    each(Piece::Short(fields::time(field.deadline_ms(), *earliest_ms).as_bytes()))?;
+            RdbValue::Stored(_, value) => value.for_each_chunk(each),
+            RdbValue::Ready(_, bytes) => Ok(each(RdbChunk::Short(bytes))?),
+            RdbValue::Expiring(tree, earliest_ms) => {
+                each(RdbChunk::Short(&earliest_ms.to_le_bytes()))?;
+                each(RdbChunk::Short(write::length(tree.len()).as_bytes()))?;
+                Ok(tree.for_each_ordered(&mut |field| {
+                    each(RdbChunk::Short(
+                        fields::encode_expiry(field.deadline_ms(), *earliest_ms).as_bytes(),
+                    ))?;
                     string(Value::Inline(&field.key()?), each)?;
                     string(field.value(), each).map(|()| true)
                 })?)

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use cairn_store::{Result, Value};
 
-use super::json::{Kind, Node};
+use super::json::{JsonType, Node};
 use super::list::List;
 use super::members::Members;
 use super::stream::group::{Consumer, Group, Groups, Pending};
 use super::stream::id::StreamId;
-use super::stream::{Stream, Totals};
+use super::stream::{Stream, StreamMeta};
 use super::zset::ZSet;
 use crate::base::failure::Outcome;
 
@@ -47,7 +47,7 @@ pub(super) fn same_members(a: &Members<'_>, b: &Members<'_>) -> Outcome<bool> {
     }
     let has = |name: &[u8], value: Value<'_>| -> Outcome<bool> {
         let Some(other) = b.get(name)? else { return Ok(false) };
-        Ok(same_bytes(value, other)? && a.deadline_of(name)? == b.deadline_of(name)?)
+        Ok(same_bytes(value, other)? && a.expiry_of(name)? == b.expiry_of(name)?)
     };
     let mut has_all = Ok(true);
     a.for_each(&mut |name, value| {
@@ -109,16 +109,17 @@ pub(super) fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<V
 /// Ignores the internal numbers of groups and consumers, which depend on creation order. Clients
 /// see only names.
 pub(super) fn same_streams<'a>(a: &Stream<'a>, b: &Stream<'a>) -> Result<bool> {
-    let totals = |stream: &Stream<'_>| stream.totals().map(|all| Totals { next_group: 0, ..all });
+    let totals =
+        |stream: &Stream<'_>| stream.metadata().map(|all| StreamMeta { next_group: 0, ..all });
     let pages = |from| Ok([page_of_stream(a, from)?, page_of_stream(b, from)?]);
     Ok(a.len() == b.len()
         && totals(a)? == totals(b)?
         && same_pages(a.len(), pages)?
-        && same_readers(a, b)?)
+        && same_consumer_groups(a, b)?)
 }
 
 /// Compares the consumer groups of two streams with equal group counts. A packed stream has none.
-pub(super) fn same_readers(a: &Stream<'_>, b: &Stream<'_>) -> Result<bool> {
+pub(super) fn same_consumer_groups(a: &Stream<'_>, b: &Stream<'_>) -> Result<bool> {
     let (Some(a), Some(b)) = (a.groups(), b.groups()) else { return Ok(true) };
     let mut is_same = true;
     a.each_group(&mut |(name, own)| {
@@ -162,14 +163,14 @@ pub(super) fn same_nodes(a: &Node<'_>, b: &Node<'_>) -> Result<bool> {
         return Ok(false);
     }
     match a.kind() {
-        Kind::Array => {
+        JsonType::Array => {
             for (a, b) in a.children().zip(b.children()) {
                 if !same_nodes(&a?, &b?)? {
                     return Ok(false);
                 }
             }
         }
-        Kind::Object => {
+        JsonType::Object => {
             let others = b.entries().collect::<Result<BTreeMap<_, _>>>()?;
             for member in a.entries() {
                 let (name, own) = member?;

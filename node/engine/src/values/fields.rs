@@ -8,7 +8,7 @@ use crate::base::failure::{Failure, Outcome};
 
 /// The fields of a FIELDS clause, with their values if the command takes any.
 #[derive(Clone, Copy)]
-pub(crate) struct NamedFields<'a> {
+pub(crate) struct FieldsClause<'a> {
     argv: Argv<'a>,
     first: usize,
     count: usize,
@@ -16,18 +16,18 @@ pub(crate) struct NamedFields<'a> {
     width: usize,
 }
 
-impl<'a> NamedFields<'a> {
+impl<'a> FieldsClause<'a> {
     /// Parses a FIELDS clause that is the only thing after the key.
     ///
     /// # Errors
     /// Redis's errors for a missing keyword or a wrong count.
-    pub(crate) fn alone(argv: Argv<'a>) -> Outcome<NamedFields<'a>> {
+    pub(crate) fn parse_exact(argv: Argv<'a>) -> Outcome<FieldsClause<'a>> {
         if !argv[2].eq_ignore_ascii_case(b"FIELDS") {
             return Err(Failure::reply(
                 "ERR Mandatory argument FIELDS is missing or not at the right position",
             ));
         }
-        let fields = NamedFields { argv, first: 4, count: argv.len() - 4, width: 1 };
+        let fields = FieldsClause { argv, first: 4, count: argv.len() - 4, width: 1 };
         match positive(&argv[3]) {
             None => Err(Failure::reply("ERR Number of fields must be a positive integer")),
             Some(count) if count == fields.count as u64 => Ok(fields),
@@ -41,15 +41,15 @@ impl<'a> NamedFields<'a> {
     ///
     /// # Errors
     /// `not_positive` for an invalid count; Redis's error if too few arguments follow.
-    pub(crate) fn at(
+    pub(crate) fn parse_at(
         argv: Argv<'a>,
         at: usize,
         width: usize,
         not_positive: &'static str,
-    ) -> Outcome<NamedFields<'a>> {
+    ) -> Outcome<FieldsClause<'a>> {
         let count = argv.get(at + 1).and_then(positive).filter(|count| *count <= i32::MAX as u64);
         let count = count.ok_or(Failure::reply(not_positive))? as usize;
-        let fields = NamedFields { argv, first: at + 2, count, width };
+        let fields = FieldsClause { argv, first: at + 2, count, width };
         if fields.end() > argv.len() {
             return Err(Failure::reply("ERR wrong number of arguments"));
         }
@@ -85,14 +85,14 @@ fn positive(text: &[u8]) -> Option<u64> {
 }
 
 /// Maximum expiry time of a field, as in Redis: in the year 4199.
-const DEADLINE_MAX_MS: i64 = ((1 << 48) - 1) >> 2;
+const EXPIRY_MAX_MS: i64 = ((1 << 48) - 1) >> 2;
 
 /// Parses a field's expiry time into Unix milliseconds. `text` counts units of `unit_ms` from
 /// `from_ms`.
 ///
 /// # Errors
 /// Redis's errors. The one for an out-of-range time names `command`.
-pub(crate) fn deadline_ms(
+pub(crate) fn parse_expiry_ms(
     text: &[u8],
     unit_ms: i64,
     from_ms: u64,
@@ -105,7 +105,7 @@ pub(crate) fn deadline_ms(
     let deadline_ms = value
         .checked_mul(unit_ms)
         .and_then(|span| span.checked_add_unsigned(from_ms))
-        .filter(|deadline| *deadline <= DEADLINE_MAX_MS)
+        .filter(|deadline| *deadline <= EXPIRY_MAX_MS)
         .ok_or(WireError::InvalidExpire(command))?;
     Ok(deadline_ms.unsigned_abs())
 }

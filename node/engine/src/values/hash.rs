@@ -8,7 +8,7 @@ use cairn_protocol::resp::Argv;
 use cairn_store::layout::pool::blob::KEY_MAX;
 use cairn_store::{Encoding, StoreError};
 
-use super::limits::Listpack;
+use super::limits::ListpackLimit;
 use super::members::MembersEdit;
 use crate::base::failure::{Failure, Outcome};
 
@@ -23,14 +23,14 @@ pub(crate) fn check_name(what: &'static str, name: &[u8]) -> Outcome {
 
 /// Returns whether these arguments alone force the `hashtable` encoding, even if the fields exist.
 #[inline]
-pub(crate) fn are_large(limit: Listpack, fields_and_values: Argv<'_>) -> bool {
+pub(crate) fn are_large(limit: ListpackLimit, fields_and_values: Argv<'_>) -> bool {
     (fields_and_values.len() / 2) as u64 > limit.entries
         || fields_and_values.iter().any(|text| limit.is_long(text))
 }
 
 /// Updates the reported encoding after a write.
 #[inline]
-pub(crate) fn settle_encoding(limit: Listpack, hash: &mut MembersEdit<'_, '_>, large: bool) {
+pub(crate) fn update_encoding(limit: ListpackLimit, hash: &mut MembersEdit<'_, '_>, large: bool) {
     if large || hash.len() > limit.entries {
         hash.set_encoding(Encoding::Hashtable);
     }

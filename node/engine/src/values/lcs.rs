@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn among_equals_the_end_of_the_second_string_is_left_out_first() {
+    fn ties_skip_the_second_string_first() {
         assert_eq!(Lcs::new(b"ab", b"ba").text(), b"b");
         assert_eq!(Lcs::new(b"ba", b"ab").text(), b"a");
     }

@@ -60,14 +60,14 @@ pub const FIRST_LATE_LIMIT: usize = 9;
 
 /// The size limits of the listpack encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Listpack {
+pub(crate) struct ListpackLimit {
     /// Maximum number of entries.
     pub(crate) entries: u64,
     /// Maximum length of an entry.
     pub(crate) value_bytes: u64,
 }
 
-impl Listpack {
+impl ListpackLimit {
     /// Returns whether `text` is too long for a listpack.
     #[inline]
     pub(crate) fn is_long(self, text: &[u8]) -> bool {
@@ -101,7 +101,7 @@ pub(crate) struct SetLimits {
     /// Maximum number of members of an intset.
     pub(crate) intset_entries: u64,
     /// When a set becomes a hashtable.
-    pub(crate) listpack: Listpack,
+    pub(crate) listpack: ListpackLimit,
 }
 
 /// The current values of all limits.
@@ -126,13 +126,13 @@ impl Limits {
         self.0.get(number).copied()
     }
 
-    fn listpack(&self, first: usize) -> Listpack {
-        Listpack { entries: self.0[first] as u64, value_bytes: self.0[first + 1] as u64 }
+    fn listpack(&self, first: usize) -> ListpackLimit {
+        ListpackLimit { entries: self.0[first] as u64, value_bytes: self.0[first + 1] as u64 }
     }
 
     /// When a hash becomes a hashtable.
     #[inline]
-    pub(crate) fn hash(&self) -> Listpack {
+    pub(crate) fn hash(&self) -> ListpackLimit {
         self.listpack(0)
     }
 
@@ -144,7 +144,7 @@ impl Limits {
 
     /// When a sorted set becomes a skiplist.
     #[inline]
-    pub(crate) fn zset(&self) -> Listpack {
+    pub(crate) fn zset(&self) -> ListpackLimit {
         self.listpack(5)
     }
 
@@ -172,7 +172,7 @@ pub(crate) fn stream_node(view: &View<'_>) -> u64 {
 }
 
 /// The value that is stored for limit `number`, which must be one of [`LIMITS`]; none for the default.
-pub(crate) fn kept(number: usize, value: i64) -> Option<u64> {
+pub(crate) fn stored_value(number: usize, value: i64) -> Option<u64> {
     let is_default = LIMITS.get(number).is_some_and(|limit| limit.default == value);
     (!is_default).then_some(value as u64)
 }

@@ -8,8 +8,8 @@ use cairn_store::list::listpack_len;
 use cairn_store::{Edit, Encoding, Record, Tree, Type, Value, View};
 
 use super::limits::ListLimit;
-use super::members::{Stop, require};
-use super::packed::{Damage, Packed, PackedBuf};
+use super::members::{EditError, require};
+use super::packed::{Packed, PackedBuf, PackedCorruption};
 use crate::base::failure::Outcome;
 
 /// Bytes of a listpack without entries.
@@ -51,7 +51,7 @@ impl<'a> List<'a> {
     }
 
     /// Resolves a possibly negative index. Returns `None` if it is out of range.
-    pub(crate) fn place(&self, index: i64) -> Option<u64> {
+    pub(crate) fn resolve_index(&self, index: i64) -> Option<u64> {
         let from_end = if index < 0 { self.len() as i64 } else { 0 };
         u64::try_from(index.saturating_add(from_end)).ok().filter(|&place| place < self.len())
     }
@@ -72,7 +72,7 @@ impl<'a> List<'a> {
     }
 
     /// Calls `visit` for the element at index `place`, if there is one.
-    pub(crate) fn show(&self, place: u64, visit: &mut Visit<'_>) -> Outcome {
+    pub(crate) fn visit_at(&self, place: u64, visit: &mut Visit<'_>) -> Outcome {
         match self {
             List::Packed(_) => {
                 self.walk(place, false, &mut |place, element| visit(place, element).map(|_| false))
@@ -87,7 +87,7 @@ impl<'a> List<'a> {
     }
 
     /// Calls `visit` for up to `count` elements, starting at `end`.
-    pub(crate) fn inwards(&self, end: End, count: u64, visit: &mut Visit<'_>) -> Outcome {
+    pub(crate) fn walk_from_end(&self, end: End, count: u64, visit: &mut Visit<'_>) -> Outcome {
         let mut left = count.min(self.len());
         if left == 0 {
             return Ok(());
@@ -95,7 +95,7 @@ impl<'a> List<'a> {
         let reverse = end == End::Right;
         let from = if reverse { self.len() - 1 } else { 0 };
         if left == 1 {
-            return self.show(from, visit);
+            return self.visit_at(from, visit);
         }
         self.walk(from, reverse, &mut |place, element| {
             left -= 1;
@@ -129,7 +129,7 @@ fn walk_packed(
         return Ok(());
     }
     let until = from.saturating_add(1).min(packed.len());
-    let entries: Vec<&[u8]> = packed.iter().take(until).collect::<Result<_, Damage>>()?;
+    let entries: Vec<&[u8]> = packed.iter().take(until).collect::<Result<_, PackedCorruption>>()?;
     for entry in entries.into_iter().rev() {
         if !show(Value::Inline(entry))? {
             break;
@@ -166,7 +166,7 @@ impl ListEdit<'_, '_> {
         }
     }
 
-    fn listpack_bytes(&self, limit: u64) -> Result<u64, Stop> {
+    fn listpack_bytes(&self, limit: u64) -> Result<u64, EditError> {
         Ok(match self {
             ListEdit::Packed { buf, .. } => List::Packed(buf.view()).listpack_bytes(limit)?,
             ListEdit::Tree(edit) => List::Tree(edit.tree()?).listpack_bytes(limit)?,
@@ -190,12 +190,12 @@ impl ListEdit<'_, '_> {
     /// Switches to `quicklist` if `added` elements totalling `added_bytes` would exceed the limit.
     /// Call before adding them.
     #[inline]
-    pub(crate) fn will_grow(
+    pub(crate) fn before_grow(
         &mut self,
         limit: ListLimit,
         added: u64,
         added_bytes: u64,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), EditError> {
         let fits_anyhow = match self {
             // A listpack entry takes at most twice its packed size.
             ListEdit::Packed { buf, .. } => {
@@ -215,7 +215,7 @@ impl ListEdit<'_, '_> {
 
     /// Switches back to `listpack` if the list is small enough. Call after removing elements.
     #[inline]
-    pub(crate) fn has_shrunk(&mut self, limit: ListLimit) -> Result<(), Stop> {
+    pub(crate) fn after_shrink(&mut self, limit: ListLimit) -> Result<(), EditError> {
         let ListLimit { bytes, elements } = limit.shrunk();
         if self.encoding() == Encoding::Quicklist
             && (1..=elements).contains(&self.len())
@@ -228,33 +228,33 @@ impl ListEdit<'_, '_> {
 
     /// Puts an element at an end.
     #[inline]
-    pub(crate) fn push(&mut self, end: End, element: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn push(&mut self, end: End, element: &[u8]) -> Result<(), EditError> {
         let place = if end == End::Left { 0 } else { self.len() };
         self.insert(place, element)
     }
 
     /// Inserts an element at index `place`, which may equal the length.
     #[inline]
-    pub(crate) fn insert(&mut self, place: u64, element: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn insert(&mut self, place: u64, element: &[u8]) -> Result<(), EditError> {
         match self {
             ListEdit::Packed { buf, .. } => {
                 let fits = if place == buf.len() as u64 {
                     buf.push(element)
                 } else {
-                    buf.insert(buf.spot(place as usize)?, element)
+                    buf.insert(buf.offset_of(place as usize)?, element)
                 };
-                if fits { Ok(()) } else { Err(Stop::Outgrown) }
+                if fits { Ok(()) } else { Err(EditError::Outgrown) }
             }
             ListEdit::Tree(edit) => Ok(edit.list_insert(place, element)?),
         }
     }
 
     /// Replaces the element at index `place`.
-    pub(crate) fn set(&mut self, place: u64, element: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn set(&mut self, place: u64, element: &[u8]) -> Result<(), EditError> {
         match self {
             ListEdit::Packed { buf, .. } => {
-                let spot = buf.spot(place as usize)?;
-                if buf.replace(spot, element)? { Ok(()) } else { Err(Stop::Outgrown) }
+                let spot = buf.offset_of(place as usize)?;
+                if buf.replace(spot, element)? { Ok(()) } else { Err(EditError::Outgrown) }
             }
             ListEdit::Tree(edit) => {
                 edit.list_set(place, element)?;
@@ -265,10 +265,10 @@ impl ListEdit<'_, '_> {
 
     /// Removes `count` elements starting at index `from`.
     #[inline]
-    pub(crate) fn remove(&mut self, from: u64, count: u64) -> Result<(), Stop> {
+    pub(crate) fn remove(&mut self, from: u64, count: u64) -> Result<(), EditError> {
         match self {
             ListEdit::Packed { buf, .. } => {
-                let spot = buf.spot(from as usize)?;
+                let spot = buf.offset_of(from as usize)?;
                 Ok(buf.remove(spot, count as usize)?)
             }
             ListEdit::Tree(edit) => Ok(edit.list_remove(from, count)?),
@@ -277,18 +277,18 @@ impl ListEdit<'_, '_> {
 
     /// Removes elements at an end.
     #[inline]
-    pub(crate) fn pop(&mut self, end: End, count: u64) -> Result<(), Stop> {
+    pub(crate) fn pop(&mut self, end: End, count: u64) -> Result<(), EditError> {
         let count = count.min(self.len());
         let from = if end == End::Left { 0 } else { self.len() - count };
         self.remove(from, count)
     }
 
     /// Removes the elements at the ascending indexes `places`.
-    pub(crate) fn remove_each(&mut self, places: &[u64]) -> Result<(), Stop> {
+    pub(crate) fn remove_each(&mut self, places: &[u64]) -> Result<(), EditError> {
         match self {
             ListEdit::Packed { buf, .. } => {
                 for &place in places.iter().rev() {
-                    let spot = buf.spot(place as usize)?;
+                    let spot = buf.offset_of(place as usize)?;
                     buf.remove(spot, 1)?;
                 }
                 Ok(())

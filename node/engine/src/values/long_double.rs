@@ -31,7 +31,7 @@ impl LongDouble {
     pub(crate) const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 
     /// The greatest finite number.
-    pub(crate) const GREATEST: LongDouble =
+    pub(crate) const MAX: LongDouble =
         LongDouble::Finite { negative: false, mantissa: u64::MAX, exponent: MAGNITUDE_MAX - 64 };
 
     pub(crate) fn from_i64(value: i64) -> LongDouble {
@@ -323,7 +323,7 @@ fn parse_exponent(text: &[u8], letter: u8) -> Option<i64> {
 
 /// `digits * 10^exponent`, rounded once.
 fn scale_decimal(negative: bool, digits: &[u8], exponent: i32) -> Option<LongDouble> {
-    let mut big = Big::from_digits(digits);
+    let mut big = BigUint::from_digits(digits);
     let fives = exponent.unsigned_abs();
     if exponent >= 0 {
         big.multiply_by_power_of_five(fives);
@@ -340,9 +340,9 @@ fn scale_decimal(negative: bool, digits: &[u8], exponent: i32) -> Option<LongDou
 }
 
 /// The integer part, and the fraction in units of 10^-17 rounded to nearest even.
-fn split_at_point(mantissa: u64, exponent: i32) -> (Big, u128) {
+fn split_at_point(mantissa: u64, exponent: i32) -> (BigUint, u128) {
     if exponent >= 0 {
-        return (Big::from_shifted(mantissa, exponent as u32), 0);
+        return (BigUint::from_shifted(mantissa, exponent as u32), 0);
     }
     let below = exponent.unsigned_abs();
     let whole = if below < 64 { mantissa >> below } else { 0 };
@@ -350,15 +350,15 @@ fn split_at_point(mantissa: u64, exponent: i32) -> (Big, u128) {
     // part < 2^64 and the scale < 2^57: the product fits, and below 2^-122 it rounds to nothing.
     let scaled = u128::from(part) * FRACTION_SCALE;
     if below > 127 {
-        return (Big::from_shifted(whole, 0), 0);
+        return (BigUint::from_shifted(whole, 0), 0);
     }
     let mut fraction = scaled >> below;
     fraction += u128::from(rounds_up(scaled, below as i32, fraction & 1 == 1, false));
     if fraction == FRACTION_SCALE {
         // A whole of 2^64 - 1 has no bits left for a fraction, so this does not overflow.
-        return (Big::from_shifted(whole + 1, 0), 0);
+        return (BigUint::from_shifted(whole + 1, 0), 0);
     }
-    (Big::from_shifted(whole, 0), fraction)
+    (BigUint::from_shifted(whole, 0), fraction)
 }
 
 fn write_fraction(mut fraction: u128, out: &mut Vec<u8>) {
@@ -376,15 +376,15 @@ fn write_fraction(mut fraction: u128, out: &mut Vec<u8>) {
 }
 
 /// An unsigned integer of any size: little-endian 64-bit limbs, none of them zero at the top.
-struct Big(Vec<u64>);
+struct BigUint(Vec<u64>);
 
-impl Big {
-    const FIVES_A_LIMB: u32 = 27;
-    const DIGITS_A_LIMB: usize = 19;
+impl BigUint {
+    const FIVES_PER_LIMB: u32 = 27;
+    const DIGITS_PER_LIMB: usize = 19;
 
-    fn from_digits(digits: &[u8]) -> Big {
-        let mut big = Big(Vec::with_capacity(digits.len() / Self::DIGITS_A_LIMB + 1));
-        for chunk in digits.chunks(Self::DIGITS_A_LIMB) {
+    fn from_digits(digits: &[u8]) -> BigUint {
+        let mut big = BigUint(Vec::with_capacity(digits.len() / Self::DIGITS_PER_LIMB + 1));
+        for chunk in digits.chunks(Self::DIGITS_PER_LIMB) {
             let value = chunk.iter().fold(0u64, |n, &d| n * 10 + u64::from(d));
             big.multiply_add(10u64.pow(chunk.len() as u32), value);
         }
@@ -392,8 +392,8 @@ impl Big {
     }
 
     /// `value << shift`.
-    fn from_shifted(value: u64, shift: u32) -> Big {
-        let mut big = Big(vec![value]);
+    fn from_shifted(value: u64, shift: u32) -> BigUint {
+        let mut big = BigUint(vec![value]);
         big.trim();
         if !big.is_zero() {
             big.multiply_add(1 << (shift % 64), 0);
@@ -477,18 +477,18 @@ impl Big {
     fn write_decimal(mut self, out: &mut Vec<u8>) {
         let mut chunks = Vec::with_capacity(self.0.len() + 1);
         while !self.is_zero() {
-            chunks.push(self.divide(10u64.pow(Self::DIGITS_A_LIMB as u32)));
+            chunks.push(self.divide(10u64.pow(Self::DIGITS_PER_LIMB as u32)));
         }
         let start = out.len();
         for chunk in chunks.iter().rev() {
-            let mut digits = [b'0'; Self::DIGITS_A_LIMB];
+            let mut digits = [b'0'; Self::DIGITS_PER_LIMB];
             let mut rest = *chunk;
             for digit in digits.iter_mut().rev() {
                 *digit = b'0' + (rest % 10) as u8;
                 rest /= 10;
             }
             let leading = if out.len() == start {
-                digits.iter().position(|&d| d != b'0').unwrap_or(Self::DIGITS_A_LIMB)
+                digits.iter().position(|&d| d != b'0').unwrap_or(Self::DIGITS_PER_LIMB)
             } else {
                 0
             };
@@ -501,10 +501,10 @@ impl Big {
 }
 
 fn for_each_power_of_five(power: u32, mut f: impl FnMut(u64)) {
-    for _ in 0..power / Big::FIVES_A_LIMB {
-        f(5u64.pow(Big::FIVES_A_LIMB));
+    for _ in 0..power / BigUint::FIVES_PER_LIMB {
+        f(5u64.pow(BigUint::FIVES_PER_LIMB));
     }
-    f(5u64.pow(power % Big::FIVES_A_LIMB));
+    f(5u64.pow(power % BigUint::FIVES_PER_LIMB));
 }
 
 #[cfg(test)]
@@ -583,7 +583,7 @@ mod tests {
             }
         }
         let greatest = LongDouble::parse(b"1.18973149535723176502e+4932").unwrap();
-        assert_eq!(LongDouble::GREATEST.compare(greatest), Ordering::Equal);
+        assert_eq!(LongDouble::MAX.compare(greatest), Ordering::Equal);
     }
 
     #[test]

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use cairn_protocol::WireError;
 use cairn_store::{Edit, Encoding, Record, StoreError, Tree, Type, Value, View};
 
-use super::packed::{Damage, Entries, Packed, PackedBuf, Spot};
+use super::packed::{Entries, EntryOffset, Packed, PackedBuf, PackedCorruption};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::seed::Draws;
+use crate::base::seed::SeededRng;
 
 /// Callback for a member and its value. Returns `false` to stop.
 pub(crate) type Visit<'v> = dyn FnMut(&[u8], Value<'_>) -> cairn_store::Result<bool> + 'v;
@@ -49,7 +49,7 @@ impl<'a> Members<'a> {
 
     /// Returns the number of expired fields not yet reclaimed. A full scan has to skip them.
     #[inline]
-    pub(crate) fn expired(&self) -> u64 {
+    pub(crate) fn expired_len(&self) -> u64 {
         match self {
             Members::Packed(..) => 0,
             Members::Tree(tree) => tree.expired(),
@@ -58,8 +58,8 @@ impl<'a> Members<'a> {
 
     /// Returns the number of members, including expired ones.
     #[inline]
-    pub(crate) fn stored(&self) -> u64 {
-        self.len() + self.expired()
+    pub(crate) fn stored_len(&self) -> u64 {
+        self.len() + self.expired_len()
     }
 
     /// Returns a member's value, if the member exists.
@@ -72,7 +72,7 @@ impl<'a> Members<'a> {
     }
 
     /// When a field expires, if it does; `None` when there is no such field.
-    pub(crate) fn deadline_of(&self, name: &[u8]) -> Outcome<Option<Option<u64>>> {
+    pub(crate) fn expiry_of(&self, name: &[u8]) -> Outcome<Option<Option<u64>>> {
         match self {
             // Fields with TTLs are always stored in a tree.
             Members::Packed(packed, ty) => Ok(find(packed, *ty, name)?.map(|_| None)),
@@ -99,7 +99,7 @@ impl<'a> Members<'a> {
                 Ok(())
             }
             Members::Tree(tree) => {
-                Ok(tree.for_each_as_listed(&mut |record| visit(&record.key()?, record.value()))?)
+                Ok(tree.for_each_ordered(&mut |record| visit(&record.key()?, record.value()))?)
             }
         }
     }
@@ -120,7 +120,7 @@ impl<'a> Members<'a> {
 
     /// Calls `visit` for one uniformly random member.
     #[inline]
-    pub(crate) fn random(&self, draws: &mut Draws, visit: &mut Visit<'_>) -> Outcome {
+    pub(crate) fn random(&self, draws: &mut SeededRng, visit: &mut Visit<'_>) -> Outcome {
         match self {
             Members::Packed(packed, ty) => {
                 let mut entries = packed.iter();
@@ -142,7 +142,12 @@ impl<'a> Members<'a> {
     }
 
     /// Calls `visit` for a uniform sample of up to `count` distinct members.
-    pub(crate) fn sample(&self, count: u64, draws: &mut Draws, visit: &mut Visit<'_>) -> Outcome {
+    pub(crate) fn sample(
+        &self,
+        count: u64,
+        draws: &mut SeededRng,
+        visit: &mut Visit<'_>,
+    ) -> Outcome {
         match self {
             // Small sample: rejection sampling.
             Members::Tree(tree) if count.saturating_mul(3) < tree.len() => {
@@ -179,78 +184,82 @@ fn width(ty: Type) -> usize {
 
 /// Reads the value after a name. It is empty for sets.
 #[inline]
-fn value_after<'p>(entries: &mut Entries<'p>, ty: Type) -> Result<&'p [u8], Damage> {
+fn value_after<'p>(entries: &mut Entries<'p>, ty: Type) -> Result<&'p [u8], PackedCorruption> {
     if width(ty) == 1 {
         return Ok(&[]);
     }
-    entries.next().unwrap_or(Err(entries.damage()))
+    entries.next().unwrap_or(Err(entries.corruption()))
 }
 
 /// A member of a packed form.
-struct Found<'p> {
-    name: Spot,
-    value: (Spot, &'p [u8]),
+struct PackedMember<'p> {
+    name: EntryOffset,
+    value: (EntryOffset, &'p [u8]),
 }
 
-impl<'p> Found<'p> {
+impl<'p> PackedMember<'p> {
     fn value(&self) -> Value<'p> {
         Value::Inline(self.value.1)
     }
 }
 
 #[inline]
-fn find<'p>(packed: &'p Packed<'_>, ty: Type, name: &[u8]) -> Result<Option<Found<'p>>, Damage> {
+fn find<'p>(
+    packed: &'p Packed<'_>,
+    ty: Type,
+    name: &[u8],
+) -> Result<Option<PackedMember<'p>>, PackedCorruption> {
     let mut entries = packed.iter();
     loop {
-        let spot = entries.spot();
+        let spot = entries.offset();
         let Some(entry) = entries.next() else { return Ok(None) };
-        let value_spot = entries.spot();
+        let value_spot = entries.offset();
         let value = value_after(&mut entries, ty)?;
         if entry? == name {
-            return Ok(Some(Found { name: spot, value: (value_spot, value) }));
+            return Ok(Some(PackedMember { name: spot, value: (value_spot, value) }));
         }
     }
 }
 
 /// Why a change to members stopped.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum EditError {
     /// The packed form cannot hold the result, so the edit is retried on a tree.
     Outgrown,
     /// Anything else.
     Failure(Failure),
 }
 
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Stop {
-        Stop::Failure(failure)
+impl From<Failure> for EditError {
+    fn from(failure: Failure) -> EditError {
+        EditError::Failure(failure)
     }
 }
 
-impl From<StoreError> for Stop {
-    fn from(error: StoreError) -> Stop {
-        Stop::Failure(error.into())
+impl From<StoreError> for EditError {
+    fn from(error: StoreError) -> EditError {
+        EditError::Failure(error.into())
     }
 }
 
-impl From<Damage> for Stop {
-    fn from(damage: Damage) -> Stop {
-        Stop::Failure(damage.into())
+impl From<PackedCorruption> for EditError {
+    fn from(damage: PackedCorruption) -> EditError {
+        EditError::Failure(damage.into())
     }
 }
 
-impl From<WireError> for Stop {
-    fn from(error: WireError) -> Stop {
-        Stop::Failure(error.into())
+impl From<WireError> for EditError {
+    fn from(error: WireError) -> EditError {
+        EditError::Failure(error.into())
     }
 }
 
-impl Stop {
+impl EditError {
     /// Converts to a failure, for callers that cannot retry on a tree.
     pub(crate) fn into_failure(self) -> Failure {
         match self {
-            Stop::Failure(failure) => failure,
-            Stop::Outgrown => Failure::reply("ERR a collection that fits nowhere"),
+            EditError::Failure(failure) => failure,
+            EditError::Outgrown => Failure::reply("ERR a collection that fits nowhere"),
         }
     }
 }
@@ -288,7 +297,10 @@ impl MembersEdit<'_, '_> {
     }
 
     /// Calls `read` with the current contents.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&Members<'_>) -> Outcome<T>) -> Result<T, Stop> {
+    pub(crate) fn read<T>(
+        &self,
+        read: impl FnOnce(&Members<'_>) -> Outcome<T>,
+    ) -> Result<T, EditError> {
         Ok(match self {
             MembersEdit::Packed { buf, ty, .. } => read(&Members::Packed(buf.view(), *ty))?,
             MembersEdit::Tree(edit) => read(&Members::Tree(edit.tree()?))?,
@@ -296,49 +308,49 @@ impl MembersEdit<'_, '_> {
     }
 
     /// Like [`put`](Self::put), with an expiry time for the field.
-    pub(crate) fn put_until(
+    pub(crate) fn put_with_expiry(
         &mut self,
         name: &[u8],
         value: &[u8],
         deadline_ms: u64,
-    ) -> Result<bool, Stop> {
-        self.note_deadline();
+    ) -> Result<bool, EditError> {
+        self.use_ttl_encoding();
         match self {
-            MembersEdit::Packed { .. } => Err(Stop::Outgrown),
-            MembersEdit::Tree(edit) => Ok(edit.put_until(name, value, Some(deadline_ms))?),
+            MembersEdit::Packed { .. } => Err(EditError::Outgrown),
+            MembersEdit::Tree(edit) => Ok(edit.put_with_expiry(name, value, Some(deadline_ms))?),
         }
     }
 
     /// Like [`put`](Self::put), but keeps the field's TTL.
     #[inline]
-    pub(crate) fn put_keeping(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn put_keep_ttl(&mut self, name: &[u8], value: &[u8]) -> Result<bool, EditError> {
         match self {
             MembersEdit::Packed { .. } => self.put(name, value),
             MembersEdit::Tree(edit) => {
-                let deadline_ms = edit.deadline_of(name)?;
-                Ok(edit.put_until(name, value, deadline_ms)?)
+                let deadline_ms = edit.expiry_of(name)?;
+                Ok(edit.put_with_expiry(name, value, deadline_ms)?)
             }
         }
     }
 
     /// Sets or clears the expiry time of an existing field.
-    pub(crate) fn set_deadline_of(
+    pub(crate) fn set_expiry_of(
         &mut self,
         name: &[u8],
         deadline_ms: Option<u64>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), EditError> {
         if deadline_ms.is_some() {
-            self.note_deadline();
+            self.use_ttl_encoding();
         }
         match self {
             MembersEdit::Packed { .. } if deadline_ms.is_none() => Ok(()),
-            MembersEdit::Packed { .. } => Err(Stop::Outgrown),
-            MembersEdit::Tree(edit) => Ok(edit.set_deadline_of(name, deadline_ms).map(|_| ())?),
+            MembersEdit::Packed { .. } => Err(EditError::Outgrown),
+            MembersEdit::Tree(edit) => Ok(edit.set_expiry_of(name, deadline_ms).map(|_| ())?),
         }
     }
 
     /// A small hash reports `listpackex` once a field has had a TTL.
-    fn note_deadline(&mut self) {
+    fn use_ttl_encoding(&mut self) {
         if self.encoding() == Encoding::Listpack {
             self.set_encoding(Encoding::ListpackEx);
         }
@@ -346,7 +358,7 @@ impl MembersEdit<'_, '_> {
 
     /// Adds a member, or replaces its value and clears its TTL. Returns whether it is new.
     #[inline]
-    pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool, EditError> {
         match self {
             MembersEdit::Packed { buf, ty, .. } => put_packed(buf, *ty, name, value),
             MembersEdit::Tree(edit) => Ok(edit.put(name, value)?),
@@ -355,7 +367,7 @@ impl MembersEdit<'_, '_> {
 
     /// Removes a member, and returns whether it existed.
     #[inline]
-    pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, EditError> {
         match self {
             MembersEdit::Packed { buf, ty, .. } => {
                 let Some(spot) = find(&buf.view(), *ty, name)?.map(|found| found.name) else {
@@ -372,14 +384,14 @@ impl MembersEdit<'_, '_> {
     #[inline]
     pub(crate) fn take_random(
         &mut self,
-        draws: &mut Draws,
+        draws: &mut SeededRng,
         mut visit: impl FnMut(&[u8]),
-    ) -> Result<(), Stop> {
+    ) -> Result<(), EditError> {
         match self {
             MembersEdit::Packed { buf, ty, .. } => {
                 let members = (buf.len() / width(*ty)) as u64;
                 let index = draws.below(members.max(1)) as usize * width(*ty);
-                let spot = buf.spot(index)?;
+                let spot = buf.offset_of(index)?;
                 visit(buf.entry(spot)?);
                 buf.remove(spot, width(*ty))?;
             }
@@ -394,14 +406,14 @@ impl MembersEdit<'_, '_> {
     }
 }
 
-fn put_packed(buf: &mut PackedBuf, ty: Type, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
+fn put_packed(buf: &mut PackedBuf, ty: Type, name: &[u8], value: &[u8]) -> Result<bool, EditError> {
     let found = find(&buf.view(), ty, name)?.map(|found| found.value.0);
     let fits = match found {
         Some(_) if width(ty) == 1 => true,
         Some(spot) => buf.replace(spot, value)?,
         None => buf.push(name) && (width(ty) == 1 || buf.push(value)),
     };
-    if fits { Ok(found.is_none()) } else { Err(Stop::Outgrown) }
+    if fits { Ok(found.is_none()) } else { Err(EditError::Outgrown) }
 }
 
 /// Copies a packed collection into a tree.

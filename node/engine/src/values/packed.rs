@@ -15,7 +15,7 @@ use cairn_store::{Record, StoreError};
 use crate::base::failure::{Failure, Outcome};
 
 /// Longest packed form.
-pub(crate) const PACKED_BYTES_MAX: usize = cairn_store::PACKED_MAX;
+pub(crate) const PACKED_BYTES_MAX: usize = cairn_store::PACKED_MAX_BYTES;
 
 const COUNT_BYTES: usize = 2;
 /// Marker for a two-byte length.
@@ -23,25 +23,25 @@ const LONG: u8 = 254;
 
 /// A corrupt packed collection, with its offset in the pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Damage(u64);
+pub(crate) struct PackedCorruption(u64);
 
-impl From<Damage> for StoreError {
-    fn from(Damage(at): Damage) -> StoreError {
+impl From<PackedCorruption> for StoreError {
+    fn from(PackedCorruption(at): PackedCorruption) -> StoreError {
         StoreError::corrupt("a packed collection whose entries do not add up", at)
     }
 }
 
-impl From<Damage> for Failure {
+impl From<PackedCorruption> for Failure {
     #[cold]
     #[inline(never)]
-    fn from(damage: Damage) -> Failure {
+    fn from(damage: PackedCorruption) -> Failure {
         Failure::Store(damage.into())
     }
 }
 
 /// The byte offset of an entry. Edits at or before it invalidate it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Spot(usize);
+pub(crate) struct EntryOffset(usize);
 
 /// A read-only packed collection.
 #[derive(Clone, Copy)]
@@ -58,7 +58,7 @@ impl<'a> Packed<'a> {
             Some(bytes) if (COUNT_BYTES..=PACKED_BYTES_MAX).contains(&bytes.len()) => {
                 Ok(Packed { bytes, at: record.offset() })
             }
-            _ => Err(Damage(record.offset()).into()),
+            _ => Err(PackedCorruption(record.offset()).into()),
         }
     }
 
@@ -114,39 +114,39 @@ pub(crate) struct Entries<'p> {
 impl<'p> Entries<'p> {
     /// Returns the offset of the next entry, or the end offset.
     #[inline]
-    pub(crate) fn spot(&self) -> Spot {
-        Spot(self.next)
+    pub(crate) fn offset(&self) -> EntryOffset {
+        EntryOffset(self.next)
     }
 
     /// Returns the error to report if an expected entry is missing.
-    pub(crate) fn damage(&self) -> Damage {
-        Damage(self.at)
+    pub(crate) fn corruption(&self) -> PackedCorruption {
+        PackedCorruption(self.at)
     }
 
     /// The next two entries.
     #[inline]
-    pub(crate) fn next_pair(&mut self) -> Option<Result<Pair<'p>, Damage>> {
+    pub(crate) fn next_pair(&mut self) -> Option<Result<Pair<'p>, PackedCorruption>> {
         let first = self.next()?;
-        let second = self.next().unwrap_or(Err(self.damage()));
+        let second = self.next().unwrap_or(Err(self.corruption()));
         Some(first.and_then(|first| Ok((first, second?))))
     }
 
     #[cold]
-    fn damaged(&mut self) -> Option<Result<&'p [u8], Damage>> {
+    fn fail_corrupt(&mut self) -> Option<Result<&'p [u8], PackedCorruption>> {
         (self.left, self.next) = (0, self.bytes.len());
-        Some(Err(Damage(self.at)))
+        Some(Err(PackedCorruption(self.at)))
     }
 }
 
 impl<'p> Iterator for Entries<'p> {
-    type Item = Result<&'p [u8], Damage>;
+    type Item = Result<&'p [u8], PackedCorruption>;
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.left == 0 {
-            return if self.next == self.bytes.len() { None } else { self.damaged() };
+            return if self.next == self.bytes.len() { None } else { self.fail_corrupt() };
         }
-        let Some((start, end)) = span_at(self.bytes, self.next) else { return self.damaged() };
+        let Some((start, end)) = span_at(self.bytes, self.next) else { return self.fail_corrupt() };
         self.left -= 1;
         self.next = end;
         Some(Ok(&self.bytes[start..end]))
@@ -195,25 +195,25 @@ impl PackedBuf {
     }
 
     /// Returns the offset of entry `index`, which may equal the length.
-    pub(crate) fn spot(&self, index: usize) -> Result<Spot, Damage> {
-        self.skip(Spot(COUNT_BYTES), index)
+    pub(crate) fn offset_of(&self, index: usize) -> Result<EntryOffset, PackedCorruption> {
+        self.skip(EntryOffset(COUNT_BYTES), index)
     }
 
     /// The entry at `spot`.
-    pub(crate) fn entry(&self, spot: Spot) -> Result<&[u8], Damage> {
-        let (start, end) = span_at(self.as_bytes(), spot.0).ok_or(Damage(self.at))?;
+    pub(crate) fn entry(&self, spot: EntryOffset) -> Result<&[u8], PackedCorruption> {
+        let (start, end) = span_at(self.as_bytes(), spot.0).ok_or(PackedCorruption(self.at))?;
         Ok(&self.bytes[start..end])
     }
 
     /// Adds an entry at the end.
     #[inline]
     pub(crate) fn push(&mut self, entry: &[u8]) -> bool {
-        self.insert(Spot(self.len), entry)
+        self.insert(EntryOffset(self.len), entry)
     }
 
     /// Adds an entry before the one at `spot`.
     #[inline]
-    pub(crate) fn insert(&mut self, spot: Spot, entry: &[u8]) -> bool {
+    pub(crate) fn insert(&mut self, spot: EntryOffset, entry: &[u8]) -> bool {
         let added = self.splice(spot.0, spot.0, entry);
         self.set_len(self.len() + usize::from(added));
         added
@@ -221,28 +221,36 @@ impl PackedBuf {
 
     /// Replaces the entry at `spot`.
     #[inline]
-    pub(crate) fn replace(&mut self, spot: Spot, entry: &[u8]) -> Result<bool, Damage> {
-        let Spot(end) = self.skip(spot, 1)?;
+    pub(crate) fn replace(
+        &mut self,
+        spot: EntryOffset,
+        entry: &[u8],
+    ) -> Result<bool, PackedCorruption> {
+        let EntryOffset(end) = self.skip(spot, 1)?;
         Ok(self.splice(spot.0, end, entry))
     }
 
     /// Removes `count` entries starting at `spot`.
     #[inline]
-    pub(crate) fn remove(&mut self, spot: Spot, count: usize) -> Result<(), Damage> {
-        let Spot(end) = self.skip(spot, count)?;
-        let left = self.len().checked_sub(count).ok_or(Damage(self.at))?;
+    pub(crate) fn remove(
+        &mut self,
+        spot: EntryOffset,
+        count: usize,
+    ) -> Result<(), PackedCorruption> {
+        let EntryOffset(end) = self.skip(spot, count)?;
+        let left = self.len().checked_sub(count).ok_or(PackedCorruption(self.at))?;
         self.bytes.copy_within(end..self.len, spot.0);
         self.len -= end - spot.0;
         self.set_len(left);
         Ok(())
     }
 
-    fn skip(&self, from: Spot, count: usize) -> Result<Spot, Damage> {
+    fn skip(&self, from: EntryOffset, count: usize) -> Result<EntryOffset, PackedCorruption> {
         let mut at = from.0;
         for _ in 0..count {
-            (_, at) = span_at(self.as_bytes(), at).ok_or(Damage(self.at))?;
+            (_, at) = span_at(self.as_bytes(), at).ok_or(PackedCorruption(self.at))?;
         }
-        Ok(Spot(at))
+        Ok(EntryOffset(at))
     }
 
     /// Writes an entry over the bytes from `start` to `end`.
@@ -274,7 +282,7 @@ impl PackedBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::Draws;
+    use crate::base::seed::SeededRng;
 
     fn entries(buf: &PackedBuf) -> Vec<Vec<u8>> {
         buf.view().iter().map(|entry| entry.unwrap().to_vec()).collect()
@@ -295,13 +303,13 @@ mod tests {
     #[test]
     fn edits_agree_with_a_vector() {
         for seed in 0..300 {
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             let (mut buf, mut model) = (PackedBuf::new(), Vec::<Vec<u8>>::new());
             for _ in 0..60 {
                 let index = draws.below(model.len() as u64 + 1) as usize;
                 let len = [0, 1, 5, 63, 253, 254, 300][draws.below(7) as usize];
                 let entry = vec![draws.bits() as u8; len];
-                let spot = buf.spot(index).unwrap();
+                let spot = buf.offset_of(index).unwrap();
                 let bytes: usize = model.iter().map(|entry| entry_bytes(entry.len())).sum();
                 let fits =
                     |gone: usize| COUNT_BYTES + bytes - gone + entry_bytes(len) <= PACKED_BYTES_MAX;
@@ -340,16 +348,16 @@ mod tests {
         let packed = buf.view();
         let mut pairs = packed.iter();
         assert_eq!(pairs.next_pair(), Some(Ok((&b"a"[..], &b"1"[..]))));
-        assert_eq!(pairs.spot(), buf.spot(2).unwrap());
+        assert_eq!(pairs.offset(), buf.offset_of(2).unwrap());
         assert_eq!(pairs.next_pair(), Some(Ok((&b"b"[..], &b"2"[..]))));
         assert_eq!(pairs.next_pair(), None);
         let mut odd = PackedBuf::new();
         assert!(odd.push(b"a"));
-        assert_eq!(odd.view().iter().next_pair(), Some(Err(Damage(0))));
+        assert_eq!(odd.view().iter().next_pair(), Some(Err(PackedCorruption(0))));
     }
 
     #[test]
-    fn damage_is_an_error_wherever_it_is() {
+    fn corruption_is_detected_anywhere() {
         let mut whole = PackedBuf::new();
         assert!(whole.push(b"first") && whole.push(&[0xff; 300]) && whole.push(b"last"));
         let whole = whole.as_bytes().to_vec();
@@ -359,7 +367,7 @@ mod tests {
         };
         assert_eq!(read(&whole), Ok(3));
         for cut in 2..whole.len() {
-            assert_eq!(read(&whole[..cut]), Err(Damage(7)), "cut at {cut}");
+            assert_eq!(read(&whole[..cut]), Err(PackedCorruption(7)), "cut at {cut}");
         }
         // Corrupt the count and each length. Payload bytes are covered by the checksum.
         for (at, values) in [(0, 0..=255), (2, 0..=255), (8, 0..=255), (9, 0..=255), (10, 0..=255)]
@@ -367,15 +375,15 @@ mod tests {
             for value in values {
                 let mut bytes = whole.clone();
                 bytes[at] = value;
-                let wanted = if bytes == whole { Ok(3) } else { Err(Damage(7)) };
+                let wanted = if bytes == whole { Ok(3) } else { Err(PackedCorruption(7)) };
                 assert_eq!(read(&bytes), wanted, "{value} at {at}");
             }
         }
         let mut buf = PackedBuf::new();
         assert!(buf.push(b"a"));
-        assert_eq!(buf.remove(Spot(COUNT_BYTES), 2), Err(Damage(0)));
-        assert_eq!(buf.spot(2), Err(Damage(0)));
-        let error = StoreError::from(Damage(7)).to_string();
+        assert_eq!(buf.remove(EntryOffset(COUNT_BYTES), 2), Err(PackedCorruption(0)));
+        assert_eq!(buf.offset_of(2), Err(PackedCorruption(0)));
+        let error = StoreError::from(PackedCorruption(7)).to_string();
         assert!(error.contains("packed collection") && error.contains("at byte 7"), "{error}");
     }
 }

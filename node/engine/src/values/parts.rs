@@ -5,7 +5,7 @@ use cairn_store::{Record, Result, Store, Tree, Type, Value, View};
 use super::equal::{PAGE_ELEMENTS, page_of_list, page_of_stream, same_bytes};
 use super::list::List;
 use super::members::Members;
-use super::module::{Module, Shape};
+use super::module::{ModuleType, ModuleValue};
 use super::stream::Stream;
 use super::zset::ZSet;
 use crate::base::failure::Outcome;
@@ -16,7 +16,7 @@ const COMPARED_WHOLE_MAX: u64 = 128;
 
 /// The value of one element of a keyed collection.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Part {
+pub(crate) enum ElementValue {
     Field {
         value: Vec<u8>,
         deadline_ms: Option<u64>,
@@ -24,71 +24,80 @@ pub(crate) enum Part {
     Member,
     Score(f64),
     /// The body of an entry.
-    Entry(Shape, Vec<u8>),
+    Entry(ModuleType, Vec<u8>),
 }
 
-impl Part {
+impl ElementValue {
     /// Returns an upper bound on the element's accounted size.
     pub(crate) fn cost(&self, name: &[u8]) -> u64 {
         match self {
-            Part::Field { value, .. } => Store::member_cost(name.len(), value.len() as u64),
-            Part::Member => Store::member_cost(name.len(), 0),
-            Part::Score(_) => Store::ranked_cost(name.len()),
-            Part::Entry(shape, body) => shape.cost(name, body),
+            ElementValue::Field { value, .. } => Store::member_cost(name.len(), value.len() as u64),
+            ElementValue::Member => Store::member_cost(name.len(), 0),
+            ElementValue::Score(_) => Store::zset_member_cost(name.len()),
+            ElementValue::Entry(shape, body) => shape.cost(name, body),
         }
     }
 }
 
 /// Callback for a changed name, with its old and new value.
-pub(crate) type EachChange<'e> = dyn FnMut(&[u8], Option<Part>, Option<Part>) -> Outcome + 'e;
+pub(crate) type ChangeVisitor<'e> =
+    dyn FnMut(&[u8], Option<ElementValue>, Option<ElementValue>) -> Outcome + 'e;
 
 /// A hash, a set, a sorted set or a module's value.
-pub(crate) enum ByName<'a> {
+pub(crate) enum KeyedCollection<'a> {
     /// An empty collection has no key.
     Empty,
     Hash(Members<'a>),
     Set(Members<'a>),
     ZSet(ZSet<'a>),
-    Module(Module<'a>),
+    Module(ModuleValue<'a>),
 }
 
-impl<'a> ByName<'a> {
-    pub(crate) fn of(view: &View<'a>, record: Option<&Record<'a>>) -> Outcome<ByName<'a>> {
-        let Some(record) = record else { return Ok(ByName::Empty) };
+impl<'a> KeyedCollection<'a> {
+    pub(crate) fn of(view: &View<'a>, record: Option<&Record<'a>>) -> Outcome<KeyedCollection<'a>> {
+        let Some(record) = record else { return Ok(KeyedCollection::Empty) };
         Ok(match record.ty() {
-            Type::Hash => ByName::Hash(Members::of(view, record, Type::Hash)?),
-            Type::Set => ByName::Set(Members::of(view, record, Type::Set)?),
-            Type::Module => ByName::Module(Module::of(view, record)?),
-            _ => ByName::ZSet(ZSet::of(view, record)?),
+            Type::Hash => KeyedCollection::Hash(Members::of(view, record, Type::Hash)?),
+            Type::Set => KeyedCollection::Set(Members::of(view, record, Type::Set)?),
+            Type::Module => KeyedCollection::Module(ModuleValue::of(view, record)?),
+            _ => KeyedCollection::ZSet(ZSet::of(view, record)?),
         })
     }
 
     pub(crate) fn len(&self) -> u64 {
         match self {
-            ByName::Empty => 0,
-            ByName::Hash(members) | ByName::Set(members) => members.len(),
-            ByName::ZSet(set) => set.len(),
-            ByName::Module(value) => value.len(),
+            KeyedCollection::Empty => 0,
+            KeyedCollection::Hash(members) | KeyedCollection::Set(members) => members.len(),
+            KeyedCollection::ZSet(set) => set.len(),
+            KeyedCollection::Module(value) => value.len(),
         }
     }
 
-    pub(crate) fn get(&self, name: &[u8]) -> Outcome<Option<Part>> {
+    pub(crate) fn get(&self, name: &[u8]) -> Outcome<Option<ElementValue>> {
         Ok(match self {
-            ByName::Empty => None,
-            ByName::Hash(fields) => {
+            KeyedCollection::Empty => None,
+            KeyedCollection::Hash(fields) => {
                 let value = fields.get(name)?.map(|value| value.to_vec()).transpose()?;
-                let deadline_ms = fields.deadline_of(name)?.flatten();
-                value.map(|value| Part::Field { value, deadline_ms })
+                let deadline_ms = fields.expiry_of(name)?.flatten();
+                value.map(|value| ElementValue::Field { value, deadline_ms })
             }
-            ByName::Set(members) => members.contains(name)?.then_some(Part::Member),
-            ByName::ZSet(set) => set.score(name)?.map(Part::Score),
-            ByName::Module(value) => value.get(name)?.map(|body| Part::Entry(value.shape, body)),
+            KeyedCollection::Set(members) => {
+                members.contains(name)?.then_some(ElementValue::Member)
+            }
+            KeyedCollection::ZSet(set) => set.score(name)?.map(ElementValue::Score),
+            KeyedCollection::Module(value) => {
+                value.get(name)?.map(|body| ElementValue::Entry(value.shape, body))
+            }
         })
     }
 
     /// Calls `each` for every name whose value differs from `old`. The order is independent of
     /// which blocks they share.
-    pub(crate) fn changes_since(&self, old: &ByName<'a>, each: &mut EachChange<'_>) -> Outcome {
+    pub(crate) fn changes_since(
+        &self,
+        old: &KeyedCollection<'a>,
+        each: &mut ChangeVisitor<'_>,
+    ) -> Outcome {
         for name in self.unshared_names(old)? {
             let (was, is) = (old.get(&name)?, self.get(&name)?);
             if was != is {
@@ -103,27 +112,33 @@ impl<'a> ByName<'a> {
         Ok(())
     }
 
-    fn unshared_names(&self, other: &ByName<'a>) -> Outcome<Vec<Vec<u8>>> {
+    fn unshared_names(&self, other: &KeyedCollection<'a>) -> Outcome<Vec<Vec<u8>>> {
         let mut names = Vec::new();
         let mut push = |name: &[u8]| {
             names.push(name.to_vec());
             true
         };
         match (self, self.large_tree().zip(other.large_tree())) {
-            (_, Some((own, other))) => own.unshared(&other, &mut |it| Ok(push(&it.key()?)))?,
-            (ByName::Empty, _) => {}
-            (ByName::Hash(all) | ByName::Set(all), _) => all.for_each(&mut |it, _| Ok(push(it)))?,
-            (ByName::ZSet(set), _) => set.for_each(&mut |name, _| Ok(push(name)))?,
-            (ByName::Module(value), _) => value.for_each(&mut |name, _| Ok(push(name)))?,
+            (_, Some((own, other))) => {
+                own.for_each_unshared(&other, &mut |it| Ok(push(&it.key()?)))?
+            }
+            (KeyedCollection::Empty, _) => {}
+            (KeyedCollection::Hash(all) | KeyedCollection::Set(all), _) => {
+                all.for_each(&mut |it, _| Ok(push(it)))?
+            }
+            (KeyedCollection::ZSet(set), _) => set.for_each(&mut |name, _| Ok(push(name)))?,
+            (KeyedCollection::Module(value), _) => value.for_each(&mut |name, _| Ok(push(name)))?,
         }
         Ok(names)
     }
 
     fn large_tree(&self) -> Option<Tree<'a>> {
         match self {
-            ByName::Hash(Members::Tree(tree))
-            | ByName::Set(Members::Tree(tree))
-            | ByName::ZSet(ZSet::Tree(tree)) => (tree.len() > COMPARED_WHOLE_MAX).then_some(*tree),
+            KeyedCollection::Hash(Members::Tree(tree))
+            | KeyedCollection::Set(Members::Tree(tree))
+            | KeyedCollection::ZSet(ZSet::Tree(tree)) => {
+                (tree.len() > COMPARED_WHOLE_MAX).then_some(*tree)
+            }
             _ => None,
         }
     }
@@ -171,7 +186,7 @@ impl<'a> Sequence<'a> {
     }
 
     /// Returns the length of the common prefix.
-    pub(crate) fn common_head(&self, other: &Sequence<'a>) -> Result<u64> {
+    pub(crate) fn common_prefix_len(&self, other: &Sequence<'a>) -> Result<u64> {
         let mut count = 0;
         for (own, other) in self.elements(0).zip(other.elements(0)) {
             if !same_bytes(own?, other?)? {

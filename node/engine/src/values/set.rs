@@ -8,7 +8,7 @@ use cairn_protocol::number::parse_i64;
 use cairn_store::Encoding;
 
 use super::limits::SetLimits;
-use super::members::{MembersEdit, Stop};
+use super::members::{EditError, MembersEdit};
 
 /// The encoding of a set that begins with `first` and is about to get `count` members.
 pub(crate) fn encoding_for(limits: SetLimits, first: &[u8], count: u64) -> Encoding {
@@ -70,7 +70,7 @@ pub(crate) fn add(
     limits: SetLimits,
     set: &mut MembersEdit<'_, '_>,
     member: &[u8],
-) -> Result<bool, Stop> {
+) -> Result<bool, EditError> {
     let added = set.put(member, b"")?;
     if added {
         let (before, len) = (set.encoding(), set.len());

@@ -40,7 +40,7 @@ const SECRET: [u64; 24] = [
 const SECRET_BYTES: usize = SECRET.len() * 8;
 const STRIPE: usize = 64;
 const BLOCK: usize = (SECRET_BYTES - STRIPE) / 8 * STRIPE;
-/// Longer input goes through [`Long`].
+/// Longer input goes through [`LongHasher`].
 const SHORT_MAX: usize = 240;
 
 fn secret(at: usize) -> u64 {
@@ -70,7 +70,7 @@ fn avalanche(hash: u64) -> u64 {
 }
 
 /// XXH64's avalanche, used for the shortest inputs.
-fn avalanche_of_few(hash: u64) -> u64 {
+fn xxh64_avalanche(hash: u64) -> u64 {
     let hash = (hash ^ hash >> 33).wrapping_mul(PRIME64[1]);
     let hash = (hash ^ hash >> 29).wrapping_mul(PRIME64[2]);
     hash ^ hash >> 32
@@ -84,11 +84,11 @@ fn mix(bytes: &[u8], at: usize, key: usize) -> u64 {
 fn short(bytes: &[u8]) -> u64 {
     let len = bytes.len();
     match len {
-        0 => avalanche_of_few(secret(56) ^ secret(64)),
+        0 => xxh64_avalanche(secret(56) ^ secret(64)),
         1..=3 => {
             let byte = |at: usize| u64::from(bytes[at]);
             let all = byte(0) << 16 | byte(len / 2) << 24 | byte(len - 1) | (len as u64) << 8;
-            avalanche_of_few(all ^ (secret(0) & 0xffff_ffff) ^ secret(0) >> 32)
+            xxh64_avalanche(all ^ (secret(0) & 0xffff_ffff) ^ secret(0) >> 32)
         }
         4..=8 => {
             let all = half(bytes, len - 4) + (half(bytes, 0) << 32);
@@ -121,7 +121,7 @@ fn short(bytes: &[u8]) -> u64 {
 }
 
 /// A streaming hasher for long input.
-struct Long {
+struct LongHasher {
     lanes: [u64; 8],
     /// The current block, buffered until more input follows it.
     held: Vec<u8>,
@@ -130,11 +130,11 @@ struct Long {
     len: u64,
 }
 
-impl Long {
-    fn new() -> Long {
+impl LongHasher {
+    fn new() -> LongHasher {
         let [p32, p64] = [&PRIME32[..], &PRIME64[..]];
         let lanes = [p32[2], p64[0], p64[1], p64[2], p64[3], p32[1], p64[4], p32[0]];
-        Long { lanes, held: Vec::with_capacity(BLOCK), before: [0; STRIPE], len: 0 }
+        LongHasher { lanes, held: Vec::with_capacity(BLOCK), before: [0; STRIPE], len: 0 }
     }
 
     fn add(lanes: &mut [u64; 8], stripe: &[u8], key: usize) {
@@ -151,7 +151,7 @@ impl Long {
         while !piece.is_empty() {
             if self.held.len() == BLOCK {
                 for (number, stripe) in self.held.chunks(STRIPE).enumerate() {
-                    Long::add(&mut self.lanes, stripe, number * 8);
+                    LongHasher::add(&mut self.lanes, stripe, number * 8);
                 }
                 for (number, lane) in self.lanes.iter_mut().enumerate() {
                     let key = secret(SECRET_BYTES - STRIPE + number * 8);
@@ -169,10 +169,10 @@ impl Long {
     fn finish(mut self) -> u64 {
         let whole = self.held.len().saturating_sub(1) / STRIPE;
         for (number, stripe) in self.held.chunks(STRIPE).take(whole).enumerate() {
-            Long::add(&mut self.lanes, stripe, number * 8);
+            LongHasher::add(&mut self.lanes, stripe, number * 8);
         }
         let end = [&self.before[..], &self.held].concat();
-        Long::add(&mut self.lanes, &end[end.len() - STRIPE..], SECRET_BYTES - STRIPE - 7);
+        LongHasher::add(&mut self.lanes, &end[end.len() - STRIPE..], SECRET_BYTES - STRIPE - 7);
         let pairs = self.lanes.chunks(2).enumerate().map(|(number, lanes)| {
             fold(lanes[0] ^ secret(11 + number * 16), lanes[1] ^ secret(19 + number * 16))
         });
@@ -193,7 +193,7 @@ pub(crate) fn hash_of<E>(
         read(&mut |piece| all.extend_from_slice(piece))?;
         return Ok(short(&all));
     }
-    let mut long = Long::new();
+    let mut long = LongHasher::new();
     read(&mut |piece| long.write(piece))?;
     Ok(long.finish())
 }

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use cairn_engine::{
-    At, Engine, demand_at_most, encode_deny, encode_evict, encode_reclaim, encode_stage, is_wide,
-    spare_behind,
+    Engine, OpEnv, demand_at_most, encode_deny, encode_evict, encode_reclaim, encode_stage,
+    is_amplifying, required_reserve,
 };
 use cairn_protocol::command::{CommandId, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -13,10 +13,12 @@ use cairn_protocol::op::{OpRef, encode_op, encode_op_staged, operations};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
-use cairn_store::{Committer, Db, Demand, Evacuation, PoolOptions, Progress, Spare, Store};
+use cairn_store::{
+    Checkpointer, Compaction, CompactionProgress, Db, Demand, PoolOptions, SpaceReserve, Store,
+};
 
 use super::harness::{Rng, seeds};
-use super::requests::{Style, any_write};
+use super::requests::{RequestParams, any_write};
 
 const START_MS: u64 = 1_700_000_000_000;
 /// Allowance for blocks shared by many keys, which no estimate includes: a quarter of the reserve.
@@ -25,8 +27,8 @@ const SHARED_BYTES: u64 = 512 << 10;
 /// An engine with its pool and checkpointer.
 struct Node {
     engine: Engine,
-    committer: Committer,
-    pass: Evacuation,
+    committer: Checkpointer,
+    pass: Compaction,
     now_ms: u64,
     index: u64,
     /// Whether dropped trees are freed between checkpoints.
@@ -39,14 +41,14 @@ impl Node {
         let options = PoolOptions { capacity_bytes, new_hash_key: [3, 5], new_uuid: [1; 16] };
         let (store, committer, _) = Store::open(Arc::new(Mem::new(Box::new(media))), &options)
             .expect("a pool that is created");
-        let (pass, engine) = (Evacuation::default(), Engine::new(store));
+        let (pass, engine) = (Compaction::default(), Engine::new(store));
         Node { engine, committer, pass, now_ms: START_MS, index: 0, reclaims: false }
     }
 
     /// Applies one operation as an entry of its own.
     fn apply(&mut self, op: &[u8], seed: u64) -> Result<Vec<u8>, String> {
         let op = OpRef::decode(op).expect("an operation");
-        let at = At { now_ms: self.now_ms, seed };
+        let at = OpEnv { now_ms: self.now_ms, seed };
         let mut reply = Vec::new();
         let mut w = Writer::new(&mut reply, Proto::Resp2);
         self.engine.apply(&op, &at, &mut w).map_err(|fatal| fatal.to_string())?;
@@ -64,37 +66,37 @@ impl Node {
         usage.live_bytes + usage.dead_bytes
     }
 
-    fn demand(&self, op: &[u8]) -> (Demand, Spare) {
+    fn demand(&self, op: &[u8]) -> (Demand, SpaceReserve) {
         let store = self.engine.store();
         let demand = self.engine.estimate(operations(op)).demand(store);
-        let spare = spare_behind(OpRef::decode(op).expect("an operation").command);
+        let spare = required_reserve(OpRef::decode(op).expect("an operation").command);
         (demand.and(store.demand_of_snapshots()), spare)
     }
 
-    fn commit(&mut self) {
-        self.committer.commit_now(self.engine.store_mut()).expect("a sound medium");
+    fn checkpoint(&mut self) {
+        self.committer.checkpoint_now(self.engine.store_mut()).expect("a sound medium");
         while self.engine.store_mut().recycle_dead(1000) {}
         while self.reclaims && self.engine.store_mut().reclaim(8).expect("a sound pool") {}
     }
 
     /// Recycles dead blocks and compacts the pool.
-    fn relieve(&mut self) {
-        self.engine.store_mut().want_room(true);
-        (0..2).for_each(|_| self.commit());
+    fn recover_space(&mut self) {
+        self.engine.store_mut().set_space_wanted(true);
+        (0..2).for_each(|_| self.checkpoint());
         for _ in 0..3 {
             let store = self.engine.store_mut();
-            if !self.pass.is_running() && !store.should_evacuate(true) {
+            if !self.pass.is_running() && !store.should_compact(true) {
                 break;
             }
-            while store.evacuate(&mut self.pass, 1000, true).expect("a sound pool")
-                == Progress::More
+            while store.compact(&mut self.pass, 1000, true).expect("a sound pool")
+                == CompactionProgress::More
             {}
-            self.commit();
-            self.commit();
+            self.checkpoint();
+            self.checkpoint();
         }
-        self.engine.store_mut().stop_evacuation(&mut self.pass);
-        self.engine.store_mut().want_room(false);
-        (0..2).for_each(|_| self.commit());
+        self.engine.store_mut().stop_compaction(&mut self.pass);
+        self.engine.store_mut().set_space_wanted(false);
+        (0..2).for_each(|_| self.checkpoint());
     }
 }
 
@@ -220,7 +222,7 @@ fn any_command(rng: &mut Rng, keys: u64, typical: u64) -> Vec<Vec<u8>> {
 /// Returns a random command, half the time any write from the command table.
 fn any_of_table(rng: &mut Rng, keys: u64, typical: u64, now_ms: u64) -> Vec<Vec<u8>> {
     let mut words = match rng.one_in(2) {
-        true => any_write(rng, Style { keys, members: 3000, typical, now_ms }),
+        true => any_write(rng, RequestParams { keys, members: 3000, typical, now_ms }),
         false => any_command(rng, keys, typical),
     };
     words.iter_mut().skip(1).for_each(lengthen);
@@ -250,11 +252,11 @@ fn encoded(words: &[Vec<u8>]) -> Vec<u8> {
 /// Random histories on pools from 16 MiB.
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
-fn no_operation_takes_more_than_was_said() {
+fn operations_stay_within_their_estimate() {
     for seed in seeds(12) {
         println!("seed {seed}");
         let (mut rng, mut node) = (Rng(seed), Node::new(128 << 20));
-        node.engine.store_mut().fill_limit();
+        node.engine.store_mut().enable_full_limit();
         for step in 0..1200 {
             let typical = [10, 100, 1000, 8000][step / 300];
             let words = any_of_table(&mut rng, 1 + seed % 40, typical, node.now_ms);
@@ -291,12 +293,14 @@ fn no_operation_takes_more_than_was_said() {
                     .collect::<Vec<_>>()
                     .join(" ")
             );
-            if !is_wide(&OpRef::decode(&op).expect("an operation")) && !node.engine.has_derived() {
+            if !is_amplifying(&OpRef::decode(&op).expect("an operation"))
+                && !node.engine.has_derived()
+            {
                 let most = demand_at_most(op.len() as u64, 1).bytes;
                 assert!(taken <= most, "step {step} of seed {seed}: {taken} of {most} at a glance");
             }
             if step % 20 == 0 {
-                node.commit();
+                node.checkpoint();
             }
         }
     }
@@ -304,13 +308,13 @@ fn no_operation_takes_more_than_was_said() {
 
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
-fn the_limit_admits_whatever_room_was_made_for() {
+fn estimated_headroom_suffices_for_admission() {
     /// Extra headroom that a leader frees beyond the estimate.
     const AHEAD_BYTES: u64 = 64 << 10;
     for seed in seeds(12) {
         println!("seed {seed}");
         let (mut rng, mut node) = (Rng(seed), Node::new(128 << 20));
-        node.engine.store_mut().fill_limit();
+        node.engine.store_mut().enable_full_limit();
         for step in 0..1200 {
             let typical = [10, 100, 1000, 8000][step / 300];
             let words = any_of_table(&mut rng, 1 + seed % 40, typical, node.now_ms);
@@ -334,7 +338,7 @@ fn the_limit_admits_whatever_room_was_made_for() {
                 reply.escape_ascii()
             );
             if step % 20 == 0 {
-                node.commit();
+                node.checkpoint();
             }
         }
     }
@@ -369,7 +373,7 @@ fn any_of_strings(rng: &mut Rng, keys: u64) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn no_entry_takes_more_than_was_said() {
+fn entries_stay_within_their_estimate() {
     let (mut said, mut took) = (0, 0);
     for seed in seeds(12) {
         println!("seed {seed}");
@@ -396,7 +400,7 @@ fn no_entry_takes_more_than_was_said() {
             );
             (said, took) = (said + demand.bytes, took + taken);
             if step % 3 == 0 {
-                node.commit();
+                node.checkpoint();
             }
         }
     }
@@ -407,14 +411,14 @@ fn no_entry_takes_more_than_was_said() {
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
 #[ignore = "slow"]
-fn what_is_said_to_find_room_finds_it() {
+fn operations_predicted_to_fit_succeed() {
     apply_what_fits(10, false);
 }
 
 /// Also checks that snapshots can always be dropped, after which deletes succeed.
 #[test]
 #[ignore = "slow"]
-fn what_is_said_to_find_room_finds_it_beside_what_snapshots_keep() {
+fn operations_predicted_to_fit_succeed_with_snapshots() {
     apply_what_fits(4, true);
 }
 
@@ -449,14 +453,14 @@ fn apply_what_fits(many: u64, snapshots: bool) {
                 op = encoded(&any_of_snapshots(&mut rng, &node));
             }
             let (demand, spare) = node.demand(&op);
-            let mut fits = node.engine.store().room_left().takes(&demand, spare);
+            let mut fits = node.engine.store().free_space().fits(&demand, spare);
             if !fits && (denied < 50 || rng.one_in(20)) {
-                node.relieve();
-                fits = node.engine.store().room_left().takes(&demand, spare);
+                node.recover_space();
+                fits = node.engine.store().free_space().fits(&demand, spare);
             }
             if !fits {
                 denied += 1;
-                assert!(spare != Spare::None, "seed {seed}, step {step}: refused to free");
+                assert!(spare != SpaceReserve::None, "seed {seed}, step {step}: refused to free");
                 // As an evicting leader would.
                 let name = format!(
                     "{}:{}",
@@ -466,7 +470,7 @@ fn apply_what_fits(many: u64, snapshots: bool) {
                 op.clear();
                 encode_evict(&mut op, Db(0), false, [name.as_bytes()]);
                 let (demand, spare) = node.demand(&op);
-                if !node.engine.store().room_left().takes(&demand, spare) || rng.one_in(2) {
+                if !node.engine.store().free_space().fits(&demand, spare) || rng.one_in(2) {
                     continue;
                 }
             }
@@ -476,7 +480,7 @@ fn apply_what_fits(many: u64, snapshots: bool) {
             }
             applied += 1;
             if rng.one_in(15) {
-                node.commit();
+                node.checkpoint();
             }
         }
         println!("{applied} applied, {denied} denied, {:?}", node.engine.store().usage());
@@ -487,7 +491,7 @@ fn apply_what_fits(many: u64, snapshots: bool) {
             node.apply(&encoded(&words), 0).expect("a snapshot is dropped");
         }
         node.reclaims = true;
-        (0..4).for_each(|_| node.relieve());
+        (0..4).for_each(|_| node.recover_space());
         let usage = node.engine.store().usage();
         assert!(!node.engine.store().has_dropped() && usage.kept_bytes == 0, "{usage:?}");
     }
@@ -497,7 +501,7 @@ fn apply_what_fits(many: u64, snapshots: bool) {
 /// Models a snapshot transfer, or a slow client reading a large value.
 #[test]
 #[ignore = "slow"]
-fn who_holds_a_root_keeps_no_more_than_it_sees() {
+fn pinned_root_retains_only_reachable_blocks() {
     let mut node = Node::new(32 << 20);
     node.reclaims = true;
     let set = |name: &str, n: u64| {
@@ -506,17 +510,17 @@ fn who_holds_a_root_keeps_no_more_than_it_sees() {
     for n in 0..8 {
         node.apply(&set(&format!("old:{n}"), n), 0).expect("room");
     }
-    (0..2).for_each(|_| node.commit());
+    (0..2).for_each(|_| node.checkpoint());
     let export = node.engine.store().export();
     for n in 0..200 {
         // A short-lived pin, as taken by slow reads.
         let other = node.engine.store_mut().pin();
         let op = set("new", n);
         let (demand, spare) = node.demand(&op);
-        if !node.engine.store().room_left().takes(&demand, spare) {
+        if !node.engine.store().free_space().fits(&demand, spare) {
             drop(other);
-            node.relieve();
-            assert!(node.engine.store().room_left().takes(&demand, spare), "{n} values of 1 MiB");
+            node.recover_space();
+            assert!(node.engine.store().free_space().fits(&demand, spare), "{n} values of 1 MiB");
         }
         node.apply(&op, 0).expect("room");
     }
@@ -524,13 +528,13 @@ fn who_holds_a_root_keeps_no_more_than_it_sees() {
         export.chunk(node.engine.store(), number).expect("a sound pool").expect("a chunk");
     }
     drop(export);
-    (0..3).for_each(|_| node.relieve());
+    (0..3).for_each(|_| node.recover_space());
     let usage = node.engine.store().usage();
     assert_eq!(usage.dead_bytes, 0, "{usage:?}");
 }
 
 #[test]
-fn what_is_denied_is_answered_and_not_done() {
+fn denied_operations_get_oom_and_do_not_run() {
     let mut node = Node::new(32 << 20);
     let mut deny = Vec::new();
     encode_deny(&mut deny, &[1, 3]);
@@ -540,7 +544,7 @@ fn what_is_denied_is_answered_and_not_done() {
         let ops = (entry == 1).then_some(&deny).into_iter().chain(&sets);
         let mut replies = Vec::new();
         for op in ops {
-            let at = At { now_ms: START_MS, seed: 0 };
+            let at = OpEnv { now_ms: START_MS, seed: 0 };
             let mut w = Writer::new(&mut replies, Proto::Resp2);
             node.engine
                 .apply(&OpRef::decode(op).expect("an operation"), &at, &mut w)
@@ -559,7 +563,7 @@ fn what_is_denied_is_answered_and_not_done() {
 }
 
 #[test]
-fn a_pool_that_runs_out_of_room_stops_its_replica() {
+fn exhausted_pool_is_fatal() {
     let mut node = Node::new(16 << 20);
     let set = |n: u32| encoded(&[b"SET".to_vec(), n.to_string().into(), vec![b'v'; 10_000]]);
     let mut errors = (0..3000).filter_map(|n| node.apply(&set(n), 0).err());
@@ -576,8 +580,8 @@ fn staged(node: &mut Node, len: usize, command: CommandId, words: &[&[u8]], at: 
         encode_stage(&mut op, id, offset as u64, &piece[..piece.len().min(len - offset)]);
         node.apply(&op, 0).expect("there is room");
     }
-    node.commit();
-    node.commit();
+    node.checkpoint();
+    node.checkpoint();
     let mut op = Vec::new();
     encode_op_staged(&mut op, command, 0, Argv::from(words), &[(at, id)]);
     op
@@ -585,7 +589,7 @@ fn staged(node: &mut Node, len: usize, command: CommandId, words: &[&[u8]], at: 
 
 #[test]
 #[ignore = "slow"]
-fn a_staged_value_is_counted_where_it_is_copied_and_not_where_it_is_taken_over() {
+fn staged_value_counts_if_copied_but_not_if_adopted() {
     for (command, words, at, copies) in [
         (CommandId::Set, &[&b"SET"[..], b"k", b""][..], 2, false),
         (CommandId::GetSet, &[b"GETSET", b"k", b""], 2, false),
@@ -612,7 +616,7 @@ fn a_staged_value_is_counted_where_it_is_copied_and_not_where_it_is_taken_over()
 
 #[test]
 #[ignore = "slow"]
-fn writes_to_a_long_document_take_what_was_said_and_ask_for_little_more() {
+fn large_document_estimates_are_safe_and_tight() {
     let item =
         |n| format!(r#"{{"id":{n},"v":[{}2],"text":"{}"}}"#, "1,".repeat(300), "t".repeat(500));
     let document = format!("[{}]", (0..2500).map(item).collect::<Vec<_>>().join(","));
@@ -636,7 +640,7 @@ fn writes_to_a_long_document_take_what_was_said_and_ask_for_little_more() {
             encode_stage(&mut op, id, 0, words[at]);
             node.apply(&std::mem::take(&mut op), 0).expect("there is room");
         }
-        (0..2).for_each(|_| node.commit());
+        (0..2).for_each(|_| node.checkpoint());
         encode_op_staged(&mut op, resolve(argv).expect("a command").id, 0, argv, staged.as_slice());
         let (demand, _) = node.demand(&op);
         drop(node.engine.store_mut().pin());
@@ -648,7 +652,7 @@ fn writes_to_a_long_document_take_what_was_said_and_ask_for_little_more() {
 }
 
 #[test]
-fn a_copy_asks_for_its_source_once() {
+fn copy_estimate_counts_its_source_once() {
     let mut node = Node::new(96 << 20);
     let value = vec![b'v'; 10 << 20];
     for key in [&b"from"[..], b"to"] {
@@ -660,7 +664,7 @@ fn a_copy_asks_for_its_source_once() {
 }
 
 #[test]
-fn a_long_result_of_bitop_is_made_once() {
+fn large_bitop_result_is_written_once() {
     let mut node = Node::new(96 << 20);
     for (key, len) in [(&b"a"[..], 10 << 20), (b"b", 3 << 20)] {
         let set = [b"SET".to_vec(), key.to_vec(), vec![b'v'; len]];
@@ -677,7 +681,7 @@ fn a_long_result_of_bitop_is_made_once() {
 }
 
 /// Fills a 64 MiB node with small keys, every `expiring`th with a TTL. Returns the key count.
-fn fill_with_short_keys(node: &mut Node, expiring: u64) -> u64 {
+fn fill_with_small_keys(node: &mut Node, expiring: u64) -> u64 {
     node.engine.store_mut().set_limit_bytes(64 << 20);
     for n in 0.. {
         let name = format!("k{n:06}").into_bytes();
@@ -689,9 +693,9 @@ fn fill_with_short_keys(node: &mut Node, expiring: u64) -> u64 {
             return n;
         }
         let some = Demand::of_any_size(1 << 20);
-        if n % 1000 == 0 && !node.engine.store().room_left().takes(&some, Spare::Deletes) {
-            node.relieve();
-            if !node.engine.store().room_left().takes(&some, Spare::Deletes) {
+        if n % 1000 == 0 && !node.engine.store().free_space().fits(&some, SpaceReserve::Deletes) {
+            node.recover_space();
+            if !node.engine.store().free_space().fits(&some, SpaceReserve::Deletes) {
                 return n;
             }
         }
@@ -704,16 +708,16 @@ fn fill_with_short_keys(node: &mut Node, expiring: u64) -> u64 {
 fn a_full_node_takes_a_delete_of_many_keys() {
     for (expiring, count) in [(u64::MAX, 10_000), (1, 3000)] {
         let mut node = Node::new(64 << 20);
-        let keys = fill_with_short_keys(&mut node, expiring);
+        let keys = fill_with_small_keys(&mut node, expiring);
         assert!(keys > 200_000, "{keys}");
-        node.relieve();
+        node.recover_space();
         // A node splits deletes that do not fit at once.
         for (command, from) in [("DEL", 0), ("UNLINK", count)] {
             let mut words = vec![command.as_bytes().to_vec()];
             words.extend((from..from + count).map(|n| format!("k{:06}", n * 7919 % keys).into()));
             let op = encoded(&words);
             let (demand, spare) = node.demand(&op);
-            let room = node.engine.store().room_left();
+            let room = node.engine.store().free_space();
             println!("{command} of {count} of {keys} keys: {demand:?}, {room:?}");
             drop(node.engine.store_mut().pin());
             let reply = node.apply(&op, 0).expect("there is room");
@@ -722,8 +726,8 @@ fn a_full_node_takes_a_delete_of_many_keys() {
             println!("{taken} bytes taken");
             assert!(taken <= demand.bytes, "{taken} of {demand:?}");
             // Speculative execution would measure this if the estimate were too high.
-            assert!(room.takes(&Demand::of_nodes(taken), spare), "{command}: no room");
-            node.relieve();
+            assert!(room.fits(&Demand::of_nodes(taken), spare), "{command}: no room");
+            node.recover_space();
         }
     }
 }

@@ -8,7 +8,7 @@
 //! The default run covers each limit and its neighbours. `CAIRN_EDGES=all` adds all lengths up to
 //! 48 below each limit, and the longest names. `CAIRN_COMMAND=name` selects commands by prefix.
 
-mod scene;
+mod scenario;
 mod values;
 
 use std::collections::BTreeSet;
@@ -19,14 +19,14 @@ use cairn_protocol::command::spec::{Arg, ArgType, Group};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, TABLE, resolve};
 use cairn_protocol::resp::Argv;
 
-use self::scene::{Faults, Form, Scene, Words};
-use self::values::{NUMBERS, REPEATS, Sort, is_thorough, lengths};
+use self::scenario::{Faults, Form, Scenario, Words};
+use self::values::{ArgKind, NUMBERS, REPEATS, is_thorough, lengths};
 use super::harness::{Rng, seeds};
-use super::requests::{Described, Style, TYPES, any_described, stream_of, type_of};
+use super::requests::{AnnotatedRequest, RequestParams, TYPES, any_described, stream_of, type_of};
 
 /// Request templates for syntax that the command table does not describe: search options and
 /// embedded languages.
-const WRITTEN: &str = include_str!("edges/requests.txt");
+const TEMPLATES: &str = include_str!("edges/requests.txt");
 
 fn is_wanted(spec: &Spec) -> bool {
     std::env::var("CAIRN_COMMAND").map_or(true, |name| spec.name.starts_with(&name))
@@ -37,7 +37,7 @@ fn is_wanted(spec: &Spec) -> bool {
 struct Spot {
     word: usize,
     bytes: Range<usize>,
-    sort: Sort,
+    sort: ArgKind,
 }
 
 impl Spot {
@@ -56,16 +56,16 @@ impl Spot {
     }
 }
 
-fn spot_of(request: &Described, (word, arg): (usize, &Arg), group: Group) -> Spot {
+fn spot_of(request: &AnnotatedRequest, (word, arg): (usize, &Arg), group: Group) -> Spot {
     let usual = &request.words[word];
     let sort = match (arg.kind, arg.name) {
-        (ArgType::Key, _) => Sort::Name,
-        (ArgType::Integer | ArgType::Double | ArgType::UnixTime, _) => Sort::Number,
-        (_, "value") if group == Group::Json => Sort::Json,
-        (_, "value" | "element" | "pivot") => Sort::Text,
-        (_, name) if group == Group::Stream && values::is_id(name) => Sort::Id,
-        (_, "min" | "max" | "start" | "stop") => Sort::Bound,
-        _ => Sort::of(usual),
+        (ArgType::Key, _) => ArgKind::Name,
+        (ArgType::Integer | ArgType::Double | ArgType::UnixTime, _) => ArgKind::Number,
+        (_, "value") if group == Group::Json => ArgKind::Json,
+        (_, "value" | "element" | "pivot") => ArgKind::Text,
+        (_, name) if group == Group::Stream && values::is_id(name) => ArgKind::Id,
+        (_, "min" | "max" | "start" | "stop") => ArgKind::Bound,
+        _ => ArgKind::of(usual),
     };
     Spot { word, bytes: 0..usual.len(), sort }
 }
@@ -77,12 +77,12 @@ fn leaves(args: &'static [Arg]) -> Vec<&'static Arg> {
 }
 
 /// Returns an argument's index in a request.
-fn place_of(request: &Described, arg: &Arg) -> Option<usize> {
+fn place_of(request: &AnnotatedRequest, arg: &Arg) -> Option<usize> {
     request.args.iter().find(|(_, other)| std::ptr::eq(*other, arg)).map(|(word, _)| *word)
 }
 
 /// Gives all keys of a request one type, and two names in turn.
-fn name_keys(request: &mut Described, ty: &str) {
+fn name_keys(request: &mut AnnotatedRequest, ty: &str) {
     let keys = request.args.iter().filter(|(_, arg)| arg.kind == ArgType::Key);
     for (n, (word, _)) in keys.enumerate() {
         request.words[*word] = format!("{ty}:{}", n % 2).into();
@@ -90,8 +90,8 @@ fn name_keys(request: &mut Described, ty: &str) {
 }
 
 /// Tests each argument of a command on keys of one type. Returns whether any request was valid.
-fn walk_row(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Faults) -> bool {
-    let style = Style { keys: 2, members: 3, typical: 3, now_ms: scene::NOW_MS };
+fn test_command(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Faults) -> bool {
+    let style = RequestParams { keys: 2, members: 3, typical: 3, now_ms: scenario::NOW_MS };
     let args = leaves(spec.docs.args);
     let (mut drawn, mut unseen) = (Vec::new(), args.clone());
     while drawn.len() <= 100 + 20 * args.len() || !unseen.is_empty() {
@@ -101,14 +101,14 @@ fn walk_row(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Faults) -
     }
     drawn.iter_mut().for_each(|request| name_keys(request, ty));
     drawn.sort_by_key(|request| request.words.len());
-    let mut scenes = Form::ALL.map(|form| Scene::new(spec, form));
+    let mut scenes = Form::ALL.map(|form| Scenario::new(spec, form));
     let mut has_sense = args.is_empty();
-    scenes[0].ask(&drawn[0].words, faults);
+    scenes[0].run_checked(&drawn[0].words, faults);
     for arg in args {
         let having = || drawn.iter().filter(|request| place_of(request, arg).is_some());
-        let sensible = having()
-            .take(60)
-            .find(|request| scenes[..3].iter_mut().any(|scene| scene.ask(&request.words, faults)));
+        let sensible = having().take(60).find(|request| {
+            scenes[..3].iter_mut().any(|scene| scene.run_checked(&request.words, faults))
+        });
         has_sense |= sensible.is_some();
         let request = sensible.or(having().next()).expect("it was drawn");
         let values = request.args.iter().filter(|(_, arg)| arg.kind != ArgType::PureToken);
@@ -116,32 +116,32 @@ fn walk_row(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Faults) -
         let word = place_of(request, arg);
         let own = spots.iter().find(|spot| Some(spot.word) == word);
         // Name length barely interacts with the value, so the default run tests each with one form.
-        let is_name = own.is_some_and(|spot| spot.sort == Sort::Name);
+        let is_name = own.is_some_and(|spot| spot.sort == ArgKind::Name);
         for words in own.iter().flat_map(|spot| spot.requests(&request.words)) {
             let picked = Form::ALL[rng.below(4) as usize];
             for scene in &mut scenes {
                 if is_thorough() || scene.form == picked || !is_name && scene.form.is_main(ty) {
-                    scene.ask(&words, faults);
+                    scene.run_checked(&words, faults);
                 }
             }
         }
-        scenes
-            .iter_mut()
-            .for_each(|scene| ask_with_several(scene, &request.words, &spots, rng, faults));
+        scenes.iter_mut().for_each(|scene| {
+            run_with_several_mutations(scene, &request.words, &spots, rng, faults)
+        });
     }
     scenes.iter_mut().for_each(|scene| scene.check(faults));
     has_sense
 }
 
 /// Mutates several spots at once, to exercise arithmetic between arguments.
-fn ask_with_several(
-    scene: &mut Scene,
+fn run_with_several_mutations(
+    scene: &mut Scenario,
     words: &Words,
     spots: &[Spot],
     rng: &mut Rng,
     faults: &mut Faults,
 ) {
-    let spots: Vec<_> = spots.iter().filter(|spot| spot.sort != Sort::Name).take(8).collect();
+    let spots: Vec<_> = spots.iter().filter(|spot| spot.sort != ArgKind::Name).take(8).collect();
     for _ in 0..spots.len() * if is_thorough() { 40 } else { 1 } {
         let mut words = words.clone();
         // Go backwards, so that earlier offsets stay valid.
@@ -151,14 +151,14 @@ fn ask_with_several(
                 spot.put(&mut words, &value);
             }
         }
-        scene.ask(&words, faults);
+        scene.run_checked(&words, faults);
     }
 }
 
 /// Tests the commands selected by `is_taken`.
-fn walk_rows(is_taken: impl Fn(&Spec) -> bool) {
+fn test_commands(is_taken: impl Fn(&Spec) -> bool) {
     let (mut faults, mut senseless) = (Faults::default(), BTreeSet::new());
-    let written_rows: BTreeSet<_> = written().map(|(spec, ..)| spec.name).collect();
+    let written_rows: BTreeSet<_> = parse_templates().map(|(spec, ..)| spec.name).collect();
     let rows =
         TABLE.iter().filter(|spec| spec.answered_by != AnsweredBy::Server && !spec.is_internal());
     for spec in rows.filter(|spec| is_taken(spec) && is_wanted(spec)) {
@@ -174,7 +174,7 @@ fn walk_rows(is_taken: impl Fn(&Spec) -> bool) {
         for seed in seeds(1) {
             faults.seed = seed;
             let mut rng = Rng(seed << 16 | u64::from(spec.id.number()));
-            types.iter().for_each(|ty| has_sense |= walk_row(spec, ty, &mut rng, &mut faults));
+            types.iter().for_each(|ty| has_sense |= test_command(spec, ty, &mut rng, &mut faults));
         }
         senseless.extend((!has_sense).then_some(spec.name));
     }
@@ -189,24 +189,24 @@ fn walk_rows(is_taken: impl Fn(&Spec) -> bool) {
 #[test]
 #[ignore = "slow"]
 fn every_argument_of_commands_that_write() {
-    walk_rows(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.group).is_some());
+    test_commands(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.group).is_some());
 }
 
 #[test]
 #[ignore = "slow"]
 fn every_argument_of_commands_that_write_any_type() {
-    walk_rows(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.group).is_none());
+    test_commands(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.group).is_none());
 }
 
 #[test]
 #[ignore = "slow"]
 fn every_argument_of_commands_that_read() {
-    walk_rows(|spec| spec.answered_by == AnsweredBy::Read);
+    test_commands(|spec| spec.answered_by == AnsweredBy::Read);
 }
 
-/// Parses [`WRITTEN`] into requests with their command spec and spots.
-fn written() -> impl Iterator<Item = (&'static Spec, Words, Vec<Spot>)> {
-    WRITTEN.lines().filter(|line| !line.is_empty() && !line.starts_with("# ")).map(|line| {
+/// Parses [`TEMPLATES`] into requests with their command spec and spots.
+fn parse_templates() -> impl Iterator<Item = (&'static Spec, Words, Vec<Spot>)> {
+    TEMPLATES.lines().filter(|line| !line.is_empty() && !line.starts_with("# ")).map(|line| {
         let (mut words, mut spots) = (vec![Vec::new()], Vec::new());
         let (mut is_quoted, mut start) = (false, 0);
         for letter in line.chars() {
@@ -218,9 +218,9 @@ fn written() -> impl Iterator<Item = (&'static Spec, Words, Vec<Spot>)> {
                 '«' | '‹' => start = words[word].len(),
                 '»' | '›' => {
                     let sort = if letter == '›' {
-                        Sort::Repeated
+                        ArgKind::Repeated
                     } else {
-                        Sort::of(&words[word][start..])
+                        ArgKind::of(&words[word][start..])
                     };
                     spots.push(Spot { word, bytes: start..words[word].len(), sort });
                 }
@@ -237,32 +237,38 @@ fn written() -> impl Iterator<Item = (&'static Spec, Words, Vec<Spot>)> {
 #[ignore = "slow"]
 fn every_part_of_queries_paths_and_scripts() {
     let mut faults = Faults::default();
-    for (spec, usual, spots) in written().filter(|(spec, ..)| is_wanted(spec)) {
+    for (spec, usual, spots) in parse_templates().filter(|(spec, ..)| is_wanted(spec)) {
         let (repeated, single): (Vec<_>, Vec<_>) =
-            spots.into_iter().partition(|spot| spot.sort == Sort::Repeated);
+            spots.into_iter().partition(|spot| spot.sort == ArgKind::Repeated);
         let has_keys = type_of(spec.group).is_some();
         let mut has_sense = false;
         for form in &Form::ALL[..if has_keys { 3 } else { 1 }] {
-            let mut scene = Scene::new(spec, *form);
-            has_sense |= scene.ask(&usual, &mut faults);
+            let mut scene = Scenario::new(spec, *form);
+            has_sense |= scene.run_checked(&usual, &mut faults);
             for words in single.iter().flat_map(|spot| spot.requests(&usual)) {
-                scene.ask(&words, &mut faults);
+                scene.run_checked(&words, &mut faults);
             }
             for times in REPEATS.into_iter().filter(|_| !repeated.is_empty()) {
                 let mut words = usual.clone();
                 for spot in repeated.iter().rev() {
                     spot.put(&mut words, &usual[spot.word][spot.bytes.clone()].repeat(times));
                 }
-                scene.ask(&words, &mut faults);
+                scene.run_checked(&words, &mut faults);
             }
             for seed in seeds(1) {
                 faults.seed = seed;
-                ask_with_several(&mut scene, &usual, &single, &mut Rng(seed), &mut faults);
+                run_with_several_mutations(
+                    &mut scene,
+                    &usual,
+                    &single,
+                    &mut Rng(seed),
+                    &mut faults,
+                );
             }
             scene.check(&mut faults);
         }
         if !has_sense {
-            let reply = Scene::new(spec, Form::Small).reply(&usual);
+            let reply = Scenario::new(spec, Form::Small).reply(&usual);
             faults.add(&usual, &format!("it is refused as it stands: {}", reply.escape_ascii()));
         }
     }
@@ -307,16 +313,16 @@ fn every_length_and_count_within_a_payload() {
         contents.extend(places.map(|at| [&stream[..at], count, &stream[at + 1..]].concat()));
     }
     let (mut scene, mut faults) =
-        (Scene::new(CommandId::Restore.spec(), Form::Special), Faults::default());
+        (Scenario::new(CommandId::Restore.spec(), Form::Special), Faults::default());
     let mut restored = 0;
     for content in contents {
         let key = if content[0] == modules::KIND { "json:0" } else { "hash:0" };
         let mut words: Words = ["RESTORE", key, "0", "", "REPLACE"].map(Vec::from).into();
         words[3] = payload::seal(content, payload::VERSION);
-        restored += usize::from(scene.ask(&words, &mut faults));
+        restored += usize::from(scene.run_checked(&words, &mut faults));
     }
     scene.check(&mut faults);
-    let mut scene = Scene::new(CommandId::FunctionRestore.spec(), Form::Missing);
+    let mut scene = Scenario::new(CommandId::FunctionRestore.spec(), Form::Missing);
     let mut loaded = 0;
     for len in lengths() {
         let (name, mut content) = ("v".repeat(len), vec![LIBRARY]);
@@ -324,7 +330,7 @@ fn every_length_and_count_within_a_payload() {
         write::push_string(&mut content, code.as_bytes());
         let words =
             vec!["FUNCTION".into(), "RESTORE".into(), payload::seal(content, payload::VERSION)];
-        loaded += usize::from(scene.ask(&words, &mut faults));
+        loaded += usize::from(scene.run_checked(&words, &mut faults));
     }
     scene.check(&mut faults);
     faults.assert_none();

@@ -35,7 +35,7 @@ fn a_replay_evicts_and_refuses_the_same() {
                 replica.propose(encode_fill_limit, 0);
             }
             if rng.one_in(30) {
-                replica.commit();
+                replica.checkpoint();
             }
             if rng.one_in(40) {
                 let before = hash(&replica);
@@ -56,7 +56,8 @@ fn evict(replica: &mut Replica, rng: &mut Rng) -> u32 {
     let rules = Eviction { policy, samples: 5 };
     let at = (replica.now_ms, rng.next());
     let bytes = rng.below(500_000);
-    let chosen = replica.engine.choose_victims(rules, bytes, at, &cairn_engine::Going::default());
+    let chosen =
+        replica.engine.choose_victims(rules, bytes, at, &cairn_engine::EvictingKeys::default());
     let (victims, mut evicted) = (chosen.expect("a sound pool"), 0);
     victims.encode(|encode| {
         replica.propose(encode, 0);

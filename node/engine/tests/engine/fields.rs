@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_engine::{PassedOver, state_hash};
+use cairn_engine::{ExpiryCursor, state_hash};
 use cairn_store::Db;
 
 use crate::harness::{Replica, Rng, seeds};
@@ -196,7 +196,7 @@ fn command(rng: &mut Rng, fields: u64, now_ms: u64) -> Vec<String> {
 /// Selects expired fields on the first replica and deletes them on both.
 fn reclaim(replicas: &mut [Replica; 2], most: usize) {
     let now_ms = replicas[0].now_ms;
-    let chosen = replicas[0].engine.expired(now_ms, &mut PassedOver::default(), most);
+    let chosen = replicas[0].engine.expired(now_ms, &mut ExpiryCursor::default(), most);
     assert_eq!(chosen.unreadable, 0, "a sound pool");
     chosen.encode_fields(|encode| {
         let replies = replicas.each_mut().map(|replica| replica.propose(encode, 0));
@@ -215,7 +215,7 @@ fn histories_agree_with_maps_and_replicas_with_each_other() {
             match rng.below(30) {
                 0 | 1 => model.now_ms += rng.below(100),
                 2 => reclaim(&mut replicas, 1 + rng.below(10) as usize),
-                3 => replicas[rng.below(2) as usize].commit(),
+                3 => replicas[rng.below(2) as usize].checkpoint(),
                 4 => replicas[rng.below(2) as usize].crash_and_recover(),
                 _ => {
                     let words = command(&mut rng, fields, model.now_ms);
@@ -234,7 +234,8 @@ fn histories_agree_with_maps_and_replicas_with_each_other() {
         model.now_ms += 1000;
         model.expire();
         replicas.iter_mut().for_each(|replica| replica.now_ms = model.now_ms);
-        while !replicas[0].engine.expired(model.now_ms, &mut PassedOver::default(), 9).is_empty() {
+        while !replicas[0].engine.expired(model.now_ms, &mut ExpiryCursor::default(), 9).is_empty()
+        {
             reclaim(&mut replicas, 9);
         }
         for replica in &replicas {

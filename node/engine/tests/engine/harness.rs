@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_engine::{
-    Applying, At, ENGINE_VERSION, Effects, Engine, Executes, Unapplied, apply_entry,
+    ApplyError, ENGINE_VERSION, Effects, Engine, EntryApplier, OpEnv, OpExecutor, apply_entry,
     encode_upgrade_5,
 };
 use cairn_protocol::command::{AnsweredBy, resolve};
@@ -14,7 +14,7 @@ pub use cairn_protocol::seeds::seeds;
 pub use cairn_store::log::crash_disk::Rng;
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
-use cairn_store::{Committer, Db, Encoding, PoolOptions, Record, Store, Type};
+use cairn_store::{Checkpointer, Db, Encoding, PoolOptions, Record, Store, Type};
 
 const CAPACITY_BYTES: u64 = 48 << 20;
 const OPTIONS: PoolOptions =
@@ -27,7 +27,7 @@ pub struct Replica {
     pub now_ms: u64,
     pub proto: Proto,
     pub effects: Effects,
-    committer: Committer,
+    committer: Checkpointer,
     mem: Arc<Mem>,
     index: u64,
     /// Entries since the last checkpoint.
@@ -72,7 +72,7 @@ impl Replica {
                     .propose(|out| encode_op_staged(out, spec.id, db, argv, staged), self.index);
             }
             Ok(spec) => {
-                let at = At { now_ms: self.now_ms, seed: self.index };
+                let at = OpEnv { now_ms: self.now_ms, seed: self.index };
                 self.effects = self.engine.read(spec, self.db, argv, &at, &mut w).unwrap();
             }
         }
@@ -94,7 +94,7 @@ impl Replica {
     pub fn keep(&mut self, encode: impl FnOnce(&mut Vec<u8>), seed: u64) {
         self.log.push(self.entry(encode, seed));
         self.index += 1;
-        self.engine.keep_trial();
+        self.engine.keep_speculation();
         self.engine.finish_entry(Term(1), LogIndex(self.index), self.now_ms);
     }
 
@@ -113,21 +113,21 @@ impl Replica {
     }
 
     /// Checkpoints, then verifies every block of the pool.
-    pub fn assert_sound(&mut self) {
-        self.commit();
+    pub fn assert_consistent(&mut self) {
+        self.checkpoint();
         let report = cairn_store::check::check(self.mem.clone(), true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");
     }
 
     /// Checkpoints the pool and truncates the log.
-    pub fn commit(&mut self) {
-        self.committer.commit_now(self.engine.store_mut()).unwrap();
+    pub fn checkpoint(&mut self) {
+        self.committer.checkpoint_now(self.engine.store_mut()).unwrap();
         self.log.clear();
     }
 
     /// Restarts after letting `damage` modify the raw storage.
-    pub fn restart_damaged(&mut self, damage: impl FnOnce(&mut Vec<u8>)) {
-        self.commit();
+    pub fn restart_corrupted(&mut self, damage: impl FnOnce(&mut Vec<u8>)) {
+        self.checkpoint();
         let len = self.mem.media().len() as usize;
         let mut bytes = self.mem.bytes(0, len).unwrap().to_vec();
         damage(&mut bytes);
@@ -151,8 +151,8 @@ impl Replica {
 
 fn apply(engine: &mut Engine, entry: &[u8], index: u64, w: &mut Writer<'_>) -> Effects {
     let entry = EntryRef::decode(entry).unwrap();
-    let mut applying = Applying::new(Term(1), LogIndex(index), entry.header()).unwrap();
-    let mut told = Told { engine, w, effects: Effects::default() };
+    let mut applying = EntryApplier::new(Term(1), LogIndex(index), entry.header()).unwrap();
+    let mut told = CollectingExecutor { engine, w, effects: Effects::default() };
     apply_entry(&mut told, &entry, &mut applying, None).unwrap();
     let effects = told.effects;
     applying.finish(engine).expect("its receipts are stored");
@@ -160,18 +160,18 @@ fn apply(engine: &mut Engine, entry: &[u8], index: u64, w: &mut Writer<'_>) -> E
 }
 
 /// An executor that collects replies and effects.
-struct Told<'t, 'w> {
+struct CollectingExecutor<'t, 'w> {
     engine: &'t mut Engine,
     w: &'t mut Writer<'w>,
     effects: Effects,
 }
 
-impl Executes for Told<'_, '_> {
+impl OpExecutor for CollectingExecutor<'_, '_> {
     fn engine(&mut self) -> &mut Engine {
         self.engine
     }
 
-    fn execute(&mut self, op: &OpRef<'_>, applying: &mut Applying) -> Result<(), Unapplied> {
+    fn execute(&mut self, op: &OpRef<'_>, applying: &mut EntryApplier) -> Result<(), ApplyError> {
         self.effects += applying.next(self.engine, op, None, self.w)?;
         Ok(())
     }
@@ -179,7 +179,7 @@ impl Executes for Told<'_, '_> {
 
 /// A key as the store holds it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Kept {
+pub struct StoredKey {
     pub db: u64,
     pub key: Vec<u8>,
     pub value: Vec<u8>,
@@ -219,12 +219,12 @@ fn value<'a>(store: &'a Store, record: &Record<'a>) -> cairn_store::Result<Vec<u
 }
 
 /// Everything a store holds, in hash order.
-pub fn content(store: &Store) -> Vec<Kept> {
+pub fn content(store: &Store) -> Vec<StoredKey> {
     let mut out = Vec::new();
     for Db(db) in Db::classic().chain([Db::STAGE]) {
         let end = store
             .scan(Db(db), 0, &mut |record| {
-                out.push(Kept {
+                out.push(StoredKey {
                     db,
                     key: record.key()?.into_owned(),
                     value: value(store, record)?,

@@ -7,17 +7,19 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use cairn_engine::{At, Engine, encode_fill_limit, state_hash};
+use cairn_engine::{Engine, OpEnv, encode_fill_limit, state_hash};
 use cairn_protocol::command::{AnsweredBy, resolve};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::check::check_file;
 use cairn_store::layout::resume::{self as layout, header, state};
-use cairn_store::{Committer, Evacuation, PoolOptions, Store, moments, pass_off, resume_path};
+use cairn_store::{
+    Checkpointer, Compaction, PoolOptions, Store, adopt_resume_copy, kill_points, resume_path,
+};
 
 use crate::harness::{Rng, seeds};
-use crate::requests::{Style, any_write};
+use crate::requests::{RequestParams, any_write};
 
 const BOOT: [u8; 16] = [7; 16];
 const OPTIONS: PoolOptions =
@@ -28,12 +30,12 @@ const ENTRIES: u64 = 700;
 /// A simulated process and its pool.
 struct Process {
     engine: Engine,
-    committer: Committer,
-    pass: Evacuation,
+    committer: Checkpointer,
+    pass: Compaction,
 }
 
 /// An applied entry and the resulting state hash.
-struct Done {
+struct AppliedEntry {
     ops: Vec<Vec<u8>>,
     now_ms: u64,
     hash: u64,
@@ -42,13 +44,13 @@ struct Done {
 impl Process {
     fn start(pool: &Path) -> Process {
         let (mut store, committer, _) = Store::open_file(pool, &OPTIONS).unwrap();
-        assert!(store.keep_resumable(BOOT), "tests run where a process can leave something");
-        Process { engine: Engine::new(store), committer, pass: Evacuation::default() }
+        assert!(store.enable_resume(BOOT), "tests run where a process can leave something");
+        Process { engine: Engine::new(store), committer, pass: Compaction::default() }
     }
 
     fn apply(&mut self, index: u64, ops: &[Vec<u8>], now_ms: u64) {
         for (number, op) in (0..).zip(ops) {
-            let at = At { now_ms, seed: index * 100 + number };
+            let at = OpEnv { now_ms, seed: index * 100 + number };
             let op = OpRef::decode(op).unwrap();
             self.engine.apply(&op, &at, &mut Writer::suppressed()).unwrap();
             if index.is_multiple_of(7) {
@@ -63,38 +65,38 @@ impl Process {
         state_hash(self.engine.store().view()).unwrap()
     }
 
-    fn commit(&mut self) {
-        self.committer.commit_now(self.engine.store_mut()).unwrap();
+    fn checkpoint(&mut self) {
+        self.committer.checkpoint_now(self.engine.store_mut()).unwrap();
     }
 
     /// Randomly checkpoints or frees space, as a shard does in the background.
-    fn rest(&mut self, rng: &mut Rng) {
+    fn run_maintenance(&mut self, rng: &mut Rng) {
         let store = self.engine.store_mut();
         match rng.below(12) {
-            0 => self.commit(),
+            0 => self.checkpoint(),
             1 => drop(store.reclaim(8).unwrap()),
             2 => drop(store.recycle_dead(100)),
-            3 => drop(store.evacuate(&mut self.pass, 56, false).unwrap()),
+            3 => drop(store.compact(&mut self.pass, 56, false).unwrap()),
             _ => {}
         }
     }
 
     /// Runs operations and rolls them back, like a script's dry run.
-    fn try_out(&mut self, ops: &[Vec<u8>], now_ms: u64) {
-        self.engine.begin_trial(false);
+    fn speculate(&mut self, ops: &[Vec<u8>], now_ms: u64) {
+        self.engine.begin_speculation(false);
         let ops = ops.iter().map(|op| OpRef::decode(op).unwrap());
         // No script can take a snapshot.
         for op in ops.filter(|op| !op.command.spec().name.starts_with("cairn")) {
-            let at = At { now_ms, seed: 0 };
+            let at = OpEnv { now_ms, seed: 0 };
             self.engine.apply(&op, &at, &mut Writer::suppressed()).unwrap();
         }
-        self.engine.end_trial().unwrap();
+        self.engine.end_speculation().unwrap();
     }
 }
 
 /// Returns an entry of random writes.
 fn any_entry(rng: &mut Rng, now_ms: u64) -> Vec<Vec<u8>> {
-    let style = Style { keys: 6, members: 40, typical: 30, now_ms };
+    let style = RequestParams { keys: 6, members: 40, typical: 30, now_ms };
     let mut ops = Vec::new();
     while ops.is_empty() || rng.one_in(3) {
         let request = match rng.below(60) {
@@ -141,11 +143,11 @@ fn image(pool: &Path, to: &Path) {
         let counts = layout::STATE_AT.map(|state| word(state + 8 * count as u64));
         copy(at, 8 * counts[0].max(counts[1]));
     }
-    pass_off(to).unwrap();
+    adopt_resume_copy(to).unwrap();
 }
 
 /// Restarts from an image taken after `upto` entries. Returns whether it resumed without replay.
-fn go_on(image: &Path, upto: u64, done: &[Done]) -> bool {
+fn resume_from_image(image: &Path, upto: u64, done: &[AppliedEntry]) -> bool {
     let (mut store, committer, opened) = Store::open_file(image, &OPTIONS).unwrap();
     let resumed = store.resume(BOOT, (Term(1), LogIndex(u64::MAX))).unwrap();
     let (_, applied) = store.applied();
@@ -155,9 +157,9 @@ fn go_on(image: &Path, upto: u64, done: &[Done]) -> bool {
     } else {
         assert_eq!(applied, opened.applied.1);
     }
-    store.keep_resumable(BOOT);
+    store.enable_resume(BOOT);
     let mut process =
-        Process { engine: Engine::new(store), committer, pass: Evacuation::default() };
+        Process { engine: Engine::new(store), committer, pass: Compaction::default() };
     if applied.0 > 0 {
         assert_eq!(
             process.hash(),
@@ -170,14 +172,14 @@ fn go_on(image: &Path, upto: u64, done: &[Done]) -> bool {
     for (entry, index) in done.iter().skip(next).take(25).zip(applied.0 + 1..) {
         process.apply(index, &entry.ops, entry.now_ms);
         if index % 9 == 0 {
-            process.commit();
+            process.checkpoint();
         }
         if index % 8 == 0 {
             assert_eq!(process.hash(), entry.hash, "entry {index} behind {applied}");
         }
     }
-    process.commit();
-    process.commit();
+    process.checkpoint();
+    process.checkpoint();
     drop(process);
     let report = check_file(image, true, &mut |_, _| {}).unwrap();
     assert!(report.is_clean(), "entry {applied}, resumed {resumed}: {report:?}");
@@ -191,7 +193,7 @@ fn run(seed: u64) -> [u64; 2] {
     let mut process = Process::start(&pool);
     let mut fill_limit = Vec::new();
     encode_fill_limit(&mut fill_limit);
-    let mut done: Vec<Done> = Vec::new();
+    let mut done: Vec<AppliedEntry> = Vec::new();
     let killed = Rc::<RefCell<Vec<(PathBuf, u64)>>>::default();
     let mut now_ms = START_MS;
     for index in 1..=ENTRIES {
@@ -199,7 +201,7 @@ fn run(seed: u64) -> [u64; 2] {
             let (pool, killed) = (pool.clone(), Rc::clone(&killed));
             // Some kills hit the savepoint itself, which is written last.
             let stores = [20, 200, 2000][rng.below(3) as usize];
-            moments::look_after(rng.below(stores), move || {
+            kill_points::set_hook(rng.below(stores), move || {
                 let to = pool.with_extension(index.to_string());
                 image(&pool, &to);
                 killed.borrow_mut().push((to, index - 1));
@@ -210,19 +212,19 @@ fn run(seed: u64) -> [u64; 2] {
         if rng.one_in(4) {
             // Use different operations than the next entry, which would mask an incomplete
             // rollback.
-            process.try_out(&any_entry(&mut rng, now_ms), now_ms);
+            process.speculate(&any_entry(&mut rng, now_ms), now_ms);
         }
         process.apply(index, &ops, now_ms);
         // Cancel the kill if it has not fired during this entry.
-        moments::look_no_more();
-        done.push(Done { ops, now_ms, hash: process.hash() });
-        process.rest(&mut rng);
+        kill_points::cancel_hook();
+        done.push(AppliedEntry { ops, now_ms, hash: process.hash() });
+        process.run_maintenance(&mut rng);
     }
     drop(process);
     let images = killed.borrow().clone();
     let mut counts = [0, 0];
     for (image, upto) in images {
-        counts[usize::from(go_on(&image, upto, &done))] += 1;
+        counts[usize::from(resume_from_image(&image, upto, &done))] += 1;
         fs::remove_file(&image).unwrap();
         let _ = fs::remove_file(resume_path(&image));
     }
@@ -234,7 +236,7 @@ fn run(seed: u64) -> [u64; 2] {
 // Promise: consistency.md#durability
 #[test]
 #[ignore = "slow"]
-fn a_process_goes_on_behind_the_last_entry_wherever_another_was_killed() {
+fn resumes_after_the_last_entry_from_any_kill_point() {
     let mut counts = [0, 0];
     for seed in seeds(3) {
         println!("seed {seed} (CAIRN_SEED={seed} repeats it)");

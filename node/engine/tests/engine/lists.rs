@@ -126,7 +126,7 @@ fn lists_agree_with_vectors_and_survive_crashes() {
         let (mut replica, mut lists) = (Replica::new(START_MS), Lists::new());
         for _ in 0..rng.below(400) {
             match rng.below(40) {
-                0 => replica.commit(),
+                0 => replica.checkpoint(),
                 1 => replica.crash_and_recover(),
                 2 => {
                     let (from, to) = (key(&mut rng), key(&mut rng));

@@ -3,20 +3,20 @@
 //!
 //! `CAIRN_SEEDS=N` runs N seeds of each, `CAIRN_SEED=S` replays one.
 
-mod damage;
+mod corruption;
 mod demand;
+mod dry_run;
 mod edges;
 mod eviction;
 mod fields;
 mod harness;
-mod judged;
+mod key_specs;
 mod kill;
 mod lists;
 mod members;
 mod merges;
 mod model;
 mod oracle;
-mod rehearsal;
 mod requests;
 mod table;
 mod zsets;

@@ -12,7 +12,7 @@ use cairn_engine::{check_indexes, state_hash};
 use cairn_store::Db;
 
 use self::model::{Rules, State};
-use self::shard::{Move, Shard};
+use self::shard::{Migration, Shard};
 use crate::harness::{Rng, seeds};
 
 struct Branch {
@@ -23,7 +23,7 @@ struct Branch {
 struct World {
     rng: Rng,
     shard: Shard,
-    moving: Option<Move>,
+    moving: Option<Migration>,
     first: Db,
     branches: BTreeMap<Db, Branch>,
     /// Writes use only these keys, so that conflicts are common.
@@ -34,14 +34,14 @@ struct World {
 
 // Promise: databases.md#merges
 #[test]
-fn merges_come_out_as_the_model_says() {
+fn merges_match_the_model() {
     let mut met = BTreeSet::new();
     for seed in seeds(40) {
         println!("seed {seed}");
         let mut world = World::new(Rng(seed));
         (0..100).for_each(|_| world.step());
         assert_eq!(check_indexes(world.shard.0.engine.store()).unwrap().wrong, [""; 0]);
-        world.shard.0.assert_sound();
+        world.shard.0.assert_consistent();
         met.append(&mut world.met);
     }
     let all = ["crash", "field", "key", "member", "move", "nested", "path", "refused", "trial"];
@@ -55,12 +55,12 @@ impl World {
         let (shard, branches, met) = (Shard::new(), BTreeMap::new(), BTreeSet::new());
         let mut world = World { rng, shard, moving: None, first, branches, keys, met };
         if world.rng.one_in(4) {
-            world.shard.say(first, "FT.CREATE i SCHEMA m0 TAG m1 TAG");
+            world.shard.run_line(first, "FT.CREATE i SCHEMA m0 TAG m1 TAG");
         }
         if world.rng.one_in(10) {
             let pairs: String = (0..150).map(|n| format!(" {n} m{n}-with-a-long-name")).collect();
             let command = world.rng.pick(&["HSET k1", "SADD k2", "ZADD k3", "RPUSH k4"]);
-            world.shard.say(first, &format!("{command}{pairs}"));
+            world.shard.run_line(first, &format!("{command}{pairs}"));
         }
         (0..6).for_each(|_| world.write(first));
         world
@@ -74,14 +74,14 @@ impl World {
             0..=9 if self.branches.len() < 3 => self.branch(db),
             10..=21 if db != self.first => self.merge(db),
             22..=23 if db != self.first => self.adopt(db),
-            24..=25 => drop(self.shard.say(db, "CAIRN.DB SNAPSHOT s REPLACE")),
-            26 => drop(self.shard.say(db, "CAIRN.DB ROLLBACK s")),
+            24..=25 => drop(self.shard.run_line(db, "CAIRN.DB SNAPSHOT s REPLACE")),
+            26 => drop(self.shard.run_line(db, "CAIRN.DB ROLLBACK s")),
             27..=28 => {
                 self.shard.0.engine.store_mut().reclaim(100).unwrap();
-                self.shard.0.commit();
+                self.shard.0.checkpoint();
             }
             29..=30 if self.moving.is_none() => self.crash(),
-            31..=32 => self.go_on_moving(),
+            31..=32 => self.advance_migration(),
             _ => self.write(db),
         }
     }
@@ -112,12 +112,12 @@ impl World {
             (6.., 8) => format!("JSON.DEL k{key} $.m{m}.m{n}"),
             (_, _) => format!(r#"JSON.MERGE k{key} $ {{"m{m}":["{v}"]}}"#),
         };
-        self.shard.say(db, &line);
+        self.shard.run_line(db, &line);
     }
 
     fn branch(&mut self, origin: Db) {
         let line = self.rng.pick(&["CAIRN.DB BRANCH", "CAIRN.DB BRANCH SNAPSHOT s"]);
-        if let Ok(db) = self.shard.say(origin, line).parse().map(Db) {
+        if let Ok(db) = self.shard.run_line(origin, line).parse().map(Db) {
             self.branches.insert(db, Branch { origin, base: self.shard.state(db) });
         }
     }
@@ -141,7 +141,7 @@ impl World {
         let is_done = !is_refused && dry.is_empty();
         let wanted = if is_done { &merged } else { &sides[1] };
         if self.rng.one_in(6) {
-            let tried = self.shard.twice_on_trial(origin, &line, self.rng.one_in(2));
+            let tried = self.shard.speculate_twice(origin, &line, self.rng.one_in(2));
             assert_eq!(&tried, wanted, "{line} on trial: {sides:#?}");
             self.met.insert("trial".into());
         }
@@ -160,7 +160,7 @@ impl World {
         }
         self.met.extend((is_done && origin != self.first).then(|| "nested".into()));
         if is_done && !forget.is_empty() {
-            assert!(self.shard.say(db, "DBSIZE").starts_with("NOSUCHDB"));
+            assert!(self.shard.run_line(db, "DBSIZE").starts_with("NOSUCHDB"));
             self.branches.remove(&db);
             self.branches
                 .values_mut()
@@ -176,11 +176,11 @@ impl World {
     fn adopt(&mut self, db: Db) {
         let (origin, [base, ours, theirs]) = self.sides(db);
         if self.rng.one_in(3) {
-            assert_eq!(self.shard.say(db, &format!("CAIRN.DB ADOPT {}", origin.0)), "OK");
+            assert_eq!(self.shard.run_line(db, &format!("CAIRN.DB ADOPT {}", origin.0)), "OK");
             self.branches.insert(db, Branch { origin, base: ours });
             return;
         }
-        let reply = self.shard.say(origin, &format!("CAIRN.DB ADOPT {} IFUNCHANGED", db.0));
+        let reply = self.shard.run_line(origin, &format!("CAIRN.DB ADOPT {} IFUNCHANGED", db.0));
         assert!(reply.starts_with(if base == ours { "OK" } else { "CONFLICT" }), "{reply}");
         if base == ours {
             self.branches.insert(db, Branch { origin, base: theirs });
@@ -196,9 +196,9 @@ impl World {
     }
 
     /// Starts or finishes migrating the family to another shard.
-    fn go_on_moving(&mut self) {
+    fn advance_migration(&mut self) {
         let Some(moving) = self.moving.take() else {
-            self.moving = Some(Move::begin(&mut self.shard, self.first));
+            self.moving = Some(Migration::begin(&mut self.shard, self.first));
             return;
         };
         let mut there = moving.finish(&mut self.shard);

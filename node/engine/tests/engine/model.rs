@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_engine::{PassedOver, encode_reclaim, encode_stage};
+use cairn_engine::{ExpiryCursor, encode_reclaim, encode_stage};
 use cairn_protocol::number::parse_i64;
 use cairn_store::Db;
 
@@ -333,7 +333,7 @@ fn history(seed: u64) {
         match rng.below(40) {
             0 | 1 => model.now_ms += rng.below(300),
             2 => model.db = rng.below(3) as usize,
-            3 => replica.commit(),
+            3 => replica.checkpoint(),
             4 => replica.crash_and_recover(),
             5 => reclaim(&mut replica, &mut model, &mut rng),
             6 => staged(&mut replica, &mut model, &mut rng),
@@ -360,7 +360,7 @@ fn reclaim(replica: &mut Replica, model: &mut Model, rng: &mut Rng) {
     };
     let expired = keys(replica) - model.dbs.iter().map(|db| db.len() as u64).sum::<u64>();
     if rng.one_in(2) {
-        let mut passed_over = PassedOver::default();
+        let mut passed_over = ExpiryCursor::default();
         let chosen = replica.engine.expired(replica.now_ms, &mut passed_over, limit as usize);
         assert_eq!(chosen.unreadable, 0, "a sound pool");
         let mut deleted = 0;
@@ -391,7 +391,7 @@ fn staged(replica: &mut Replica, model: &mut Model, rng: &mut Rng) {
     }
     let argv = vec![rng.pick(&["SET", "APPEND", "GETSET", "MSET"]).into(), key(rng), bytes];
     if rng.one_in(3) {
-        replica.commit();
+        replica.checkpoint();
         replica.crash_and_recover();
     }
     let (got, wanted) = (replica.run_staged(&argv, &[(2, id)]), model.run(&argv));

@@ -331,7 +331,7 @@ const FILLED_AND_READ: [(&str, &[&[u8]]); 5] = [
 
 #[needs(redis)]
 #[test]
-fn values_travel_to_redis_server_and_back() {
+fn values_round_trip_through_redis_server() {
     let mut redis = Redis::start();
     let words = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect::<Vec<_>>();
     let payload = |reply: &[u8]| match decode(reply) {
@@ -375,7 +375,7 @@ fn values_travel_to_redis_server_and_back() {
 /// round trip.
 #[needs(redis)]
 #[test]
-fn streams_travel_to_redis_server_and_back() {
+fn streams_round_trip_through_redis_server() {
     let mut redis = Redis::start();
     let words =
         |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
@@ -403,7 +403,7 @@ fn streams_travel_to_redis_server_and_back() {
             };
             redis.ask(&words(&asked));
         }
-        let before = known(&redis.ask(&about));
+        let before = stream_info_fields(&redis.ask(&about));
         let theirs = match decode(&redis.ask(&words("DUMP K"))) {
             Some(Value::Bulk(payload)) => payload,
             other => panic!("no payload: {other:?}"),
@@ -419,12 +419,12 @@ fn streams_travel_to_redis_server_and_back() {
             other => panic!("no payload: {other:?}"),
         };
         assert_eq!(redis.ask(&restore(ours)), b"+OK\r\n");
-        assert_eq!(known(&redis.ask(&about)), before);
+        assert_eq!(stream_info_fields(&redis.ask(&about)), before);
     }
 }
 
 /// Returns XINFO's fields, except the radix tree statistics.
-fn known(reply: &[u8]) -> Vec<String> {
+fn stream_info_fields(reply: &[u8]) -> Vec<String> {
     let Some(Value::Array(fields)) = decode(reply) else { return vec![format!("{reply:?}")] };
     let fields = fields
         .chunks(2)

@@ -2,7 +2,7 @@
 //! automatically.
 
 use cairn_engine::rdb::Target;
-use cairn_engine::rdb::stream::{Nodes, raw_bytes};
+use cairn_engine::rdb::stream::{NodeWriter, encode_raw_id};
 use cairn_engine::rdb::{payload, write};
 use cairn_protocol::command::spec::{Arg, ArgType, ChangedKeys, Group};
 use cairn_protocol::command::{Spec, TABLE};
@@ -33,7 +33,7 @@ pub fn type_of(group: Group) -> Option<usize> {
 
 /// Parameters for generated requests.
 #[derive(Clone, Copy, Debug)]
-pub struct Style {
+pub struct RequestParams {
     /// Keys of each type.
     pub keys: u64,
     /// Members of a collection, and fields.
@@ -50,7 +50,7 @@ pub fn writes() -> impl Iterator<Item = &'static Spec> + Clone {
 }
 
 /// Returns a random write, rarely one that may change every key.
-pub fn any_write(rng: &mut Rng, style: Style) -> Vec<Vec<u8>> {
+pub fn any_write(rng: &mut Rng, style: RequestParams) -> Vec<Vec<u8>> {
     loop {
         let spec = writes().nth(rng.below(writes().count() as u64) as usize).expect("a row");
         if spec.changes != ChangedKeys::Any || rng.one_in(20) {
@@ -60,29 +60,29 @@ pub fn any_write(rng: &mut Rng, style: Style) -> Vec<Vec<u8>> {
 }
 
 /// Returns a random, usually valid request for `spec`, with some of its options.
-pub fn any_request(rng: &mut Rng, spec: &Spec, style: Style) -> Vec<Vec<u8>> {
+pub fn any_request(rng: &mut Rng, spec: &Spec, style: RequestParams) -> Vec<Vec<u8>> {
     any_described(rng, spec, style).words
 }
 
 /// A request annotated with its argument specs.
-pub struct Described {
+pub struct AnnotatedRequest {
     pub words: Vec<Vec<u8>>,
     /// The index and spec of each value and keyword.
     pub args: Vec<(usize, &'static Arg)>,
 }
 
 /// As [`any_request`].
-pub fn any_described(rng: &mut Rng, spec: &Spec, style: Style) -> Described {
+pub fn any_described(rng: &mut Rng, spec: &Spec, style: RequestParams) -> AnnotatedRequest {
     let words = spec.name.split('|').map(|word| word.to_ascii_uppercase().into_bytes()).collect();
     let group = spec.group;
     let args = Vec::new();
     let mut request = Request { rng, style, group, words, args, counted: None, streams: None };
     spec.docs.args.iter().for_each(|arg| request.add(arg));
-    Described { words: request.words, args: request.args }
+    AnnotatedRequest { words: request.words, args: request.args }
 }
 
 /// Returns a random DUMP payload.
-fn any_payload(rng: &mut Rng, style: Style) -> Vec<u8> {
+fn any_payload(rng: &mut Rng, style: RequestParams) -> Vec<u8> {
     let kinds = [write::STRING, write::LIST, write::SET, write::HASH, write::ZSET, write::STREAM];
     let kind = kinds[rng.below(kinds.len() as u64) as usize];
     let mut content = vec![kind];
@@ -145,7 +145,7 @@ fn any_json(rng: &mut Rng, typical: u64) -> String {
 
 /// A stream of `len` entries, of which one consumer has the first `pending`.
 pub fn stream_of(len: u64, pending: u64, value: &[u8], [group, consumer]: [&[u8]; 2]) -> Vec<u8> {
-    let mut nodes = Nodes::new(Target::Older);
+    let mut nodes = NodeWriter::new(Target::Older);
     (1..=len).for_each(|n| nodes.push((n, 0), &[b"field", value]));
     let mut out = nodes.finish();
     let lengths = |out: &mut Vec<u8>, numbers: &[u64]| {
@@ -156,7 +156,7 @@ pub fn stream_of(len: u64, pending: u64, value: &[u8], [group, consumer]: [&[u8]
         write::push_string(&mut out, group);
         lengths(&mut out, &[pending, 0, pending, pending]);
         for n in 1..=pending {
-            out.extend_from_slice(&raw_bytes((n, 0)));
+            out.extend_from_slice(&encode_raw_id((n, 0)));
             out.extend_from_slice(&[0; 8]);
             out.push(1);
         }
@@ -164,14 +164,14 @@ pub fn stream_of(len: u64, pending: u64, value: &[u8], [group, consumer]: [&[u8]
         write::push_string(&mut out, consumer);
         out.extend_from_slice(&[0; 8]);
         lengths(&mut out, &[pending]);
-        (1..=pending).for_each(|n| out.extend_from_slice(&raw_bytes((n, 0))));
+        (1..=pending).for_each(|n| out.extend_from_slice(&encode_raw_id((n, 0))));
     }
     out
 }
 
 struct Request<'r> {
     rng: &'r mut Rng,
-    style: Style,
+    style: RequestParams,
     group: Group,
     words: Vec<Vec<u8>>,
     args: Vec<(usize, &'static Arg)>,
@@ -229,7 +229,7 @@ impl Request<'_> {
     }
 
     fn value(&mut self, arg: &Arg) -> Vec<u8> {
-        let Style { keys, members, typical, now_ms } = self.style;
+        let RequestParams { keys, members, typical, now_ms } = self.style;
         let rng = &mut *self.rng;
         if arg.name == "serialized-value" {
             return any_payload(rng, self.style);

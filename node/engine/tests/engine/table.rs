@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_engine::{At, Touch, Watch};
+use cairn_engine::{OpEnv, Touch, Watch};
 use cairn_protocol::command::spec::{AnsweredBy, ChangedKeys, Effort};
 use cairn_protocol::command::{CommandId, Spec, TABLE, resolve};
 use cairn_protocol::op::{OpRef, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::Db;
 
-use super::harness::{Kept, Replica, Rng, content, seeds};
-use super::requests::{Style, TYPES, any_request, any_write, writes};
+use super::harness::{Replica, Rng, StoredKey, content, seeds};
+use super::requests::{RequestParams, TYPES, any_request, any_write, writes};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-fn by_key(replica: &Replica) -> BTreeMap<(u64, Vec<u8>), Kept> {
+fn by_key(replica: &Replica) -> BTreeMap<(u64, Vec<u8>), StoredKey> {
     let kept = content(replica.engine.store()).into_iter();
     kept.map(|kept| ((kept.db, kept.key.clone()), kept)).collect()
 }
@@ -43,12 +43,12 @@ fn deliver(replica: &mut Replica, keys: u64) {
 
 #[test]
 #[ignore = "slow"]
-fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
+fn every_change_dirties_watches() {
     let (mut changing, mut rows) = (BTreeSet::new(), writes().cycle());
     for seed in seeds(10) {
         println!("seed {seed}");
         let (mut rng, mut replica) = (Rng(seed), Replica::new(START_MS));
-        let style = Style { keys: 3, members: 10, typical: 3, now_ms: START_MS };
+        let style = RequestParams { keys: 3, members: 10, typical: 3, now_ms: START_MS };
         let mut before = by_key(&replica);
         for step in 0..2000 {
             if step % 100 == 0 {
@@ -84,14 +84,14 @@ fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
                 if before.get(key) != after.get(key) {
                     let what = || format!("seed {seed}, step {step}: {}", spec.name);
                     assert!(foreseen.contains(key), "{} was not foreseen", what());
-                    assert!(watch.is_broken(START_MS), "{} was not told", what());
+                    assert!(watch.is_dirty(START_MS), "{} was not told", what());
                     changing.insert(spec.name);
                 }
                 replica.engine.watches().remove(watch);
             }
             before = after;
             if step % 100 == 0 {
-                replica.commit();
+                replica.checkpoint();
             }
         }
     }
@@ -106,12 +106,12 @@ fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
 }
 
 /// Whether any of many random forms of a read is deferred on large keys.
-fn is_put_off(replica: &Replica, rng: &mut Rng, spec: &'static Spec) -> bool {
-    let style = Style { keys: 1, members: 3000, typical: 10, now_ms: START_MS };
+fn is_deferred(replica: &Replica, rng: &mut Rng, spec: &'static Spec) -> bool {
+    let style = RequestParams { keys: 1, members: 3000, typical: 10, now_ms: START_MS };
     (0..300).any(|seed| {
         let words = any_request(rng, spec, style);
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        let (at, mut reply) = (At { now_ms: START_MS, seed }, Vec::new());
+        let (at, mut reply) = (OpEnv { now_ms: START_MS, seed }, Vec::new());
         let mut w = Writer::new(&mut reply, Proto::Resp2);
         let argv = Argv::from(&words[..]);
         let read = replica.engine.read_or_defer(spec, Db(0), argv, None, Touch::Use, &at, &mut w);
@@ -121,7 +121,7 @@ fn is_put_off(replica: &Replica, rng: &mut Rng, spec: &'static Spec) -> bool {
 
 #[test]
 #[ignore = "slow"]
-fn reads_are_put_off_whose_effort_grows_with_their_keys() {
+fn size_dependent_reads_are_deferred() {
     let (mut rng, mut replica) = (Rng(1), Replica::new(START_MS));
     let mut run = |words: &[&str]| {
         let reply =
@@ -162,6 +162,12 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
             Effort::Short => false,
             _ => true,
         };
-        assert_eq!(is_put_off(&replica, &mut rng, spec), grows, "{}: {:?}", spec.name, spec.effort);
+        assert_eq!(
+            is_deferred(&replica, &mut rng, spec),
+            grows,
+            "{}: {:?}",
+            spec.name,
+            spec.effort
+        );
     }
 }

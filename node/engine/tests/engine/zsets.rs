@@ -377,7 +377,7 @@ fn history(seed: u64) {
     for _ in 0..rng.below(400) {
         match rng.below(40) {
             0 => model.now_ms += rng.below(300),
-            1 => replica.commit(),
+            1 => replica.checkpoint(),
             2 => replica.crash_and_recover(),
             _ => {
                 let argv = command(&mut rng);

@@ -10,11 +10,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use super::ledger::{Ledger, NodeIndex, PlannedMove, ShardIndex};
-use super::repair::is_whole;
+use super::repair::is_fully_replicated;
 
 /// Thresholds for rebalancing.
 #[derive(Clone, Copy)]
-struct Rules {
+struct Thresholds {
     /// Nodes within this fraction of their fair share count as balanced.
     even_within: f64,
     /// Minimum margin between the target's new fill and the source's old fill.
@@ -25,13 +25,13 @@ struct Rules {
 
 /// Redirecting a planned repair is free, whereas a replica on the wrong node would have to move
 /// again.
-const REPAIRS: Rules = Rules { even_within: 0.01, gain: 0.01, moves_settled: false };
-const ALL: Rules = Rules { even_within: 0.08, gain: 0.03, moves_settled: true };
+const REPAIRS: Thresholds = Thresholds { even_within: 0.01, gain: 0.01, moves_settled: false };
+const ALL: Thresholds = Thresholds { even_within: 0.08, gain: 0.03, moves_settled: true };
 
 /// All moves that leave both nodes within this fraction of their shares rank equally.
-const GOOD_WITHIN: f64 = 0.05;
+const MOVE_TOLERANCE: f64 = 0.05;
 /// Source nodes examined before settling for the best imperfect candidate.
-const GIVERS_MAX: usize = 64;
+const MAX_SOURCES: usize = 64;
 /// Above this fraction of its capacity, a node sheds replicas regardless of zones.
 const NEARLY_FULL: f64 = 0.95;
 
@@ -85,8 +85,9 @@ impl Candidate {
 
 impl<'a> Balance<'a> {
     fn new(ledger: &'a mut Ledger, repairs: &'a mut [PlannedMove]) -> Balance<'a> {
-        let is_whole =
-            |shard: ShardIndex| !ledger.shards[shard].is_changing && is_whole(ledger, shard);
+        let is_whole = |shard: ShardIndex| {
+            !ledger.shards[shard].is_changing && is_fully_replicated(ledger, shard)
+        };
         let whole = (0..ledger.shards.len()).map(is_whole).collect();
         let mut arrivals = vec![Vec::new(); ledger.nodes.len()];
         for (index, repair) in repairs.iter().enumerate() {
@@ -96,7 +97,7 @@ impl<'a> Balance<'a> {
     }
 
     /// Repeatedly moves a replica to the emptiest node from the fullest one that has a candidate.
-    fn even_out(&mut self, rules: Rules) {
+    fn even_out(&mut self, rules: Thresholds) {
         self.closed.clear();
         let there = self.ledger.there.iter();
         let mut takers: BTreeSet<_> = there.map(|node| self.fill_of(*node)).collect();
@@ -118,7 +119,7 @@ impl<'a> Balance<'a> {
                 givers.remove(&self.fill_of(node));
                 takers.remove(&self.fill_of(node));
             }
-            self.enter(chosen, to);
+            self.record_move(chosen, to);
             for node in [chosen.from, to] {
                 givers.insert(self.fill_of(node));
                 takers.insert(self.fill_of(node));
@@ -133,17 +134,17 @@ impl<'a> Balance<'a> {
     /// The replica that is best moved to `to`, from the first of `givers` that has a good one.
     fn choose(
         &mut self,
-        rules: Rules,
+        rules: Thresholds,
         givers: impl Iterator<Item = NodeIndex>,
         to: NodeIndex,
     ) -> Option<Candidate> {
         let mut best: Option<Candidate> = None;
-        if !self.ledger.has_room(to, 0.0) || self.ledger.nodes[to].fair_weight <= 0.0 {
+        if !self.ledger.has_capacity(to, 0.0) || self.ledger.nodes[to].fair_weight <= 0.0 {
             return None;
         }
         let zone = self.ledger.nodes[to].zone;
         for (looked_at, from) in givers.enumerate() {
-            if best.is_some_and(|best| best.error == 0.0 || looked_at >= GIVERS_MAX) {
+            if best.is_some_and(|best| best.error == 0.0 || looked_at >= MAX_SOURCES) {
                 break;
             }
             if self.closed.contains(&(from, zone)) {
@@ -160,7 +161,7 @@ impl<'a> Balance<'a> {
         best
     }
 
-    fn best_of(&self, rules: Rules, from: NodeIndex, to: NodeIndex) -> Option<Candidate> {
+    fn best_of(&self, rules: Thresholds, from: NodeIndex, to: NodeIndex) -> Option<Candidate> {
         let candidates = self.offered(rules, from).filter_map(|(shard, repair)| {
             let candidate = self.candidate(rules, shard, from, to)?;
             Some(Candidate { repair, ..candidate })
@@ -168,14 +169,14 @@ impl<'a> Balance<'a> {
         candidates.reduce(|best, other| if other.is_better_than(&best) { other } else { best })
     }
 
-    fn has_shard_for_zone(&self, rules: Rules, from: NodeIndex, to: NodeIndex) -> bool {
-        self.offered(rules, from).any(|(shard, _)| self.ledger.keeps_apart(shard, from, to))
+    fn has_shard_for_zone(&self, rules: Thresholds, from: NodeIndex, to: NodeIndex) -> bool {
+        self.offered(rules, from).any(|(shard, _)| self.ledger.keeps_zone_spread(shard, from, to))
     }
 
     /// The shards whose replicas could leave a node, with the repairs that are to bring them there.
     fn offered(
         &self,
-        rules: Rules,
+        rules: Thresholds,
         from: NodeIndex,
     ) -> impl Iterator<Item = (ShardIndex, Option<usize>)> {
         let arriving = self.arrivals[from].iter();
@@ -188,7 +189,7 @@ impl<'a> Balance<'a> {
     /// Evaluates a move. Returns `None` if it is not allowed or gains too little.
     fn candidate(
         &self,
-        rules: Rules,
+        rules: Thresholds,
         shard: ShardIndex,
         from: NodeIndex,
         to: NodeIndex,
@@ -198,17 +199,18 @@ impl<'a> Balance<'a> {
         let (given, taken) = (ledger.fill(from, -entry.weight), ledger.fill(to, entry.weight));
         let is_allowed = taken + rules.gain <= ledger.fill(from, 0.0)
             && !entry.members.contains(&to)
-            && ledger.has_room(to, entry.bytes)
-            && ledger.keeps_apart(shard, from, to);
-        let error = (1.0 - GOOD_WITHIN - given).max(0.0) + (taken - 1.0 - GOOD_WITHIN).max(0.0);
+            && ledger.has_capacity(to, entry.bytes)
+            && ledger.keeps_zone_spread(shard, from, to);
+        let error =
+            (1.0 - MOVE_TOLERANCE - given).max(0.0) + (taken - 1.0 - MOVE_TOLERANCE).max(0.0);
         let (leads, weight) = (entry.leader == Some(from), entry.weight);
         is_allowed.then_some(Candidate { shard, from, repair: None, error, leads, weight })
     }
 
-    fn enter(&mut self, chosen: Candidate, to: NodeIndex) {
+    fn record_move(&mut self, chosen: Candidate, to: NodeIndex) {
         let Candidate { shard, from, repair, .. } = chosen;
         let next = PlannedMove { shard, from: Some(from), to: Some(to) };
-        self.ledger.enter(next);
+        self.ledger.apply_move(next);
         self.whole[shard] = false;
         let Some(repair) = repair else { return self.planned.push(next) };
         // The arriving replica may be redirected to other zones.
@@ -237,7 +239,7 @@ impl<'a> Balance<'a> {
             {
                 if let Some(to) = self.ledger.best_target(shard, Some(from)) {
                     let next = PlannedMove { shard, from: Some(from), to: Some(to) };
-                    self.ledger.enter(next);
+                    self.ledger.apply_move(next);
                     self.whole[shard] = false;
                     self.planned.push(next);
                 }

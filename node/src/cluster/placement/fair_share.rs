@@ -11,7 +11,7 @@ use super::NodeState;
 use super::ledger::{Ledger, NodeIndex};
 
 /// Bisection steps to find a level, which is tiny in a nearly empty cluster.
-const HALVINGS: usize = 48;
+const BISECTION_STEPS: usize = 48;
 
 /// A zone, with lower and upper bounds on its share.
 struct Zone {
@@ -80,7 +80,7 @@ fn zones(ledger: &Ledger, copy: f64) -> Vec<Zone> {
 /// The level, as a part of the capacity, at which `held` reaches `total`; 1 if it never does.
 fn level_of(total: f64, held: impl Fn(f64) -> f64) -> f64 {
     let (mut low, mut high) = (0.0, 1.0);
-    for _ in 0..HALVINGS {
+    for _ in 0..BISECTION_STEPS {
         let middle = (low + high) / 2.0;
         if held(middle) < total { low = middle } else { high = middle }
     }

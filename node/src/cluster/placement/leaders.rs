@@ -50,7 +50,7 @@ impl Leaders {
             }
             let Some(to) = self.successor(ledger, index) else { continue };
             if throttle.take_shard(index) {
-                actions.push(self.hand_over(ledger, index, leader, to));
+                actions.push(self.transfer_leadership(ledger, index, leader, to));
             }
         }
         actions
@@ -70,7 +70,7 @@ impl Leaders {
                 && !is_busy[to]
             {
                 (is_busy[leader], is_busy[to]) = (true, true);
-                actions.push(self.hand_over(ledger, index, leader, to));
+                actions.push(self.transfer_leadership(ledger, index, leader, to));
             }
         }
         actions
@@ -82,7 +82,7 @@ impl Leaders {
         there.min_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]))
     }
 
-    fn hand_over(
+    fn transfer_leadership(
         &mut self,
         ledger: &Ledger,
         shard: ShardIndex,

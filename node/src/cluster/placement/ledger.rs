@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::ids::{NodeId, ShardId};
 
-use super::{NodeState, Situation, fair_share};
+use super::{ClusterState, NodeState, fair_share};
 
 /// Moves fill a node to at most this fraction, leaving headroom for growth.
-const FULL: f64 = 0.9;
+const MAX_FILL: f64 = 0.9;
 /// Weight of an empty replica, as a fraction of the average capacity per replica. Without it, a new
 /// cluster's first keys would look like a large imbalance, and empty shards would gather on one
 /// node.
@@ -74,7 +74,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub fn new(situation: &Situation) -> Ledger {
+    pub fn new(situation: &ClusterState) -> Ledger {
         let members = situation.shards.values().flat_map(|replicas| &replicas.nodes);
         let mut ids: Vec<NodeId> = situation.nodes.keys().chain(members).copied().collect();
         ids.sort_unstable();
@@ -110,12 +110,12 @@ impl Ledger {
         let shards = shards.collect();
         let zone_count = zones.len();
         let mut ledger = Ledger { nodes, shards, there, zone_count, copies, wanted_copies };
-        ledger.enter_replicas();
+        ledger.add_replicas();
         fair_share::assign(&mut ledger, 0.0);
         ledger
     }
 
-    fn enter_replicas(&mut self) {
+    fn add_replicas(&mut self) {
         for (index, shard) in self.shards.iter().enumerate() {
             for member in &shard.members {
                 let node = &mut self.nodes[*member];
@@ -153,7 +153,7 @@ impl Ledger {
     }
 
     /// Whether a replica of `bytes` fits on a node.
-    pub fn has_room(&self, node: NodeIndex, bytes: f64) -> bool {
+    pub fn has_capacity(&self, node: NodeIndex, bytes: f64) -> bool {
         let node = &self.nodes[node];
         node.held_bytes + bytes <= node.limit_bytes
     }
@@ -173,7 +173,7 @@ impl Ledger {
                 && matches!(self.state(*member), NodeState::There | NodeState::Away)
         };
         let staying: Vec<_> = entry.members.iter().copied().filter(stays).collect();
-        let has_room = |node: NodeIndex| self.has_room(node, entry.bytes);
+        let has_room = |node: NodeIndex| self.has_capacity(node, entry.bytes);
         self.best_node(&entry.members, &staying, entry.weight, has_room)
     }
 
@@ -204,13 +204,13 @@ impl Ledger {
     }
 
     /// Whether a move preserves the shard's zone spread.
-    pub fn keeps_apart(&self, shard: ShardIndex, from: NodeIndex, to: NodeIndex) -> bool {
+    pub fn keeps_zone_spread(&self, shard: ShardIndex, from: NodeIndex, to: NodeIndex) -> bool {
         let (from, to) = (self.nodes[from].zone, self.nodes[to].zone);
         from == to || self.count_in_zone(shard, to) < self.count_in_zone(shard, from)
     }
 
     /// Applies a planned move to the tables.
-    pub fn enter(&mut self, planned: PlannedMove) {
+    pub fn apply_move(&mut self, planned: PlannedMove) {
         let shard = &mut self.shards[planned.shard];
         shard.is_changing = true;
         shard.members.retain(|member| Some(*member) != planned.from);
@@ -241,7 +241,8 @@ impl Ledger {
         let weight = self.new_shard_weight();
         let mut members = Vec::new();
         while members.len() < self.copies {
-            let best = self.best_node(&members, &members, weight, |node| self.has_room(node, 0.0));
+            let best =
+                self.best_node(&members, &members, weight, |node| self.has_capacity(node, 0.0));
             let best = best.or_else(|| self.best_node(&members, &members, weight, |_| true));
             let Some(node) = best else { break };
             self.nodes[node].weight += weight;
@@ -252,7 +253,7 @@ impl Ledger {
 }
 
 fn node_entry<'a>(
-    situation: &'a Situation,
+    situation: &'a ClusterState,
     id: NodeId,
     zones: &mut BTreeMap<&'a str, usize>,
 ) -> NodeEntry {
@@ -266,7 +267,7 @@ fn node_entry<'a>(
         zone: *zones.entry(zone).or_insert(next_zone),
         is_known: known.is_some(),
         capacity_bytes,
-        limit_bytes: capacity_bytes * FULL,
+        limit_bytes: capacity_bytes * MAX_FILL,
         held_bytes: 0.0,
         weight: 0.0,
         fair_weight: 0.0,

@@ -68,7 +68,7 @@ pub struct Replicas {
 
 /// The input of placement. A node that hosts replicas but is not in `nodes` counts as gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Situation {
+pub struct ClusterState {
     /// The nodes of the cluster.
     pub nodes: BTreeMap<NodeId, Node>,
     /// Its shards.
@@ -103,7 +103,7 @@ pub enum Action {
 /// In order of priority: under-replicated shards, fewest live replicas first; draining nodes and
 /// zone spread; balance. A shard without a live majority is skipped, since it cannot commit a
 /// change.
-pub fn step(situation: &Situation) -> Vec<Action> {
+pub fn step(situation: &ClusterState) -> Vec<Action> {
     let mut ledger = Ledger::new(situation);
     let mut throttle = Throttle::new(&ledger);
     let mut leaders = Leaders::new(&ledger);
@@ -125,7 +125,7 @@ pub fn step(situation: &Situation) -> Vec<Action> {
 ///
 /// New shards are expected to grow to the average size. They are placed even if all nodes are full,
 /// since they hold nothing yet. If no node is reachable, their node lists are empty.
-pub fn place(situation: &Situation, count: usize) -> Vec<Vec<NodeId>> {
+pub fn place(situation: &ClusterState, count: usize) -> Vec<Vec<NodeId>> {
     let mut ledger = Ledger::new(situation);
     ledger.expect_new_shards(count);
     let mut places = Vec::new();
@@ -136,7 +136,7 @@ pub fn place(situation: &Situation, count: usize) -> Vec<Vec<NodeId>> {
 }
 
 /// Returns the best node for another replica of `shard`, or `None` if none has capacity.
-pub fn next_place(situation: &Situation, shard: ShardId) -> Option<NodeId> {
+pub fn next_target(situation: &ClusterState, shard: ShardId) -> Option<NodeId> {
     let ledger = Ledger::new(situation);
     let index = ledger.shards.iter().position(|entry| entry.id == shard)?;
     ledger.best_target(index, None).map(|node| ledger.nodes[node].id)

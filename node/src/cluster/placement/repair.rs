@@ -15,7 +15,7 @@ pub(super) fn plan(ledger: &mut Ledger) -> Vec<PlannedMove> {
         (ledger.live_count(*shard), Reverse(ledger.shards[*shard].bytes as u64), *shard)
     });
     let mut planned = Vec::new();
-    for repair in [replace_lost, move_apart] {
+    for repair in [replace_lost, spread_across_zones] {
         for &shard in &shards {
             while let Some((from, to)) = repair(ledger, shard) {
                 let next = PlannedMove { shard, from, to };
@@ -24,7 +24,7 @@ pub(super) fn plan(ledger: &mut Ledger) -> Vec<PlannedMove> {
                 if !ledger.shards[shard].is_changing {
                     planned.push(next);
                 }
-                ledger.enter(next);
+                ledger.apply_move(next);
             }
         }
     }
@@ -69,8 +69,8 @@ fn replace_lost(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
 }
 
 /// A change that moves a replica away from others in its zone, to one that has fewer of them.
-fn move_apart(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
-    if ledger.zone_count == 1 || !is_whole(ledger, shard) {
+fn spread_across_zones(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
+    if ledger.zone_count == 1 || !is_fully_replicated(ledger, shard) {
         return None;
     }
     let from = most_dispensable(ledger, shard)?;
@@ -83,7 +83,7 @@ fn move_apart(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
 }
 
 /// Whether a shard has all its replicas on healthy nodes. Otherwise they move only for repair.
-pub(super) fn is_whole(ledger: &Ledger, shard: ShardIndex) -> bool {
+pub(super) fn is_fully_replicated(ledger: &Ledger, shard: ShardIndex) -> bool {
     let members = ledger.shards[shard].members.len();
     members == ledger.copies && ledger.members_in(shard, &[There]).count() == members
 }

@@ -10,7 +10,7 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::seeds::seeds;
 use cairn_store::log::crash_disk::Rng;
 
-use super::{Action, Node, NodeState, Replicas, Situation, place, step};
+use super::{Action, ClusterState, Node, NodeState, Replicas, place, step};
 
 const GIB: u64 = 1 << 30;
 /// Step budget per replica of the busiest target, which receives one at a time. Allows for failures
@@ -19,7 +19,7 @@ const STEPS_PER_REPLICA_MAX: usize = 30;
 
 /// A change of replicas that is being carried out.
 #[derive(Debug)]
-struct UnderWay {
+struct PendingMove {
     ends_at: u64,
     shard: ShardId,
     from: Option<NodeId>,
@@ -30,13 +30,13 @@ struct UnderWay {
 
 struct World {
     seed: u64,
-    kind: Kind,
+    kind: ClusterShape,
     rng: Rng,
     now: u64,
-    situation: Situation,
+    situation: ClusterState,
     /// Mean shard sizes. Reported sizes jitter around them.
     sizes: BTreeMap<ShardId, u64>,
-    under_way: Vec<UnderWay>,
+    under_way: Vec<PendingMove>,
     /// One in this many actions fails.
     fails_once_in: u64,
     /// Replicas that have moved since the last event.
@@ -50,7 +50,7 @@ struct World {
 
 /// A kind of cluster.
 #[derive(Clone, Copy, Debug)]
-struct Kind {
+struct ClusterShape {
     nodes: u64,
     replicas_a_node: u64,
     /// How many nodes of ten each zone has; empty where there are none.
@@ -62,8 +62,8 @@ struct Kind {
 }
 
 impl World {
-    fn new(seed: u64, kind: Kind) -> World {
-        let situation = Situation { replicas: 3, ..Situation::default() };
+    fn new(seed: u64, kind: ClusterShape) -> World {
+        let situation = ClusterState { replicas: 3, ..ClusterState::default() };
         let mut world = World {
             seed,
             kind,
@@ -167,7 +167,7 @@ impl World {
         let most = self.situation.nodes.keys().map(|node| self.replicas_at(*node)).max();
         for _ in 0..STEPS_PER_REPLICA_MAX * (most.unwrap_or(0) + 4) {
             self.measure();
-            if !self.go_on() {
+            if !self.advance() {
                 return;
             }
         }
@@ -175,7 +175,7 @@ impl World {
     }
 
     /// Runs one planning step. Returns false if nothing is left to do.
-    fn go_on(&mut self) -> bool {
+    fn advance(&mut self) -> bool {
         let actions = step(&self.situation);
         let is_at_rest = actions.is_empty() && self.under_way.is_empty();
         let has_begun = !actions.is_empty();
@@ -210,7 +210,7 @@ impl World {
                     let sender = to.and(replicas.leader);
                     if let Some(to) = to {
                         *held.entry(to).or_default() += replicas.bytes;
-                        let is_free = |u: &UnderWay| {
+                        let is_free = |u: &PendingMove| {
                             u.to != Some(to) && (sender.is_none() || u.sender != sender)
                         };
                         if let Some(u) = self.under_way.iter().find(|u| !is_free(u)) {
@@ -226,7 +226,7 @@ impl World {
                     (entry.nodes, entry.is_changing) = (nodes, true);
                     let ends_at = self.now + 1 + self.rng.below(4);
                     let before = replicas.nodes;
-                    self.under_way.push(UnderWay { ends_at, shard, from, to, before, sender });
+                    self.under_way.push(PendingMove { ends_at, shard, from, to, before, sender });
                 }
             }
         }
@@ -273,7 +273,7 @@ impl World {
             self.under_way.iter().map(|under_way| under_way.ends_at).min().unwrap_or(self.now);
         let now = self.now;
         let ended: Vec<_> = self.under_way.extract_if(.., |u| u.ends_at <= now).collect();
-        for UnderWay { shard, from, to, before, .. } in ended {
+        for PendingMove { shard, from, to, before, .. } in ended {
             let fails =
                 self.rng.one_in(self.fails_once_in) || to.is_some_and(|to| !self.is_live(to));
             let replicas = self.situation.shards.get_mut(&shard).expect("a shard");
@@ -411,7 +411,7 @@ impl World {
     }
 
     /// Runs events one at a time, converging after each.
-    fn live(&mut self, rounds: usize) {
+    fn run_events(&mut self, rounds: usize) {
         self.settle("birth");
         self.check("its birth", None);
         for _ in 0..rounds {
@@ -474,7 +474,7 @@ impl World {
             }
             for _ in 0..self.rng.below(12) {
                 self.measure();
-                self.go_on();
+                self.advance();
             }
         }
         // Shards that lost their quorum recover only if their nodes return.
@@ -494,41 +494,47 @@ fn is_long() -> bool {
     std::env::var_os("CAIRN_SEEDS").is_some()
 }
 
-const SMALL: Kind =
-    Kind { nodes: 5, replicas_a_node: 16, zones: &[], is_equal: true, full_percent: 50 };
+const SMALL: ClusterShape =
+    ClusterShape { nodes: 5, replicas_a_node: 16, zones: &[], is_equal: true, full_percent: 50 };
 
 #[test]
-fn clusters_come_to_rest_evenly_with_few_moves() {
+fn clusters_converge_to_balance_with_few_moves() {
     let kinds = [
-        Kind { nodes: 3, ..SMALL },
+        ClusterShape { nodes: 3, ..SMALL },
         SMALL,
-        Kind { nodes: 4, replicas_a_node: 9, ..SMALL },
-        Kind { nodes: 10, zones: &[4, 3, 3], full_percent: 35, ..SMALL },
-        Kind { nodes: 12, replicas_a_node: 60, ..SMALL },
-        Kind { nodes: 30, is_equal: false, ..SMALL },
-        Kind { nodes: 40, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL },
-        Kind { nodes: 60, zones: &[5, 2, 2, 1], is_equal: false, full_percent: 35, ..SMALL },
+        ClusterShape { nodes: 4, replicas_a_node: 9, ..SMALL },
+        ClusterShape { nodes: 10, zones: &[4, 3, 3], full_percent: 35, ..SMALL },
+        ClusterShape { nodes: 12, replicas_a_node: 60, ..SMALL },
+        ClusterShape { nodes: 30, is_equal: false, ..SMALL },
+        ClusterShape { nodes: 40, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL },
+        ClusterShape {
+            nodes: 60,
+            zones: &[5, 2, 2, 1],
+            is_equal: false,
+            full_percent: 35,
+            ..SMALL
+        },
     ];
     let large = [
-        Kind { nodes: 300, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL },
-        Kind { nodes: 1000, ..SMALL },
-        Kind { nodes: 1000, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL },
+        ClusterShape { nodes: 300, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL },
+        ClusterShape { nodes: 1000, ..SMALL },
+        ClusterShape { nodes: 1000, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL },
     ];
     for seed in seeds(1) {
         println!("CAIRN_SEED={seed}");
-        kinds.iter().for_each(|kind| World::new(seed, *kind).live(2));
+        kinds.iter().for_each(|kind| World::new(seed, *kind).run_events(2));
         if is_long() && seed % 10 == 1 {
-            large.iter().for_each(|kind| World::new(seed, *kind).live(2));
+            large.iter().for_each(|kind| World::new(seed, *kind).run_events(2));
         }
     }
 }
 
 #[test]
-fn events_need_not_wait_for_each_other() {
+fn overlapping_events_converge() {
     let kinds = [
         SMALL,
-        Kind { nodes: 20, is_equal: false, ..SMALL },
-        Kind { nodes: 20, zones: &[3, 3, 2, 2], full_percent: 35, ..SMALL },
+        ClusterShape { nodes: 20, is_equal: false, ..SMALL },
+        ClusterShape { nodes: 20, zones: &[3, 3, 2, 2], full_percent: 35, ..SMALL },
     ];
     for seed in seeds(1) {
         println!("CAIRN_SEED={seed}");
@@ -540,7 +546,7 @@ fn events_need_not_wait_for_each_other() {
 fn a_full_cluster_does_what_it_can_until_nodes_join() {
     for seed in seeds(1) {
         println!("CAIRN_SEED={seed}");
-        let mut world = World::new(seed, Kind { nodes: 8, full_percent: 80, ..SMALL });
+        let mut world = World::new(seed, ClusterShape { nodes: 8, full_percent: 80, ..SMALL });
         world.settle("birth");
         let dead = world.any_node();
         world.set(dead, NodeState::Gone);
@@ -559,7 +565,7 @@ fn a_full_cluster_does_what_it_can_until_nodes_join() {
 fn a_new_zone_takes_a_replica_of_each_shard() {
     for seed in seeds(1) {
         println!("CAIRN_SEED={seed}");
-        let kind = Kind { nodes: 10, zones: &[5, 5], full_percent: 30, ..SMALL };
+        let kind = ClusterShape { nodes: 10, zones: &[5, 5], full_percent: 30, ..SMALL };
         let mut world = World::new(seed, kind);
         world.settle("birth");
         world.kind.zones = &[1, 1, 8];

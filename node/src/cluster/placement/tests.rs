@@ -5,18 +5,18 @@ use super::*;
 const GIB: u64 = 1 << 30;
 
 /// Nodes from 1 on, 100 GiB each, by zone and state.
-fn situation(replicas: usize, nodes: &[(&str, NodeState)]) -> Situation {
+fn situation(replicas: usize, nodes: &[(&str, NodeState)]) -> ClusterState {
     let node = |(zone, state): &(&str, NodeState)| Node {
         capacity_bytes: 100 * GIB,
         zone: (*zone).to_owned(),
         state: *state,
     };
     let nodes = (1..).map(NodeId).zip(nodes.iter().map(node)).collect();
-    Situation { nodes, shards: BTreeMap::new(), replicas }
+    ClusterState { nodes, shards: BTreeMap::new(), replicas }
 }
 
 /// Adds a shard that the first of `nodes` leads.
-fn add(situation: &mut Situation, nodes: &[u64], gib: u64) {
+fn add(situation: &mut ClusterState, nodes: &[u64], gib: u64) {
     let nodes: Vec<_> = nodes.iter().copied().map(NodeId).collect();
     let id = ShardId(situation.shards.len() as u32);
     let leader = nodes.first().copied();
@@ -32,7 +32,7 @@ fn moved(shard: u32, from: impl Into<Option<u64>>, to: impl Into<Option<u64>>) -
 use NodeState::{Away, Draining, Gone, There};
 
 #[test]
-fn what_is_wrong_with_a_shard_is_put_right() {
+fn faulty_replica_sets_are_repaired() {
     type Row<'a> = (&'a str, usize, &'a [NodeState], &'a [u64], &'a [Action]);
     let lead = |to| Action::Lead { shard: ShardId(0), to: NodeId(to) };
     let rows: &[Row<'_>] = &[
@@ -119,7 +119,7 @@ fn replicas_move_to_zones_that_have_none() {
 }
 
 #[test]
-fn a_nearly_full_zone_is_relieved_for_good() {
+fn a_nearly_full_zone_is_relieved_without_oscillation() {
     let mut situation = situation(2, &["a", "a", "b"].map(|zone| (zone, There)));
     for shard in 0..12 {
         add(&mut situation, &[1 + shard % 2, 3], 8);
@@ -135,7 +135,7 @@ fn a_nearly_full_zone_is_relieved_for_good() {
 }
 
 #[test]
-fn new_shards_are_spread_beside_what_there_is() {
+fn new_shards_are_placed_evenly_beside_existing_ones() {
     let mut situation = situation(3, &["a", "b", "c", "a", "b", "c"].map(|zone| (zone, There)));
     add(&mut situation, &[1, 2, 3], 10);
     let places = place(&situation, 5);
@@ -146,10 +146,10 @@ fn new_shards_are_spread_beside_what_there_is() {
         nodes.iter().for_each(|node| *counts.entry(*node).or_default() += 1);
     }
     assert!(counts.len() == 6 && counts.values().all(|count| *count == 3), "{counts:?}");
-    assert_eq!(place(&Situation::default(), 2), [vec![], vec![]]);
+    assert_eq!(place(&ClusterState::default(), 2), [vec![], vec![]]);
 }
 
-fn apply(situation: &mut Situation, action: Action) {
+fn apply(situation: &mut ClusterState, action: Action) {
     match action {
         Action::Lead { shard, to } => {
             situation.shards.get_mut(&shard).expect("a shard").leader = Some(to);
@@ -164,7 +164,7 @@ fn apply(situation: &mut Situation, action: Action) {
 
 /// Placement converges for arbitrary input.
 #[test]
-fn no_situation_is_too_strange() {
+fn arbitrary_states_converge() {
     let mut state = 1u64;
     let mut below = |end: u64| {
         state =
@@ -173,7 +173,7 @@ fn no_situation_is_too_strange() {
     };
     for round in 0..400 {
         let replicas = [0, 1, 2, 3, 5, usize::MAX][below(6) as usize];
-        let mut situation = Situation { replicas, ..Situation::default() };
+        let mut situation = ClusterState { replicas, ..ClusterState::default() };
         for id in 0..below(9) {
             let capacity_bytes = [0, 1, 1000, 1000, 1200, u64::MAX][below(6) as usize];
             let state = [There, There, There, Away, Gone, Draining][below(6) as usize];

@@ -4,63 +4,63 @@
 //! ([`super::operation`]). It is dropped once some node of each shard has pinned a checkpoint that
 //! contains it. From then on the backup holds space only on those nodes, and yields to their
 //! writers. If this node crashes first, the shards drop the snapshot themselves
-//! ([`crate::background::abandoned_moments`]).
+//! ([`crate::background::abandoned_snapshots`]).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_protocol::Cause;
-use cairn_protocol::cluster::forward::{Ask, BACKUP, BackupStep};
+use cairn_protocol::cluster::forward::{BACKUP, BackupStep, PeerRequest};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::operation::Action;
-use cairn_store::layout::backup::{header, moment};
-use cairn_store::{BackupAbout, BackupError, FrameWriter};
+use cairn_store::layout::backup::{backup_snapshot_name, header};
+use cairn_store::{BackupError, BackupHeader, FrameWriter};
 use futures_util::future::join_all;
 
-use super::Keeper;
+use super::ShardManager;
 use crate::ops::{clock, entropy};
-use crate::shard::backup::{Backup, Holds, MOMENT_WITHIN, WRITTEN_BY};
+use crate::shard::backup::{Backup, BackupPoint, SNAPSHOT_TIMEOUT, WRITTEN_BY};
 use crate::shard::replica::Replica;
 use crate::transport::{Call, Class, SharedTransport};
 
 /// How long a backup waits for a migration to finish.
-const SETTLED_WITHIN: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(200);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for fetching one chunk from another node.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between keepalives to the nodes whose pools are still to be read.
-const KEEP: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A backup stream of all shards. Dropping it releases the nodes' pins.
-pub struct SpreadBackup {
-    about: BackupAbout,
+pub struct ShardedBackup {
+    about: BackupHeader,
     /// The header, until it is taken.
     header: Option<Vec<u8>>,
     frame: Option<FrameWriter>,
     /// The remaining pools, in reverse order.
-    parts: Vec<Part>,
+    parts: Vec<ShardBackup>,
     kept: Instant,
     took: Duration,
 }
 
 /// One shard's pool and its source.
-struct Part {
+struct ShardBackup {
     shard: ShardId,
-    about: BackupAbout,
+    about: BackupHeader,
     place: BackupSource,
     /// Chunks read so far.
     taken: u64,
 }
 
-impl Part {
-    fn new(shard: ShardId, about: BackupAbout, place: BackupSource) -> Part {
-        Part { shard, about, place, taken: 0 }
+impl ShardBackup {
+    fn new(shard: ShardId, about: BackupHeader, place: BackupSource) -> ShardBackup {
+        ShardBackup { shard, about, place, taken: 0 }
     }
 
     /// Returns the number of chunks, including the header and the trailer.
-    fn pieces(&self) -> u64 {
+    fn chunk_count(&self) -> u64 {
         self.about.chunks + 2
     }
 }
@@ -71,34 +71,34 @@ enum BackupSource {
     There(SharedTransport, NodeId),
 }
 
-impl std::fmt::Debug for SpreadBackup {
+impl std::fmt::Debug for ShardedBackup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SpreadBackup").field("about", &self.about).finish_non_exhaustive()
     }
 }
 
-impl Keeper {
+impl ShardManager {
     /// Starts a backup of all shards that includes every acknowledged write.
     ///
     /// # Errors
     /// Why no backup is possible now, with the remedy.
-    pub async fn begin_backup(&self) -> Result<SpreadBackup, String> {
+    pub async fn begin_backup(&self) -> Result<ShardedBackup, String> {
         let first = self.shards.first().replica();
         first.check_no_backup()?;
         let begun_ms = first.wall_ms();
-        let (id, taken) = take_moment(|action| self.operate(action)).await;
+        let (id, taken) = take_backup_snapshot(|action| self.operate(action)).await;
         let begun = match taken {
             Ok(()) => self.begin_parts(id).await,
             Err(why) => Err(why),
         };
         // Should this fail, the shards drop it by themselves.
-        let dropped = self.operate(Action::Drop(moment(&id))).await;
+        let dropped = self.operate(Action::Drop(backup_snapshot_name(&id))).await;
         if let (Ok(_), Err(why)) = (&begun, dropped) {
             tracing::warn!("a backup's snapshot is temporarily retaining space: {why}");
         }
         let mut parts = begun?;
-        let sum = |of: fn(&BackupAbout) -> u64| parts.iter().map(|part| of(&part.about)).sum();
-        let about = BackupAbout {
+        let sum = |of: fn(&BackupHeader) -> u64| parts.iter().map(|part| of(&part.about)).sum();
+        let about = BackupHeader {
             id,
             written_by: WRITTEN_BY.to_owned(),
             begun_ms,
@@ -110,7 +110,7 @@ impl Keeper {
         };
         parts.reverse();
         let (frame, header) = FrameWriter::begin(&about);
-        Ok(SpreadBackup {
+        Ok(ShardedBackup {
             about,
             header: Some(header),
             frame: Some(frame),
@@ -122,17 +122,17 @@ impl Keeper {
 
     /// Pins a checkpoint with snapshot `id` for each shard, in shard order. The first shard's is
     /// local.
-    async fn begin_parts(&self, id: [u8; 16]) -> Result<Vec<Part>, String> {
+    async fn begin_parts(&self, id: [u8; 16]) -> Result<Vec<ShardBackup>, String> {
         let first = self.shards.first();
         let upto = first.find_acknowledged().await?;
         let replica = Arc::clone(first.replica());
-        let backup = replica.begin_backup(id, Holds::Upto(upto)).await?;
-        let map = self.kept_map().ok_or("there is no shard map")?;
+        let backup = replica.begin_backup(id, BackupPoint::Upto(upto)).await?;
+        let map = self.stored_map().ok_or("there is no shard map")?;
         let others = map.shards.iter();
         let others = others.map(|(shard, placed)| self.begin_part(*shard, &placed.nodes, id));
         let others = join_all(others).await;
-        let about = backup.about().clone();
-        let first = Part::new(ShardId::FIRST, about, BackupSource::Here(replica, backup));
+        let about = backup.metadata().clone();
+        let first = ShardBackup::new(ShardId::FIRST, about, BackupSource::Here(replica, backup));
         [Ok(first)].into_iter().chain(others).collect()
     }
 
@@ -143,14 +143,14 @@ impl Keeper {
         shard: ShardId,
         nodes: &[NodeId],
         id: [u8; 16],
-    ) -> Result<Part, String> {
+    ) -> Result<ShardBackup, String> {
         let mut refusal = format!("no node has shard {shard}: see CAIRN.CLUSTER STATUS");
         let here = self.shards.by_id(shard).map(|router| Arc::clone(router.replica()));
-        if let Some(replica) = here.filter(|own| own.is_filled() && !own.is_taken_out()) {
-            match replica.begin_backup(id, Holds::Moment(id)).await {
+        if let Some(replica) = here.filter(|own| own.is_populated() && !own.is_removed()) {
+            match replica.begin_backup(id, BackupPoint::Moment(id)).await {
                 Ok(backup) => {
-                    let about = backup.about().clone();
-                    return Ok(Part::new(shard, about, BackupSource::Here(replica, backup)));
+                    let about = backup.metadata().clone();
+                    return Ok(ShardBackup::new(shard, about, BackupSource::Here(replica, backup)));
                 }
                 Err(why) => refusal = why,
             }
@@ -161,12 +161,12 @@ impl Keeper {
             let answer = place.ask(shard, id, BackupStep::Begin).await;
             let about = answer.and_then(|about| {
                 let about = about.as_deref().and_then(|about| about.first_chunk());
-                let about = about.map(|about: &[u8; header::LEN]| BackupAbout::decode(about));
+                let about = about.map(|about: &[u8; header::LEN]| BackupHeader::decode(about));
                 let about = about.unwrap_or(Err(BackupError::Other));
                 about.map_err(|error| format!("node {node} sent an invalid backup reply: {error}"))
             });
             match about {
-                Ok(about) => return Ok(Part::new(shard, about, place)),
+                Ok(about) => return Ok(ShardBackup::new(shard, about, place)),
                 Err(why) => refusal = why,
             }
         }
@@ -178,22 +178,26 @@ impl Keeper {
 ///
 /// Each attempt has its own id: a failed one may have left its snapshot in some shards or
 /// checkpoints, and a backup finds its snapshot by name alone.
-async fn take_moment<Done>(order: impl Fn(Action) -> Done) -> ([u8; 16], Result<(), String>)
+async fn take_backup_snapshot<Done>(
+    order: impl Fn(Action) -> Done,
+) -> ([u8; 16], Result<(), String>)
 where
     Done: Future<Output = Result<(), String>>,
 {
     let start = clock::now();
     loop {
         let id = entropy::random_16();
-        let Err(why) = order(Action::Create(moment(&id))).await else { return (id, Ok(())) };
+        let Err(why) = order(Action::Create(backup_snapshot_name(&id))).await else {
+            return (id, Ok(()));
+        };
         let (Some(Cause::TryAgain), Some((_, later))) = (Cause::of(&why), why.split_once(' '))
         else {
             return (id, Err(why));
         };
-        if start.elapsed() > SETTLED_WITHIN {
+        if start.elapsed() > MIGRATION_TIMEOUT {
             return (id, Err(format!("{later}: take the backup when they have arrived")));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -210,7 +214,7 @@ impl BackupSource {
             BackupSource::Here(replica, backup) => {
                 let (replica, backup) = (Arc::clone(replica), Arc::clone(backup));
                 if step != BackupStep::Next {
-                    backup.keep(&replica);
+                    backup.keep_alive(&replica);
                     return Ok(None);
                 }
                 let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
@@ -218,10 +222,10 @@ impl BackupSource {
             }
         };
         let deadline = match step {
-            BackupStep::Begin => MOMENT_WITHIN + PIECE_WITHIN,
-            _ => PIECE_WITHIN,
+            BackupStep::Begin => SNAPSHOT_TIMEOUT + CHUNK_TIMEOUT,
+            _ => CHUNK_TIMEOUT,
         };
-        let request = Request::Forward(Ask::Backup { id, step }.into());
+        let request = Request::Forward(PeerRequest::Backup { id, step }.into());
         let call = Call { to, class: Class::Snapshot, shard, request, deadline };
         match transport.call(call).await.map_err(|error| error.to_string())? {
             Reply::Forward(Forwarded::Done { count, flags, payload }) if flags & BACKUP != 0 => {
@@ -232,9 +236,9 @@ impl BackupSource {
     }
 }
 
-impl SpreadBackup {
+impl ShardedBackup {
     /// Returns the backup's metadata.
-    pub fn about(&self) -> &BackupAbout {
+    pub fn metadata(&self) -> &BackupHeader {
         &self.about
     }
 
@@ -248,13 +252,13 @@ impl SpreadBackup {
     }
 
     /// Returns the total number of chunks.
-    pub fn pieces(&self) -> u64 {
+    pub fn chunk_count(&self) -> u64 {
         // Each pool, and the backup as a whole, has a header and a trailer.
         self.about.chunks + 2 * self.about.shards + 2
     }
 
     /// Returns how long the last chunk took to produce.
-    pub fn took(&self) -> Duration {
+    pub fn last_chunk_duration(&self) -> Duration {
         self.took
     }
 
@@ -264,13 +268,13 @@ impl SpreadBackup {
     /// Why the backup cannot continue, with the remedy.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         let start = clock::now();
-        self.keep_parts().await;
-        let piece = self.next_piece().await;
+        self.send_keepalives().await;
+        let piece = self.next_chunk().await;
         self.took = start.elapsed();
         piece
     }
 
-    async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, String> {
+    async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, String> {
         if let Some(header) = self.header.take() {
             return Ok(Some(header));
         }
@@ -282,19 +286,19 @@ impl SpreadBackup {
         let piece = piece.and_then(|piece| piece.ok_or_else(|| "it ended too soon".to_owned()));
         let mut piece = piece.map_err(|why| format!("shard {}: {why}", part.shard))?;
         let number = (part.taken == 0).then(|| frame.shard(part.shard));
-        frame.pass(&piece);
+        frame.update(&piece);
         piece.splice(..0, number.into_iter().flatten());
         part.taken += 1;
         // The source releases the pool with its last chunk, and is no longer needed.
-        if part.taken == part.pieces() {
+        if part.taken == part.chunk_count() {
             self.parts.pop();
         }
         Ok(Some(piece))
     }
 
     /// Sends keepalives for the remaining pools.
-    async fn keep_parts(&mut self) {
-        if self.kept.elapsed() < KEEP {
+    async fn send_keepalives(&mut self) {
+        if self.kept.elapsed() < KEEPALIVE_INTERVAL {
             return;
         }
         self.kept = clock::now();
@@ -305,12 +309,12 @@ impl SpreadBackup {
     }
 }
 
-impl Drop for SpreadBackup {
+impl Drop for ShardedBackup {
     fn drop(&mut self) {
         let id = self.about.id;
         // Without a runtime nothing can be sent, and the remote pins time out.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        for Part { shard, place, .. } in self.parts.drain(..) {
+        for ShardBackup { shard, place, .. } in self.parts.drain(..) {
             if let BackupSource::There(..) = place {
                 runtime.spawn(async move { place.ask(shard, id, BackupStep::End).await });
             }
@@ -325,9 +329,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_moment_of_a_backup_is_not_named_like_one_that_failed() {
+    async fn each_snapshot_attempt_has_a_new_name() {
         let orders = RefCell::new(Vec::new());
-        let (id, taken) = take_moment(|order| {
+        let (id, taken) = take_backup_snapshot(|order| {
             orders.borrow_mut().push(order);
             std::future::ready(match orders.borrow().len() {
                 1 => Err("TRYAGAIN the shards had no common moment".to_owned()),
@@ -336,7 +340,7 @@ mod tests {
         })
         .await;
         let orders = orders.into_inner();
-        assert_eq!((taken, &orders[1]), (Ok(()), &Action::Create(moment(&id))));
+        assert_eq!((taken, &orders[1]), (Ok(()), &Action::Create(backup_snapshot_name(&id))));
         assert_ne!(orders[0], orders[1]);
     }
 }

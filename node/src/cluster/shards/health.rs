@@ -11,14 +11,14 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::slot_map::ShardMap;
 use parking_lot::Mutex;
 
-use super::Keeper;
-use super::plan::{Seen, empty_shards};
-use super::reach::ANSWERS;
+use super::ShardManager;
+use super::coordinator::GRAINS;
+use super::node_status::ShardStatus;
+use super::plan::{ClusterView, empty_shards};
 use super::safety::{self, Group};
-use super::standing::Led;
-use super::steering::GRAINS;
+use super::topology::LIVENESS_TIMEOUT;
 use crate::artifacts::Artifacts;
-use crate::cluster::placement::{Node, NodeState, next_place};
+use crate::cluster::placement::{Node, NodeState, next_target};
 use crate::raft::runtime::Instant;
 use crate::shard::replica::{Replica, Unready};
 
@@ -45,20 +45,20 @@ pub(super) struct Health {
     is_stopping: AtomicBool,
 }
 
-impl Keeper {
+impl ShardManager {
     /// Makes replicas count as unready while their artifact files are missing.
     pub fn watch_artifacts(&self, artifacts: &Arc<Artifacts>) {
         self.health.artifacts.get_or_init(|| Arc::clone(artifacts));
     }
 
     /// Makes this node report no healthy replicas.
-    pub fn note_stopping(&self) {
+    pub fn mark_stopping(&self) {
         self.health.is_stopping.store(true, Ordering::Relaxed);
     }
 
     /// Returns why this node's replicas are not ready for traffic, if so.
     pub fn unready(&self) -> Option<Unready> {
-        let here = self.shards.here();
+        let here = self.shards.local();
         let counted = here.iter().map(|router| router.replica()).filter_map(|replica| {
             self.unready_replica(replica).filter(|why| self.counts_against_node(replica, why))
         });
@@ -74,9 +74,9 @@ impl Keeper {
     pub fn is_at_fault(&self, replica: &Replica) -> bool {
         let shard = replica.shard();
         let is_leader_unhealthy = || {
-            let (leader, _) = self.standings.led(shard)?;
+            let (leader, _) = self.standings.shard_status(shard)?;
             self.standings
-                .heard(leader, |_, said| Some(!said.healthy.as_ref()?.contains(&shard)))?
+                .with_report(leader, |_, said| Some(!said.healthy.as_ref()?.contains(&shard)))?
         };
         self.has_leader(replica) && (replica.leads() || is_leader_unhealthy() != Some(true))
     }
@@ -84,7 +84,7 @@ impl Keeper {
     /// Whether the shard of a replica has a leader, or had one a moment ago.
     fn has_leader(&self, replica: &Replica) -> bool {
         match replica.leads() {
-            true => !replica.is_missed(),
+            true => !replica.has_lost_quorum(),
             false => replica.status().hears_leader() || !self.is_unavailable(replica.shard()),
         }
     }
@@ -92,29 +92,28 @@ impl Keeper {
     /// Why this node should keep running for now; None if the cluster can do without it. Asks all nodes.
     pub async fn why_unsafe_to_stop(&self) -> Option<String> {
         let since = self.survey().await;
-        self.judge_stop(&self.groups(since))
+        self.check_stop(&self.groups(since))
     }
 
-    pub(super) fn judge_stop(&self, groups: &[Group]) -> Option<String> {
+    pub(super) fn check_stop(&self, groups: &[Group]) -> Option<String> {
         // A removed node gets no more updates from the cluster.
-        let has_left =
-            self.shards.first().replica().is_taken_out() && self.shards.here().len() == 1;
+        let has_left = self.shards.first().replica().is_removed() && self.shards.local().len() == 1;
         if has_left { None } else { safety::why_unsafe_to_stop(groups, self.shards.node()) }
     }
 
     /// Asks all nodes. Returns when that began: older reports are of nodes that have not answered.
     pub(super) async fn survey(&self) -> Instant {
         let start = self.now();
-        self.ask_all().await;
+        self.refresh_statuses().await;
         start
     }
 
     /// Records a completed survey.
-    pub(super) fn note_survey(&self) {
+    pub(super) fn record_survey(&self) {
         self.health.first_survey.get_or_init(|| self.now());
         // Evaluate readiness now, in case no probe arrives before this node is assigned more
         // replicas.
-        if self.shards.is_spread() && !self.health.was_complete.load(Ordering::Relaxed) {
+        if self.shards.is_sharded() && !self.health.was_complete.load(Ordering::Relaxed) {
             self.unready();
         }
     }
@@ -124,7 +123,7 @@ impl Keeper {
         if self.health.is_stopping.load(Ordering::Relaxed) {
             return Vec::new();
         }
-        let here = self.shards.here();
+        let here = self.shards.local();
         let replicas = here.iter().map(|router| router.replica());
         let healthy = replicas.filter(|it| self.unready_replica(it).is_none());
         let healthy: Vec<ShardId> = healthy.map(|it| it.shard()).collect();
@@ -148,7 +147,7 @@ impl Keeper {
             return replica.members().len() == 1 || !self.is_unavailable(shard);
         }
         // The replica is joining, which `missing_replica` covers, or leaving.
-        if !replica.is_voter() || replica.is_taken_out() {
+        if !replica.is_voter() || replica.is_removed() {
             return false;
         }
         let is_recent = |(at, _)| self.now() - at < RECENT;
@@ -161,15 +160,15 @@ impl Keeper {
             // It was current, so it need not wait to see whether another leader is elected.
             Unready::Behind => {
                 replica.status().hears_leader()
-                    || self.standings.last_led(shard).is_some_and(is_recent)
+                    || self.standings.last_quorum_status(shard).is_some_and(is_recent)
             }
         }
     }
 
     fn is_unavailable(&self, shard: ShardId) -> bool {
-        let led = self.standings.last_led(shard).map(|(at, _)| at);
+        let led = self.standings.last_quorum_status(shard).map(|(at, _)| at);
         let since = led.or_else(|| self.health.first_survey.get().copied());
-        let timeout = self.shards.first().replica().timeouts().allow(UNAVAILABLE_AFTER, 12);
+        let timeout = self.shards.first().replica().timeouts().scale(UNAVAILABLE_AFTER, 12);
         since.is_some_and(|since| self.now() - since >= timeout)
     }
 
@@ -179,13 +178,13 @@ impl Keeper {
         if self.peers.is_none() || self.health.was_complete.load(Ordering::Relaxed) {
             return None;
         }
-        if !self.shards.is_spread() {
+        if !self.shards.is_sharded() {
             let is_late =
-                !self.health.knows_map.load(Ordering::Relaxed) && self.kept_map().is_some();
+                !self.health.knows_map.load(Ordering::Relaxed) && self.stored_map().is_some();
             self.health.knows_map.store(!is_late, Ordering::Relaxed);
             return is_late.then_some(Unready::Behind);
         }
-        let (table, own, seen) = (self.shards.table(), self.shards.node(), self.seen_here());
+        let (table, own, seen) = (self.shards.table(), self.shards.node(), self.local_view());
         let (map, empty, mut votes) = (&table.map, empty_shards(&table.map), false);
         for (shard, placed) in map.shards.iter().filter(|(shard, _)| !empty.contains(shard)) {
             if self.shards.by_id(*shard).is_some_and(|router| router.replica().is_voter()) {
@@ -193,8 +192,8 @@ impl Keeper {
                 continue;
             }
             let is_due = |(_, led)| is_being_repaired(map, &seen, *shard, &led);
-            let is_missing =
-                placed.nodes.contains(&own) || self.standings.last_led(*shard).is_none_or(is_due);
+            let is_missing = placed.nodes.contains(&own)
+                || self.standings.last_quorum_status(*shard).is_none_or(is_due);
             if is_missing && !self.is_unavailable(*shard) {
                 return Some(Unready::Behind);
             }
@@ -204,29 +203,29 @@ impl Keeper {
     }
 
     /// The cluster for questions about placement. Unlike the coordinator's view, it needs no leadership.
-    fn seen_here(&self) -> Seen {
+    fn local_view(&self) -> ClusterView {
         let table = self.shards.table();
         let node = |node: NodeId| {
-            let state = match self.answers(node) {
+            let state = match self.is_responsive(node) {
                 _ if table.map.draining.contains(&node) => NodeState::Draining,
                 true => NodeState::There,
                 false => NodeState::Away,
             };
-            let capacity = self.standings.heard(node, |_, said| said.capacity_bytes);
+            let capacity = self.standings.with_report(node, |_, said| said.capacity_bytes);
             (node, Node { capacity_bytes: capacity.unwrap_or(0), zone: self.zone(node), state })
         };
         let members = self.shards.first().replica().members();
         let nodes = members.iter().map(|member| node(member.node)).collect();
         let capacities = self.standings.all().into_values().map(|(_, said)| said.capacity_bytes);
         let grain_bytes = capacities.min().unwrap_or_default() / GRAINS;
-        let led = self.standings.all_led(self.now(), ANSWERS);
-        Seen { nodes, led, grain_bytes, ..Seen::default() }
+        let led = self.standings.shard_statuses(self.now(), LIVENESS_TIMEOUT);
+        ClusterView { nodes, led, grain_bytes, ..ClusterView::default() }
     }
 
     /// The groups of all shards, the first one first, by the reports that were asked for at `since` or later.
     pub(super) fn groups(&self, since: Instant) -> Vec<Group> {
         let (table, seen, mut reports) =
-            (self.shards.table(), self.seen_here(), self.standings.all());
+            (self.shards.table(), self.local_view(), self.standings.all());
         reports.retain(|node, (at, _)| *at >= since && seen.nodes.contains_key(node));
         let group = |shard: ShardId, placed: BTreeSet<NodeId>| {
             // An older build does not say which of its replicas are healthy.
@@ -236,8 +235,11 @@ impl Keeper {
             let healthy = healthy.map(|(node, _)| *node).collect();
             let mut claims = reports.values().filter_map(|(_, said)| said.leads.get(&shard));
             let Some(led) = claims.find(|led| !led.is_missed) else {
-                let last =
-                    self.standings.last_led(shard).into_iter().flat_map(|(_, led)| led.voters);
+                let last = self
+                    .standings
+                    .last_quorum_status(shard)
+                    .into_iter()
+                    .flat_map(|(_, led)| led.voters);
                 return Group {
                     shard,
                     voters: last.chain(placed).collect(),
@@ -261,7 +263,12 @@ impl Keeper {
 }
 
 /// Whether a shard is under-replicated and a repair is in progress or possible.
-fn is_being_repaired(map: &ShardMap, seen: &Seen, shard: ShardId, led: &Led) -> bool {
+fn is_being_repaired(
+    map: &ShardMap,
+    seen: &ClusterView,
+    shard: ShardId,
+    led: &ShardStatus,
+) -> bool {
     let Some(placed) = map.shards.get(&shard) else { return false };
     let is_member = |node: &&NodeId| seen.nodes.contains_key(node);
     let voters = led.voters.iter().filter(is_member).count();
@@ -270,5 +277,5 @@ fn is_being_repaired(map: &ShardMap, seen: &Seen, shard: ShardId, led: &Led) -> 
     }
     led.is_changing
         || placed.nodes.iter().filter(is_member).any(|node| !led.voters.contains(node))
-        || next_place(&seen.situation(map), shard).is_some()
+        || next_target(&seen.placement_state(map), shard).is_some()
 }

@@ -8,13 +8,13 @@ use cairn_engine::system::SHARD_MAP;
 use cairn_engine::{decode_shard_map, read_shard_map};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
-use cairn_protocol::slot_map::Placed;
+use cairn_protocol::slot_map::ShardPlacement;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
-use super::Keeper;
-use super::plan::is_given_up;
-use crate::ops::metrics::Shard as Stats;
+use super::ShardManager;
+use super::plan::is_abandoned;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::Instant;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
@@ -25,34 +25,34 @@ use crate::shard::replica::{Replica, ReplicaConfig};
 
 /// Minimum and maximum drain time of an unrouted replica. It exceeds the minimum only while replies
 /// are pending.
-const LEAVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+const DRAIN_TIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 /// Interval between checks of the map.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The poll interval while the data is unsharded.
-const LOOK_AT_FIRST: Duration = Duration::from_millis(100);
+const UNSHARDED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after a replica failed to start.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The pools and threads of a node's replicas: a [`Host`], or a simulated one.
 pub trait ReplicaHost: Send + Sync {
     /// As [`Host::has_pool`].
     fn has_pool(&self, shard: ShardId) -> bool;
-    /// As [`Host::begin`].
+    /// As [`Host::start_replica`].
     ///
     /// # Errors
     /// The reason why the replica does not start.
-    fn begin(
+    fn start_replica(
         &self,
         shard: ShardId,
         member: Option<Member>,
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String>;
-    /// As [`Host::end`].
-    fn end(&self, replica: Arc<Replica>) -> BoxFuture<'_, ()>;
+    /// As [`Host::remove_replica`].
+    fn remove_replica(&self, replica: Arc<Replica>) -> BoxFuture<'_, ()>;
     /// As [`Host::remove_pools`].
     fn remove_pools(&self, is_over: &dyn Fn(ShardId) -> bool);
-    /// As [`Host::finish_ends`].
-    fn finish_ends(&self);
+    /// As [`Host::finish_removals`].
+    fn finish_removals(&self);
     /// As [`Host::replayed_entries`].
     fn replayed_entries(&self) -> u64;
 }
@@ -62,25 +62,25 @@ impl ReplicaHost for Host {
         Host::has_pool(self, shard)
     }
 
-    fn begin(
+    fn start_replica(
         &self,
         shard: ShardId,
         member: Option<Member>,
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String> {
-        Host::begin(self, shard, member, config)
+        Host::start_replica(self, shard, member, config)
     }
 
-    fn end(&self, replica: Arc<Replica>) -> BoxFuture<'_, ()> {
-        Box::pin(Host::end(self, replica))
+    fn remove_replica(&self, replica: Arc<Replica>) -> BoxFuture<'_, ()> {
+        Box::pin(Host::remove_replica(self, replica))
     }
 
     fn remove_pools(&self, is_over: &dyn Fn(ShardId) -> bool) {
         Host::remove_pools(self, is_over);
     }
 
-    fn finish_ends(&self) {
-        Host::finish_ends(self);
+    fn finish_removals(&self) {
+        Host::finish_removals(self);
     }
 
     fn replayed_entries(&self) -> u64 {
@@ -88,7 +88,7 @@ impl ReplicaHost for Host {
     }
 }
 
-impl Keeper {
+impl ShardManager {
     /// Adopts the map in the local replica of the first shard. Returns whether it changed.
     pub fn follow_map(&self) -> bool {
         let first = self.shards.first().replica();
@@ -98,9 +98,9 @@ impl Keeper {
             return false;
         }
         let Some(map) = read_shard_map(&first.read().store().view()) else { return false };
-        let is_news = !self.shards.is_spread() || self.shards.table().map.revision != map.revision;
+        let is_news = !self.shards.is_sharded() || self.shards.table().map.revision != map.revision;
         if is_news {
-            self.shards.follow(map);
+            self.shards.set_map(map);
         }
         is_news
     }
@@ -115,7 +115,7 @@ impl Keeper {
         };
         let map = told[0].as_bytes().and_then(decode_shard_map);
         if let Some(map) = map.filter(|map| map.revision > self.shards.table().map.revision) {
-            self.shards.follow(map);
+            self.shards.set_map(map);
         }
         true
     }
@@ -124,39 +124,39 @@ impl Keeper {
     ///
     /// # Errors
     /// A message with the problem and its remedy.
-    pub fn begin_known(&self) -> Result<(), String> {
-        self.host.finish_ends();
+    pub fn start_existing_replicas(&self) -> Result<(), String> {
+        self.host.finish_removals();
         self.follow_map();
-        if !self.shards.is_spread() {
+        if !self.shards.is_sharded() {
             return Ok(());
         }
         for (shard, placed) in &self.shards.table().map.shards {
             if self.host.has_pool(*shard) {
                 // The previous process may have crashed before initializing the group.
-                self.begin(*shard, placed.seed == Some(self.shards.node()))?;
+                self.start_replica(*shard, placed.seed == Some(self.shards.node()))?;
             }
         }
         Ok(())
     }
 
-    fn begin(&self, shard: ShardId, is_seed: bool) -> Result<(), String> {
+    fn start_replica(&self, shard: ShardId, is_seed: bool) -> Result<(), String> {
         let member = self.peers.as_ref().map(|(_, member)| *member);
-        let replica = self.host.begin(shard, member, (self.configure)(is_seed))?;
-        self.pass_on_upgrade(&replica);
+        let replica = self.host.start_replica(shard, member, (self.configure)(is_seed))?;
+        self.propagate_upgrade(&replica);
         (self.adopt)(&replica);
         self.shards.add(replica);
         Ok(())
     }
 
     /// Tells a replica once all nodes of the cluster have the newest engine: any of them may join its group.
-    fn pass_on_upgrade(&self, replica: &Replica) {
+    fn propagate_upgrade(&self, replica: &Replica) {
         if let Some(version) = self.shards.first().replica().switched_version() {
-            replica.note_cluster_version(version);
+            replica.record_cluster_version(version);
         }
     }
 
     /// Spawns a replica's background tasks, once.
-    fn attend_to(&self, router: Arc<Router>) {
+    fn spawn_tasks(&self, router: Arc<Router>) {
         let shard = router.replica().shard();
         self.tasks.lock().entry(shard).or_insert_with(|| {
             let mut tasks = JoinSet::new();
@@ -166,16 +166,16 @@ impl Keeper {
     }
 
     /// Reconciles the local replicas with the map, forever.
-    pub(super) async fn host_all(self: &Keeper) {
+    pub(super) async fn reconcile_replicas(self: &ShardManager) {
         let mut swept_at = None;
         loop {
             self.follow_map();
-            if self.shards.is_spread() {
+            if self.shards.is_sharded() {
                 let table = self.shards.table();
                 if swept_at.replace(table.map.revision) != Some(table.map.revision) {
                     // Running replicas are removed below.
                     self.host.remove_pools(&|shard| {
-                        is_given_up(&table.map, shard) && self.shards.by_id(shard).is_none()
+                        is_abandoned(&table.map, shard) && self.shards.by_id(shard).is_none()
                     });
                 }
                 // A stale map from before the restart could recreate a replica that has since left,
@@ -184,39 +184,44 @@ impl Keeper {
                 for (shard, placed) in &table.map.shards {
                     let here = self.shards.by_id(*shard);
                     if is_current && here.is_none() && placed.nodes.contains(&self.shards.node()) {
-                        self.begin_new(*shard, placed).await;
+                        self.start_new_replica(*shard, placed).await;
                     }
                 }
-                for router in self.shards.here() {
-                    self.pass_on_upgrade(router.replica());
-                    if self.is_over(router.replica(), None) {
-                        self.end(router).await;
+                for router in self.shards.local() {
+                    self.propagate_upgrade(router.replica());
+                    if self.is_removable(router.replica(), None) {
+                        self.remove_replica(router).await;
                     }
                 }
             }
-            self.shards.here().into_iter().for_each(|router| self.attend_to(router));
-            self.rest(if self.shards.is_spread() { LOOK } else { LOOK_AT_FIRST }).await;
+            self.shards.local().into_iter().for_each(|router| self.spawn_tasks(router));
+            self.sleep(if self.shards.is_sharded() {
+                POLL_INTERVAL
+            } else {
+                UNSHARDED_POLL_INTERVAL
+            })
+            .await;
         }
     }
 
-    async fn begin_new(&self, shard: ShardId, placed: &Placed) {
+    async fn start_new_replica(&self, shard: ShardId, placed: &ShardPlacement) {
         let is_seed = placed.seed == Some(self.shards.node());
         // Opening a pool takes some milliseconds, in which this thread's other tasks wait.
-        if let Err(why) = self.begin(shard, is_seed) {
+        if let Err(why) = self.start_replica(shard, is_seed) {
             tracing::error!("cannot host the assigned replica of shard {shard}: {why}");
-            self.rest(AGAIN).await;
+            self.sleep(RETRY_DELAY).await;
         }
     }
 
     /// Whether a replica can be removed: the map excludes it and its group has let it go, according
     /// to reports requested at `since` or later. A running backup finishes first.
-    fn is_over(&self, replica: &Arc<Replica>, since: Option<Instant>) -> bool {
+    fn is_removable(&self, replica: &Arc<Replica>, since: Option<Instant>) -> bool {
         let (shard, own, table) = (replica.shard(), self.shards.node(), self.shards.table());
-        if is_given_up(&table.map, shard) {
+        if is_abandoned(&table.map, shard) {
             return true;
         }
         if shard == ShardId::FIRST
-            || replica.is_backed_up()
+            || replica.has_running_backup()
             || table.map.shards.get(&shard).is_none_or(|placed| placed.nodes.contains(&own))
         {
             return false;
@@ -224,33 +229,35 @@ impl Keeper {
         // Trust only the leader: the group needs this replica's vote until the removal is
         // committed, and the replica itself sees the removal too early.
         match since {
-            Some(since) => self.standings.have_let_go(own, shard, table.map.revision, since),
+            Some(since) => self.standings.have_removed(own, shard, table.map.revision, since),
             None => {
-                let led = self.standings.led(shard);
-                led.is_some_and(|(by, led)| by != own && led.has_let_go(own, table.map.revision))
+                let led = self.standings.shard_status(shard);
+                led.is_some_and(|(by, led)| by != own && led.has_removed(own, table.map.revision))
             }
         }
     }
 
-    async fn end(&self, router: Arc<Router>) {
+    async fn remove_replica(&self, router: Arc<Router>) {
         let (replica, start) = (Arc::clone(router.replica()), self.now());
         let shard = replica.shard();
         // Disconnect the replica from its group, then check again: since the last report, the group
         // may have re-added it and relied on its acknowledgements.
         self.shards.remove(shard);
-        self.ask_all().await;
-        if !self.is_over(&replica, Some(start)) {
+        self.refresh_statuses().await;
+        if !self.is_removable(&replica, Some(start)) {
             return self.shards.put_back(router);
         }
         self.tasks.lock().remove(&shard);
         (self.lose)();
         // Drain in-flight commands, however busy the machine is. Their outcome would otherwise be
         // unknown, and their clients disconnected.
-        self.rest(LEAVE.0).await;
-        while (router.is_serving() || replica.owes_answers()) && self.now() - start < LEAVE.1 {
-            self.rest(LOOK).await;
+        self.sleep(DRAIN_TIME.0).await;
+        while (router.is_serving() || replica.has_pending_submissions())
+            && self.now() - start < DRAIN_TIME.1
+        {
+            self.sleep(POLL_INTERVAL).await;
         }
         drop(router);
-        self.host.end(replica).await;
+        self.host.remove_replica(replica).await;
     }
 }

@@ -3,35 +3,39 @@
 use std::collections::BTreeMap;
 
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot_map::{Placed, ShardMap};
+use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 use serde_json::{Value, json};
 
-use super::Keeper;
+use super::ShardManager;
+use super::node_status::slots_in;
 use super::plan::empty_shards;
-use super::reach::ANSWERS;
-use super::standing::slots_in;
+use super::topology::LIVENESS_TIMEOUT;
 use crate::shard::replica::GroupMember;
 
 /// The unhealthy shards of the whole cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Troubles {
+pub struct UnhealthyShards {
     /// Shards without a leader that has a quorum.
     pub down: Vec<ShardId>,
     /// Shards that are available but under-replicated.
     pub short: Vec<ShardId>,
 }
 
-impl Keeper {
+impl ShardManager {
     /// Returns the unhealthy shards, according to the last reports.
-    pub fn troubles(&self) -> Troubles {
-        let mut troubles = Troubles::default();
-        if self.peers.is_none() || !self.shards.is_spread() {
+    pub fn unhealthy_shards(&self) -> UnhealthyShards {
+        let mut troubles = UnhealthyShards::default();
+        if self.peers.is_none() || !self.shards.is_sharded() {
             return troubles;
         }
-        let (table, led) = (self.shards.table(), self.standings.all_led(self.now(), ANSWERS));
+        let (table, led) =
+            (self.shards.table(), self.standings.shard_statuses(self.now(), LIVENESS_TIMEOUT));
         let members = self.shards.first().replica().members();
-        let answering: Vec<NodeId> =
-            members.iter().map(|member| member.node).filter(|node| self.answers(*node)).collect();
+        let answering: Vec<NodeId> = members
+            .iter()
+            .map(|member| member.node)
+            .filter(|node| self.is_responsive(*node))
+            .collect();
         let wanted = members.len().min(usize::from(table.map.replicas));
         for shard in table.map.shards.keys() {
             let working = led.get(shard).filter(|led| !led.is_missed);
@@ -48,7 +52,7 @@ impl Keeper {
     pub async fn layout(&self) -> Value {
         let since = self.survey().await;
         let (mut layout, groups) = (self.known_layout(), self.groups(since));
-        let why_unsafe = self.judge_stop(&groups);
+        let why_unsafe = self.check_stop(&groups);
         layout["safe_to_stop"] = why_unsafe.is_none().into();
         layout["why_unsafe_to_stop"] = why_unsafe.into();
         layout["is_rebuilding"] = groups.iter().any(|group| group.is_rebuilding).into();
@@ -62,10 +66,11 @@ impl Keeper {
 
     /// Returns the layout according to the last reports.
     pub fn known_layout(&self) -> Value {
-        let map = self.map().unwrap_or_else(|| ShardMap::unspread(self.settings.replicas));
+        let map = self.map().unwrap_or_else(|| ShardMap::unsharded(self.settings.replicas));
         let members = self.shards.first().replica().members();
         let units = units_of(&map);
-        let everywhere = Placed { nodes: members.iter().map(|m| m.node).collect(), seed: None };
+        let everywhere =
+            ShardPlacement { nodes: members.iter().map(|m| m.node).collect(), seed: None };
         let first = (&ShardId::FIRST, &everywhere);
         let shards = [first].into_iter().chain(&map.shards);
         json!({
@@ -73,7 +78,7 @@ impl Keeper {
             "replicas": map.replicas,
             "operation": map.operation.as_ref().map(|it| it.action.as_ref().map_or("preparing", |it| it.command_name())),
             // New shards get their slots only once all of them have a leader.
-            "is_moving": map.is_moving() || !empty_shards(&map).is_empty(),
+            "is_moving": map.is_migrating() || !empty_shards(&map).is_empty(),
             "nodes": members.iter().map(|member| self.node_layout(&map, member)).collect::<Vec<_>>(),
             "shards": shards
                 .map(|(shard, placed)| self.shard_layout(map.revision, *shard, placed, units.get(shard)))
@@ -84,10 +89,10 @@ impl Keeper {
     fn node_layout(&self, map: &ShardMap, member: &GroupMember) -> Value {
         let standings = self.standings.all();
         let (heard, standing) = standings.get(&member.node).cloned().unzip();
-        let answers = heard.is_some_and(|at| self.now() - at < ANSWERS);
+        let answers = heard.is_some_and(|at| self.now() - at < LIVENESS_TIMEOUT);
         let standing = standing.unwrap_or_default();
         let (host, port) = match &self.peers {
-            Some(_) => member.for_clients(),
+            Some(_) => member.client_host_port(),
             None => self.settings.address.clone(),
         };
         json!({
@@ -108,14 +113,15 @@ impl Keeper {
         &self,
         revision: u64,
         shard: ShardId,
-        placed: &Placed,
-        units: Option<&Units>,
+        placed: &ShardPlacement,
+        units: Option<&AssignedUnits>,
     ) -> Value {
         let text = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
         // A dead node's last report still claims leadership.
-        let led = self.standings.led(shard);
-        let (leader, led) = led.filter(|(by, led)| self.answers(*by) && !led.is_missed).unzip();
-        let last = self.standings.last_led(shard).map(|(_, last)| last);
+        let led = self.standings.shard_status(shard);
+        let (leader, led) =
+            led.filter(|(by, led)| self.is_responsive(*by) && !led.is_missed).unzip();
+        let last = self.standings.last_quorum_status(shard).map(|(_, last)| last);
         let units = units.cloned().unwrap_or_default();
         // A leader that has not seen this map does not know about its migrations.
         let leaving = last.as_ref().filter(|last| last.revision >= revision || last.leaving > 0);
@@ -139,7 +145,7 @@ impl Keeper {
 
 /// The slots and databases assigned to a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Units {
+struct AssignedUnits {
     /// Slots of database 0, the first and the last of each run.
     slots: Vec<[u16; 2]>,
     /// Whole databases.
@@ -152,8 +158,8 @@ struct Units {
     slots_before: u64,
 }
 
-fn units_of(map: &ShardMap) -> BTreeMap<ShardId, Units> {
-    let mut shards: BTreeMap<ShardId, Units> = BTreeMap::new();
+fn units_of(map: &ShardMap) -> BTreeMap<ShardId, AssignedUnits> {
+    let mut shards: BTreeMap<ShardId, AssignedUnits> = BTreeMap::new();
     for owned in map.owned() {
         let source = shards.entry(owned.before).or_default();
         source.slots_before += slots_in(owned.run);
@@ -182,15 +188,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_are_told_by_their_slots_and_databases() {
-        let mut map = ShardMap::unspread(1);
+    fn the_layout_lists_slots_and_databases_per_shard() {
+        let mut map = ShardMap::unsharded(1);
         let all = units_of(&map);
         assert_eq!(all[&ShardId::FIRST].slots, [[0, 16383]]);
         assert_eq!(all[&ShardId::FIRST].databases, (1..16).collect::<Vec<_>>());
         for shard in 1..=4 {
-            map.shards.insert(ShardId(shard), Placed::default());
+            map.shards.insert(ShardId(shard), ShardPlacement::default());
         }
-        map.divide();
+        map.rebalance();
         let all = units_of(&map);
         assert_eq!(all[&ShardId(2)].slots, [[4096, 8191]]);
         assert_eq!(all.values().map(|units| units.databases.len()).sum::<usize>(), 15);

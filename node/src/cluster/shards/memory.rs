@@ -12,19 +12,19 @@ use cairn_engine::encode_memory;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::ids::ShardId;
 
-use super::Keeper;
-use super::standing::Standing;
+use super::ShardManager;
+use super::node_status::NodeStatus;
 use crate::routing::client::ShardClient;
 use crate::shard::batch::Submission;
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Guaranteed headroom of the first shard, which stores the users and the map.
-const FIRST_BYTES: u64 = 4 << 20;
+const FIRST_SHARD_HEADROOM_BYTES: u64 = 4 << 20;
 /// A limit is updated when it is off by more than the headroom divided by `.0`, plus `.1` bytes.
-const OFF: (u64, u64) = (8, 64 << 10);
+const TOLERANCE: (u64, u64) = (8, 64 << 10);
 
 /// Returns the limit that one node allows a shard that holds `bytes` and grew by `grown`.
-fn share(standing: &Standing, bytes: u64, grown: u64, grown_in_all: u64) -> u64 {
+fn share(standing: &NodeStatus, bytes: u64, grown: u64, grown_in_all: u64) -> u64 {
     let free = standing.capacity_bytes.saturating_sub(standing.used_bytes);
     let even = free / 2 / standing.replicas.max(1);
     let part = u128::from(free / 2) * u128::from(grown) / u128::from(grown_in_all.max(1));
@@ -32,16 +32,16 @@ fn share(standing: &Standing, bytes: u64, grown: u64, grown_in_all: u64) -> u64 
     bytes + even + for_growth
 }
 
-impl Keeper {
+impl ShardManager {
     /// Adjusts the limits of the shards that this node leads, forever.
     pub(super) async fn share_memory(&self) {
         let mut submission = Submission::new();
         // Each local shard's last size and exponentially decayed growth.
         let mut held: BTreeMap<ShardId, (u64, u64)> = BTreeMap::new();
         loop {
-            self.shards.are_spread().await;
-            self.rest(LOOK).await;
-            let here = self.shards.here();
+            self.shards.wait_until_sharded().await;
+            self.sleep(POLL_INTERVAL).await;
+            let here = self.shards.local();
             for router in &here {
                 let bytes = router.replica().read().store().content_bytes();
                 let (last, grown) = held.entry(router.replica().shard()).or_insert((bytes, 0));
@@ -49,16 +49,16 @@ impl Keeper {
                 *last = bytes;
             }
             let grown_in_all = held.values().map(|(_, grown)| grown).sum();
-            let own = Standing {
+            let own = NodeStatus {
                 capacity_bytes: self.settings.capacity_bytes,
                 used_bytes: held.values().map(|(bytes, _)| bytes).sum(),
                 replicas: here.len() as u64,
-                ..Standing::default()
+                ..NodeStatus::default()
             };
             let standings = self.standings.all();
             for router in &here {
                 let replica = router.replica();
-                if !replica.leads() || !replica.takes_version(2) {
+                if !replica.leads() || !replica.accepts_version(2) {
                     continue;
                 }
                 let (bytes, grown) = held[&replica.shard()];
@@ -69,13 +69,13 @@ impl Keeper {
                     others.map(|(_, standing)| share(standing, bytes, grown, grown_in_all));
                 let own = share(&own, bytes, grown, grown_in_all);
                 let least = match replica.shard() == ShardId::FIRST {
-                    true => bytes + FIRST_BYTES,
+                    true => bytes + FIRST_SHARD_HEADROOM_BYTES,
                     // 0 would be no limit.
                     false => 1,
                 };
                 let wanted = others.chain([own]).min().unwrap_or(own).max(least);
                 let limit = replica.read().store().limit_bytes();
-                if limit.abs_diff(wanted) > (wanted - bytes) / OFF.0 + OFF.1 {
+                if limit.abs_diff(wanted) > (wanted - bytes) / TOLERANCE.0 + TOLERANCE.1 {
                     let mut way = ShardClient::new(router, 0, &self.stats, &mut submission);
                     let spec = CommandId::InternalMemory.spec();
                     way.batch().push_encoded(spec, |out| encode_memory(out, wanted));
@@ -93,12 +93,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_free_goes_to_those_that_grow_and_to_all() {
-        let standing = |used_bytes| Standing {
+    fn free_memory_is_split_evenly_and_by_growth() {
+        let standing = |used_bytes| NodeStatus {
             capacity_bytes: 1000,
             used_bytes,
             replicas: 4,
-            ..Standing::default()
+            ..NodeStatus::default()
         };
         assert_eq!(share(&standing(200), 50, 0, 0), 50 + 100 + 100);
         assert_eq!(share(&standing(200), 50, 10, 10), 50 + 100 + 400);

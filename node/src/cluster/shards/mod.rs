@@ -1,28 +1,28 @@
 //! Sharding: the number of shards, the placement of their replicas, and key ownership.
 //!
 //! One [`ShardMap`], stored in the first shard, holds all three. Only that shard's leader, the
-//! coordinator, changes it ([`steering`], [`plan`]): on admin commands, and when nodes join, leave
-//! or fill up. It relies on each node's status report ([`standing`]). All nodes reconcile with the
+//! coordinator, changes it ([`coordinator`], [`plan`]): on admin commands, and when nodes join, leave
+//! or fill up. It relies on each node's status report ([`node_status`]). All nodes reconcile with the
 //! map: they start and stop replicas ([`hosting`]), and each shard's leader changes its membership
-//! ([`tending`]), sets its share of memory ([`memory`]) and migrates keys
-//! ([`crate::background::moving`]). The next leader therefore repeats any interrupted step.
+//! ([`membership`]), sets its share of memory ([`memory`]) and migrates keys
+//! ([`crate::background::migration`]). The next leader therefore repeats any interrupted step.
 //! Cluster-wide snapshots and flushes are also recorded in the map ([`operation`]).
 
 mod backup;
+mod coordinator;
 mod health;
 mod hosting;
 mod layout;
+mod membership;
 mod memory;
 #[cfg(test)]
 mod model;
+pub mod node_status;
 mod operation;
 mod plan;
-mod reach;
 mod removal;
 mod safety;
-pub mod standing;
-mod steering;
-mod tending;
+mod topology;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,31 +40,31 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::Instant;
 use crate::routing::Shards;
 use crate::routing::router::Router;
 use crate::shard::recovery::Member;
 use crate::shard::replica::{Replica, ReplicaConfig};
 use crate::transport::SharedTransport;
-pub use backup::SpreadBackup;
+pub use backup::ShardedBackup;
+pub use coordinator::{ADMIN_TIMEOUT, AdminCommand};
 pub use hosting::ReplicaHost;
-pub use layout::Troubles;
-use standing::{Standing, Standings};
-pub use steering::{ORDER_WITHIN, Order};
+pub use layout::UnhealthyShards;
+use node_status::{NodeStatus, NodeStatuses};
 
 /// Builds the configuration of a replica of any shard but the first. The argument is true for the
 /// group's initial member.
-pub type Configure = Box<dyn Fn(bool) -> ReplicaConfig + Send + Sync>;
+pub type ReplicaConfigFactory = Box<dyn Fn(bool) -> ReplicaConfig + Send + Sync>;
 
 /// Called for each replica that this node starts, before clients can reach it.
-pub type Adopt = Box<dyn Fn(&Arc<Replica>) + Send + Sync>;
+pub type OnReplicaStart = Box<dyn Fn(&Arc<Replica>) + Send + Sync>;
 
 /// Spawns a replica's background tasks, which run while this node hosts it.
-pub type Attend = Box<dyn Fn(Arc<Router>, &mut JoinSet<()>) + Send + Sync>;
+pub type SpawnReplicaTasks = Box<dyn Fn(Arc<Router>, &mut JoinSet<()>) + Send + Sync>;
 
 /// Called when this node drops a replica, and so stops seeing that shard's changes.
-pub type Lose = Box<dyn Fn() + Send + Sync>;
+pub type OnReplicaDrop = Box<dyn Fn() + Send + Sync>;
 
 /// Transfers leadership of the first shard. Yields false if no node took over.
 pub type Switchover = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
@@ -78,7 +78,7 @@ pub struct Settings {
     pub address: (String, u16),
     /// The node's failure domain (`--zone`).
     pub zone: String,
-    /// Where clients of Redis Cluster reach it: see [`Standing::direct`].
+    /// Where clients of Redis Cluster reach it: see [`NodeStatus::direct`].
     pub direct: String,
     /// The same for clients of Redis Sentinel.
     pub sentinel: String,
@@ -93,17 +93,17 @@ pub struct Settings {
 }
 
 /// Manages this node's shards according to the map.
-pub struct Keeper {
+pub struct ShardManager {
     host: Arc<dyn ReplicaHost>,
     shards: Shards,
     settings: Settings,
     /// The peer transport and this node's identity; `None` on a standalone node.
     peers: Option<(SharedTransport, Member)>,
-    configure: Configure,
-    adopt: Adopt,
-    attend: Attend,
-    lose: Lose,
-    standings: Standings,
+    configure: ReplicaConfigFactory,
+    adopt: OnReplicaStart,
+    attend: SpawnReplicaTasks,
+    lose: OnReplicaDrop,
+    standings: NodeStatuses,
     health: health::Health,
     /// Transfers leadership of the first shard, and handles this node's clients meanwhile.
     switchover: OnceLock<Switchover>,
@@ -121,25 +121,25 @@ pub struct Keeper {
     stop: Notify,
 }
 
-impl fmt::Debug for Keeper {
+impl fmt::Debug for ShardManager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Keeper").field("shards", &self.shards).finish_non_exhaustive()
     }
 }
 
-impl Keeper {
-    /// Creates the manager, which is idle until [`Keeper::begin`].
+impl ShardManager {
+    /// Creates the manager, which is idle until [`ShardManager::start_replica`].
     pub fn new(
         host: Arc<impl ReplicaHost + 'static>,
         shards: Shards,
         settings: Settings,
         peers: Option<(SharedTransport, Member)>,
-        configure: Configure,
-        (adopt, attend, lose): (Adopt, Attend, Lose),
+        configure: ReplicaConfigFactory,
+        (adopt, attend, lose): (OnReplicaStart, SpawnReplicaTasks, OnReplicaDrop),
         stats: Arc<Stats>,
-    ) -> Arc<Keeper> {
+    ) -> Arc<ShardManager> {
         let (standings, looked_upto, tasks, steering, operating, due, stop) = Default::default();
-        Arc::new(Keeper {
+        Arc::new(ShardManager {
             host,
             shards,
             settings,
@@ -166,35 +166,35 @@ impl Keeper {
         self.shards.first().replica().executor().now()
     }
 
-    async fn rest(&self, duration: Duration) {
-        self.shards.first().replica().executor().rest(duration).await;
+    async fn sleep(&self, duration: Duration) {
+        self.shards.first().replica().executor().sleep(duration).await;
     }
 
-    /// Sets the handler of [`Order::HandOver`].
-    pub fn hand_over_by(&self, switchover: Switchover) {
+    /// Sets the handler of [`AdminCommand::HandOver`].
+    pub fn set_switchover(&self, switchover: Switchover) {
         self.switchover.get_or_init(|| switchover);
     }
 
     async fn switch_over(&self) -> bool {
         match self.switchover.get() {
             Some(switchover) => switchover().await,
-            None => self.shards.first().replica().hand_over(None).await,
+            None => self.shards.first().replica().transfer_leadership(None).await,
         }
     }
 
     /// Returns this node's status.
-    pub fn standing(&self) -> Standing {
-        Standing::of(&self.shards, &self.settings, self.healthy_shards())
+    pub fn node_status(&self) -> NodeStatus {
+        NodeStatus::of(&self.shards, &self.settings, self.healthy_shards())
     }
 
     /// Records whether this node has a `requirepass`, for its status reports.
-    pub fn note_password(&self, has_password: bool) {
+    pub fn set_has_password(&self, has_password: bool) {
         self.settings.has_password.store(has_password, Ordering::Relaxed);
     }
 
     /// Asks all nodes, and returns one that has a `requirepass`.
     pub async fn node_with_password(&self) -> Option<NodeId> {
-        self.ask_all().await;
+        self.refresh_statuses().await;
         self.standings
             .all()
             .into_iter()
@@ -203,8 +203,8 @@ impl Keeper {
     }
 
     /// Returns this node's status as a reply to a peer.
-    pub fn tell_standing(&self) -> Reply {
-        standing::answer(&self.standing())
+    pub fn status_reply(&self) -> Reply {
+        node_status::answer(&self.node_status())
     }
 
     /// Returns each database's key count and count of keys with a TTL, summed over the leaders'
@@ -212,8 +212,8 @@ impl Keeper {
     pub fn keys(&self) -> Vec<(u64, u64)> {
         let mut all = vec![(0, 0); cairn_store::Db::CLASSIC as usize];
         let shards = self.shards.table();
-        for shard in shards.ways().map(crate::routing::Way::shard) {
-            let Some((_, led)) = self.standings.last_led(shard) else { continue };
+        for shard in shards.routes().map(crate::routing::ShardRoute::shard) {
+            let Some((_, led)) = self.standings.last_quorum_status(shard) else { continue };
             for (sum, (keys, expires)) in all.iter_mut().zip(led.keys) {
                 *sum = (sum.0 + keys, sum.1 + expires);
             }
@@ -228,34 +228,34 @@ impl Keeper {
 
     /// Returns the committed shard map, or `None` while the data is unsharded.
     pub fn map(&self) -> Option<ShardMap> {
-        self.shards.is_spread().then(|| self.shards.table().map.clone())
+        self.shards.is_sharded().then(|| self.shards.table().map.clone())
     }
 
     /// Whether this node is the coordinator: the first shard's leader.
-    fn steers(&self) -> bool {
+    fn is_coordinator(&self) -> bool {
         let first = self.shards.first().replica();
         first.leads() && first.is_in_term()
     }
 
     /// Polls the status of all nodes. A standalone node starts only once it is sharded.
-    async fn hear(&self) {
+    async fn poll_statuses(&self) {
         if self.peers.is_none() {
-            self.shards.are_spread().await;
+            self.shards.wait_until_sharded().await;
         }
         loop {
-            self.ask_all().await;
-            self.note_survey();
+            self.refresh_statuses().await;
+            self.record_survey();
             tokio::select! {
                 biased;
-                () = self.shards.are_spread() => self.rest(HEAR).await,
-                () = self.rest(HEAR_OF_ONE) => {}
+                () = self.shards.wait_until_sharded() => self.sleep(STATUS_INTERVAL).await,
+                () = self.sleep(UNSHARDED_STATUS_INTERVAL) => {}
             }
         }
     }
 
     /// Requests the status of all nodes.
-    async fn ask_all(&self) {
-        self.standings.note(self.shards.node(), self.standing(), self.now());
+    async fn refresh_statuses(&self) {
+        self.standings.record(self.shards.node(), self.node_status(), self.now());
         if let Some((transport, _)) = &self.peers {
             let members = self.shards.first().replica().members();
             let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
@@ -264,40 +264,41 @@ impl Keeper {
     }
 
     /// Runs all shard management tasks. Never returns.
-    pub async fn keep(&self) {
-        let groups = join(self.tend(), self.share_memory());
-        let coordinating = join(self.steer(), self.resume_operations());
-        join(join(self.host_all(), self.hear()), join(groups, coordinating)).await;
+    pub async fn run(&self) {
+        let groups = join(self.reconcile_groups(), self.share_memory());
+        let coordinating = join(self.run_coordinator(), self.resume_operations());
+        join(join(self.reconcile_replicas(), self.poll_statuses()), join(groups, coordinating))
+            .await;
     }
 }
 
 /// Interval between status polls.
-const HEAR: Duration = Duration::from_millis(200);
+const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// The poll interval with a single shard, when reports only convey client addresses.
-const HEAR_OF_ONE: Duration = Duration::from_secs(1);
+const UNSHARDED_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The thread that runs shard management.
-pub struct KeeperThread {
-    keeper: Arc<Keeper>,
+pub struct ShardManagerThread {
+    keeper: Arc<ShardManager>,
     handle: JoinHandle<()>,
 }
 
-impl KeeperThread {
+impl ShardManagerThread {
     /// Starts the thread.
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(keeper: Arc<Keeper>) -> std::io::Result<KeeperThread> {
+    pub fn start(keeper: Arc<ShardManager>) -> std::io::Result<ShardManagerThread> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let kept = Arc::clone(&keeper);
         let thread = crate::ops::threads::named("cairn-shards");
         let handle = thread.spawn(move || {
-            runtime.block_on(select(pin!(kept.stop.notified()), pin!(kept.keep())));
+            runtime.block_on(select(pin!(kept.stop.notified()), pin!(kept.run())));
             // Aborts the replicas' background tasks.
             kept.tasks.lock().clear();
             runtime.shutdown_timeout(Duration::from_secs(1));
         })?;
-        Ok(KeeperThread { keeper, handle })
+        Ok(ShardManagerThread { keeper, handle })
     }
 
     /// Stops the thread. The replicas keep running.

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_protocol::seeds::seeds;
-use cairn_protocol::slot_map::{Placed, ShardMap};
+use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 use cairn_store::log::crash_disk::Rng;
 
-use super::plan::{self, Seen};
-use super::standing::Led;
-use super::tending::{Step, next_step};
+use super::membership::{MembershipStep, next_step};
+use super::node_status::ShardStatus;
+use super::plan::{self, ClusterView};
 use crate::cluster::placement::{self, Node, NodeState};
 use crate::shard::replica::GroupMember;
 
@@ -57,7 +57,7 @@ struct World {
     dead: BTreeMap<NodeId, u64>,
     groups: BTreeMap<ShardId, Group>,
     /// The coordinator's last report on each shard, and its sender.
-    heard: BTreeMap<ShardId, (NodeId, Led)>,
+    heard: BTreeMap<ShardId, (NodeId, ShardStatus)>,
     last_node: u64,
 }
 
@@ -66,7 +66,7 @@ impl World {
         let mut rng = Rng(seed);
         let (nodes, replicas) = (3 + rng.below(4), [1, 2, 3, 3, 3, 5][rng.below(6) as usize]);
         let (members, dead, groups, heard) = Default::default();
-        let map = ShardMap::unspread(replicas);
+        let map = ShardMap::unsharded(replicas);
         let mut world = World { rng, now: 0, map, members, dead, groups, heard, last_node: 0 };
         (0..nodes).for_each(|_| world.join());
         world
@@ -85,7 +85,7 @@ impl World {
         (!all.is_empty()).then(|| all.swap_remove(self.rng.below(all.len() as u64) as usize))
     }
 
-    fn seen(&self) -> Seen {
+    fn cluster_view(&self) -> ClusterView {
         let silence = |node: &NodeId| self.dead.get(node).map(|since| self.now - since);
         let node = |id: &NodeId| {
             let state = match silence(id) {
@@ -96,11 +96,14 @@ impl World {
             };
             (*id, Node { capacity_bytes: 1 << 30, zone: String::new(), state })
         };
-        let led = |(shard, (by, led)): (&ShardId, &(NodeId, Led))| {
-            (*shard, Led { is_missed: led.is_missed || silence(by) >= Some(3), ..led.clone() })
+        let led = |(shard, (by, led)): (&ShardId, &(NodeId, ShardStatus))| {
+            (
+                *shard,
+                ShardStatus { is_missed: led.is_missed || silence(by) >= Some(3), ..led.clone() },
+            )
         };
         let nodes = self.members.keys();
-        Seen {
+        ClusterView {
             nodes: nodes.clone().map(node).collect(),
             silent: nodes.filter(|node| silence(node) >= Some(LOST_TICKS)).copied().collect(),
             led: self.heard.iter().map(led).collect(),
@@ -108,9 +111,9 @@ impl World {
         }
     }
 
-    fn change_map(&mut self, change: impl FnOnce(&mut ShardMap, &Seen)) {
+    fn change_map(&mut self, change: impl FnOnce(&mut ShardMap, &ClusterView)) {
         let mut map = self.map.clone();
-        change(&mut map, &self.seen());
+        change(&mut map, &self.cluster_view());
         if map != self.map {
             map.revision += 1;
             self.map = map;
@@ -120,10 +123,10 @@ impl World {
     fn tick(&mut self) {
         self.now += 1;
         self.change_map(|map, seen| {
-            plan::take_note(map, seen);
-            plan::take_back(map, seen);
-            for action in placement::step(&seen.situation(map)) {
-                plan::begin(map, seen, action);
+            plan::record_progress(map, seen);
+            plan::roll_back_blocked(map, seen);
+            for action in placement::step(&seen.placement_state(map)) {
+                plan::apply_action(map, seen, action);
             }
         });
         for (node, known) in &mut self.members {
@@ -147,7 +150,11 @@ impl World {
                 self.groups.insert(shard, group);
             }
         }
-        let first = Led { revision: self.map.revision, leaving: self.leaving(), ..Led::default() };
+        let first = ShardStatus {
+            revision: self.map.revision,
+            leaving: self.leaving(),
+            ..ShardStatus::default()
+        };
         self.heard.insert(ShardId::FIRST, (NodeId(0), first));
     }
 
@@ -172,14 +179,14 @@ impl World {
         let Some(leader) = group.leader else { return };
         let known = &self.members[&leader];
         let (revision, placed) = (known.revision, known.shards.get(&shard).cloned());
-        let led = Led {
+        let led = ShardStatus {
             voters: group.all_voters().into_iter().collect(),
             members: group.all_voters().union(&group.learners).copied().collect(),
             is_changing: group.next.is_some(),
             is_missed: !works,
             revision,
             leaving,
-            ..Led::default()
+            ..ShardStatus::default()
         };
         self.heard.insert(shard, (leader, led));
         if !works {
@@ -190,17 +197,17 @@ impl World {
                 group.leader = Some(leader).filter(|leader| next.contains(leader));
                 group.voters = next;
             }
-            (None, Some(placed)) => self.tend(leader, &placed, group),
+            (None, Some(placed)) => self.reconcile_members(leader, &placed, group),
             (None, None) => {}
         }
     }
 
-    fn tend(&mut self, leader: NodeId, placed: &Placed, group: &mut Group) {
+    fn reconcile_members(&mut self, leader: NodeId, placed: &ShardPlacement, group: &mut Group) {
         let member = |node: &NodeId| member(*node, group.voters.contains(node), self.is_up(*node));
         let members: Vec<_> = group.voters.union(&group.learners).map(member).collect();
         let is_known = |node| self.members.contains_key(&node);
         match next_step(leader, placed, &members, is_known) {
-            Some(Step::Admit { nodes, leaving }) => {
+            Some(MembershipStep::Admit { nodes, leaving }) => {
                 let are_filled = nodes.iter().all(|node| group.learners.contains(node));
                 if are_filled && nodes.iter().all(|node| self.is_up(*node)) {
                     let stays = |node: &&NodeId| self.is_up(**node) || !leaving.contains(node);
@@ -211,15 +218,15 @@ impl World {
                     group.learners.extend(nodes);
                 }
             }
-            Some(Step::Remove(node)) if group.learners.remove(&node) => {}
-            Some(Step::Remove(node)) => {
+            Some(MembershipStep::Remove(node)) if group.learners.remove(&node) => {}
+            Some(MembershipStep::Remove(node)) => {
                 let voters: Nodes = group.voters.iter().copied().filter(|v| *v != node).collect();
                 let without = Group { voters, ..Group::default() };
                 if without.has_majority(|node| self.is_up(*node)) {
                     group.next = Some(without.voters);
                 }
             }
-            Some(Step::HandOver(to)) => {
+            Some(MembershipStep::HandOver(to)) => {
                 let others = group.voters.iter().copied();
                 let others = others.filter(|node| *node != leader && self.is_up(*node));
                 let next = self.pick(others.filter(|n| to.is_none_or(|to| to == *n)).collect());
@@ -230,7 +237,7 @@ impl World {
     }
 
     /// Issues a random admin command.
-    fn order(&mut self) {
+    fn issue_command(&mut self) {
         let (kind, count) = (self.rng.below(4), 1 + self.rng.below(3));
         let node = self.pick(self.members.keys().copied().collect()).expect("there are members");
         match kind {
@@ -247,7 +254,7 @@ impl World {
 
     fn add_shards(&mut self, count: u64) {
         self.change_map(|map, seen| {
-            let places = placement::place(&seen.situation(map), count as usize);
+            let places = placement::place(&seen.placement_state(map), count as usize);
             if !places.iter().any(Vec::is_empty) {
                 plan::add_shards(map, places);
             }
@@ -265,8 +272,9 @@ impl World {
         let Some(victim) = self.pick(self.members.keys().copied().collect()) else { return };
         let is_up = |node: &NodeId| *node != victim && self.is_up(*node);
         let first = Group { voters: self.members.keys().copied().collect(), ..Group::default() };
-        let is_born = |(shard, placed): &(&ShardId, &Placed)| {
-            let all_vote = |led: &Led| placed.nodes.iter().all(|node| led.voters.contains(node));
+        let is_born = |(shard, placed): &(&ShardId, &ShardPlacement)| {
+            let all_vote =
+                |led: &ShardStatus| placed.nodes.iter().all(|node| led.voters.contains(node));
             placed.seed.is_none() || self.heard.get(shard).is_some_and(|(_, led)| all_vote(led))
         };
         let born = self.map.shards.iter().filter(is_born).map(|(shard, _)| &self.groups[shard]);
@@ -277,7 +285,7 @@ impl World {
     }
 
     /// A dead member starts again, or another node takes its place.
-    fn mend(&mut self) {
+    fn restart_or_replace(&mut self) {
         let dead = self.members.keys().copied().filter(|node| !self.is_up(*node));
         let Some(node) = self.pick(dead.collect()) else { return };
         if self.rng.one_in(3) {
@@ -290,7 +298,7 @@ impl World {
 
     /// Describes a remaining problem, if any.
     fn fault(&self) -> Option<String> {
-        if self.map.is_moving() || !plan::empty_shards(&self.map).is_empty() {
+        if self.map.is_migrating() || !plan::empty_shards(&self.map).is_empty() {
             return Some("keys have yet to move".to_owned());
         }
         let staying = self.staying();
@@ -322,12 +330,12 @@ fn member(node: NodeId, is_voter: bool, is_up: bool) -> GroupMember {
 
 fn history(seed: u64) {
     let mut world = World::new(seed);
-    world.order();
+    world.issue_command();
     for _ in 0..TROUBLE_TICKS {
         match world.rng.below(16) {
-            0 => world.order(),
+            0 => world.issue_command(),
             1 | 2 => world.kill(),
-            3 => world.mend(),
+            3 => world.restart_or_replace(),
             _ => {}
         }
         world.tick();
@@ -345,7 +353,7 @@ fn history(seed: u64) {
 
 // Promise: failures.md#a-node-that-dies-in-a-change-of-shards
 #[test]
-fn every_change_ends_whoever_dies_in_it() {
+fn every_change_completes_despite_crashes() {
     seeds(60).for_each(history);
 }
 
@@ -353,9 +361,12 @@ fn every_change_ends_whoever_dies_in_it() {
 #[test]
 fn a_newcomer_takes_the_vote_of_a_dead_member_in_one_step() {
     let members = [(1, true), (2, true), (3, false)].map(|(n, up)| member(NodeId(n), true, up));
-    let placed = Placed { nodes: [1, 2, 4].map(NodeId).into(), seed: None };
+    let placed = ShardPlacement { nodes: [1, 2, 4].map(NodeId).into(), seed: None };
     let step = next_step(NodeId(1), &placed, &members, |_| true);
-    assert_eq!(step, Some(Step::Admit { nodes: vec![NodeId(4)], leaving: [NodeId(3)].into() }));
+    assert_eq!(
+        step,
+        Some(MembershipStep::Admit { nodes: vec![NodeId(4)], leaving: [NodeId(3)].into() })
+    );
 }
 
 #[test]
@@ -384,9 +395,9 @@ fn a_shard_without_a_majority_holds_up_no_repair_of_another() {
     for (shard, nodes) in (1..).map(ShardId).zip(places) {
         let voters = nodes.iter().copied().collect();
         world.groups.insert(shard, Group { voters, ..Group::default() });
-        world.map.shards.insert(shard, Placed { nodes, seed: None });
+        world.map.shards.insert(shard, ShardPlacement { nodes, seed: None });
     }
-    world.map.divide();
+    world.map.rebalance();
     world.dead.extend([1, 2].map(|node| (NodeId(node), 0)));
     (0..200).for_each(|_| world.tick());
     assert_eq!(world.groups[&ShardId(2)].voters, [3, 4, 5].map(NodeId).into());

@@ -6,27 +6,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::ids::{NodeId, ShardId};
-use cairn_protocol::slot_map::{Placed, ShardMap};
+use cairn_protocol::slot_map::{ShardMap, ShardPlacement};
 
-use super::standing::Led;
-use crate::cluster::placement::{self, Action, Node, Replicas, Situation};
+use super::node_status::ShardStatus;
+use crate::cluster::placement::{self, Action, ClusterState, Node, Replicas};
 
 /// The coordinator's view of the cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct ClusterView {
     /// Its members.
     pub nodes: BTreeMap<NodeId, Node>,
     /// The members that have been silent for so long that no change waits for them.
     pub silent: BTreeSet<NodeId>,
     /// The last report of each shard's leader. A silent leader counts as having no quorum.
-    pub led: BTreeMap<ShardId, Led>,
+    pub led: BTreeMap<ShardId, ShardStatus>,
     /// Sizes of shards are rounded up to this. A smaller difference is not worth a move.
     pub grain_bytes: u64,
 }
 
-impl Seen {
+impl ClusterView {
     /// Returns a shard's status if its leader has a quorum.
-    fn working(&self, shard: ShardId) -> Option<&Led> {
+    fn working(&self, shard: ShardId) -> Option<&ShardStatus> {
         self.led.get(&shard).filter(|led| !led.is_missed)
     }
 
@@ -35,11 +35,12 @@ impl Seen {
     }
 
     /// Builds the input for placement.
-    pub fn situation(&self, map: &ShardMap) -> Situation {
+    pub fn placement_state(&self, map: &ShardMap) -> ClusterState {
         let grain = self.grain_bytes.max(1);
-        let replicas = |(shard, placed): (&ShardId, &Placed)| {
-            let is_as_wanted =
-                |led: &Led| all_vote(placed, led) && led.members.len() == placed.nodes.len();
+        let replicas = |(shard, placed): (&ShardId, &ShardPlacement)| {
+            let is_as_wanted = |led: &ShardStatus| {
+                all_vote(placed, led) && led.members.len() == placed.nodes.len()
+            };
             let working = self.working(*shard);
             let replicas = Replicas {
                 nodes: placed.nodes.clone(),
@@ -50,7 +51,7 @@ impl Seen {
             };
             (*shard, replicas)
         };
-        Situation {
+        ClusterState {
             nodes: self.nodes.clone(),
             shards: map.shards.iter().map(replicas).collect(),
             replicas: usize::from(map.replicas),
@@ -59,7 +60,7 @@ impl Seen {
 }
 
 /// Whether all nodes in `placed` are committed voters.
-fn all_vote(placed: &Placed, led: &Led) -> bool {
+fn all_vote(placed: &ShardPlacement, led: &ShardStatus) -> bool {
     !led.is_changing && placed.nodes.iter().all(|node| led.voters.contains(node))
 }
 
@@ -71,13 +72,13 @@ pub(super) fn empty_shards(map: &ShardMap) -> Vec<ShardId> {
 }
 
 /// Whether a shard was abandoned before it had keys. Ids only increase, so all later maps agree.
-pub(super) fn is_given_up(map: &ShardMap, shard: ShardId) -> bool {
+pub(super) fn is_abandoned(map: &ShardMap, shard: ShardId) -> bool {
     let has_later = map.shards.keys().next_back().is_some_and(|last| *last > shard);
     shard != ShardId::FIRST && has_later && !map.shards.contains_key(&shard)
 }
 
 /// Records completed changes, and assigns units to new shards once all of them are available.
-pub(super) fn take_note(map: &mut ShardMap, seen: &Seen) {
+pub(super) fn record_progress(map: &mut ShardMap, seen: &ClusterView) {
     for (shard, placed) in &mut map.shards {
         if seen.working(*shard).is_some_and(|led| all_vote(placed, led)) {
             placed.seed = None;
@@ -89,7 +90,7 @@ pub(super) fn take_note(map: &mut ShardMap, seen: &Seen) {
             && led.revision == map.revision
             && led.leaving == 0
         {
-            map.settle(owned.run, owned.shard);
+            map.mark_migrated(owned.run, owned.shard);
         }
     }
     map.draining.retain(|node| seen.nodes.contains_key(node));
@@ -97,8 +98,12 @@ pub(super) fn take_note(map: &mut ShardMap, seen: &Seen) {
     let works =
         |shard: &ShardId| map.shards[shard].seed.is_none() && seen.working(*shard).is_some();
     // The set of shards must not change during a cluster-wide operation.
-    if !empty.is_empty() && empty.iter().all(works) && !map.is_moving() && map.operation.is_none() {
-        map.divide();
+    if !empty.is_empty()
+        && empty.iter().all(works)
+        && !map.is_migrating()
+        && map.operation.is_none()
+    {
+        map.rebalance();
     }
 }
 
@@ -107,13 +112,13 @@ pub(super) fn add_shards(map: &mut ShardMap, places: Vec<Vec<NodeId>>) {
     let next = map.shards.keys().next_back().map_or(1, |shard| shard.0 + 1);
     for (shard, nodes) in (next..).map(ShardId).zip(places) {
         let seed = nodes.first().copied();
-        map.shards.insert(shard, Placed { nodes, seed });
+        map.shards.insert(shard, ShardPlacement { nodes, seed });
     }
 }
 
 /// Rolls back every change that waits for a lost node. Returns a log message for each.
-pub(super) fn take_back(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
-    let mut lines = replace_unborn(map, seen);
+pub(super) fn roll_back_blocked(map: &mut ShardMap, seen: &ClusterView) -> Vec<String> {
+    let mut lines = replace_unformed(map, seen);
     for (shard, placed) in &mut map.shards {
         let Some(led) = seen.working(*shard).filter(|led| !led.is_changing) else { continue };
         while placed.seed.is_none()
@@ -130,7 +135,11 @@ pub(super) fn take_back(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
 }
 
 /// A lost node that a change waits for, and the voter that was to leave and stays in its place.
-fn obstacle(placed: &Placed, led: &Led, seen: &Seen) -> Option<(NodeId, Option<NodeId>)> {
+fn obstacle(
+    placed: &ShardPlacement,
+    led: &ShardStatus,
+    seen: &ClusterView,
+) -> Option<(NodeId, Option<NodeId>)> {
     let lost = || placed.nodes.iter().copied().filter(|node| seen.is_lost(*node));
     let leaving = led.voters.iter().copied().filter(|node| !placed.nodes.contains(node));
     let stays = leaving.min_by_key(|node| seen.is_lost(*node));
@@ -146,7 +155,7 @@ fn obstacle(placed: &Placed, led: &Led, seen: &Seen) -> Option<(NodeId, Option<N
 
 /// Replaces empty shards that wait for a lost node. The replacements get new ids: the lost node may
 /// have initialized the old group, and must not find a second group with that id when it returns.
-fn replace_unborn(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
+fn replace_unformed(map: &mut ShardMap, seen: &ClusterView) -> Vec<String> {
     let mut unborn = empty_shards(map);
     unborn.retain(|shard| {
         let placed = &map.shards[shard];
@@ -156,7 +165,7 @@ fn replace_unborn(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
     if unborn.is_empty() {
         return Vec::new();
     }
-    let mut situation = seen.situation(map);
+    let mut situation = seen.placement_state(map);
     situation.shards.retain(|shard, _| !unborn.contains(shard));
     let places = placement::place(&situation, unborn.len());
     if places.iter().any(Vec::is_empty) {
@@ -171,14 +180,14 @@ fn replace_unborn(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
 }
 
 /// Applies a placement action to the map.
-pub(super) fn begin(map: &mut ShardMap, seen: &Seen, action: Action) {
+pub(super) fn apply_action(map: &mut ShardMap, seen: &ClusterView, action: Action) {
     match action {
         Action::Move { shard, from, to } => {
             let Some(placed) = map.shards.get_mut(&shard) else { return };
             exchange(placed, from, to);
             // Two voters stop when either is lost. So a single replica gets two more at once.
             if from.is_none() && placed.nodes.len() == 2 && map.replicas > 2 {
-                let third = placement::next_place(&seen.situation(map), shard);
+                let third = placement::next_target(&seen.placement_state(map), shard);
                 map.shards.entry(shard).and_modify(|placed| placed.nodes.extend(third));
             }
         }
@@ -191,7 +200,7 @@ pub(super) fn begin(map: &mut ShardMap, seen: &Seen, action: Action) {
 }
 
 /// Moves, adds or removes a replica.
-pub(super) fn exchange(placed: &mut Placed, from: Option<NodeId>, to: Option<NodeId>) {
+pub(super) fn exchange(placed: &mut ShardPlacement, from: Option<NodeId>, to: Option<NodeId>) {
     placed.nodes.retain(|node| Some(*node) != from);
     placed.nodes.extend(to);
 }

@@ -5,33 +5,33 @@ use std::time::Duration;
 use cairn_protocol::ids::{NodeId, ShardId};
 
 use super::plan::empty_shards;
-use super::{Keeper, Order, safety};
+use super::{AdminCommand, ShardManager, safety};
 
 /// How long to retry before refusing: the shards that a dead member led may be electing.
-const ELECTED_WITHIN: Duration = Duration::from_secs(2);
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The error text of released coordinators for an unknown command.
-const UNKNOWN_ORDER: &str = "is of a build that does not know this";
+const UNKNOWN_COMMAND: &str = "is of a build that does not know this";
 
-impl Keeper {
+impl ShardManager {
     /// Removes a member. `is_forced` gives up the replicas of one that does not answer.
     ///
     /// # Errors
     /// Why it stays a member, or that the outcome is unknown.
     pub async fn remove(&self, node: NodeId, is_forced: bool) -> Result<(), String> {
         let first = self.shards.first();
-        if self.peers.is_none() || !self.shards.is_spread() || first.replica().is_taken_out() {
+        if self.peers.is_none() || !self.shards.is_sharded() || first.replica().is_removed() {
             return first.remove(node).await;
         }
         if is_forced {
             let since = self.survey().await;
-            if self.standings.heard(node, |at, _| at >= since) != Some(true) {
+            if self.standings.with_report(node, |at, _| at >= since) != Some(true) {
                 return first.remove(node).await;
             }
         }
         // The coordinator checks one removal at a time: two that are each safe may not be safe together.
-        match self.order(Order::Remove(node)).await {
-            Err(why) if why.contains(UNKNOWN_ORDER) => self.remove_checked(node).await,
+        match self.submit_admin(AdminCommand::Remove(node)).await {
+            Err(why) if why.contains(UNKNOWN_COMMAND) => self.remove_checked(node).await,
             removed => removed,
         }
         .map(drop)
@@ -45,8 +45,8 @@ impl Keeper {
             let (mut groups, empty) = (self.groups(since), empty_shards(&self.shards.table().map));
             groups.retain(|group| group.shard != ShardId::FIRST && !empty.contains(&group.shard));
             let Some(why) = safety::why_not_removable(&groups, node) else { break };
-            if self.now() - start >= ELECTED_WITHIN {
-                let remedy = match self.standings.heard(node, |at, _| at >= since) {
+            if self.now() - start >= ELECTION_WAIT {
+                let remedy = match self.standings.with_report(node, |at, _| at >= since) {
                     Some(true) => format!(
                         "start the nodes that are down, or move its replicas first with CAIRN.CLUSTER DRAIN {node}"
                     ),
@@ -58,7 +58,7 @@ impl Keeper {
                 };
                 return Err(format!("{why}: {remedy}"));
             }
-            self.rest(POLL_INTERVAL).await;
+            self.sleep(POLL_INTERVAL).await;
         }
         self.shards.first().remove(node).await.map(|()| format!("node {node} was removed"))
     }

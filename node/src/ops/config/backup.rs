@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::cli::EnvIfSet;
-use super::reach::HealthArgs;
+use super::connect_args::HealthArgs;
 use super::values::{self, memory_value, or_auto};
 
 /// Arguments of `cairn backup`.
@@ -101,7 +101,10 @@ pub(super) fn restore_command(dir: Arg) -> Command {
             "Restore as the first member of a new cluster, which others --join, instead of a \
              standalone node",
         ))
-        .arg(flag("once", "Do nothing if --dir already holds a node, for idempotent startup scripts"))
+        .arg(flag(
+            "once",
+            "Do nothing if --dir already holds a node, for idempotent startup scripts",
+        ))
         .arg(flag("check", "Verify the whole backup without writing anything"))
         .arg(quiet())
 }

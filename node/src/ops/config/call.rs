@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, value_parser};
 
 use super::cli::EnvIfSet;
-use super::reach::{HealthArgs, connection_args, tls_args};
+use super::connect_args::{HealthArgs, connection_args, tls_args};
 use super::settings::TlsSettings;
 use super::url::ServerUrl;
 use crate::ops::versions;
@@ -34,8 +34,10 @@ pub struct CallArgs {
 pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<CallArgs, clap::Error> {
     let flag = |name| Arg::new(name).action(ArgAction::SetTrue);
     let mut command = Command::new("redis-cli")
-        .about("A minimal redis-cli: sends a command, or commands from standard input, and prints \
-               the replies")
+        .about(
+            "A minimal redis-cli: sends a command, or commands from standard input, and prints \
+               the replies",
+        )
         .version(versions::text())
         .disable_help_flag(true)
         .arg(Arg::new("help").long("help").action(ArgAction::Help))
@@ -88,7 +90,7 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
     if let Some(url) = text("url") {
         let url =
             ServerUrl::parse(&url).map_err(|why| command.error(ErrorKind::ValueValidation, why))?;
-        node.take(url, tls);
+        node.apply_url(url, tls);
     }
     let words = matches.get_many("command").into_iter().flatten().cloned().collect();
     Ok(CallArgs {

@@ -13,15 +13,17 @@ use super::backup::{
 use super::call::{CallArgs, call_args};
 use super::client_tools::{ClientToolArgs, client_tool_args, client_tool_commands};
 use super::cluster::{ClusterArgs, cluster_args, cluster_command};
+use super::connect_args::{
+    HealthArgs, health_args, health_command, node_args, own_settings, tls_args,
+};
 use super::import::{
     ExportArgs, ImportArgs, export_args, export_command, import_args, import_command,
 };
-use super::load::{ConfigError, FileValues, Given, settings_from};
+use super::load::{ConfigError, FileValues, SourcedValue, settings_from};
 use super::options::{OPTIONS, OptionRow};
 use super::password_hint::PasswordHint;
-use super::reach::{HealthArgs, health_args, health_command, node_args, own_settings, tls_args};
 use super::redis;
-use super::redis::flags::{Line, is_called};
+use super::redis::flags::{SplitCommandLine, is_invoked_as};
 use super::settings::Settings;
 use super::values::{memory_value, or_auto, path, text_value};
 use crate::ops::versions;
@@ -153,10 +155,10 @@ pub fn parse_command_line(
     args: impl IntoIterator<Item = OsString>,
 ) -> Result<Invocation, CommandLineError> {
     let mut args = args.into_iter().peekable();
-    if args.peek().is_some_and(|program| is_called(program, "cli")) {
+    if args.peek().is_some_and(|program| is_invoked_as(program, "cli")) {
         return call_args(args).map(Invocation::Call).map_err(CommandLineError::Usage);
     }
-    let line = Line::split(args, std::io::stdin()).map_err(CommandLineError::Config)?;
+    let line = SplitCommandLine::split(args, std::io::stdin()).map_err(CommandLineError::Config)?;
     let matches = command().try_get_matches_from(&line.own).map_err(CommandLineError::Usage)?;
     let serve = |matches: &ArgMatches| {
         let settings = server_settings(matches, &line).map_err(CommandLineError::Config)?;
@@ -204,7 +206,10 @@ fn import_invocation(matches: &ArgMatches) -> Result<Invocation, CommandLineErro
     Ok(Invocation::Import(Box::new(args)))
 }
 
-pub(super) fn server_settings(matches: &ArgMatches, line: &Line) -> Result<Settings, ConfigError> {
+pub(super) fn server_settings(
+    matches: &ArgMatches,
+    line: &SplitCommandLine,
+) -> Result<Settings, ConfigError> {
     let (path, file) = config_file(matches)?;
     let mut settings = settings_from(&[&|row| from_matches(matches, row), &|row| file.get(row)])?;
     let is_flag = |name: &str| {
@@ -238,7 +243,7 @@ pub(super) fn config_file(
 }
 
 /// Returns an option's value from its flag or environment variable; clap gives the flag precedence.
-fn from_matches(matches: &ArgMatches, row: &OptionRow) -> Option<Given> {
+fn from_matches(matches: &ArgMatches, row: &OptionRow) -> Option<SourcedValue> {
     let words: Vec<&str> = matches.get_many::<String>(row.name)?.map(String::as_str).collect();
     let source = match matches.value_source(row.name) {
         Some(ValueSource::EnvVariable) if words.iter().any(|word| is_service_link(word)) => {
@@ -247,7 +252,7 @@ fn from_matches(matches: &ArgMatches, row: &OptionRow) -> Option<Given> {
         Some(ValueSource::EnvVariable) => row.env_name(),
         _ => format!("--{}", row.name),
     };
-    Some(Given { source, value: words.join(" ") })
+    Some(SourcedValue { source, value: words.join(" ") })
 }
 
 /// Whether a value is a Kubernetes service link. For a service named `cairn`, every container in
@@ -317,13 +322,13 @@ pub(super) trait EnvIfSet {
 impl EnvIfSet for Arg {
     fn env_if_set(self, variable: &str) -> Arg {
         let given = std::env::var_os(variable);
-        let is_unset = given.is_some_and(|value| is_as_good_as_unset(variable, &value));
+        let is_unset = given.is_some_and(|value| is_effectively_unset(variable, &value));
         if is_unset { self } else { self.env(variable.to_owned()) }
     }
 }
 
 /// Env files pass on the quotes around an empty value. For a secret, the quotes may be the value.
-fn is_as_good_as_unset(variable: &str, value: &OsStr) -> bool {
+fn is_effectively_unset(variable: &str, value: &OsStr) -> bool {
     let is_secret = ["PASS", "SECRET"].iter().any(|end| variable.ends_with(end));
     value.is_empty() || !is_secret && value.to_str().is_some_and(|text| text_value(text).is_empty())
 }
@@ -362,9 +367,12 @@ fn check_command() -> Command {
         .about("Verify the pool and log of a stopped node")
         .after_help(EXIT_CODES)
         .arg(dir_arg())
-        .arg(Arg::new("deep").long("deep").action(ArgAction::SetTrue).help(
-            "Also verify every value's checksum, and check each index against its keys",
-        ))
+        .arg(
+            Arg::new("deep")
+                .long("deep")
+                .action(ArgAction::SetTrue)
+                .help("Also verify every value's checksum, and check each index against its keys"),
+        )
 }
 
 fn inspect_command() -> Command {
@@ -413,9 +421,7 @@ fn dir_arg() -> Arg {
 fn dev_command() -> Command {
     let port = value_parser!(u16);
     Command::new("dev")
-        .about(
-            "Run a local cluster until Ctrl-C, for development only",
-        )
+        .about("Run a local cluster until Ctrl-C, for development only")
         .arg(
             Arg::new("nodes")
                 .long("nodes")
@@ -423,14 +429,10 @@ fn dev_command() -> Command {
                 .value_parser(value_parser!(u16).range(1..=7))
                 .help("Number of nodes, 1 to 7"),
         )
-        .arg(
-            Arg::new("port")
-                .long("port")
-                .default_value("6379")
-                .value_parser(port)
-                .help("First node's port; the others use consecutive ports, and peer ports are \
-                       10000 higher"),
-        )
+        .arg(Arg::new("port").long("port").default_value("6379").value_parser(port).help(
+            "First node's port; the others use consecutive ports, and peer ports are \
+                       10000 higher",
+        ))
         .arg(
             Arg::new("dir")
                 .long("dir")
@@ -498,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_service_named_cairn_sets_gives_no_option() {
+    fn kubernetes_service_links_are_ignored() {
         let given = [
             ("CAIRN_PORT", "tcp://10.0.0.1:6379"),
             ("CAIRN_PORT_6379_TCP_PROTO", "tcp"),
@@ -519,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_asked_about_a_cluster_stands_before_the_order_or_behind_it() {
+    fn connection_flags_may_precede_or_follow_a_cluster_subcommand() {
         let asked = |args: &[&str]| match parse(args) {
             Ok(Invocation::Cluster(args)) => format!("{args:?}"),
             other => panic!("{args:?} gives {other:?}"),
@@ -546,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn help_tells_units_variables_and_defaults_of_every_option() {
+    fn help_lists_every_option_with_its_variable() {
         let help = command().render_help().to_string();
         for row in OPTIONS {
             assert!(help.contains(&format!("--{}", row.name)), "--{} is missing", row.name);
@@ -567,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_finds_the_node_by_the_same_file_of_options() {
+    fn a_probe_reads_the_nodes_config_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("cairn.toml");
         std::fs::write(&file, "port = 7000\nrequirepass = 'pw'\n").expect("written");
@@ -581,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_with_nothing_but_quotes_is_as_good_as_none() {
+    fn a_variable_of_only_quotes_counts_as_unset() {
         for (variable, value, is_unset) in [
             ("CAIRN_DIR", "", true),
             ("CAIRN_DIR", "\"\"", true),
@@ -591,7 +593,7 @@ mod tests {
             ("CAIRN_REQUIREPASS", "\"\"", false),
         ] {
             assert_eq!(
-                is_as_good_as_unset(variable, value.as_ref()),
+                is_effectively_unset(variable, value.as_ref()),
                 is_unset,
                 "{variable}={value}"
             );

@@ -6,7 +6,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 
 use super::cli::{CommandLineError, command};
-use super::reach::{HealthArgs, TlsArgs, args_without_url, node_args};
+use super::connect_args::{HealthArgs, TlsArgs, args_without_url, node_args};
 
 /// Arguments of `cairn mcp`, `db`, `model` and `tenant`.
 #[derive(Debug)]

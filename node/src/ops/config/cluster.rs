@@ -2,7 +2,7 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::reach::HealthArgs;
+use super::connect_args::HealthArgs;
 use super::values::integer;
 
 /// Arguments of `cairn cluster`.
@@ -46,7 +46,10 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
             sub("replicas", "Set the replication factor")
                 .arg(count("Replicas per shard, capped at the number of nodes")),
         )
-        .subcommand(sub("drain", "Move all replicas off a node, so that it can be removed").arg(member("node")))
+        .subcommand(
+            sub("drain", "Move all replicas off a node, so that it can be removed")
+                .arg(member("node")),
+        )
         .subcommand(sub("undrain", "Allow replicas on a drained node again").arg(member("node")))
         .subcommand(sub("rebalance", "Wait for automatic rebalancing to finish"))
         .subcommand(

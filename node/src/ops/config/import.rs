@@ -6,7 +6,7 @@ use cairn_engine::ExportOptions;
 use cairn_engine::rdb::Target;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::reach::{HealthArgs, TlsArgs};
+use super::connect_args::{HealthArgs, TlsArgs};
 use super::url::{ServerUrl, host_and_port};
 use super::values;
 
@@ -133,26 +133,17 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
         )
         .args(node)
         .arg(flag("replace", "Overwrite keys that already exist"))
-        .arg(
-            flag("keep", "Keep keys that already exist; for files only")
-                .conflicts_with("replace"),
-        )
+        .arg(flag("keep", "Keep keys that already exist; for files only").conflicts_with("replace"))
         .arg(flag("skip-unsupported", "Skip and report unsupported data, such as module types"))
         .arg(flag("check", "Verify a whole file without writing anything"))
         .arg(flag(
             "until-caught-up",
             "Exit once the source server receives no more writes and the target has caught up",
         ))
-        .arg(
-            Arg::new("temp")
-                .long("temp")
-                .value_name("DIR")
-                .value_parser(values::path)
-                .help(
-                    "Directory for replaying an AOF and buffering a running server's data \
+        .arg(Arg::new("temp").long("temp").value_name("DIR").value_parser(values::path).help(
+            "Directory for replaying an AOF and buffering a running server's data \
                      [default: the system's temporary directory]",
-                ),
-        )
+        ))
         .arg(quiet())
 }
 
@@ -207,7 +198,7 @@ pub(super) fn import_args(
     match matches.get_one::<String>("to") {
         Some(url) if url.contains("://") => {
             let url = ServerUrl::parse(url).map_err(|why| format!("--to: {why}"))?;
-            node.take(url, tls.clone());
+            node.apply_url(url, tls.clone());
         }
         Some(place) => {
             (node.host, node.port) = host_and_port(place).map_err(|why| format!("--to: {why}"))?;

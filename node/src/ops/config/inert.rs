@@ -6,7 +6,7 @@ use super::values::{integer, memory_value, one_of, text_value, yes_no};
 
 /// The type of a parameter's value.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum ParamType {
     YesNo,
     /// An integer in this inclusive range.
     Between(u64, u64),
@@ -18,28 +18,31 @@ enum Kind {
 
 /// A parameter without effect.
 #[derive(Debug)]
-struct Kept {
+struct InertParam {
     name: &'static str,
     /// An alternative name; empty if there is none.
     alias: &'static str,
     default: &'static str,
-    kind: Kind,
+    kind: ParamType,
 }
 
-const fn kept(name: &'static str, default: &'static str, kind: Kind) -> Kept {
-    Kept { name, alias: "", default, kind }
+const fn inert(name: &'static str, default: &'static str, kind: ParamType) -> InertParam {
+    InertParam { name, alias: "", default, kind }
 }
 
-const fn known_as(name: &'static str, alias: &'static str, row: Kept) -> Kept {
-    Kept { name, alias, ..row }
+const fn with_alias(name: &'static str, alias: &'static str, row: InertParam) -> InertParam {
+    InertParam { name, alias, ..row }
 }
 
-const ANY: Kind = Kind::Between(0, i64::MAX as u64);
-const DISKLESS_LOAD: Kind = Kind::OneOf(&[("disabled", ()), ("on-empty-db", ()), ("swapdb", ())]);
-const ENDPOINT: Kind = Kind::OneOf(&[("ip", ()), ("hostname", ()), ("unknown-endpoint", ())]);
-const SANITIZE: Kind = Kind::OneOf(&[("no", ()), ("yes", ()), ("clients", ())]);
-const PROPAGATION: Kind = Kind::OneOf(&[("ignore", ()), ("panic", ()), ("panic-on-replicas", ())]);
-const FACILITY: Kind = Kind::OneOf(&[
+const ANY: ParamType = ParamType::Between(0, i64::MAX as u64);
+const DISKLESS_LOAD: ParamType =
+    ParamType::OneOf(&[("disabled", ()), ("on-empty-db", ()), ("swapdb", ())]);
+const ENDPOINT: ParamType =
+    ParamType::OneOf(&[("ip", ()), ("hostname", ()), ("unknown-endpoint", ())]);
+const SANITIZE: ParamType = ParamType::OneOf(&[("no", ()), ("yes", ()), ("clients", ())]);
+const PROPAGATION: ParamType =
+    ParamType::OneOf(&[("ignore", ()), ("panic", ()), ("panic-on-replicas", ())]);
+const FACILITY: ParamType = ParamType::OneOf(&[
     ("user", ()),
     ("local0", ()),
     ("local1", ()),
@@ -51,7 +54,7 @@ const FACILITY: Kind = Kind::OneOf(&[
     ("local7", ()),
 ]);
 /// Shutdown flags for a signal. A clean shutdown persists all data regardless.
-const STOP: Kind = Kind::Text(|text| {
+const STOP: ParamType = ParamType::Text(|text| {
     let words: Vec<String> =
         text_value(text).split_ascii_whitespace().map(str::to_ascii_lowercase).collect();
     let known = ["default", "save", "nosave", "now", "force"].map(|word| (word, ()));
@@ -65,7 +68,7 @@ const STOP: Kind = Kind::Text(|text| {
         _ => Ok(words.join(" ")),
     }
 });
-const OOM_SCORES: Kind = Kind::Text(|text| {
+const OOM_SCORES: ParamType = ParamType::Text(|text| {
     let scores: Vec<Option<i32>> =
         text_value(text).split_ascii_whitespace().map(|word| word.parse().ok()).collect();
     let is_score = |score: &Option<i32>| score.is_some_and(|n| (-2000..=2000).contains(&n));
@@ -75,124 +78,124 @@ const OOM_SCORES: Kind = Kind::Text(|text| {
     }
 });
 pub(super) const LATENCY_PERCENTILES: &str = "latency-tracking-info-percentiles";
-const PERCENTILES: Kind = Kind::Text(|text| {
+const PERCENTILES: ParamType = ParamType::Text(|text| {
     let of = |word: &str| word.parse().ok().filter(|share| (0.0..=100.0).contains(share));
     let shares = text_value(text).split_ascii_whitespace().map(of);
     let shares: Option<Vec<f64>> = shares.collect();
     let shares = shares.ok_or("argument must be percentiles between 0.0 and 100.0")?;
     Ok(shares.iter().map(f64::to_string).collect::<Vec<_>>().join(" "))
 });
-const ANY_TEXT: Kind = Kind::Text(|text| Ok(text_value(text).to_owned()));
+const ANY_TEXT: ParamType = ParamType::Text(|text| Ok(text_value(text).to_owned()));
 
 /// Names, defaults and ranges are those of Redis 7.2.
-const KEPT: &[Kept] = &[
+const INERT_PARAMS: &[InertParam] = &[
     // How often and how hard Redis works in the background.
-    kept("hz", "10", Kind::Between(0, i32::MAX as u64)),
-    kept("dynamic-hz", "yes", Kind::YesNo),
-    kept("activerehashing", "yes", Kind::YesNo),
-    kept("active-expire-effort", "1", Kind::Between(1, 10)),
-    kept("maxmemory-eviction-tenacity", "10", Kind::Between(0, 100)),
-    kept("jemalloc-bg-thread", "yes", Kind::YesNo),
+    inert("hz", "10", ParamType::Between(0, i32::MAX as u64)),
+    inert("dynamic-hz", "yes", ParamType::YesNo),
+    inert("activerehashing", "yes", ParamType::YesNo),
+    inert("active-expire-effort", "1", ParamType::Between(1, 10)),
+    inert("maxmemory-eviction-tenacity", "10", ParamType::Between(0, 100)),
+    inert("jemalloc-bg-thread", "yes", ParamType::YesNo),
     // Large values are always freed lazily, and the pool is compacted when worthwhile.
-    kept("lazyfree-lazy-eviction", "no", Kind::YesNo),
-    kept("lazyfree-lazy-expire", "no", Kind::YesNo),
-    kept("lazyfree-lazy-server-del", "no", Kind::YesNo),
-    kept("lazyfree-lazy-user-del", "no", Kind::YesNo),
-    kept("lazyfree-lazy-user-flush", "no", Kind::YesNo),
-    known_as("replica-lazy-flush", "slave-lazy-flush", kept("", "no", Kind::YesNo)),
-    kept("activedefrag", "no", Kind::YesNo),
-    kept("active-defrag-cycle-min", "1", Kind::Between(1, 99)),
-    kept("active-defrag-cycle-max", "25", Kind::Between(1, 99)),
-    kept("active-defrag-threshold-lower", "10", Kind::Between(0, 1000)),
-    kept("active-defrag-threshold-upper", "100", Kind::Between(0, 1000)),
-    kept("active-defrag-ignore-bytes", "104857600", Kind::Bytes),
-    kept("active-defrag-max-scan-fields", "1000", Kind::Between(1, i64::MAX as u64)),
+    inert("lazyfree-lazy-eviction", "no", ParamType::YesNo),
+    inert("lazyfree-lazy-expire", "no", ParamType::YesNo),
+    inert("lazyfree-lazy-server-del", "no", ParamType::YesNo),
+    inert("lazyfree-lazy-user-del", "no", ParamType::YesNo),
+    inert("lazyfree-lazy-user-flush", "no", ParamType::YesNo),
+    with_alias("replica-lazy-flush", "slave-lazy-flush", inert("", "no", ParamType::YesNo)),
+    inert("activedefrag", "no", ParamType::YesNo),
+    inert("active-defrag-cycle-min", "1", ParamType::Between(1, 99)),
+    inert("active-defrag-cycle-max", "25", ParamType::Between(1, 99)),
+    inert("active-defrag-threshold-lower", "10", ParamType::Between(0, 1000)),
+    inert("active-defrag-threshold-upper", "100", ParamType::Between(0, 1000)),
+    inert("active-defrag-ignore-bytes", "104857600", ParamType::Bytes),
+    inert("active-defrag-max-scan-fields", "1000", ParamType::Between(1, i64::MAX as u64)),
     // Tuning of Redis's RDB saves and AOF rewrites.
-    kept("stop-writes-on-bgsave-error", "yes", Kind::YesNo),
-    kept("rdbcompression", "yes", Kind::YesNo),
-    kept("rdb-save-incremental-fsync", "yes", Kind::YesNo),
-    kept("no-appendfsync-on-rewrite", "no", Kind::YesNo),
-    kept("auto-aof-rewrite-percentage", "100", Kind::Between(0, i32::MAX as u64)),
-    kept("auto-aof-rewrite-min-size", "67108864", Kind::Bytes),
-    kept("aof-rewrite-incremental-fsync", "yes", Kind::YesNo),
-    kept("aof-use-rdb-preamble", "yes", Kind::YesNo),
-    kept("aof-load-truncated", "yes", Kind::YesNo),
-    kept("aof-timestamp-enabled", "no", Kind::YesNo),
-    kept("aof-disable-auto-gc", "no", Kind::YesNo),
-    kept("rdb-del-sync-files", "no", Kind::YesNo),
-    kept("sanitize-dump-payload", "no", SANITIZE),
+    inert("stop-writes-on-bgsave-error", "yes", ParamType::YesNo),
+    inert("rdbcompression", "yes", ParamType::YesNo),
+    inert("rdb-save-incremental-fsync", "yes", ParamType::YesNo),
+    inert("no-appendfsync-on-rewrite", "no", ParamType::YesNo),
+    inert("auto-aof-rewrite-percentage", "100", ParamType::Between(0, i32::MAX as u64)),
+    inert("auto-aof-rewrite-min-size", "67108864", ParamType::Bytes),
+    inert("aof-rewrite-incremental-fsync", "yes", ParamType::YesNo),
+    inert("aof-use-rdb-preamble", "yes", ParamType::YesNo),
+    inert("aof-load-truncated", "yes", ParamType::YesNo),
+    inert("aof-timestamp-enabled", "no", ParamType::YesNo),
+    inert("aof-disable-auto-gc", "no", ParamType::YesNo),
+    inert("rdb-del-sync-files", "no", ParamType::YesNo),
+    inert("sanitize-dump-payload", "no", SANITIZE),
     // Redis replication. Raft has its own limits.
-    kept("repl-timeout", "60", Kind::Between(1, i32::MAX as u64)),
-    known_as(
+    inert("repl-timeout", "60", ParamType::Between(1, i32::MAX as u64)),
+    with_alias(
         "repl-ping-replica-period",
         "repl-ping-slave-period",
-        kept("", "10", Kind::Between(1, i32::MAX as u64)),
+        inert("", "10", ParamType::Between(1, i32::MAX as u64)),
     ),
-    kept("repl-backlog-ttl", "3600", ANY),
-    kept("repl-disable-tcp-nodelay", "no", Kind::YesNo),
-    kept("repl-diskless-sync", "yes", Kind::YesNo),
-    kept("repl-diskless-sync-delay", "5", Kind::Between(0, i32::MAX as u64)),
-    kept("repl-diskless-sync-max-replicas", "0", Kind::Between(0, i32::MAX as u64)),
-    kept("repl-diskless-load", "disabled", DISKLESS_LOAD),
-    known_as(
+    inert("repl-backlog-ttl", "3600", ANY),
+    inert("repl-disable-tcp-nodelay", "no", ParamType::YesNo),
+    inert("repl-diskless-sync", "yes", ParamType::YesNo),
+    inert("repl-diskless-sync-delay", "5", ParamType::Between(0, i32::MAX as u64)),
+    inert("repl-diskless-sync-max-replicas", "0", ParamType::Between(0, i32::MAX as u64)),
+    inert("repl-diskless-load", "disabled", DISKLESS_LOAD),
+    with_alias(
         "min-replicas-max-lag",
         "min-slaves-max-lag",
-        kept("", "10", Kind::Between(0, i32::MAX as u64)),
+        inert("", "10", ParamType::Between(0, i32::MAX as u64)),
     ),
     // Raft elects the leader, which transfers leadership before a clean shutdown.
-    known_as(
+    with_alias(
         "replica-priority",
         "slave-priority",
-        kept("", "100", Kind::Between(0, i32::MAX as u64)),
+        inert("", "100", ParamType::Between(0, i32::MAX as u64)),
     ),
-    kept("shutdown-timeout", "10", Kind::Between(0, i32::MAX as u64)),
-    kept("shutdown-on-sigint", "default", STOP),
-    kept("shutdown-on-sigterm", "default", STOP),
-    kept("propagation-error-behavior", "ignore", PROPAGATION),
+    inert("shutdown-timeout", "10", ParamType::Between(0, i32::MAX as u64)),
+    inert("shutdown-on-sigint", "default", STOP),
+    inert("shutdown-on-sigterm", "default", STOP),
+    inert("propagation-error-behavior", "ignore", PROPAGATION),
     // How nodes of Redis Cluster behave. Redis ignores them too while `cluster-enabled` is no.
-    kept("cluster-node-timeout", "15000", ANY),
-    kept("cluster-migration-barrier", "1", Kind::Between(0, i32::MAX as u64)),
-    kept("cluster-allow-replica-migration", "yes", Kind::YesNo),
-    kept("cluster-require-full-coverage", "yes", Kind::YesNo),
-    kept("cluster-allow-reads-when-down", "no", Kind::YesNo),
-    kept("cluster-allow-pubsubshard-when-down", "yes", Kind::YesNo),
-    kept("cluster-link-sendbuf-limit", "0", Kind::Bytes),
-    kept("cluster-preferred-endpoint-type", "ip", ENDPOINT),
-    known_as(
+    inert("cluster-node-timeout", "15000", ANY),
+    inert("cluster-migration-barrier", "1", ParamType::Between(0, i32::MAX as u64)),
+    inert("cluster-allow-replica-migration", "yes", ParamType::YesNo),
+    inert("cluster-require-full-coverage", "yes", ParamType::YesNo),
+    inert("cluster-allow-reads-when-down", "no", ParamType::YesNo),
+    inert("cluster-allow-pubsubshard-when-down", "yes", ParamType::YesNo),
+    inert("cluster-link-sendbuf-limit", "0", ParamType::Bytes),
+    inert("cluster-preferred-endpoint-type", "ip", ENDPOINT),
+    with_alias(
         "cluster-replica-no-failover",
         "cluster-slave-no-failover",
-        kept("", "no", Kind::YesNo),
+        inert("", "no", ParamType::YesNo),
     ),
-    known_as(
+    with_alias(
         "cluster-replica-validity-factor",
         "cluster-slave-validity-factor",
-        kept("", "10", Kind::Between(0, i32::MAX as u64)),
+        inert("", "10", ParamType::Between(0, i32::MAX as u64)),
     ),
     // Details of disabled features: `syslog-enabled`, `set-proc-title`, `oom-score-adj`.
-    kept("syslog-ident", "redis", ANY_TEXT),
-    kept("syslog-facility", "local0", FACILITY),
-    kept("proc-title-template", "{title} {listen-addr} {server-mode}", ANY_TEXT),
-    kept("oom-score-adj-values", "0 200 800", OOM_SCORES),
-    kept("ignore-warnings", "", ANY_TEXT),
+    inert("syslog-ident", "redis", ANY_TEXT),
+    inert("syslog-facility", "local0", FACILITY),
+    inert("proc-title-template", "{title} {listen-addr} {server-mode}", ANY_TEXT),
+    inert("oom-score-adj-values", "0 200 800", OOM_SCORES),
+    inert("ignore-warnings", "", ANY_TEXT),
     // Latency is always tracked; INFO latencystats reports these percentiles.
-    kept("latency-tracking", "yes", Kind::YesNo),
-    kept(LATENCY_PERCENTILES, "50 99 99.9", PERCENTILES),
+    inert("latency-tracking", "yes", ParamType::YesNo),
+    inert(LATENCY_PERCENTILES, "50 99 99.9", PERCENTILES),
     // Redis's crash reports.
-    kept("crash-log-enabled", "yes", Kind::YesNo),
-    kept("crash-memcheck-enabled", "yes", Kind::YesNo),
+    inert("crash-log-enabled", "yes", ParamType::YesNo),
+    inert("crash-memcheck-enabled", "yes", ParamType::YesNo),
     // How Redis encodes small values; here their length alone decides.
-    kept("hll-sparse-max-bytes", "3000", ANY),
-    kept("stream-node-max-bytes", "4096", ANY),
+    inert("hll-sparse-max-bytes", "3000", ANY),
+    inert("stream-node-max-bytes", "4096", ANY),
 ];
 
 /// The values that were set, by row.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct KeptValues(Vec<(usize, String)>);
+pub struct InertValues(Vec<(usize, String)>);
 
-impl KeptValues {
+impl InertValues {
     /// Iterates over all parameters and their values, listing aliases separately.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&'static str, String)> {
-        KEPT.iter().enumerate().flat_map(|(row, kept)| {
+        INERT_PARAMS.iter().enumerate().flat_map(|(row, kept)| {
             let set = self.0.iter().find(|(of, _)| *of == row).map(|(_, value)| value.clone());
             let value = set.unwrap_or_else(|| kept.default.to_owned());
             let names = [kept.name, kept.alias].into_iter().filter(|name| !name.is_empty());
@@ -213,16 +216,16 @@ impl KeptValues {
 
     /// Validates and stores a value. Returns `None` if there is no such parameter.
     pub(super) fn set(&mut self, name: &str, text: &str) -> Option<Result<(), String>> {
-        let is_named = |kept: &Kept| kept.name == name || kept.alias == name;
-        let row = KEPT.iter().position(is_named)?;
-        let value = match KEPT[row].kind {
-            Kind::YesNo => yes_no(text).map(|on| if on { "yes" } else { "no" }.to_owned()),
-            Kind::Between(low, high) => integer(text, low, high).map(|n: u64| n.to_string()),
-            Kind::Bytes => memory_value(text).map(|bytes| bytes.to_string()),
-            Kind::OneOf(names) => {
+        let is_named = |kept: &InertParam| kept.name == name || kept.alias == name;
+        let row = INERT_PARAMS.iter().position(is_named)?;
+        let value = match INERT_PARAMS[row].kind {
+            ParamType::YesNo => yes_no(text).map(|on| if on { "yes" } else { "no" }.to_owned()),
+            ParamType::Between(low, high) => integer(text, low, high).map(|n: u64| n.to_string()),
+            ParamType::Bytes => memory_value(text).map(|bytes| bytes.to_string()),
+            ParamType::OneOf(names) => {
                 one_of(text, names).map(|()| text_value(text).to_ascii_lowercase())
             }
-            Kind::Text(read) => read(text),
+            ParamType::Text(read) => read(text),
         };
         Some(value.map(|value| {
             self.0.retain(|(of, _)| *of != row);
@@ -237,7 +240,7 @@ mod tests {
 
     #[test]
     fn values_are_checked_and_kept() {
-        let mut values = KeptValues::default();
+        let mut values = InertValues::default();
         let defaults: Vec<_> = values.iter().collect();
         for (name, value) in &defaults {
             assert_eq!(values.set(name, value), Some(Ok(())), "{name}");

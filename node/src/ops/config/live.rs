@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use cairn_protocol::glob;
 use parking_lot::{Mutex, RwLock};
 
-use super::facts::FACTS;
-use super::options::{Change, OPTIONS, OptionRow};
+use super::fixed_params::FIXED_PARAMS;
+use super::options::{Mutability, OPTIONS, OptionRow};
 use super::settings::Settings;
 
 /// Redis's name for `--durability`.
@@ -131,17 +131,19 @@ fn set_one(settings: &mut Settings, name: String, value: &[u8]) -> Result<(), Se
     let value = String::from_utf8_lossy(value);
     let outcome = if let Some(row) = row_of(&name) {
         match row.change {
-            Change::Live => (row.set)(settings, &value),
+            Mutability::Live => (row.set)(settings, &value),
             // Test suites set it before they use DEBUG.
-            Change::AtStart if name == "enable-debug-command" && (row.get)(settings) == value => {
+            Mutability::AtStart
+                if name == "enable-debug-command" && (row.get)(settings) == value =>
+            {
                 Ok(())
             }
-            Change::AtStart => Err("can't set immutable config".into()),
+            Mutability::AtStart => Err("can't set immutable config".into()),
         }
     } else if let Some(outcome) = settings.redis_files.set(&name, &value) {
         outcome
-    } else if let Some(fact) = FACTS.iter().find(|fact| fact.name == name) {
-        fact.admit(&value)
+    } else if let Some(fact) = FIXED_PARAMS.iter().find(|fact| fact.name == name) {
+        fact.validate(&value)
     } else if name == APPENDFSYNC {
         match settings.durability.name().eq_ignore_ascii_case(&value) {
             true => Ok(()),
@@ -162,7 +164,7 @@ fn row_of(name: &str) -> Option<&'static OptionRow> {
 
 fn parameters(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
     let rows = OPTIONS.iter().map(|row| (row.config_name, (row.get)(settings)));
-    let facts = FACTS.iter().map(|fact| {
+    let facts = FIXED_PARAMS.iter().map(|fact| {
         (fact.name, settings.redis_files.get(fact.name).unwrap_or_else(|| fact.value.to_owned()))
     });
     let fsync = (APPENDFSYNC, settings.durability.name().to_owned());
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn set_refuses_in_redis_words() {
+    fn set_errors_use_redis_wording() {
         for (pairs, text) in [
             (
                 vec![(&b"foo"[..], &b"bar"[..])],
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_is_kept_with_the_rest_or_not_at_all() {
+    fn inert_parameters_are_set_atomically_with_others() {
         let config = config();
         assert!(set(&config, &[(b"hz", b"50"), (b"save", b"900 1")]).is_err());
         assert_eq!(config.matching(&[b"hz"]), [(b"hz".to_vec(), "10".to_owned())]);
@@ -267,7 +269,7 @@ mod tests {
 
     /// The command table marks them for redaction in SLOWLOG.
     #[test]
-    fn every_password_is_a_secret_of_config_set() {
+    fn config_set_redacts_every_password() {
         let settings = Settings::defaults();
         let names = parameters(&settings).map(|(name, _)| name);
         // The path of a password file is not a secret.
@@ -278,7 +280,7 @@ mod tests {
         for name in names.filter(is_secret) {
             let request: [&[u8]; 4] = [b"CONFIG", b"SET", name.as_bytes(), b"pw"];
             let spec = CommandId::ConfigSet.spec();
-            let shown = secrets::shown(spec, Argv::from(&request)).last();
+            let shown = secrets::redacted_args(spec, Argv::from(&request)).last();
             assert_eq!(shown, Some(secrets::REDACTED), "{name}");
         }
     }

@@ -63,13 +63,13 @@ impl std::error::Error for ConfigError {}
 
 /// A value with the place it came from, for error messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Given {
+pub(super) struct SourcedValue {
     pub source: String,
     pub value: String,
 }
 
 /// Looks up an option in one configuration source.
-pub(super) type Source<'a> = dyn Fn(&OptionRow) -> Option<Given> + 'a;
+pub(super) type Source<'a> = dyn Fn(&OptionRow) -> Option<SourcedValue> + 'a;
 
 /// Builds the settings, taking each option from the first source that has it (flag, environment,
 /// file), or else its default.
@@ -79,7 +79,7 @@ pub(super) fn settings_from(sources: &[&Source<'_>]) -> Result<Settings, ConfigE
         let Some(given) = sources.iter().find_map(|source| source(row)) else { continue };
         (row.set)(&mut settings, &given.value).map_err(|reason| ConfigError::Value {
             source: given.source,
-            reason: text::foreign_blank(&given.value).unwrap_or(reason),
+            reason: text::diagnose_unicode_space(&given.value).unwrap_or(reason),
             value: given.value,
         })?;
     }
@@ -113,7 +113,7 @@ impl FileValues {
             let before = error.span().and_then(|span| text.get(..span.start));
             let at = before.map(|before| before.split('\n').count());
             let line = at.map(|at| format!("line {at}: ")).unwrap_or_default();
-            let blank = at.and_then(|at| text::foreign_blank(text.lines().nth(at - 1)?));
+            let blank = at.and_then(|at| text::diagnose_unicode_space(text.lines().nth(at - 1)?));
             if let Some(why) = blank {
                 return content(format!("{line}{why}"));
             }
@@ -122,7 +122,10 @@ impl FileValues {
         })?;
         for (key, value) in &table {
             if !OPTIONS.iter().any(|row| row.name == key) {
-                return Err(content(format!("'{key}' is not an option{}", called_here(key))));
+                return Err(content(format!(
+                    "'{key}' is not an option{}",
+                    suggest_option_name(key)
+                )));
             }
             if plain_text(value).is_none() {
                 return Err(content(format!("'{key}' must be a string, a number or a list")));
@@ -131,14 +134,14 @@ impl FileValues {
         Ok(FileValues { path: path.to_owned(), table, directives: Vec::new() })
     }
 
-    pub(super) fn get(&self, row: &OptionRow) -> Option<Given> {
+    pub(super) fn get(&self, row: &OptionRow) -> Option<SourcedValue> {
         let value = self.table.get(row.name).and_then(plain_text)?;
-        Some(Given { source: format!("{} in {}", row.name, self.path.display()), value })
+        Some(SourcedValue { source: format!("{} in {}", row.name, self.path.display()), value })
     }
 }
 
 /// Suggests the option name for a key that uses Redis's name or underscores.
-fn called_here(key: &str) -> String {
+fn suggest_option_name(key: &str) -> String {
     let key = key.replace('_', "-").to_ascii_lowercase();
     let row = OPTIONS.iter().find(|row| row.name == key || row.config_name == key);
     row.map_or(" (see cairn --help)".to_owned(), |row| {
@@ -164,9 +167,13 @@ fn plain_text(value: &toml::Value) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn given(name: &'static str, value: &'static str) -> impl Fn(&OptionRow) -> Option<Given> {
+    fn given(
+        name: &'static str,
+        value: &'static str,
+    ) -> impl Fn(&OptionRow) -> Option<SourcedValue> {
         move |row| {
-            (row.name == name).then(|| Given { source: format!("--{name}"), value: value.into() })
+            (row.name == name)
+                .then(|| SourcedValue { source: format!("--{name}"), value: value.into() })
         }
     }
 
@@ -214,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_is_no_toml_is_not_shown() {
+    fn a_toml_error_does_not_reveal_a_password() {
         let text = "port = 1\nrequirepass = \"open\\sesame\"\n";
         let error = FileValues::parse(Path::new("c.toml"), text).expect_err("no such escape");
         let error = error.to_string();

@@ -8,7 +8,8 @@ mod call;
 mod cli;
 mod client_tools;
 mod cluster;
-mod facts;
+mod connect_args;
+mod fixed_params;
 mod import;
 mod inert;
 mod live;
@@ -16,7 +17,6 @@ mod load;
 mod notify;
 mod options;
 mod password_hint;
-mod reach;
 mod redis;
 mod redis_files;
 mod rewrite;
@@ -26,7 +26,7 @@ mod slot_stats;
 mod url;
 mod values;
 
-pub use crate::ops::config::inert::KeptValues;
+pub use crate::ops::config::inert::InertValues;
 pub use backup::{BackupArgs, RestoreArgs};
 pub use call::CallArgs;
 pub use cli::{
@@ -35,20 +35,20 @@ pub use cli::{
 };
 pub use client_tools::ClientToolArgs;
 pub use cluster::ClusterArgs;
+pub use connect_args::{HealthArgs, TlsArgs};
 pub use import::{ExportArgs, ImportArgs, ImportExisting, ImportFrom, SourceServer};
 pub use live::{Config, SetError};
 pub use load::ConfigError;
-pub use notify::Notify;
-pub use options::{Change, Group, OPTIONS, OptionRow};
+pub use notify::NotifyFlags;
+pub use options::{Group, Mutability, OPTIONS, OptionRow};
 pub use password_hint::PasswordHint;
-pub use reach::{HealthArgs, TlsArgs};
-pub use redis::{Directive, Needless};
+pub use redis::{Directive, IgnoredDirectives};
 pub use redis_files::{RedisFiles, SavePoint};
 pub use rewrite::rewrite;
 pub use secret_files::{read_or_make_secret, read_secret, read_secret_files};
 pub use settings::{
     AnnounceRole, AuthClients, ClientMemory, DIRECT_PORT_OFFSET, DebugClients, DerivedPort,
-    Durability, HTTP_PORT_OFFSET, MEMORY_MIN, OutputLimit, OutputLimits, PEER_PORT_OFFSET, Reads,
-    Settings, TlsSettings,
+    Durability, HTTP_PORT_OFFSET, MIN_MEMORY_BYTES, OutputLimit, OutputLimits, PEER_PORT_OFFSET,
+    Reads, Settings, TlsSettings,
 };
 pub use slot_stats::SlotMetrics;

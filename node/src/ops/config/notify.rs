@@ -4,7 +4,7 @@ use cairn_engine::EventClasses as Classes;
 
 /// Which keyspace notifications are published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Notify {
+pub struct NotifyFlags {
     /// To a channel for each key (`K`).
     pub by_key: bool,
     /// To a channel for each event (`E`).
@@ -33,14 +33,14 @@ fn all() -> Classes {
     classes.fold(Classes::NONE, |all, (_, class)| all.or(*class))
 }
 
-impl Notify {
+impl NotifyFlags {
     /// Returns the enabled event classes; none unless `K` or `E` is set.
-    pub fn wanted(&self) -> Classes {
+    pub fn enabled_classes(&self) -> Classes {
         if self.by_key || self.by_event { self.classes } else { Classes::NONE }
     }
 
-    pub(crate) fn parse(text: &str) -> Result<Notify, String> {
-        let mut notify = Notify::default();
+    pub(crate) fn parse(text: &str) -> Result<NotifyFlags, String> {
+        let mut notify = NotifyFlags::default();
         for letter in text.chars() {
             let named = LETTERS.iter().find(|(known, _)| *known == letter);
             let classes = match letter {
@@ -96,14 +96,17 @@ mod tests {
             ("A", "A"),
             ("", ""),
         ] {
-            assert_eq!(Notify::parse(given).map(|notify| notify.text()), Ok(wanted.to_owned()));
+            assert_eq!(
+                NotifyFlags::parse(given).map(|notify| notify.text()),
+                Ok(wanted.to_owned())
+            );
         }
-        assert!(Notify::parse("KEq").is_err());
+        assert!(NotifyFlags::parse("KEq").is_err());
     }
 
     #[test]
-    fn what_is_published_nowhere_is_not_asked_for() {
-        let wanted = |text| Notify::parse(text).map(|notify| notify.wanted());
+    fn no_class_is_enabled_without_k_or_e() {
+        let wanted = |text| NotifyFlags::parse(text).map(|notify| notify.enabled_classes());
         assert_eq!(wanted("A"), Ok(Classes::NONE));
         assert_eq!(wanted("Kx"), Ok(Classes::EXPIRED));
         assert_eq!(wanted("K"), Ok(Classes::NONE));

@@ -50,7 +50,7 @@ impl Group {
 
 /// Whether `CONFIG SET` may change an option while the node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum Mutability {
     /// Takes effect at once.
     Live,
     /// Needs a restart.
@@ -74,7 +74,7 @@ pub struct OptionRow {
     /// One or two sentences, with the unit.
     pub help: &'static str,
     /// May it change while running?
-    pub change: Change,
+    pub change: Mutability,
     /// May the flag be repeated (and the file hold a list)?
     pub several: bool,
     /// Parses and sets a value. Errors use Redis's wording.
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_live_option_reads_back_what_it_prints() {
-        for row in OPTIONS.iter().filter(|row| row.change == Change::Live) {
+        for row in OPTIONS.iter().filter(|row| row.change == Mutability::Live) {
             let mut settings = Settings::defaults();
             let printed = (row.get)(&settings);
             assert_eq!((row.set)(&mut settings, &printed), Ok(()), "{printed:?}");
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_redis_refuses_in_its_words() {
+    fn invalid_values_get_redis_error_texts() {
         for (name, text, phrase) in [
             ("port", "x", "argument couldn't be parsed into an integer"),
             ("port", "65536", "argument must be between 0 and 65535 inclusive"),

@@ -7,18 +7,18 @@ use std::path::PathBuf;
 use cairn_engine::{Eviction, EvictionPolicy};
 use cairn_protocol::command::CommandId;
 
-use super::inert::KeptValues;
-use super::notify::Notify;
+use super::inert::InertValues;
+use super::notify::NotifyFlags;
 use super::options::OPTIONS;
 use super::password_hint::PasswordHint;
-use super::redis::{Directive, Needless};
+use super::redis::{Directive, IgnoredDirectives};
 use super::redis_files::RedisFiles;
 use super::slot_stats::SlotMetrics;
 use super::values::{bind_text, integer, text_value};
 use crate::ops::telemetry::LogLevel;
 
 /// The minimum usable pool size, in bytes.
-pub const MEMORY_MIN: u64 = 16 << 20;
+pub const MIN_MEMORY_BYTES: u64 = 16 << 20;
 
 /// The default listen addresses. Some clients resolve `localhost` to ::1 first.
 pub(super) const DEFAULT_BIND: &str = "127.0.0.1 -::1";
@@ -320,7 +320,7 @@ pub struct Settings {
     pub output_limits: OutputLimits,
     pub output_stall_seconds: u64,
     pub proto_max_bulk_len: u64,
-    pub notify: Notify,
+    pub notify: NotifyFlags,
     pub tracking_keys_max: u64,
     pub log_level: LogLevel,
     pub slowlog_slower_than_us: i64,
@@ -335,9 +335,9 @@ pub struct Settings {
     pub latency_threshold_ms: u64,
     pub busy_reply_threshold_ms: u64,
     /// Values of parameters that CONFIG SET accepts but that have no effect.
-    pub kept: KeptValues,
+    pub kept: InertValues,
     /// Redis's directives that were given, and have no effect.
-    pub needless: Needless,
+    pub needless: IgnoredDirectives,
 }
 
 impl Settings {
@@ -358,7 +358,7 @@ impl Settings {
     }
 
     /// Whether an `aclfile` or a redis.conf defines the users.
-    pub fn names_users(&self) -> bool {
+    pub fn defines_users(&self) -> bool {
         self.aclfile.is_some() || !self.users.is_empty()
     }
 
@@ -449,7 +449,7 @@ impl Settings {
             output_limits: OutputLimits::default(),
             output_stall_seconds: 0,
             proto_max_bulk_len: 0,
-            notify: Notify::default(),
+            notify: NotifyFlags::default(),
             tracking_keys_max: 0,
             log_level: LogLevel::Notice,
             slowlog_slower_than_us: 0,
@@ -461,8 +461,8 @@ impl Settings {
             slot_metrics: SlotMetrics::default(),
             latency_threshold_ms: 0,
             busy_reply_threshold_ms: 0,
-            kept: KeptValues::default(),
-            needless: Needless::new(),
+            kept: InertValues::default(),
+            needless: IgnoredDirectives::new(),
         }
     }
 }

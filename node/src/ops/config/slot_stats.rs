@@ -15,7 +15,7 @@ pub struct SlotMetrics {
 
 impl SlotMetrics {
     /// Whether any metric is enabled.
-    pub fn is_some(self) -> bool {
+    pub fn is_enabled(self) -> bool {
         self.time || self.bytes
     }
 

@@ -31,7 +31,7 @@ impl ServerUrl {
         let full = if has_port { at.to_owned() } else { format!("{at}:6379") };
         let (host, port) =
             host_and_port(&full).map_err(|_| format!("it names no server: {form}"))?;
-        let [user, password] = [user, password].map(unescaped);
+        let [user, password] = [user, password].map(percent_decode);
         Ok(ServerUrl { host, port, user: user?, password: password?, is_tls })
     }
 }
@@ -48,7 +48,7 @@ pub(super) fn host_and_port(text: &str) -> Result<(String, u16), String> {
 }
 
 /// Decodes percent-encoding.
-fn unescaped(text: &str) -> Result<String, String> {
+fn percent_decode(text: &str) -> Result<String, String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {

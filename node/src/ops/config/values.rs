@@ -61,10 +61,9 @@ fn path_from(text: &str, home: Option<PathBuf>) -> Result<PathBuf, String> {
         return Err(error.to_owned());
     }
     let Some(below) = below else { return Ok(PathBuf::from(text)) };
-    let home = home.filter(|home| home.is_absolute()).ok_or_else(|| {
-        "cannot expand ~ because HOME is not set: write the path out"
-            .to_owned()
-    })?;
+    let home = home
+        .filter(|home| home.is_absolute())
+        .ok_or_else(|| "cannot expand ~ because HOME is not set: write the path out".to_owned())?;
     Ok(home.join(below.trim_start_matches('/')))
 }
 
@@ -205,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotes_and_blanks_around_a_value_are_not_of_it() {
+    fn surrounding_quotes_and_whitespace_are_stripped() {
         assert_eq!(memory_value(" \"1gb\"\r"), Ok(1 << 30));
         assert_eq!(integer::<u16>("'6379' ", 0, 65535), Ok(6379));
         assert_eq!(or_auto("\"Auto\"", memory_value), Ok(None));
@@ -216,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tilde_is_the_home_of_whoever_starts_the_node() {
+    fn a_tilde_expands_to_the_home_directory() {
         let home = || Some(PathBuf::from("/home/ada"));
         let from = |text: &str| path_from(text, home()).map(|path| path.display().to_string());
         for (text, wanted) in [

@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 use super::Instant;
 
 /// Sentinel while the thread searches for the next timer, so that every new timer rings.
-const LOOKING: u64 = u64::MAX;
+const SCANNING: u64 = u64::MAX;
 
 /// Wakes the timer thread before its planned wake-up time.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl Alarm {
     }
 
     /// Rings if a new timer is due before the planned wake-up.
-    pub(super) fn note_timer(&self, at: Instant) {
+    pub(super) fn on_timer_set(&self, at: Instant) {
         if at.0 < self.until.load(Ordering::SeqCst) {
             self.ring();
         }
@@ -50,7 +50,7 @@ impl Alarm {
         longest: Duration,
     ) {
         // A timer that is set from here on rings; `next` sees those set before.
-        self.until.store(LOOKING, Ordering::SeqCst);
+        self.until.store(SCANNING, Ordering::SeqCst);
         let latest = now() + longest;
         let until = next().map_or(latest, |at| at.min(latest));
         self.until.store(until.0, Ordering::SeqCst);
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_wait_ends_no_wait_that_is_over_sooner() {
+    fn a_lazy_wakeup_does_not_interrupt_a_shorter_wait() {
         let alarm = Alarm::default();
         let is_rung_by = |at, until| {
             alarm.until.store(until, Ordering::SeqCst);

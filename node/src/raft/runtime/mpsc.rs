@@ -64,7 +64,7 @@ impl<T> Shared<T> {
         let mut queue = self.queue.lock();
         match queue.messages.pop_front() {
             Some(message) => {
-                self.make_room(queue);
+                self.wake_senders(queue);
                 Poll::Ready(Some(message))
             }
             // A sender enqueues before it is dropped, so no message can be missed.
@@ -79,7 +79,7 @@ impl<T> Shared<T> {
     }
 
     /// Wakes all blocked senders, since a single one may have been cancelled.
-    fn make_room(&self, mut queue: parking_lot::MutexGuard<'_, Queue<T>>) {
+    fn wake_senders(&self, mut queue: parking_lot::MutexGuard<'_, Queue<T>>) {
         if !queue.waiting.is_empty() {
             let waiting = std::mem::take(&mut queue.waiting);
             drop(queue);
@@ -131,7 +131,7 @@ impl<T: OptionalSend> MpscReceiver<T> for Receiver<T> {
         let mut queue = self.0.queue.lock();
         match queue.messages.pop_front() {
             Some(message) => {
-                self.0.make_room(queue);
+                self.0.wake_senders(queue);
                 Ok(message)
             }
             None if self.0.senders.load(Ordering::SeqCst) == 0 => Err(TryRecvError::Disconnected),
@@ -195,7 +195,7 @@ mod tests {
     use crate::raft::runtime::tests::block_on;
 
     #[test]
-    fn messages_come_in_order_and_wait_for_room() {
+    fn messages_are_ordered_and_a_full_queue_blocks() {
         let (sender, mut receiver) = GroupMpsc::channel(2);
         for message in [1, 2] {
             assert_eq!(sender.send(message).now_or_never(), Some(Ok(())));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn no_message_and_no_room_is_missed_across_threads() {
+    fn no_wakeup_is_lost_across_threads() {
         const EACH: u64 = 20_000;
         let (sender, mut receiver) = GroupMpsc::channel(3);
         let senders: Vec<_> = (0..2)

@@ -192,7 +192,7 @@ mod tests {
     use crate::raft::runtime::tests::block_on;
 
     #[test]
-    fn each_change_is_told_once_and_the_end_too() {
+    fn each_change_and_the_close_are_signalled_once() {
         let (sender, mut receiver) = GroupWatch::channel(1);
         assert_eq!(receiver.changed().now_or_never(), None);
         sender.send(2).expect("somebody looks");
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn no_change_is_missed_by_who_waits_on_another_thread() {
+    fn no_change_is_missed_across_threads() {
         const LAST: u64 = 20_000;
         let (sender, mut receiver) = GroupWatch::channel(0);
         let waiting = std::thread::spawn(move || {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_told_when_nobody_looks() {
+    fn send_fails_without_receivers() {
         let (sender, receiver) = GroupWatch::channel(0);
         drop(receiver);
         assert_eq!(sender.send(1).map_err(|refused| refused.0), Err(1));

@@ -18,13 +18,13 @@ use crate::raft::runtime::{Executor, Instant};
 
 /// How long a member may be silent during a transfer, or take to request entries after it. Then
 /// normal log retention applies again.
-const CATCH_UP: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A transfer may retain this multiple of the normal log retention, however small the pool.
-const KEEP_TIMES: u64 = 8;
+const RETENTION_FACTOR: u64 = 8;
 
 /// Returns the maximum log retention for one member. Beyond it, a snapshot is cheaper.
-pub fn kept_bytes_max(pool_bytes: u64, keep_bytes: u64) -> u64 {
-    pool_bytes.max(keep_bytes.saturating_mul(KEEP_TIMES))
+pub fn max_retained_bytes(pool_bytes: u64, keep_bytes: u64) -> u64 {
+    pool_bytes.max(keep_bytes.saturating_mul(RETENTION_FACTOR))
 }
 
 /// The current offer and the log retention for snapshot transfers.
@@ -42,13 +42,13 @@ struct State {
 }
 
 struct Retained {
-    kept: Kept,
+    kept: RetainedRange,
     until: Instant,
 }
 
 /// The retained log range after a snapshot.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct RetainedRange {
     behind: LogIndex,
     /// The applied-bytes counter when the snapshot was made, and when retention ends.
     from_bytes: u64,
@@ -58,12 +58,12 @@ struct Kept {
 /// A checkpoint of the pool that is available for transfer.
 pub struct Offer {
     export: Export,
-    kept: Kept,
-    tries: Mutex<Tries>,
+    kept: RetainedRange,
+    tries: Mutex<Transfers>,
     executor: Weak<Executor>,
 }
 
-struct Tries {
+struct Transfers {
     /// Members with an unfinished transfer.
     wanting: BTreeSet<NodeId>,
     under_way: usize,
@@ -76,7 +76,7 @@ struct Tries {
 }
 
 /// A guard for one transfer attempt.
-pub struct Try<'a> {
+pub struct TransferAttempt<'a> {
     offer: &'a Offer,
     to: NodeId,
 }
@@ -102,13 +102,13 @@ impl Offers {
             return Arc::clone(offer);
         }
         let export = export();
-        let may_take = kept_bytes_max(export.head().pool_bytes(), keep_bytes);
-        let kept = Kept {
+        let may_take = max_retained_bytes(export.head().pool_bytes(), keep_bytes);
+        let kept = RetainedRange {
             behind: export.head().applied().1,
             from_bytes: applied_bytes,
             upto_bytes: applied_bytes.saturating_add(may_take),
         };
-        let tries = Tries {
+        let tries = Transfers {
             wanting: BTreeSet::new(),
             under_way: 0,
             furthest: BTreeMap::new(),
@@ -123,7 +123,7 @@ impl Offers {
     }
 
     /// Returns the index after which entries must be retained, if any.
-    pub fn behind(&self, applied_bytes: u64) -> Option<LogIndex> {
+    pub fn retain_after(&self, applied_bytes: u64) -> Option<LogIndex> {
         let mut state = self.state.lock();
         state.prune(now(&self.executor), applied_bytes);
         let offered = state.offer.iter().map(|offer| offer.kept.behind);
@@ -133,7 +133,7 @@ impl Offers {
 
 impl Offers {
     /// Returns when a member last made new progress with the current offer.
-    pub fn got_further(&self, node: NodeId) -> Option<Instant> {
+    pub fn last_progress(&self, node: NodeId) -> Option<Instant> {
         let state = self.state.lock();
         let tries = state.offer.as_ref()?.tries.lock();
         tries.furthest.get(&node).map(|(_, at)| *at)
@@ -155,7 +155,7 @@ impl State {
             );
             tries.is_withdrawn = true;
         }
-        let until = tries.last + CATCH_UP;
+        let until = tries.last + CATCH_UP_TIMEOUT;
         tries.is_withdrawn |= now >= until;
         let is_wanted = !tries.wanting.is_empty() || tries.under_way > 0;
         if tries.has_arrived && !is_wanted && !tries.is_withdrawn {
@@ -182,9 +182,9 @@ impl Offer {
     }
 
     /// Starts or resumes a transfer to a member.
-    pub fn begin(&self, to: NodeId) -> Try<'_> {
+    pub fn begin(&self, to: NodeId) -> TransferAttempt<'_> {
         self.tries.lock().under_way += 1;
-        Try { offer: self, to }
+        TransferAttempt { offer: self, to }
     }
 
     /// Whether the offer was withdrawn, so that transfers should stop.
@@ -198,9 +198,9 @@ impl Offer {
     }
 }
 
-impl Try<'_> {
+impl TransferAttempt<'_> {
     /// Records the member's progress in `steps`, which renews the offer's timeout.
-    pub fn goes_on(&self, steps: u64) {
+    pub fn record_progress(&self, steps: u64) {
         let now = now(&self.offer.executor);
         let mut tries = self.offer.tries.lock();
         tries.wanting.insert(self.to);
@@ -219,7 +219,7 @@ impl Try<'_> {
     }
 }
 
-impl Drop for Try<'_> {
+impl Drop for TransferAttempt<'_> {
     fn drop(&mut self) {
         self.offer.tries.lock().under_way -= 1;
     }
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     /// A manual clock, the offers under test, and a pool.
-    struct Bench {
+    struct Fixture {
         clock: Arc<AtomicU64>,
         _executor: Arc<Executor>,
         keeping: Offers,
@@ -247,8 +247,8 @@ mod tests {
         _dir: tempfile::TempDir,
     }
 
-    impl Bench {
-        fn new() -> Bench {
+    impl Fixture {
+        fn new() -> Fixture {
             let dir = tempfile::tempdir().expect("a directory");
             let options =
                 PoolOptions { capacity_bytes: 16 << 20, new_hash_key: [1; 2], new_uuid: [9; 16] };
@@ -257,7 +257,7 @@ mod tests {
             let clock = Arc::<AtomicU64>::default();
             let executor = Executor::simulated(Arc::clone(&clock), 1);
             let keeping = Offers::new(&executor);
-            Bench { clock, _executor: executor, keeping, store, _dir: dir }
+            Fixture { clock, _executor: executor, keeping, store, _dir: dir }
         }
 
         fn offer(&self, applied_bytes: u64) -> Arc<Offer> {
@@ -265,7 +265,7 @@ mod tests {
         }
 
         fn keeps(&self) -> bool {
-            self.keeping.behind(0).is_some()
+            self.keeping.retain_after(0).is_some()
         }
 
         fn sleep(&self, duration: Duration) {
@@ -278,15 +278,15 @@ mod tests {
 
     #[test]
     fn the_same_pool_is_offered_until_all_who_want_it_have_it() {
-        let bench = Bench::new();
+        let bench = Fixture::new();
         assert!(!bench.keeps());
         let offer = bench.offer(0);
-        offer.begin(NodeId(1)).goes_on(0);
+        offer.begin(NodeId(1)).record_progress(0);
         bench.sleep(SHORT);
         assert!(Arc::ptr_eq(&bench.offer(0), &offer), "for the next try");
         let (first, second) = (offer.begin(NodeId(1)), offer.begin(NodeId(2)));
         for sending in [&first, &second, &first] {
-            sending.goes_on(0);
+            sending.record_progress(0);
             bench.sleep(SHORT);
             assert!(Arc::ptr_eq(&bench.offer(0), &offer), "it is on its way");
         }
@@ -294,7 +294,7 @@ mod tests {
         drop((first, second));
         assert!(Arc::ptr_eq(&bench.offer(0), &offer), "the other has begun with it");
         let second = offer.begin(NodeId(2));
-        second.goes_on(0);
+        second.record_progress(0);
         second.arrived();
         drop(second);
         bench.sleep(SHORT);
@@ -303,8 +303,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_that_nobody_has_begun_with() {
-        let bench = Bench::new();
+    fn an_unused_offer_retains_nothing() {
+        let bench = Fixture::new();
         let offer = bench.offer(0);
         assert!(bench.keeps(), "it may be about to be sent");
         drop(offer);
@@ -312,10 +312,10 @@ mod tests {
     }
 
     #[test]
-    fn who_is_silent_for_long_is_waited_for_no_more() {
-        let bench = Bench::new();
+    fn an_offer_to_a_silent_member_expires() {
+        let bench = Fixture::new();
         let offer = bench.offer(0);
-        offer.begin(NodeId(1)).goes_on(0);
+        offer.begin(NodeId(1)).record_progress(0);
         bench.sleep(SHORT);
         // An attempt that gets no reply.
         let sending = offer.begin(NodeId(1));
@@ -331,26 +331,26 @@ mod tests {
     }
 
     #[test]
-    fn who_begins_again_and_again_does_not_get_further() {
-        let bench = Bench::new();
+    fn restarts_do_not_count_as_progress() {
+        let bench = Fixture::new();
         let (offer, node) = (bench.offer(0), NodeId(1));
-        assert_eq!(bench.keeping.got_further(node), None);
+        assert_eq!(bench.keeping.last_progress(node), None);
         let begin = || now(&offer.executor);
         for (steps, gets_further) in [(0, true), (1, true), (1, false), (0, false), (2, true)] {
             bench.sleep(SHORT);
-            offer.begin(node).goes_on(steps);
-            assert_eq!(bench.keeping.got_further(node) == Some(begin()), gets_further, "{steps}");
+            offer.begin(node).record_progress(steps);
+            assert_eq!(bench.keeping.last_progress(node) == Some(begin()), gets_further, "{steps}");
         }
     }
 
     #[test]
-    fn what_has_become_too_much_is_let_go_of() {
-        let bench = Bench::new();
+    fn an_offer_over_the_retention_limit_is_withdrawn() {
+        let bench = Fixture::new();
         let offer = bench.offer(5);
         let limit = 5 + offer.head().pool_bytes().max(800);
         let sending = offer.begin(NodeId(1));
-        assert!(bench.keeping.behind(limit - 1).is_some() && !offer.is_withdrawn());
-        assert!(bench.keeping.behind(limit).is_none() && offer.is_withdrawn());
+        assert!(bench.keeping.retain_after(limit - 1).is_some() && !offer.is_withdrawn());
+        assert!(bench.keeping.retain_after(limit).is_none() && offer.is_withdrawn());
         assert!(!Arc::ptr_eq(&bench.offer(limit), &offer));
         drop(sending);
         let offer = bench.offer(limit);
@@ -358,6 +358,6 @@ mod tests {
         assert!(!Arc::ptr_eq(&bench.offer(limit), &offer), "it cannot be read");
         let offer = bench.offer(0);
         offer.begin(NodeId(1)).arrived();
-        assert!(bench.keeping.behind(limit * 2).is_none());
+        assert!(bench.keeping.retain_after(limit * 2).is_none());
     }
 }

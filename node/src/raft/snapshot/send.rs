@@ -16,18 +16,18 @@ use super::offer::Offer;
 use crate::raft::messages;
 use crate::raft::network::Peer;
 use crate::raft::runtime;
-use crate::raft::state_machine::{Applier, stand_by};
+use crate::raft::state_machine::{Applier, wait_for_engine};
 use crate::raft::types::TypeConfig;
 use crate::transport::CallError;
 
 /// Timeout of one chunk.
-const PIECE: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Poll interval while the member verifies and installs the pool.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Maximum sleep after a chunk. The sender sleeps as long as the chunk took, leaving half its time
 /// to clients; the cap avoids penalizing a slow link.
-const REST: Duration = Duration::from_millis(8);
+const MAX_THROTTLE: Duration = Duration::from_millis(8);
 
 /// Sends a pool to `peer` and returns the peer's resulting vote.
 ///
@@ -52,9 +52,9 @@ pub async fn send(
         reserve_bytes: head.pool_bytes(),
         head: Bytes::from(encoded),
     };
-    let mut progress = ask(peer, Request::SnapshotBegin(begin), PIECE).await?;
+    let mut progress = ask(peer, Request::SnapshotBegin(begin), CHUNK_TIMEOUT).await?;
     let (from, chunks) = (progress.next_chunk, head.chunks());
-    sending.goes_on(from);
+    sending.record_progress(from);
     tracing::info!("sending a snapshot to node {to}, from chunk {from} of {chunks}");
     while progress.next_chunk < head.chunks() {
         if messages::from_vote(progress.vote) > messages::from_vote(vote) {
@@ -62,7 +62,7 @@ pub async fn send(
         }
         let chunk = progress.next_chunk;
         if let Some(group) = group.upgrade() {
-            stand_by(&*group).await;
+            wait_for_engine(&*group).await;
         }
         let start = runtime::current().now();
         if offer.is_withdrawn() {
@@ -73,18 +73,20 @@ pub async fn send(
             broken(why)
         })?;
         let piece = SnapshotChunk { id, vote, chunk, records: 1, payload };
-        let next = ask(peer, Request::SnapshotChunk(piece), PIECE).await?;
+        let next = ask(peer, Request::SnapshotChunk(piece), CHUNK_TIMEOUT).await?;
         if next.next_chunk <= chunk {
-            return Err(broken(format!("the snapshot transfer to node {to} is stalled at chunk {chunk}")));
+            return Err(broken(format!(
+                "the snapshot transfer to node {to} is stalled at chunk {chunk}"
+            )));
         }
         progress = next;
-        sending.goes_on(progress.next_chunk);
-        TypeConfig::sleep((runtime::current().now() - start).min(REST)).await;
+        sending.record_progress(progress.next_chunk);
+        TypeConfig::sleep((runtime::current().now() - start).min(MAX_THROTTLE)).await;
     }
     let end = SnapshotEnd { id, vote, chunks: head.chunks() };
     let (mut was_silent, mut steps) = (false, chunks);
     loop {
-        match ask(peer, Request::SnapshotEnd(end), PIECE).await {
+        match ask(peer, Request::SnapshotEnd(end), CHUNK_TIMEOUT).await {
             Ok(progress) if progress.installed => {
                 sending.arrived();
                 return Ok(progress.vote);
@@ -92,7 +94,7 @@ pub async fn send(
             // Installation has no time limit.
             Ok(_) => {
                 steps += 1;
-                sending.goes_on(steps);
+                sending.record_progress(steps);
                 was_silent = false;
             }
             // The first request is answered only on completion; repeated ones are answered
@@ -100,7 +102,7 @@ pub async fn send(
             Err(CallError::Timeout { .. }) if !was_silent => was_silent = true,
             Err(error) => return Err(error),
         }
-        TypeConfig::sleep(LOOK).await;
+        TypeConfig::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_protocol::command::spec::Shards;
 use cairn_protocol::command::{AnsweredBy, Categories, CommandId, Flags, Spec, databases};
 use cairn_protocol::database::{self, CLASSIC, FAMILIES};
-use cairn_protocol::database_name::{is_of_database, placeholder, tenant_in};
+use cairn_protocol::database_name::{is_valid_database_name, placeholder, tenant_in};
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::Argv;
 
@@ -41,7 +41,7 @@ impl Home {
         }
         Some(match value_of(rule, "home=")? {
             name if tenant_in(name).is_some() => Err(BadRule::Tenant),
-            name if is_of_database(name) => {
+            name if is_valid_database_name(name) => {
                 Ok(Some(Home { db: placeholder(name), name: Some(name.to_vec()), alias: None }))
             }
             text => number(text).and_then(|db| {
@@ -73,7 +73,7 @@ impl Databases {
             b"resetdbs" => Default::default(),
             _ => value_of(rule, "db=")?
                 .split(|byte| *byte == b',')
-                .partition(|it| is_of_database(it)),
+                .partition(|it| is_valid_database_name(it)),
         };
         let names = names.into_iter().map(|name| (name.to_vec(), placeholder(name))).collect();
         let numbers: Result<_, _> = numbers.into_iter().map(number).collect();
@@ -134,7 +134,7 @@ impl Databases {
             CommandId::Monitor | CommandId::ClientTracking => database::tenant(home.db).is_some(),
             id => id == CommandId::FlushAll,
         };
-        if needs_all(spec, argv) && !home.is_some_and(is_at_home) {
+        if needs_all_databases(spec, argv) && !home.is_some_and(is_at_home) {
             return Err(Denied::Database(None));
         }
         let (whole_home, home) = (home, home.map(|home| home.db));
@@ -148,7 +148,8 @@ impl Databases {
                 return Err(Denied::DatabaseName(at));
             }
         }
-        let named = databases::named(spec.id, argv).map(|(_, db)| database::seen_from(home, db));
+        let named = databases::numeric_args(spec.id, argv)
+            .map(|(_, db)| database::resolve_in_home(home, db));
         let mut used = named.chain(uses_selected(spec).then_some(db));
         used.find(|db| !self.allow(home, *db)).map_or(Ok(()), |db| Err(Denied::Database(Some(db))))
     }
@@ -168,7 +169,7 @@ fn value_of<'a>(rule: &'a [u8], key: &str) -> Option<&'a [u8]> {
 
 /// Whether the database names in a user's rules must be resolved before this command. Exempts
 /// logins, and admin commands so that an operator can free space for a name.
-pub fn needs_numbers(spec: &Spec) -> bool {
+pub fn needs_resolved_names(spec: &Spec) -> bool {
     uses_selected(spec)
         || !spec.flags.contains(Flags::NO_AUTH) && !spec.flags.contains(Flags::ADMIN)
 }
@@ -191,7 +192,7 @@ fn uses_selected(spec: &Spec) -> bool {
 }
 
 /// Whether a command changes or shows the keys of all databases, or those of database 0 from anywhere.
-fn needs_all(spec: &Spec, argv: Argv<'_>) -> bool {
+fn needs_all_databases(spec: &Spec, argv: Argv<'_>) -> bool {
     use CommandId as Id;
     match spec.id {
         Id::FlushAll | Id::DbList | Id::Monitor | Id::BackupBegin | Id::Sync => true,

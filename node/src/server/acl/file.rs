@@ -47,8 +47,8 @@ fn read(path: &Path, hear_all: bool) -> Result<Vec<User>, String> {
     let lines = (1..).zip(content.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     collect(lines.map(|(number, line)| {
-        let user =
-            text::foreign_blank(line).map_or_else(|| user_of(line.as_bytes(), hear_all), Err);
+        let user = text::diagnose_unicode_space(line)
+            .map_or_else(|| user_of(line.as_bytes(), hear_all), Err);
         (format!("{}:{number}", path.display()), user)
     }))
 }
@@ -84,12 +84,13 @@ fn user_with<'a>(
     mut words: impl Iterator<Item = &'a [u8]>,
     hear_all: bool,
 ) -> Result<User, String> {
-    let mut user = User::new_where(hear_all, words.next().ok_or("the user has no name")?);
+    let mut user =
+        User::with_channel_default(hear_all, words.next().ok_or("the user has no name")?);
     let rules = merge_selectors(words).map_err(|word| {
         format!("the selector '{}' is not closed", String::from_utf8_lossy(&word))
     })?;
     for rule in rules {
-        user.apply_where(hear_all, &rule)
+        user.apply_with_channel_default(hear_all, &rule)
             .map_err(|why| format!("'{}': {}", String::from_utf8_lossy(&rule), why.text()))?;
     }
     Ok(user)
@@ -117,7 +118,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (file, link) = (dir.path().join("users"), dir.path().join("link"));
         symlink("users", &link).expect("a link");
-        let user = User::new_where(true, b"app");
+        let user = User::with_channel_default(true, b"app");
         let state = || {
             let found = fs::metadata(&file).expect("it is there");
             (found.permissions().mode() & 0o777, found.uid())
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_of_web_pages_are_told() {
+    fn a_no_break_space_is_reported() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("users");
         fs::write(&file, "user a on >x ~*\nuser b on >secret\u{a0}~app:*\n").expect("written");

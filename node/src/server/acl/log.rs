@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::selector::Denied;
 
 /// Identical denials within this window are merged, as in Redis.
-const ALIKE_MS: u64 = 60_000;
+const MERGE_WINDOW_MS: u64 = 60_000;
 /// Names are cut to this length. Any client can send one of megabytes.
 const NAME_BYTES_MAX: usize = 1024;
 
@@ -115,7 +115,7 @@ impl Log {
             (known.reason, known.context) == (entry.reason, entry.context)
                 && known.object == entry.object
                 && known.user == entry.user
-                && now_ms.saturating_sub(known.updated_ms) <= ALIKE_MS
+                && now_ms.saturating_sub(known.updated_ms) <= MERGE_WINDOW_MS
         };
         match entries.iter().position(is_alike).and_then(|at| entries.remove(at)) {
             Some(known) => {

@@ -80,7 +80,7 @@ mod tests {
     use crate::server::acl::user::{User, split_rules};
 
     #[test]
-    fn it_changes_no_permission_for_a_build_that_takes_it_for_rules() {
+    fn metadata_parsed_as_rules_changes_no_permission() {
         let metadata = Metadata { id: u64::MAX, source: PasswordSource::File, change: 7 };
         for rules in ["on nopass ~* &* +@all", "off ~app:* resetchannels -@all +get"] {
             let stored = metadata.attach(rules.into());

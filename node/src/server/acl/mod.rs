@@ -2,14 +2,14 @@
 //!
 //! Users are replicated: they are stored in the hidden database ([`records`]), which every node
 //! polls ten times per second. A [`user`] has passwords and [`selector`]s. [`log`] records denials
-//! on this node, and [`file`] reads and writes Redis's `aclfile` format. [`initial`] loads the
+//! on this node, and [`file`] reads and writes Redis's `aclfile` format. [`initial_sync`] loads the
 //! users at startup; no client is admitted before that.
 
 pub mod databases;
 mod default_user;
 pub mod file;
 mod foreign;
-pub mod initial;
+pub mod initial_sync;
 pub mod log;
 pub mod metadata;
 pub mod records;
@@ -26,9 +26,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use cairn_engine::system::count_users;
-use cairn_engine::{KEEPS_USERS, names};
+use cairn_engine::{ROLLBACK_KEEPS_USERS, names};
 use cairn_protocol::WireError;
-use cairn_protocol::cluster::pubsub::Subject;
+use cairn_protocol::cluster::pubsub::SubscriptionKind;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, View};
@@ -36,13 +36,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use self::default_user::DefaultUser;
-use self::initial::Knows;
+use self::initial_sync::UserSyncState;
 use self::log::Log;
 use self::metadata::{Metadata, PasswordSource};
 use self::selector::denied_text;
 use self::user::{DEFAULT, User};
 use super::Shared;
-use crate::cluster::users::UserFollower;
+use crate::cluster::users::UserSync;
 use crate::ops::config::{AuthClients, Settings};
 use crate::ops::{clock, entropy};
 use crate::server::acl::records::{Rules, UserChange, Users};
@@ -53,15 +53,15 @@ use crate::shard::replica::Replica;
 const IN_MEMORY_MAX: u64 = 1000;
 /// The same limit while an older member may roll users back, so that this node must be able to
 /// restore them.
-const IN_MEMORY_MAX_BESIDE_OLDER: u64 = 100_000;
+const IN_MEMORY_MAX_MIXED_VERSIONS: u64 = 100_000;
 /// Capacity of the parsed-user cache, which is cleared when full.
 const PARSED_MAX: usize = 20_000;
 /// How long a node waits to see a committed change.
-const KNOWN_WITHIN: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cached user lookup.
 #[derive(Debug)]
-struct Parsed {
+struct CachedUser {
     /// The [`Acl::version`] at the time of the lookup.
     version: u64,
     /// The raw rules and the parsed user. `None` for a default user that is not stored.
@@ -74,9 +74,9 @@ pub struct Acl {
     kept: RwLock<Users>,
     /// The first shard's replica, which stores the users.
     first: OnceLock<Weak<Replica>>,
-    parsed: Mutex<HashMap<Vec<u8>, Parsed>>,
+    parsed: Mutex<HashMap<Vec<u8>, CachedUser>>,
     /// How current this view is.
-    knows: watch::Sender<Knows>,
+    knows: watch::Sender<UserSyncState>,
     /// The highest change count seen in the local replica.
     own_changes: AtomicU64,
     /// Incremented on each change, so that sessions reload their user.
@@ -111,26 +111,30 @@ impl Acl {
 
     /// The user of that name. The caller must not hold the first shard's lock.
     pub fn user(&self, name: &[u8], settings: &Settings) -> Option<Arc<User>> {
-        if name == DEFAULT { Some(self.default_user(settings)) } else { self.kept_user(name, None) }
+        if name == DEFAULT {
+            Some(self.default_user(settings))
+        } else {
+            self.stored_user(name, None)
+        }
     }
 
     /// Returns the user for clients that have not authenticated.
     pub fn default_user(&self, settings: &Settings) -> Arc<User> {
-        self.default_of(self.kept_user(DEFAULT, None), settings)
+        self.default_of(self.stored_user(DEFAULT, None), settings)
     }
 
     /// The default user that follows from the stored one and `requirepass`.
     fn default_of(&self, stored: Option<Arc<User>>, settings: &Settings) -> Arc<User> {
-        self.default.choose(stored, self.usual(settings), &settings.requirepass)
+        self.default.choose(stored, self.implicit_default(settings), &settings.requirepass)
     }
 
     /// Parses stored rules and removes this node's disabled commands.
     fn parse(&self, name: &[u8], rules: &[u8]) -> Arc<User> {
-        Arc::new(records::made(name, rules).without_commands(&self.disabled))
+        Arc::new(records::parse_stored(name, rules).without_commands(&self.disabled))
     }
 
     /// Looks up a stored user. A caller that holds the first shard's lock must pass its `view`.
-    fn kept_user(&self, name: &[u8], view: Option<View<'_>>) -> Option<Arc<User>> {
+    fn stored_user(&self, name: &[u8], view: Option<View<'_>>) -> Option<Arc<User>> {
         let version = self.version();
         let known = match self.parsed.lock().get(name) {
             Some(known) if known.version == version => {
@@ -154,20 +158,21 @@ impl Acl {
         }
         // Do not cache misses: any client can send arbitrary names.
         if found.is_some() || name == DEFAULT {
-            parsed.insert(name.to_vec(), Parsed { version, user });
+            parsed.insert(name.to_vec(), CachedUser { version, user });
         }
         found
     }
 
     /// Returns the rules of all stored users.
-    fn kept_rules(&self) -> Rules {
+    fn stored_rules(&self) -> Rules {
         if let Some(rules) = &self.kept.read().rules {
             return rules.clone();
         }
         let (mut rules, mut cursor) = (Rules::new(), 0);
         while let Some(first) = self.first.get().and_then(Weak::upgrade) {
             let most = IN_MEMORY_MAX as usize;
-            cursor = records::read_some(first.read_data().store().view(), cursor, most, &mut rules);
+            cursor =
+                records::scan_users(first.read_data().store().view(), cursor, most, &mut rules);
             if cursor == 0 {
                 break;
             }
@@ -175,13 +180,14 @@ impl Acl {
         rules
     }
 
-    fn usual(&self, settings: &Settings) -> Arc<User> {
+    fn implicit_default(&self, settings: &Settings) -> Arc<User> {
         let mut usual = self.usual.lock();
         match &*usual {
             Some((password, user)) if *password == settings.requirepass => Arc::clone(user),
             _ => {
-                let user =
-                    Arc::new(User::usual(&settings.requirepass).without_commands(&self.disabled));
+                let user = Arc::new(
+                    User::implicit_default(&settings.requirepass).without_commands(&self.disabled),
+                );
                 *usual = Some((settings.requirepass.clone(), Arc::clone(&user)));
                 user
             }
@@ -190,7 +196,7 @@ impl Acl {
 
     /// The rules of all users.
     pub fn users(&self, settings: &Settings) -> Rules {
-        let mut rules = self.kept_rules();
+        let mut rules = self.stored_rules();
         rules.values_mut().for_each(|stored| *stored = Metadata::detach(stored).1);
         rules.insert(DEFAULT.to_vec(), self.default_user(settings).describe());
         rules
@@ -198,7 +204,7 @@ impl Acl {
 
     /// Whether the cluster stores the default user.
     pub fn has_stored_default(&self) -> bool {
-        self.kept_user(DEFAULT, None).is_some()
+        self.stored_user(DEFAULT, None).is_some()
     }
 
     /// Returns the change that sets or clears the stored default user's password. It is empty if
@@ -213,12 +219,12 @@ impl Acl {
 
     /// Adds operations that restore the known users if a snapshot rollback reverted them, which can
     /// happen while the cluster has an older member. Returns whether it added any.
-    pub fn bring_back(&self, view: View<'_>, batch: &mut Batch) -> bool {
+    pub fn restore_after_rollback(&self, view: View<'_>, batch: &mut Batch) -> bool {
         let known = self.kept.read();
         // Compare with the local count: changes learned from the leader may still be replicating.
         let is_older = records::changes(view) < self.own_changes.load(Ordering::Relaxed);
         let Some(rules) = known.rules.as_ref().filter(|_| is_older) else { return false };
-        records::push_again(
+        records::push_restore(
             batch,
             (rules, known.changes),
             &records::read(view).rules.unwrap_or_default(),
@@ -232,26 +238,26 @@ impl Acl {
     }
 
     /// Returns how current this node's view of the users is.
-    pub fn knows(&self) -> Knows {
+    pub fn sync_state(&self) -> UserSyncState {
         *self.knows.borrow()
     }
 
     /// Records how current this node's view of the users is.
-    pub fn set_knows(&self, knows: Knows) {
-        if knows == Knows::Current {
+    pub fn set_sync_state(&self, knows: UserSyncState) {
+        if knows == UserSyncState::Current {
             self.default.set_changes_at_start(self.changes());
         }
         self.knows.send_if_modified(|known| std::mem::replace(known, knows) != knows);
     }
 
     /// Waits until the users are loaded and clients can be admitted.
-    pub async fn known(&self) {
+    pub async fn wait_until_loaded(&self) {
         // Fails only if the sender is dropped, and `self` owns it.
-        let _ = self.knows.subscribe().wait_for(|knows| *knows != Knows::Nothing).await;
+        let _ = self.knows.subscribe().wait_for(|knows| *knows != UserSyncState::Nothing).await;
     }
 
     /// Installs a newly read set of users.
-    fn take(&self, found: Users) {
+    fn install(&self, found: Users) {
         let mut kept = self.kept.write();
         // Another thread may already have installed a newer set.
         if found.changes >= kept.changes {
@@ -265,15 +271,15 @@ impl Acl {
 /// a second time.
 pub fn new_id(shared: &Shared) -> u64 {
     let first = shared.first_replica();
-    let has_switched = || first.read_data().store().has_fifth_engine();
-    if first.is_alone() || has_switched() { entropy::random_u64() } else { 0 }
+    let has_switched = || first.read_data().store().has_engine_v5();
+    if first.is_standalone() || has_switched() { entropy::random_u64() } else { 0 }
 }
 
 /// Returns the change that replaces all users with those from a file. A missing default user
 /// reverts to the implicit one. Tenants are unaffected.
 pub fn replace_users(shared: &Shared, users: Vec<User>) -> UserChange {
     shared.acl.set_configured(&users);
-    let (mut stored, mut put) = (shared.acl.kept_rules(), Vec::new());
+    let (mut stored, mut put) = (shared.acl.stored_rules(), Vec::new());
     for mut user in users {
         let known = stored.remove(user.name()).map(|stored| Metadata::detach(&stored));
         if user.name() == DEFAULT {
@@ -293,13 +299,13 @@ pub fn replace_users(shared: &Shared, users: Vec<User>) -> UserChange {
 }
 
 /// Reloads the users if they changed, and closes connections that are no longer permitted.
-pub fn follow(shared: &Shared) {
+pub fn refresh_users(shared: &Shared) {
     let (known, first) = (shared.acl.changes(), shared.first_replica());
     shared.acl.first.get_or_init(|| Arc::downgrade(first));
-    shared.keeper.note_password(!shared.config.get().requirepass.is_empty());
-    let most = match first.takes_version(KEEPS_USERS) {
+    shared.keeper.set_has_password(!shared.config.get().requirepass.is_empty());
+    let most = match first.accepts_version(ROLLBACK_KEEPS_USERS) {
         true => IN_MEMORY_MAX,
-        false => IN_MEMORY_MAX_BESIDE_OLDER,
+        false => IN_MEMORY_MAX_MIXED_VERSIONS,
     };
     let found = {
         let engine = first.read_data();
@@ -315,17 +321,18 @@ pub fn follow(shared: &Shared) {
             records::read(view)
         }
     };
-    take_over(shared, found);
+    apply_users(shared, found);
 }
 
 /// Waits, up to a timeout, until this node enforces change number `changes`.
 pub async fn catch_up(shared: &Shared, changes: u64) {
-    let until = clock::now() + KNOWN_WITHIN;
+    let until = clock::now() + CATCH_UP_TIMEOUT;
     loop {
-        shared.first_replica().stand_by_for_data().await;
-        follow(shared);
+        shared.first_replica().wait_for_data().await;
+        refresh_users(shared);
         // The next write must not be delivered to a blocked client that has lost permission.
-        if shared.acl.changes() >= changes && !is_unsettled(shared) || clock::now() >= until {
+        if shared.acl.changes() >= changes && !has_pending_rechecks(shared) || clock::now() >= until
+        {
             return;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -334,7 +341,7 @@ pub async fn catch_up(shared: &Shared, changes: u64) {
 
 /// Returns the handler for other nodes' catch-up requests. It runs on the caller's runtime, since
 /// scanning all connections is too slow for the transport's threads.
-pub fn follower(shared: &Arc<Shared>) -> UserFollower {
+pub fn catch_up_handler(shared: &Arc<Shared>) -> UserSync {
     let (shared, runtime) = (Arc::downgrade(shared), tokio::runtime::Handle::current());
     Arc::new(move |changes| {
         let shared = Weak::clone(&shared);
@@ -349,26 +356,28 @@ pub fn follower(shared: &Arc<Shared>) -> UserFollower {
 }
 
 /// Installs `found` and closes connections that are no longer permitted.
-fn take_over(shared: &Shared, found: Users) {
+fn apply_users(shared: &Shared, found: Users) {
     let settings = shared.config.get();
-    shared.acl.take(found);
-    let was_former = shared.acl.knows() == Knows::Former;
+    shared.acl.install(found);
+    let was_former = shared.acl.sync_state() == UserSyncState::Former;
     for client in shared.clients.all() {
         // A client that has no user yet gets it after this change.
         let Some(before) = client.user() else { continue };
-        let Some(user) =
-            shared.acl.user(before.name(), &settings).filter(|user| !user.shuts_out(&before))
+        let Some(user) = shared
+            .acl
+            .user(before.name(), &settings)
+            .filter(|user| !user.revokes_sessions_of(&before))
         else {
             client.kill();
             continue;
         };
-        let user = user.after(&before);
+        let user = user.with_numbers_from(&before);
         if Arc::ptr_eq(&before, &user) || before == user {
             continue;
         }
         client.set_user(&user);
         if let Some(tenant) = user.tenant() {
-            shared.accounts.follow(tenant);
+            shared.accounts.update_limits(tenant);
         }
         let words = [&b"monitor"[..]];
         let monitor = Argv::from(&words);
@@ -379,12 +388,13 @@ fn take_over(shared: &Shared, found: Users) {
             client.kill();
             continue;
         }
-        client.judge();
-        if user.hears_all() {
+        client.request_acl_recheck();
+        if user.has_all_channels() {
             continue;
         }
         let mut subscriptions = shared.pubsub.subscriptions_of(client.id).into_iter();
-        if subscriptions.any(|(subject, name)| !user.may_listen(&name, subject == Subject::Pattern))
+        if subscriptions
+            .any(|(subject, name)| !user.may_subscribe(&name, subject == SubscriptionKind::Pattern))
         {
             client.kill();
         }
@@ -394,7 +404,7 @@ fn take_over(shared: &Shared, found: Users) {
 /// Warns about insecure setups, such as a remotely reachable node without a password.
 pub fn warn_if_open(shared: &Shared) {
     let settings = shared.config.get();
-    if settings.names_users()
+    if settings.defines_users()
         && shared.acl.default_user(&settings).is_open()
         && !shared.acl.has_stored_default()
     {
@@ -429,9 +439,11 @@ pub fn warn_if_open(shared: &Shared) {
 }
 
 /// Whether any blocked client has yet to recheck its permissions or be closed.
-fn is_unsettled(shared: &Shared) -> bool {
+fn has_pending_rechecks(shared: &Shared) -> bool {
     let clients = shared.clients.all();
-    clients.iter().any(|client| client.is_blocked() && (client.is_to_judge() || client.is_killed()))
+    clients
+        .iter()
+        .any(|client| client.is_blocked() && (client.needs_acl_recheck() || client.is_killed()))
 }
 
 /// Checks a command that a script runs against `view`, and returns the user's home. With
@@ -439,7 +451,7 @@ fn is_unsettled(shared: &Shared) -> bool {
 ///
 /// # Errors
 /// The error reply for a denial.
-pub fn permit(
+pub fn check_script_command(
     shared: &Shared,
     view: View<'_>,
     name: &[u8],
@@ -452,7 +464,7 @@ pub fn permit(
     let newer = (changes > shared.acl.changes()).then(|| records::rules(view, name)).flatten();
     let newer = newer.map(|rules| shared.acl.parse(name, &rules));
     // Only the first shard has users.
-    let user = newer.or_else(|| shared.acl.kept_user(name, (changes > 0).then_some(view)));
+    let user = newer.or_else(|| shared.acl.stored_user(name, (changes > 0).then_some(view)));
     let user = if name == DEFAULT { Some(shared.acl.default_of(user, &settings)) } else { user };
     let user = user.unwrap_or_else(|| Arc::new(User::new(name)));
     let user = user.with_numbers(|name| names::number_of(&view, name).map(|db| db.0));

@@ -17,10 +17,10 @@ pub(super) const CHANGES: &[u8] = b"{acl}changes";
 /// The tenants whose deletion has begun: a line for each, with its family's number and its name.
 pub(super) const DELETIONS: &[u8] = b"{acl}deletions";
 
-const _: () = assert!(begins(USER) && begins(CHANGES) && begins(DELETIONS));
+const _: () = assert!(has_acl_prefix(USER) && has_acl_prefix(CHANGES) && has_acl_prefix(DELETIONS));
 
 /// Whether a key has the prefix that a rollback preserves.
-const fn begins(name: &[u8]) -> bool {
+const fn has_acl_prefix(name: &[u8]) -> bool {
     let mut at = 0;
     while at < USERS.len() {
         if name[at] != USERS[at] {
@@ -71,19 +71,19 @@ pub fn rules(view: View<'_>, name: &[u8]) -> Option<Vec<u8>> {
 
 /// Parses stored rules. If that fails, for example on a command from a newer build, the user has no
 /// permissions on this node.
-pub(super) fn made(name: &[u8], rules: &[u8]) -> User {
+pub(super) fn parse_stored(name: &[u8], rules: &[u8]) -> User {
     User::read(name, rules).unwrap_or_else(|_| User::new(name))
 }
 
 /// Reads all stored users.
 pub fn read(view: View<'_>) -> Users {
     let mut rules = Rules::new();
-    read_some(view, 0, usize::MAX, &mut rules);
+    scan_users(view, 0, usize::MAX, &mut rules);
     Users { rules: Some(rules), changes: changes(view) }
 }
 
 /// Scans about `most` users into `rules`. Returns the next cursor, or 0 at the end.
-pub fn read_some(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) -> u64 {
+pub fn scan_users(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) -> u64 {
     let enough = rules.len().saturating_add(most);
     let next = view.scan(Db::STAGE, cursor, &mut |record| {
         if let Some(name) = record.key()?.strip_prefix(USER) {
@@ -97,7 +97,7 @@ pub fn read_some(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) ->
 /// Scans about 1000 users and returns their `home=` values and the next cursor.
 pub fn homes(view: View<'_>, cursor: u64) -> (Vec<Vec<u8>>, u64) {
     let mut users = Rules::new();
-    let next = read_some(view, cursor, 1000, &mut users);
+    let next = scan_users(view, cursor, 1000, &mut users);
     let words = users.values().flat_map(|rules| rules.split(|byte| *byte == b' '));
     (words.filter_map(|word| word.strip_prefix(b"home=")).map(<[u8]>::to_vec).collect(), next)
 }
@@ -137,9 +137,9 @@ pub(super) fn push_remove_if(batch: &mut Batch, name: &[u8], rules: &[u8]) {
 
 /// Adds the operations that restore `rules` after a snapshot rollback reverted the users to
 /// `there`.
-pub fn push_again(batch: &mut Batch, (rules, changes): (&Rules, u64), there: &Rules) {
+pub fn push_restore(batch: &mut Batch, (rules, changes): (&Rules, u64), there: &Rules) {
     let gone = there.keys().filter(|name| !rules.contains_key(*name)).cloned();
-    let put = rules.iter().map(|(name, rules)| made(name, rules)).collect();
+    let put = rules.iter().map(|(name, rules)| parse_stored(name, rules)).collect();
     write(batch, CommandId::Set, &[CHANGES, changes.to_string().as_bytes()]);
     push(batch, &UserChange { put, remove: gone.collect() });
 }

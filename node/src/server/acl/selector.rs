@@ -114,7 +114,7 @@ pub struct Selector {
 
 impl Selector {
     /// Creates a selector that allows nothing except, optionally, all channels.
-    pub fn new_where(all_channels: bool) -> Selector {
+    pub fn with_channel_default(all_channels: bool) -> Selector {
         Selector { all_channels, commands: vec![false; TABLE.len()], ..Selector::default() }
     }
 
@@ -144,7 +144,7 @@ impl Selector {
     }
 
     /// Records the number that a database name resolved to.
-    pub(super) fn learn_number(&mut self, name: &[u8], db: u64) {
+    pub(super) fn set_db_number(&mut self, name: &[u8], db: u64) {
         if let Databases::Only(_, names) = &mut self.databases
             && let Some(known) = names.get_mut(name)
         {
@@ -330,7 +330,7 @@ impl Selector {
             if let Some((at, _)) = denied {
                 return Err(Denied::Key(at));
             }
-            if let Some(at) = other_keys(spec, argv) {
+            if let Some(at) = implicit_keys_arg(spec, argv) {
                 return Err(Denied::Key(at));
             }
         }
@@ -478,7 +478,7 @@ pub fn is_search(spec: &Spec) -> bool {
 /// Returns the argument through which a command accesses unnamed keys, which requires access to all
 /// keys: a SORT pattern, a merge or an index. A search sent directly is checked against its index's
 /// prefixes instead.
-fn other_keys(spec: &Spec, argv: Argv<'_>) -> Option<usize> {
+fn implicit_keys_arg(spec: &Spec, argv: Argv<'_>) -> Option<usize> {
     if is_search(spec) || spec.id == CommandId::FtDropIndex {
         return Some(1);
     }

@@ -7,7 +7,7 @@ use cairn_protocol::number::{parse_bytes, parse_u64};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::{WireError, database};
 
-use crate::ops::config::Notify;
+use crate::ops::config::NotifyFlags;
 
 /// Prefix of a tenant's first rule. Clients cannot set such a rule.
 pub const RULE: &str = "tenant=";
@@ -17,9 +17,9 @@ pub const CHANNEL_BYTES_MAX: usize = 1024;
 const ARGUMENT_BYTES_MAX: usize = 8 << 10;
 /// The limit for commands that match each argument against all commands or parameters, or produce a
 /// large reply for each.
-const QUESTION_BYTES_MAX: usize = 512;
+const INTROSPECTION_BYTES_MAX: usize = 512;
 /// Overhead counted per argument.
-const WORD_BYTES: usize = 4;
+const ARG_OVERHEAD_BYTES: usize = 4;
 /// Minimum buffer quota, enough for a few large requests.
 const BUFFER_BYTES_MIN: u64 = 8 << 20;
 /// Maximum value of a limit, so that it fits in 64 bits as nanoseconds.
@@ -43,7 +43,7 @@ pub struct Tenant {
     /// Time limit for one script or write.
     pub time_limit_ms: u64,
     /// Its own `notify-keyspace-events`.
-    pub notify: Notify,
+    pub notify: NotifyFlags,
 }
 
 impl Tenant {
@@ -52,7 +52,7 @@ impl Tenant {
 
     /// Creates a tenant without limits.
     pub fn new(db: u64) -> Tenant {
-        let (policy, notify) = (EvictionPolicy::NoEviction, Notify::default());
+        let (policy, notify) = (EvictionPolicy::NoEviction, NotifyFlags::default());
         Tenant {
             db,
             memory_bytes: 0,
@@ -133,7 +133,7 @@ impl Tenant {
             ops: fields.next()?.parse().ok()?,
             cpu_ms: fields.next()?.parse().ok()?,
             time_limit_ms: fields.next()?.parse().ok()?,
-            notify: Notify::parse(fields.next()?).ok()?,
+            notify: NotifyFlags::parse(fields.next()?).ok()?,
         })
     }
 }
@@ -155,7 +155,7 @@ fn argument_bytes_max(spec: &Spec) -> Option<usize> {
     match spec.id {
         _ if spec.answered_by != AnsweredBy::Server => None,
         Id::CommandList | Id::CommandDocs | Id::CommandInfo | Id::ConfigGet | Id::Info => {
-            Some(QUESTION_BYTES_MAX)
+            Some(INTROSPECTION_BYTES_MAX)
         }
         Id::Echo | Id::Ping | Id::CommandGetKeys | Id::CommandGetKeysAndFlags => None,
         _ if !spec.keys.is_empty() || spec.categories.contains(Categories::PUBSUB) => None,
@@ -169,7 +169,7 @@ fn argument_bytes_max(spec: &Spec) -> Option<usize> {
 /// A limit is exceeded.
 pub fn check_arguments(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
     if let Some(most) = argument_bytes_max(spec)
-        && argv.total_bytes() + argv.len() * WORD_BYTES > most
+        && argv.total_bytes() + argv.len() * ARG_OVERHEAD_BYTES > most
     {
         return Err(WireError::Custom(format!(
             "ERR a tenant has {most} bytes for the arguments of '{}'",

@@ -20,8 +20,8 @@ use super::tenant::is_tenant;
 use super::user::User;
 use crate::cluster::users;
 use crate::ops::clock;
-use crate::routing::Way;
-use crate::routing::several::{Asker, PATIENCE, PAUSE};
+use crate::routing::ShardRoute;
+use crate::routing::multi_shard::{Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT};
 use crate::server::Shared;
 use crate::shard::batch::Batch;
 
@@ -32,7 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const IN_DOUBT: WireError =
     WireError::Static("TRYAGAIN no shard has answered for this tenant: send the command again");
 /// The reply for a name without a tenant.
-pub const NO_SUCH: WireError = WireError::Static("NOSUCHTENANT there is no tenant of that name");
+pub const NO_SUCH_TENANT: WireError =
+    WireError::Static("NOSUCHTENANT there is no tenant of that name");
 
 /// A deletion that has begun.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,13 +60,13 @@ impl Deletion {
 /// Accesses tenants through the shard leaders. All errors are replies for the client.
 pub struct TenantStore<'a> {
     shared: &'a Shared,
-    asker: Asker<'a>,
+    asker: Fanout<'a>,
 }
 
 impl<'a> TenantStore<'a> {
     /// Creates a store that sends requests on behalf of `asker`.
-    pub fn new(shared: &'a Shared, asker: Asker<'a>) -> TenantStore<'a> {
-        let asker = Asker { proto: Proto::Resp3, takes_stale: false, once: None, ..asker };
+    pub fn new(shared: &'a Shared, asker: Fanout<'a>) -> TenantStore<'a> {
+        let asker = Fanout { proto: Proto::Resp3, takes_stale: false, once: None, ..asker };
         TenantStore { shared, asker }
     }
 
@@ -87,7 +88,7 @@ impl<'a> TenantStore<'a> {
         let fill = |batch: &mut Batch| {
             batch.push_write(CommandId::InternalTenant.spec(), db, Argv::from(&words[..]), false);
         };
-        self.ask_shard_of(Some(db), fill).await?.first().map(count_in).ok_or(IN_DOUBT)
+        self.execute_on_shard(Some(db), fill).await?.first().map(count_in).ok_or(IN_DOUBT)
     }
 
     /// Updates a tenant's user by compare-and-set, so that no concurrent change is lost: a tenant's
@@ -107,11 +108,12 @@ impl<'a> TenantStore<'a> {
     /// Deletes a tenant with all its data; false if there is none.
     pub async fn delete(&self, name: &[u8]) -> Result<bool, WireError> {
         let Some((user, _)) = self.read_user(name).await? else { return Ok(false) };
-        let deletion = Deletion { db: user.tenant().ok_or(NO_SUCH)?.db, name: name.to_vec() };
+        let deletion =
+            Deletion { db: user.tenant().ok_or(NO_SUCH_TENANT)?.db, name: name.to_vec() };
         let line = deletion.line();
         let record =
             |batch: &mut Batch| records::write(batch, CommandId::Append, &[DELETIONS, &line]);
-        match self.ask_shard_of(None, record).await {
+        match self.execute_on_shard(None, record).await {
             // Deleting is the way out of a full pool, so it goes ahead without the record.
             Err(refusal) if is_oom(&refusal) => {}
             recorded => drop(recorded?),
@@ -129,7 +131,7 @@ impl<'a> TenantStore<'a> {
                 match self.write_users(|batch| records::push_if(batch, &user, Some(&rules))).await {
                     // The tenant's data may be what fills the first shard, which takes no writes from it either.
                     Err(refusal) if is_oom(&refusal) && self.delete_family(deletion).await? => {}
-                    suspended => drop(suspended.map_err(after_family)?),
+                    suspended => drop(suspended.map_err(explain_late_oom)?),
                 }
                 continue;
             }
@@ -161,22 +163,22 @@ impl<'a> TenantStore<'a> {
                     records::write(batch, CommandId::Set, &[DELETIONS, &left, b"IFEQ", &before])
                 }
             };
-            self.ask_shard_of(None, replace).await?;
+            self.execute_on_shard(None, replace).await?;
         }
     }
 
     async fn read_deletions(&self) -> Result<Vec<u8>, WireError> {
         let replies =
-            self.ask_shard_of(None, |batch| records::read_record(batch, DELETIONS)).await?;
+            self.execute_on_shard(None, |batch| records::read_record(batch, DELETIONS)).await?;
         Ok(replies.first().and_then(Value::as_bytes).unwrap_or_default().to_vec())
     }
 
     /// A tenant's user and its rules. One whose deletion has begun counts as gone.
     pub async fn read_tenant(&self, name: &[u8]) -> Result<(User, Vec<u8>), WireError> {
-        let (user, rules) = self.read_user(name).await?.ok_or(NO_SUCH)?;
+        let (user, rules) = self.read_user(name).await?.ok_or(NO_SUCH_TENANT)?;
         let deletions = Deletion::all_in(&self.read_deletions().await?);
         match deletions.iter().any(|it| Some(it.db) == user.tenant().map(|tenant| tenant.db)) {
-            true => Err(NO_SUCH),
+            true => Err(NO_SUCH_TENANT),
             false => Ok((user, rules)),
         }
     }
@@ -188,13 +190,13 @@ impl<'a> TenantStore<'a> {
 
     /// The rules of any user.
     pub async fn read_rules(&self, name: &[u8]) -> Result<Option<Vec<u8>>, WireError> {
-        let replies = self.ask_shard_of(None, |batch| records::push_read(batch, name)).await?;
+        let replies = self.execute_on_shard(None, |batch| records::push_read(batch, name)).await?;
         Ok(replies.first().and_then(Value::as_bytes).map(<[u8]>::to_vec))
     }
 
     /// Changes users, and waits until all nodes know of it. False if a condition did not hold.
     pub async fn write_users(&self, fill: impl Fn(&mut Batch)) -> Result<bool, WireError> {
-        let replies = self.ask_shard_of(None, fill).await?;
+        let replies = self.execute_on_shard(None, fill).await?;
         self.announce_users(replies.last().map_or(0, count_in)).await;
         Ok(!replies.contains(&Value::Null))
     }
@@ -210,22 +212,22 @@ impl<'a> TenantStore<'a> {
 
     /// Sends a batch to the shard that owns `family`, or else the first shard, and returns the
     /// replies.
-    pub async fn ask_shard_of(
+    pub async fn execute_on_shard(
         &self,
         family: Option<u64>,
         fill: impl Fn(&mut Batch),
     ) -> Result<Vec<Value>, WireError> {
         let asker = &self.asker;
-        let (start, first) = (clock::now(), Way::Here(Arc::clone(asker.shards.first())));
-        while start.elapsed() < PATIENCE {
+        let (start, first) = (clock::now(), ShardRoute::Here(Arc::clone(asker.shards.first())));
+        while start.elapsed() < MIGRATION_TIMEOUT {
             let (table, unit) = (asker.shards.table(), family.map(Unit::of_family));
-            let way = unit.and_then(|unit| table.way(table.holder(unit))).unwrap_or(&first);
+            let way = unit.and_then(|unit| table.route(table.holder(unit))).unwrap_or(&first);
             let answer = asker.ask(way, &fill).await.map_err(|_| IN_DOUBT)?;
             let Some(unit) = unit.filter(|_| answer.is_elsewhere) else {
                 return values_in(&answer.reply);
             };
-            table.note_elsewhere(unit, way.shard());
-            tokio::time::sleep(PAUSE).await;
+            table.record_misroute(unit, way.shard());
+            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
         }
         Err(IN_DOUBT)
     }
@@ -233,8 +235,8 @@ impl<'a> TenantStore<'a> {
 
 /// Completes the deletions that other nodes have begun, whenever this node leads the first shard.
 pub async fn resume_deletions(shared: Arc<Shared>) {
-    let (stats, first) = (shared.metrics.shard(), shared.first_replica());
-    let asker = Asker {
+    let (stats, first) = (shared.metrics.register_thread(), shared.first_replica());
+    let asker = Fanout {
         shards: &shared.shards,
         stats: &stats,
         session: 0,
@@ -248,7 +250,7 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
     let (store, mut earlier) = (TenantStore::new(&shared, asker), Vec::new());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if !first.leads() || first.is_engine_taken() {
+        if !first.leads() || first.is_engine_busy() {
             continue;
         }
         let recorded = {
@@ -269,7 +271,7 @@ fn is_oom(refusal: &WireError) -> bool {
 }
 
 /// Tells a client that an OOM has come after the tenant's data were deleted.
-fn after_family(refusal: WireError) -> WireError {
+fn explain_late_oom(refusal: WireError) -> WireError {
     match is_oom(&refusal) {
         true => WireError::Static(
             "OOM the tenant's data was deleted, but its user remains: free more memory, and send \

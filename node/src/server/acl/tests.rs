@@ -16,7 +16,7 @@ fn user(rules: &str) -> User {
     user
 }
 
-fn asks(user: &User, request: &str) -> Result<(), Denied> {
+fn check_request(user: &User, request: &str) -> Result<(), Denied> {
     let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let argv = Argv::from(&words[..]);
     user.check(resolve(argv).expect("a command"), 0, argv)
@@ -57,7 +57,7 @@ fn users_are_described_as_they_were_made() {
 }
 
 #[test]
-fn what_is_no_rule_is_told_as_redis_tells_it() {
+fn invalid_rules_fail_as_in_redis() {
     let rows = [
         ("", "+nothing", BadRule::Unknown),
         ("", "+@nothing", BadRule::Unknown),
@@ -123,7 +123,7 @@ fn commands_keys_and_channels_are_allowed_together() {
         ("sort a1 get a_*", Err(Denied::Key(3))),
     ];
     for (request, wanted) in rows {
-        assert_eq!(asks(&made, request), wanted, "{request}");
+        assert_eq!(check_request(&made, request), wanted, "{request}");
     }
 }
 
@@ -131,8 +131,10 @@ fn commands_keys_and_channels_are_allowed_together() {
 #[test]
 fn new_users_may_be_given_all_channels() {
     let described = |rules: &[&str]| {
-        let mut user = User::new_where(true, b"u");
-        rules.iter().for_each(|rule| user.apply_where(true, rule.as_bytes()).expect("a rule"));
+        let mut user = User::with_channel_default(true, b"u");
+        rules.iter().for_each(|rule| {
+            user.apply_with_channel_default(true, rule.as_bytes()).expect("a rule")
+        });
         String::from_utf8(user.describe()).expect("text")
     };
     assert_eq!(described(&[]), "off &* -@all");
@@ -143,16 +145,21 @@ fn new_users_may_be_given_all_channels() {
 }
 
 #[test]
-fn passwords_are_taken_whole_and_only_while_the_user_is_on() {
+fn login_needs_an_exact_password_and_an_enabled_user() {
     let mut made = user("on >one >two");
-    assert!(made.takes(b"one") && made.takes(b"two"));
-    assert!(!made.takes(b"on") && !made.takes(b"") && !made.takes(b"onetwo"));
+    assert!(made.authenticates(b"one") && made.authenticates(b"two"));
+    assert!(
+        !made.authenticates(b"on") && !made.authenticates(b"") && !made.authenticates(b"onetwo")
+    );
     made.apply(b"<one").expect("it has that");
-    assert!(!made.takes(b"one") && made.takes(b"two"));
+    assert!(!made.authenticates(b"one") && made.authenticates(b"two"));
     made.apply(b"off").expect("a rule");
-    assert!(!made.takes(b"two"));
+    assert!(!made.authenticates(b"two"));
     let open = user("on nopass");
-    assert!(open.takes(b"anything") && open.is_open());
-    assert!(User::usual("").is_open() && User::usual("").is_all_powerful());
-    assert!(User::usual("pw").takes(b"pw") && !User::usual("pw").takes(b""));
+    assert!(open.authenticates(b"anything") && open.is_open());
+    assert!(User::implicit_default("").is_open() && User::implicit_default("").is_unrestricted());
+    assert!(
+        User::implicit_default("pw").authenticates(b"pw")
+            && !User::implicit_default("pw").authenticates(b"")
+    );
 }

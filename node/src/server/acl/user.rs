@@ -48,11 +48,11 @@ pub struct User {
 impl User {
     /// Creates a user without permissions.
     pub fn new(name: &[u8]) -> User {
-        User::new_where(false, name)
+        User::with_channel_default(false, name)
     }
 
     /// Creates a user without permissions, except for all channels if `hear_all`.
-    pub fn new_where(hear_all: bool, name: &[u8]) -> User {
+    pub fn with_channel_default(hear_all: bool, name: &[u8]) -> User {
         User {
             name: name.to_vec(),
             identity: identity(name, 0),
@@ -64,12 +64,12 @@ impl User {
             home: None,
             tenant: None,
             passwords: Vec::new(),
-            selectors: vec![Selector::new_where(hear_all)],
+            selectors: vec![Selector::with_channel_default(hear_all)],
         }
     }
 
     /// Creates the implicit default user: all permissions, and `password` unless it is empty.
-    pub fn usual(password: &str) -> User {
+    pub fn implicit_default(password: &str) -> User {
         let passwords = (!password.is_empty()).then(|| hash(password.as_bytes()));
         User {
             is_on: true,
@@ -173,7 +173,7 @@ impl User {
 
     /// Whether connections authenticated as `earlier` must be closed: the user was recreated, or is
     /// a tenant that is suspended or has none of its former tokens.
-    pub fn shuts_out(&self, earlier: &User) -> bool {
+    pub fn revokes_sessions_of(&self, earlier: &User) -> bool {
         let has_token =
             self.is_open || earlier.passwords.iter().any(|it| self.passwords.contains(it));
         self.identity != earlier.identity
@@ -182,7 +182,7 @@ impl User {
     }
 
     /// Whether the user is restricted to certain databases.
-    pub fn is_bound(&self) -> bool {
+    pub fn is_db_restricted(&self) -> bool {
         self.home.is_some() || self.selectors.iter().all(|it| *it.databases() != Databases::All)
     }
 
@@ -193,7 +193,7 @@ impl User {
                 user.selectors.iter().map(|it| it.databases().describe()).collect()
             })
         };
-        !self.is_bound() || self.name == other.name || bounds(self) == bounds(other)
+        !self.is_db_restricted() || self.name == other.name || bounds(self) == bounds(other)
     }
 
     /// Its name.
@@ -224,7 +224,7 @@ impl User {
     }
 
     /// Whether the user has all permissions, so that checks can be skipped.
-    pub fn is_all_powerful(&self) -> bool {
+    pub fn is_unrestricted(&self) -> bool {
         self.home.is_none()
             && self.disabled.is_empty()
             && self.selectors.iter().any(Selector::is_all)
@@ -264,14 +264,14 @@ impl User {
             let Some(db) = find(name).filter(|db| *db != known) else { continue };
             let User { home, selectors, .. } = Arc::make_mut(&mut user);
             home.iter_mut().filter(|it| it.name.as_deref() == Some(name)).for_each(|it| it.db = db);
-            selectors.iter_mut().for_each(|selector| selector.learn_number(name, db));
+            selectors.iter_mut().for_each(|selector| selector.set_db_number(name, db));
         }
         user
     }
 
     /// Returns the user with the database numbers that `earlier` had already resolved.
     #[must_use]
-    pub fn after(self: &Arc<User>, earlier: &User) -> Arc<User> {
+    pub fn with_numbers_from(self: &Arc<User>, earlier: &User) -> Arc<User> {
         self.with_numbers(|name| earlier.number_of(name))
     }
 
@@ -281,7 +281,7 @@ impl User {
     }
 
     /// Whether `password` authenticates this user.
-    pub fn takes(&self, password: &[u8]) -> bool {
+    pub fn authenticates(&self, password: &[u8]) -> bool {
         self.has_password(password) && self.is_on
     }
 
@@ -301,14 +301,18 @@ impl User {
     /// # Errors
     /// [`BadRule`].
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), BadRule> {
-        self.apply_where(false, rule)
+        self.apply_with_channel_default(false, rule)
     }
 
     /// Applies an ACL SETUSER rule. With `hear_all`, new selectors allow all channels.
     ///
     /// # Errors
     /// [`BadRule`].
-    pub fn apply_where(&mut self, hear_all: bool, rule: &[u8]) -> Result<(), BadRule> {
+    pub fn apply_with_channel_default(
+        &mut self,
+        hear_all: bool,
+        rule: &[u8],
+    ) -> Result<(), BadRule> {
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
             b"on" => self.is_on = true,
@@ -320,7 +324,8 @@ impl User {
             b"clearselectors" => self.selectors.truncate(1),
             b"reset" if self.tenant.is_some() => return Err(BadRule::Tenant),
             b"reset" => {
-                let (new, metadata) = (User::new_where(hear_all, &self.name), self.metadata);
+                let (new, metadata) =
+                    (User::with_channel_default(hear_all, &self.name), self.metadata);
                 *self = User { sanitize: Sanitize::Always, metadata, ..new }.with_id(metadata.id);
             }
             _ => match Home::of_rule(rule) {
@@ -341,7 +346,7 @@ impl User {
             b'!' => self.remove_password(&checked_hash(rest)?)?,
             b'(' => {
                 let rules = rest.strip_suffix(b")").ok_or(BadRule::Syntax)?;
-                let mut selector = Selector::new_where(hear_all);
+                let mut selector = Selector::with_channel_default(hear_all);
                 for rule in rules.split(u8::is_ascii_whitespace).filter(|rule| !rule.is_empty()) {
                     selector.apply(rule)?;
                 }
@@ -405,12 +410,12 @@ impl User {
     }
 
     /// Whether the user may subscribe to a channel, or to a pattern.
-    pub fn may_listen(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub fn may_subscribe(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(channel, is_pattern))
     }
 
     /// Whether all channels are allowed.
-    pub fn hears_all(&self) -> bool {
+    pub fn has_all_channels(&self) -> bool {
         self.selectors.iter().any(Selector::has_all_channels)
     }
 

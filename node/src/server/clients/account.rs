@@ -9,24 +9,24 @@ use std::time::Duration;
 use cairn_protocol::WireError;
 use parking_lot::Mutex;
 
-use super::pace::Pace;
+use super::rate_limit::RateLimiter;
 use super::registry::{Client, close_largest};
 use crate::ops::clock;
 use crate::server::acl::tenant::Tenant;
 use crate::server::stop::Stop;
 
 /// Memory overhead of a subscription, watched key or blocking key, excluding its name.
-pub const KEPT_NAME_BYTES: usize = 400;
+pub const NAME_OVERHEAD_BYTES: usize = 400;
 /// A tenant at its memory limit may still retain [`Tenant::buffer_bytes_max`] divided by this.
-const KEPT_PART: u64 = 8;
+const RETAINED_QUOTA_DIVISOR: u64 = 8;
 /// How often a throttled connection rechecks its limits.
-const LOOK: Duration = Duration::from_millis(100);
+const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a tenant is reported as at a limit after hitting it.
 const AT_LIMIT_MS: u64 = 10_000;
 
 /// A usage counter, cumulative since startup.
 #[derive(Clone, Copy, Debug)]
-pub enum Count {
+pub enum UsageCounter {
     /// Commands.
     Operations,
     /// CPU time of commands.
@@ -58,15 +58,15 @@ pub struct Account {
     kept_bytes: AtomicU64,
     client_bytes: AtomicU64,
     cursor_bytes: AtomicU64,
-    pub(super) holdings: super::holdings::Holdings,
+    pub(super) holdings: super::reservations::Reservations,
 }
 
 #[derive(Debug)]
 pub(super) struct State {
     pub limits: Tenant,
     pub clients: BTreeMap<u64, Arc<Client>>,
-    pace: Pace,
-    counts: [u64; Count::ThrottledNs as usize + 1],
+    pace: RateLimiter,
+    counts: [u64; UsageCounter::ThrottledNs as usize + 1],
     /// The limit hit most recently, and when.
     met: Option<(&'static str, u64)>,
 }
@@ -109,12 +109,12 @@ impl Account {
     }
 
     /// Returns a counter's value.
-    pub fn get(&self, count: Count) -> u64 {
+    pub fn get(&self, count: UsageCounter) -> u64 {
         self.state.lock().counts[count as usize]
     }
 
     /// Adds to a counter.
-    pub fn add(&self, count: Count, amount: u64) {
+    pub fn add(&self, count: UsageCounter, amount: u64) {
         self.state.lock().counts[count as usize] += amount;
     }
 
@@ -129,11 +129,11 @@ impl Account {
     }
 
     /// Counts a refusal by the limit of that name.
-    pub fn refuse(&self, limit: &'static str) {
-        self.meet(limit, Count::Refusals, 1);
+    pub fn record_rejection(&self, limit: &'static str) {
+        self.record_limit_hit(limit, UsageCounter::Refusals, 1);
     }
 
-    fn meet(&self, limit: &'static str, count: Count, amount: u64) {
+    fn record_limit_hit(&self, limit: &'static str, count: UsageCounter, amount: u64) {
         let mut state = self.state.lock();
         state.counts[count as usize] += amount;
         state.met = Some((limit, clock::wall_ms()));
@@ -157,7 +157,7 @@ impl Account {
         let wait = state.pace.wait(clock::now(), &state.limits);
         if wait.is_none() {
             state.pace.take(ops, expected_ns as i64);
-            state.counts[Count::Operations as usize] += ops;
+            state.counts[UsageCounter::Operations as usize] += ops;
         }
         wait
     }
@@ -165,14 +165,15 @@ impl Account {
     /// Waits until the commands are admitted. Throttling stops during shutdown.
     pub async fn begin(&self, ops: u64, expected_ns: u64, stop: &Stop) {
         let _first = self.line.lock().await;
-        while let Some(wait) = self.begin_or_wait(ops, expected_ns).filter(|_| !stop.has_begun()) {
+        while let Some(wait) = self.begin_or_wait(ops, expected_ns).filter(|_| !stop.is_draining())
+        {
             if wait.is_zero() {
                 // The runtime polls all sockets before resuming this task.
                 tokio::task::yield_now().await;
             } else {
                 let start = clock::now();
-                tokio::time::sleep(wait.min(LOOK)).await;
-                self.meet("rate", Count::ThrottledNs, clock::nanos_since(start));
+                tokio::time::sleep(wait.min(LIMIT_POLL_INTERVAL)).await;
+                self.record_limit_hit("rate", UsageCounter::ThrottledNs, clock::nanos_since(start));
             }
             self.state.lock().pace.end_turn();
         }
@@ -188,7 +189,7 @@ impl Account {
     pub fn charge(&self, spent_ns: u64, expected_ns: u64) {
         let mut state = self.state.lock();
         state.pace.take(0, spent_ns as i64 - expected_ns as i64);
-        state.counts[Count::CpuNs as usize] += spent_ns;
+        state.counts[UsageCounter::CpuNs as usize] += spent_ns;
     }
 
     /// Checks that `bytes` more of session state (subscriptions, transactions and so on) fit in the
@@ -196,14 +197,14 @@ impl Account {
     ///
     /// # Errors
     /// An OOM reply.
-    pub fn check_room(&self, bytes: u64) -> Result<(), WireError> {
+    pub fn check_quota(&self, bytes: u64) -> Result<(), WireError> {
         let limits = self.limits();
         let left_bytes = limits.memory_bytes.saturating_sub(self.data_bytes.load(Relaxed));
-        let most = left_bytes.max(limits.buffer_bytes_max() / KEPT_PART);
+        let most = left_bytes.max(limits.buffer_bytes_max() / RETAINED_QUOTA_DIVISOR);
         if self.kept_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed) + bytes <= most {
             return Ok(());
         }
-        self.refuse("memory");
+        self.record_rejection("memory");
         Err(WireError::Custom(format!(
             "OOM this tenant has a quota of {most} bytes for subscriptions, watched keys, open \
              transactions and cursors: release some, or have its MAXMEMORY raised"
@@ -213,14 +214,19 @@ impl Account {
     /// Updates a connection's memory usage, and closes the largest connections if the quota is
     /// exceeded. Only the connection's own task calls this.
     pub fn recount(&self, client: &Client) {
-        let grown = self.put_counted(client, client.kept_bytes(), client.memory_bytes());
+        let grown = self.set_client_usage(client, client.retained_bytes(), client.memory_bytes());
         if grown && self.client_bytes.load(Relaxed) > self.limits().buffer_bytes_max() {
-            self.keep_limit();
+            self.enforce_buffer_quota();
         }
     }
 
     /// Returns whether the connection holds more than before.
-    pub(super) fn put_counted(&self, client: &Client, kept_bytes: u64, all_bytes: u64) -> bool {
+    pub(super) fn set_client_usage(
+        &self,
+        client: &Client,
+        kept_bytes: u64,
+        all_bytes: u64,
+    ) -> bool {
         let put = |own: &AtomicU64, sum: &AtomicU64, bytes: u64| {
             let before = own.load(Relaxed);
             if before != bytes {
@@ -234,28 +240,28 @@ impl Account {
     }
 
     /// Closes the largest connections until the rest are within the quota.
-    pub fn keep_limit(&self) {
+    pub fn enforce_buffer_quota(&self) {
         for _ in 0..close_largest(self.clients(), self.limits().buffer_bytes_max(), |_| false) {
-            self.refuse("memory");
+            self.record_rejection("memory");
         }
     }
 
     /// Counts the bytes of a cursor until the result is dropped.
     ///
     /// # Errors
-    /// As [`Account::check_room`].
-    pub fn hold_cursor(self: &Arc<Self>, bytes: u64) -> Result<HeldCursor, WireError> {
-        self.check_room(bytes)?;
+    /// As [`Account::check_quota`].
+    pub fn reserve_cursor(self: &Arc<Self>, bytes: u64) -> Result<CursorReservation, WireError> {
+        self.check_quota(bytes)?;
         self.cursor_bytes.fetch_add(bytes, Relaxed);
-        Ok(HeldCursor(Arc::clone(self), bytes))
+        Ok(CursorReservation(Arc::clone(self), bytes))
     }
 }
 
 /// A cursor's charge against an account, released on drop.
 #[derive(Debug)]
-pub struct HeldCursor(Arc<Account>, u64);
+pub struct CursorReservation(Arc<Account>, u64);
 
-impl Drop for HeldCursor {
+impl Drop for CursorReservation {
     fn drop(&mut self) {
         self.0.cursor_bytes.fetch_sub(self.1, Relaxed);
     }

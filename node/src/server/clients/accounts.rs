@@ -10,14 +10,14 @@ use cairn_engine::EventClasses;
 use cairn_protocol::WireError;
 use parking_lot::RwLock;
 
-use super::account::{Account, Count};
+use super::account::{Account, UsageCounter};
 use super::registry::Client;
 use crate::server::acl::tenant::Tenant;
 
 /// `maxclients` divided by this is reserved for users other than tenants.
-const RESERVED_PART: u64 = 10;
+const RESERVED_CLIENTS_DIVISOR: u64 = 10;
 /// Number of top tenants reported per criterion.
-const LARGEST: usize = 10;
+const TOP_TENANTS: usize = 10;
 
 /// All accounts, by the numbers of their tenants' families.
 #[derive(Debug, Default)]
@@ -29,27 +29,27 @@ pub struct Accounts {
 #[derive(Debug, Default)]
 struct State {
     all: BTreeMap<u64, Arc<Account>>,
-    /// Accounts that have had connections since the last [`Accounts::tidy`].
+    /// Accounts that have had connections since the last [`Accounts::prune_inactive`].
     active: BTreeMap<u64, Arc<Account>>,
     connections: u64,
-    /// The cursor of [`Accounts::next_some`].
+    /// The cursor of [`Accounts::next_batch`].
     next: u64,
 }
 
 /// A slot in a tenant's connection quota, released on drop.
 #[derive(Debug)]
-pub struct Seat {
+pub struct ConnectionPermit {
     /// The tenant's account.
     pub account: Arc<Account>,
     accounts: Arc<Accounts>,
     client: Arc<Client>,
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.accounts.state.write().connections -= 1;
         self.account.state.lock().clients.remove(&self.client.id);
-        self.account.put_counted(&self.client, 0, 0);
+        self.account.set_client_usage(&self.client, 0, 0);
     }
 }
 
@@ -73,32 +73,36 @@ impl Accounts {
         (name, tenant): (&[u8], &Tenant),
         client: &Arc<Client>,
         maxclients: u64,
-    ) -> Result<Seat, WireError> {
+    ) -> Result<ConnectionPermit, WireError> {
         let mut state = self.state.write();
         let account = Arc::clone(
             state.all.entry(tenant.db).or_insert_with(|| Arc::new(Account::new(name, *tenant))),
         );
         let why = if tenant.connections > 0 && account.connections() >= tenant.connections {
             format!("this tenant may have {} connections to a node", tenant.connections)
-        } else if state.connections + maxclients.div_ceil(RESERVED_PART) >= maxclients {
+        } else if state.connections + maxclients.div_ceil(RESERVED_CLIENTS_DIVISOR) >= maxclients {
             "this node has no capacity for more tenant connections".to_owned()
         } else {
             state.connections += 1;
             state.active.insert(tenant.db, Arc::clone(&account));
             account.state.lock().clients.insert(client.id, Arc::clone(client));
             drop(state);
-            self.follow(tenant);
-            return Ok(Seat { account, accounts: Arc::clone(self), client: Arc::clone(client) });
+            self.update_limits(tenant);
+            return Ok(ConnectionPermit {
+                account,
+                accounts: Arc::clone(self),
+                client: Arc::clone(client),
+            });
         };
-        account.refuse("connections");
+        account.record_rejection("connections");
         Err(WireError::Custom(format!("ERR max number of clients reached: {why}")))
     }
 
     /// Updates the limits of a tenant's account.
-    pub fn follow(&self, tenant: &Tenant) {
+    pub fn update_limits(&self, tenant: &Tenant) {
         if let Some(account) = self.state.read().all.get(&tenant.db) {
             account.state.lock().limits = *tenant;
-            self.events.fetch_or(tenant.notify.wanted().bits(), Relaxed);
+            self.events.fetch_or(tenant.notify.enabled_classes().bits(), Relaxed);
         }
     }
 
@@ -113,16 +117,18 @@ impl Accounts {
     }
 
     /// Removes accounts without connections from the active set.
-    pub fn tidy(&self) {
+    pub fn prune_inactive(&self) {
         let mut state = self.state.write();
         state.active.retain(|_, account| account.connections() > 0);
-        let events =
-            state.active.values().fold(0, |all, it| all | it.limits().notify.wanted().bits());
+        let events = state
+            .active
+            .values()
+            .fold(0, |all, it| all | it.limits().notify.enabled_classes().bits());
         self.events.store(events, Relaxed);
     }
 
     /// Returns up to `count` accounts, in round-robin order.
-    pub fn next_some(&self, count: usize) -> Vec<Arc<Account>> {
+    pub fn next_batch(&self, count: usize) -> Vec<Arc<Account>> {
         let state = &mut *self.state.write();
         let mut rest = state.all.range(state.next..);
         let some = rest.by_ref().take(count).map(|(_, account)| Arc::clone(account)).collect();
@@ -139,18 +145,18 @@ impl Accounts {
     pub fn largest(&self) -> Vec<Arc<Account>> {
         let all: Vec<_> = self.state.read().all.values().cloned().collect();
         let sizes: [fn(&Account) -> u64; 3] = [
-            |it| it.get(Count::CpuNs),
+            |it| it.get(UsageCounter::CpuNs),
             Account::held_bytes,
-            |it| it.at_limit().map_or(0, |_| 1 + it.get(Count::Refusals)),
+            |it| it.at_limit().map_or(0, |_| 1 + it.get(UsageCounter::Refusals)),
         ];
         let mut chosen = BTreeMap::new();
         for size in sizes {
             let mut sized: Vec<_> =
                 all.iter().map(|it| (size(it), it)).filter(|(size, _)| *size > 0).collect();
-            if sized.len() > LARGEST {
-                sized.select_nth_unstable_by_key(LARGEST, |(size, _)| Reverse(*size));
+            if sized.len() > TOP_TENANTS {
+                sized.select_nth_unstable_by_key(TOP_TENANTS, |(size, _)| Reverse(*size));
             }
-            chosen.extend(sized.into_iter().take(LARGEST).map(|(_, it)| (&it.name, it)));
+            chosen.extend(sized.into_iter().take(TOP_TENANTS).map(|(_, it)| (&it.name, it)));
         }
         chosen.into_values().cloned().collect()
     }

@@ -10,7 +10,7 @@ use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::Writer;
 use parking_lot::Mutex;
 
-use super::account::{Account, HeldCursor, KEPT_NAME_BYTES};
+use super::account::{Account, CursorReservation, NAME_OVERHEAD_BYTES};
 use crate::ops::entropy;
 
 /// Memory limit for all cursors of a node, excluding those of tenants.
@@ -37,7 +37,7 @@ pub struct Cursor {
     owner: Owner,
     bytes: u64,
     /// The charge against the tenant's quota.
-    held: Option<HeldCursor>,
+    held: Option<CursorReservation>,
     used: Instant,
 }
 
@@ -68,13 +68,13 @@ impl Cursors {
         now: Instant,
         w: &mut Writer<'_>,
     ) -> Result<(), WireError> {
-        if pages.ends_with(None) {
+        if pages.is_last_page(None) {
             pages.write_page(None, 0, w);
             return Ok(());
         }
         let (bytes, mut all) = (pages.bytes(), self.0.lock());
-        let own_bytes = (KEPT_NAME_BYTES + owner.index.len()) as u64;
-        let held = account.map(|account| account.hold_cursor(bytes + own_bytes)).transpose()?;
+        let own_bytes = (NAME_OVERHEAD_BYTES + owner.index.len()) as u64;
+        let held = account.map(|account| account.reserve_cursor(bytes + own_bytes)).transpose()?;
         let others = all.values().filter(|cursor| cursor.held.is_none());
         if held.is_none() && others.map(|cursor| cursor.bytes).sum::<u64>() + bytes > BYTES_MAX {
             return Err(WireError::Static(
@@ -118,7 +118,7 @@ impl Cursors {
 
     /// Writes the next page of a cursor that was taken out, and puts it back unless that was the last.
     pub fn read(&self, mut cursor: Cursor, count: Option<usize>, now: Instant, w: &mut Writer<'_>) {
-        let is_last = cursor.pages.ends_with(count);
+        let is_last = cursor.pages.is_last_page(count);
         cursor.pages.write_page(count, cursor.id as i64, w);
         if !is_last {
             self.0.lock().insert(cursor.id, Cursor { used: now, ..cursor });

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
 /// How long a file without readers stays cached.
-const KEPT: Duration = Duration::from_secs(3);
+const IDLE_RETENTION: Duration = Duration::from_secs(3);
 /// Usage is rounded up to whole pages.
 const PAGE_BYTES: u64 = 4096;
 /// Write buffer size; values are stored in 16 KiB chunks.
@@ -85,14 +85,14 @@ fn sealed(value: Value<'_>) -> io::Result<File> {
 
 /// Capacity or usage of mapped values.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Room {
+pub(crate) struct MappedSize {
     pub(crate) bytes: u64,
     pub(crate) files: u64,
 }
 
 /// The limit that one more file would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Short {
+pub(crate) enum MapLimit {
     Bytes,
     Files,
 }
@@ -137,9 +137,9 @@ impl Mapped {
     pub(crate) fn reserve(
         &self,
         (source, len_bytes): (Source, u64),
-        room: Room,
+        room: MappedSize,
         now: Instant,
-    ) -> Result<Arc<MappedValue>, Short> {
+    ) -> Result<Arc<MappedValue>, MapLimit> {
         let (mut files, bytes) = (self.0.lock(), len_bytes.next_multiple_of(PAGE_BYTES));
         if let Some((value, _)) = files.all.get_mut(&source) {
             if matches!(value.file.get(), Some(Err(_))) {
@@ -148,8 +148,8 @@ impl Mapped {
             return Ok(Arc::clone(value));
         }
         let short = |files: &Files| match () {
-            () if files.bytes + bytes > room.bytes => Some(Short::Bytes),
-            () if files.all.len() as u64 >= room.files => Some(Short::Files),
+            () if files.bytes + bytes > room.bytes => Some(MapLimit::Bytes),
+            () if files.all.len() as u64 >= room.files => Some(MapLimit::Files),
             () => None,
         };
         if short(&files).is_some() {
@@ -164,13 +164,13 @@ impl Mapped {
 
     /// Frees the files whose last reader has been gone for a while.
     pub(crate) fn drop_idle(&self, now: Instant) {
-        self.0.lock().drop_unread(now, KEPT);
+        self.0.lock().drop_unread(now, IDLE_RETENTION);
     }
 
     /// The files and their bytes.
-    pub(crate) fn usage(&self) -> Room {
+    pub(crate) fn usage(&self) -> MappedSize {
         let files = self.0.lock();
-        Room { bytes: files.bytes, files: files.all.len() as u64 }
+        MappedSize { bytes: files.bytes, files: files.all.len() as u64 }
     }
 }
 
@@ -181,9 +181,9 @@ mod tests {
     use super::*;
     use crate::ops::clock;
 
-    const ROOM: Room = Room { bytes: 2 * PAGE_BYTES, files: 10 };
+    const ROOM: MappedSize = MappedSize { bytes: 2 * PAGE_BYTES, files: 10 };
 
-    fn read(mapped: &Mapped, number: u64, room: Room) -> Result<File, Short> {
+    fn read(mapped: &Mapped, number: u64, room: MappedSize) -> Result<File, MapLimit> {
         let value = mapped.reserve((Source::Fetched(number), 5), room, clock::now())?;
         value.fill(Value::Inline(b"bytes"));
         Ok(value.open().expect("it was copied"))
@@ -207,14 +207,17 @@ mod tests {
     fn a_file_counts_until_its_last_reader_is_gone() {
         let mapped = Mapped::default();
         let readers = [1, 1, 2].map(|number| read(&mapped, number, ROOM).expect("room"));
-        assert_eq!(read(&mapped, 3, ROOM).err(), Some(Short::Bytes));
-        assert_eq!(read(&mapped, 3, Room { bytes: u64::MAX, files: 2 }).err(), Some(Short::Files));
+        assert_eq!(read(&mapped, 3, ROOM).err(), Some(MapLimit::Bytes));
+        assert_eq!(
+            read(&mapped, 3, MappedSize { bytes: u64::MAX, files: 2 }).err(),
+            Some(MapLimit::Files)
+        );
         let [first, _second, third] = readers;
         // Another test may fork, and its child would share these descriptors for a moment.
         [first, third].iter().for_each(|file| file.unlock().expect("it was locked"));
         mapped.drop_idle(clock::now());
         assert_eq!(mapped.usage().files, 2, "the next reader may come soon");
-        mapped.drop_idle(clock::now() + KEPT);
+        mapped.drop_idle(clock::now() + IDLE_RETENTION);
         assert_eq!((mapped.usage().files, mapped.usage().bytes), (1, PAGE_BYTES));
     }
 }

@@ -3,13 +3,13 @@
 pub mod account;
 pub mod accounts;
 pub mod cursors;
-pub mod holdings;
 pub mod mapped;
 pub mod outbox;
-pub mod pace;
 pub mod pause;
 pub mod queue;
+pub mod rate_limit;
 pub mod registry;
+pub mod reservations;
 pub(crate) mod role;
 pub mod switchover;
 pub mod wake_list;

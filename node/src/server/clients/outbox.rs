@@ -13,10 +13,10 @@ use cairn_protocol::resp::{Proto, Writer};
 use parking_lot::Mutex;
 
 /// Up to this length a message is copied to each client that gets it.
-const SHORT_BYTES: usize = 1 << 10;
+const SMALL_MESSAGE_BYTES: usize = 1 << 10;
 /// Initial capacity and maximum size of a chunk of small messages.
-const ROOM_BYTES: usize = 2 << 10;
-const TOGETHER_BYTES: usize = 32 << 10;
+const INITIAL_CHUNK_BYTES: usize = 2 << 10;
+const MAX_CHUNK_BYTES: usize = 32 << 10;
 
 /// A message on its way to any number of clients.
 pub struct Message<'a> {
@@ -33,27 +33,27 @@ enum Encoded {
 
 /// A chunk of queued output: one large message or several small ones.
 #[derive(Debug)]
-pub enum Piece {
+pub enum OutboxChunk {
     /// Concatenated small messages.
     Copied(BytesMut),
     /// A large message, shared with other recipients.
     Shared(Bytes),
 }
 
-impl Piece {
+impl OutboxChunk {
     /// Returns the unsent bytes.
     pub fn bytes(&self) -> &[u8] {
         match self {
-            Piece::Copied(bytes) => bytes,
-            Piece::Shared(bytes) => bytes,
+            OutboxChunk::Copied(bytes) => bytes,
+            OutboxChunk::Shared(bytes) => bytes,
         }
     }
 
     /// Discards the first `sent` bytes.
     pub fn advance(&mut self, sent: usize) {
         match self {
-            Piece::Copied(bytes) => bytes.advance(sent),
-            Piece::Shared(bytes) => bytes.advance(sent),
+            OutboxChunk::Copied(bytes) => bytes.advance(sent),
+            OutboxChunk::Shared(bytes) => bytes.advance(sent),
         }
     }
 }
@@ -70,10 +70,10 @@ impl<'a> Message<'a> {
             Proto::Resp3 => &mut self.resp3,
         };
         encoded.get_or_insert_with(|| {
-            let mut bytes = Vec::with_capacity(SHORT_BYTES);
+            let mut bytes = Vec::with_capacity(SMALL_MESSAGE_BYTES);
             (self.encode)(&mut Writer::new(&mut bytes, proto));
             match bytes.len() {
-                0..=SHORT_BYTES => Encoded::Short(bytes),
+                0..=SMALL_MESSAGE_BYTES => Encoded::Short(bytes),
                 _ => Encoded::Long(bytes.into()),
             }
         })
@@ -88,18 +88,18 @@ impl Encoded {
         }
     }
 
-    fn append_to(&self, messages: &mut VecDeque<Piece>) {
+    fn append_to(&self, messages: &mut VecDeque<OutboxChunk>) {
         match (self, messages.back_mut()) {
-            (Encoded::Long(bytes), _) => messages.push_back(Piece::Shared(bytes.clone())),
-            (Encoded::Short(bytes), Some(Piece::Copied(last)))
-                if last.len() + bytes.len() <= TOGETHER_BYTES =>
+            (Encoded::Long(bytes), _) => messages.push_back(OutboxChunk::Shared(bytes.clone())),
+            (Encoded::Short(bytes), Some(OutboxChunk::Copied(last)))
+                if last.len() + bytes.len() <= MAX_CHUNK_BYTES =>
             {
                 last.extend_from_slice(bytes);
             }
             (Encoded::Short(bytes), _) => {
-                let mut first = BytesMut::with_capacity(ROOM_BYTES);
+                let mut first = BytesMut::with_capacity(INITIAL_CHUNK_BYTES);
                 first.extend_from_slice(bytes);
-                messages.push_back(Piece::Copied(first));
+                messages.push_back(OutboxChunk::Copied(first));
             }
         }
     }
@@ -115,7 +115,7 @@ pub struct Outbox {
 
 #[derive(Debug)]
 struct State {
-    messages: VecDeque<Piece>,
+    messages: VecDeque<OutboxChunk>,
     /// The protocol for new messages.
     proto: Proto,
     /// The queue overflowed and accepts no more messages.
@@ -129,11 +129,11 @@ impl Default for State {
 }
 
 /// High-water mark at which the connection is woken without waiting for the producer to finish.
-const PROMPT_BYTES: u64 = 64 << 10;
+const WAKE_THRESHOLD_BYTES: u64 = 64 << 10;
 
 /// The outcome of enqueuing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Put {
+pub enum PutOutcome {
     /// The queue was empty; the caller must wake the connection.
     First,
     /// Queued behind others that the connection is sending or about to send.
@@ -148,29 +148,29 @@ pub enum Put {
 
 impl Outbox {
     /// Enqueues a message. `most` limits the queued bytes; 0 means unlimited.
-    pub fn put(&self, message: &mut Message<'_>, most: u64) -> Put {
+    pub fn put(&self, message: &mut Message<'_>, most: u64) -> PutOutcome {
         let mut state = self.state.lock();
         if state.is_closed {
-            return Put::Closed;
+            return PutOutcome::Closed;
         }
         let message = message.in_proto(state.proto);
         let bytes = message.len() as u64;
         if bytes == 0 {
             // The message has no representation in this protocol.
-            return Put::Behind;
+            return PutOutcome::Behind;
         }
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Release);
         let now = before + bytes;
         if most > 0 && now > most {
             state.is_closed = true;
             state.messages = VecDeque::new();
-            return Put::TooMuch;
+            return PutOutcome::TooMuch;
         }
         message.append_to(&mut state.messages);
         match before {
-            0 => Put::First,
-            _ if before < PROMPT_BYTES && now >= PROMPT_BYTES => Put::Prompt,
-            _ => Put::Behind,
+            0 => PutOutcome::First,
+            _ if before < WAKE_THRESHOLD_BYTES && now >= WAKE_THRESHOLD_BYTES => PutOutcome::Prompt,
+            _ => PutOutcome::Behind,
         }
     }
 
@@ -181,12 +181,12 @@ impl Outbox {
 
     /// Whether there is something to send.
     #[inline]
-    pub fn has_some(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         self.waiting_bytes() > 0
     }
 
     /// Takes all queued messages. The caller must report progress with `note_sent`.
-    pub fn take(&self) -> VecDeque<Piece> {
+    pub fn take(&self) -> VecDeque<OutboxChunk> {
         std::mem::take(&mut self.state.lock().messages)
     }
 
@@ -202,8 +202,8 @@ impl Outbox {
 
     /// Appends all queued messages to `out`.
     pub fn move_to(&self, out: &mut Vec<u8>) {
-        if self.has_some() {
-            self.move_pieces(self.take(), out);
+        if self.has_pending() {
+            self.move_chunks(self.take(), out);
         }
     }
 
@@ -211,11 +211,11 @@ impl Outbox {
     pub fn set_proto(&self, proto: Proto, out: &mut Vec<u8>) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.proto, proto) != proto {
-            self.move_pieces(std::mem::take(&mut state.messages), out);
+            self.move_chunks(std::mem::take(&mut state.messages), out);
         }
     }
 
-    fn move_pieces(&self, pieces: VecDeque<Piece>, out: &mut Vec<u8>) {
+    fn move_chunks(&self, pieces: VecDeque<OutboxChunk>, out: &mut Vec<u8>) {
         for piece in pieces {
             out.extend_from_slice(piece.bytes());
             self.note_sent(piece.bytes().len());
@@ -241,7 +241,7 @@ mod tests {
         let [old, new, other] = [(); 3].map(|()| Outbox::default());
         new.set_proto(Proto::Resp3, &mut Vec::new());
         for outbox in [&old, &new, &other] {
-            assert_eq!(outbox.put(&mut message, 0), Put::First);
+            assert_eq!(outbox.put(&mut message, 0), PutOutcome::First);
         }
         assert_eq!(asked.get(), 2);
         assert_eq!(old.take()[0].bytes(), b"*1\r\n$1\r\nx\r\n");
@@ -250,51 +250,59 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_counted_until_it_is_sent() {
+    fn queued_bytes_count_until_sent() {
         let outbox = Outbox::default();
         let encode = |w: &mut Writer<'_>| w.raw(b"12345");
         let mut message = Message::new(&encode);
-        assert_eq!(outbox.put(&mut message, 10), Put::First);
-        assert_eq!(outbox.put(&mut message, 10), Put::Behind);
+        assert_eq!(outbox.put(&mut message, 10), PutOutcome::First);
+        assert_eq!(outbox.put(&mut message, 10), PutOutcome::Behind);
         let taken = outbox.take();
         assert_eq!((taken[0].bytes(), outbox.waiting_bytes()), (&b"1234512345"[..], 10));
         assert_eq!(outbox.take().len(), 0);
         outbox.note_sent(5);
-        assert_eq!(outbox.put(&mut message, 10), Put::Behind);
-        assert_eq!(outbox.put(&mut message, 10), Put::TooMuch);
-        assert_eq!(outbox.put(&mut message, 0), Put::Closed);
+        assert_eq!(outbox.put(&mut message, 10), PutOutcome::Behind);
+        assert_eq!(outbox.put(&mut message, 10), PutOutcome::TooMuch);
+        assert_eq!(outbox.put(&mut message, 0), PutOutcome::Closed);
         assert!(outbox.take().is_empty(), "nobody will send them");
     }
 
     #[test]
-    fn messages_of_any_length_keep_their_order_and_many_are_sent_before_all_is_said() {
+    fn messages_keep_their_order_and_a_backlog_wakes_the_client() {
         let outbox = Outbox::default();
         let (mut wanted, mut put) = (Vec::new(), Vec::new());
-        for len in [1, SHORT_BYTES, SHORT_BYTES + 1, 2, 3, PROMPT_BYTES as usize, 4] {
+        for len in [
+            1,
+            SMALL_MESSAGE_BYTES,
+            SMALL_MESSAGE_BYTES + 1,
+            2,
+            3,
+            WAKE_THRESHOLD_BYTES as usize,
+            4,
+        ] {
             let text = vec![b'a' + wanted.len() as u8 % 26; len];
             put.push(outbox.put(&mut Message::new(&|w| w.raw(&text)), 0));
             wanted.extend(text);
         }
-        let mut wanted_put = [Put::Behind; 7];
-        (wanted_put[0], wanted_put[5]) = (Put::First, Put::Prompt);
+        let mut wanted_put = [PutOutcome::Behind; 7];
+        (wanted_put[0], wanted_put[5]) = (PutOutcome::First, PutOutcome::Prompt);
         assert_eq!(put, wanted_put);
         let mut sent = Vec::new();
         outbox.move_to(&mut sent);
-        assert!(sent == wanted && !outbox.has_some());
+        assert!(sent == wanted && !outbox.has_pending());
     }
 
     #[test]
-    fn another_protocol_begins_behind_what_waits() {
+    fn a_protocol_switch_flushes_queued_messages() {
         let outbox = Outbox::default();
         let encode = |w: &mut Writer<'_>| w.push(0);
         outbox.put(&mut Message::new(&encode), 0);
         let mut before = Vec::new();
         outbox.set_proto(Proto::Resp3, &mut before);
-        assert_eq!((before.as_slice(), outbox.has_some()), (&b"*0\r\n"[..], false));
+        assert_eq!((before.as_slice(), outbox.has_pending()), (&b"*0\r\n"[..], false));
         outbox.put(&mut Message::new(&encode), 0);
         outbox.set_proto(Proto::Resp3, &mut before);
-        assert!(outbox.has_some(), "nothing has changed");
+        assert!(outbox.has_pending(), "nothing has changed");
         outbox.move_to(&mut before);
-        assert_eq!((before.as_slice(), outbox.has_some()), (&b"*0\r\n>0\r\n"[..], false));
+        assert_eq!((before.as_slice(), outbox.has_pending()), (&b"*0\r\n>0\r\n"[..], false));
     }
 }

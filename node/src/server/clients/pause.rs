@@ -52,7 +52,7 @@ impl Pause {
     }
 
     /// Returns the remaining pause for a read or write command; `None` if it is not paused.
-    fn left(&self, writes: bool) -> Option<Duration> {
+    fn remaining(&self, writes: bool) -> Option<Duration> {
         let mut until = self.until.lock();
         let left =
             until.map_or(Duration::ZERO, |until| until.at.saturating_duration_since(clock::now()));
@@ -65,8 +65,8 @@ impl Pause {
     }
 
     /// Whether the pause applies to a read or write command.
-    pub fn concerns(&self, writes: bool) -> bool {
-        self.is_on() && self.left(writes).is_some()
+    pub fn applies_to(&self, writes: bool) -> bool {
+        self.is_on() && self.remaining(writes).is_some()
     }
 
     /// Waits as long as a command has to.
@@ -74,7 +74,7 @@ impl Pause {
         loop {
             // Register before checking, or a wakeup could be lost.
             let over = self.over.notified();
-            let Some(left) = self.left(writes) else { return };
+            let Some(left) = self.remaining(writes) else { return };
             let _ = timeout(left, over).await;
         }
     }
@@ -87,17 +87,17 @@ mod tests {
     #[test]
     fn a_pause_grows_and_never_shrinks_until_it_ends() {
         let (pause, now) = (Pause::default(), clock::now());
-        assert!(!pause.concerns(true));
+        assert!(!pause.applies_to(true));
         pause.begin(now, Duration::from_secs(100), false);
-        assert!(pause.concerns(true) && !pause.concerns(false));
+        assert!(pause.applies_to(true) && !pause.applies_to(false));
         pause.begin(now, Duration::from_secs(1), true);
-        assert!(pause.concerns(false));
-        assert!(pause.left(false) > Some(Duration::from_secs(10)));
+        assert!(pause.applies_to(false));
+        assert!(pause.remaining(false) > Some(Duration::from_secs(10)));
         pause.begin(now, Duration::MAX, false);
-        assert!(pause.concerns(false), "it stays as strict");
+        assert!(pause.applies_to(false), "it stays as strict");
         pause.end();
-        assert!(!pause.concerns(true) && !pause.is_on());
+        assert!(!pause.applies_to(true) && !pause.is_on());
         pause.begin(now, Duration::ZERO, true);
-        assert!(!pause.concerns(true) && !pause.is_on());
+        assert!(!pause.applies_to(true) && !pause.is_on());
     }
 }

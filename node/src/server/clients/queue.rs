@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use cairn_engine::{Watch, Watches};
 use cairn_protocol::WireError;
-use cairn_protocol::command::blocking::{self, Shape};
+use cairn_protocol::command::blocking::{self, ReplyShape};
 use cairn_protocol::command::{AnsweredBy, Flags, Spec};
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::{OP_BYTES_MAX, OpRef, encode_op, operations};
 use cairn_protocol::resp::Argv;
 
-use crate::shard::batch::{Guard, encode_as};
+use crate::shard::batch::{WatchGuard, encode_as};
 
 /// A read-only transaction up to this length runs under the shard's lock; a longer one uses a
 /// pinned root.
-const READS_AT_ONCE: usize = 64;
+const MAX_INLINE_READS: usize = 64;
 
 /// The commands between MULTI and EXEC, in order.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +30,7 @@ pub struct Queue {
     failed: bool,
     /// Blocking commands by position: the reply shape for their non-blocking form, or their parse
     /// error.
-    attempts: BTreeMap<usize, Result<Shape, WireError>>,
+    attempts: BTreeMap<usize, Result<ReplyShape, WireError>>,
 }
 
 impl Queue {
@@ -60,7 +60,7 @@ impl Queue {
         checked?;
         if spec.answered_by == AnsweredBy::Server {
             encode_op(&mut self.server, spec.id, 0, argv);
-        } else if let Some(attempt) = blocking::read(spec, db, argv) {
+        } else if let Some(attempt) = blocking::parse_blocking(spec, db, argv) {
             let shape = attempt.map(|attempt| {
                 self.ops.extend_from_slice(&attempt.op);
                 attempt.shape
@@ -127,7 +127,7 @@ impl Queue {
     }
 
     /// Returns the reply shape of the command at `at`, if it is a blocking command.
-    pub fn attempt(&self, at: usize) -> Option<&Result<Shape, WireError>> {
+    pub fn attempt(&self, at: usize) -> Option<&Result<ReplyShape, WireError>> {
         self.attempts.get(&at)
     }
 
@@ -164,7 +164,7 @@ impl Queue {
 
     /// Whether the reads are too slow or too many to run under the shard's lock.
     pub fn is_long(&self, is_long: fn(&Spec) -> bool) -> bool {
-        self.len() > READS_AT_ONCE || self.commands.iter().any(|spec| is_long(spec))
+        self.len() > MAX_INLINE_READS || self.commands.iter().any(|spec| is_long(spec))
     }
 }
 
@@ -202,8 +202,8 @@ impl Watching {
     }
 
     /// Returns the precondition for proposing the transaction.
-    pub fn guard(&self) -> Guard {
-        Guard { watch: Arc::clone(&self.watch), term: self.term }
+    pub fn guard(&self) -> WatchGuard {
+        WatchGuard { watch: Arc::clone(&self.watch), term: self.term }
     }
 }
 
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_place_in_a_transaction_spoils_it() {
+    fn a_forbidden_command_aborts_the_transaction() {
         let queue = queue(&["SET a 1", "SHUTDOWN NOSAVE"]);
         assert!(queue.has_failed());
         assert_eq!(queue.len(), 1);
@@ -258,6 +258,6 @@ mod tests {
         assert!(queue(&["GET a", "INCR a"]).writes());
         let is_long = |spec: &Spec| spec.id == CommandId::Keys;
         assert!(queue(&["KEYS *"]).is_long(is_long) && !queue(&["GET a"]).is_long(is_long));
-        assert!(queue(&["GET a"; READS_AT_ONCE + 1]).is_long(is_long));
+        assert!(queue(&["GET a"; MAX_INLINE_READS + 1]).is_long(is_long));
     }
 }

@@ -5,7 +5,7 @@
 //! is the master?" (Valkey GLIDE, Redisson, Lettuce) should see exactly one. The library's name
 //! decides where it is known; otherwise `--announce-role` does.
 
-use super::registry::Names;
+use super::registry::ClientNames;
 use crate::ops::config::{AnnounceRole, Settings};
 use crate::shard::replica::Role;
 
@@ -13,7 +13,7 @@ use crate::shard::replica::Role;
 const WRITE_TO_MASTERS: &[&str] = &["SE.Redis"];
 
 /// Whether the node reports itself as a master to the client identified by `names`.
-pub fn is_master(role: Role, settings: &Settings, names: &Names) -> bool {
+pub fn is_master(role: Role, settings: &Settings, names: &ClientNames) -> bool {
     let writes_to_masters = || WRITE_TO_MASTERS.iter().any(|lib| names.lib_name.starts_with(lib));
     role == Role::Leader || settings.announce_role == AnnounceRole::Master || writes_to_masters()
 }
@@ -23,13 +23,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_is_a_master_to_whom_it_must_be() {
+    fn a_follower_reports_master_to_clients_that_need_it() {
         let follower = Role::Follower(None);
-        let lib = |name: &str| Names { lib_name: name.to_owned(), ..Names::default() };
+        let lib = |name: &str| ClientNames { lib_name: name.to_owned(), ..ClientNames::default() };
         let mut settings = Settings::defaults();
         assert!(is_master(Role::Leader, &settings, &lib("GlidePy")));
         assert!(!is_master(follower, &settings, &lib("GlidePy")));
-        assert!(!is_master(follower, &settings, &Names::default()));
+        assert!(!is_master(follower, &settings, &ClientNames::default()));
         assert!(is_master(follower, &settings, &lib("SE.Redis")));
         assert!(is_master(follower, &settings, &lib("SE.Redis-v2.8.0-app")));
         settings.announce_role = AnnounceRole::Master;

@@ -26,16 +26,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Transfers leadership of the first shard to `to`, or to the best follower. Returns false if that
 /// fails or this node was not the leader. `caller` is the requesting client's id.
-pub async fn hand_over(shared: &Shared, to: Option<NodeId>, caller: Option<u64>) -> bool {
+pub async fn transfer_leadership(shared: &Shared, to: Option<NodeId>, caller: Option<u64>) -> bool {
     let first = shared.first_replica();
     if shared.identity.sentinel_port == 0 || !first.leads() || first.members().len() < 2 {
-        return first.hand_over(to).await;
+        return first.transfer_leadership(to).await;
     }
     let switch = async {
         drain(shared, caller).await;
-        let has_moved = first.hand_over(to).await;
+        let has_moved = first.transfer_leadership(to).await;
         if has_moved {
-            sleep(first.timeouts().allow(LEAVE_TIME, 2)).await;
+            sleep(first.timeouts().scale(LEAVE_TIME, 2)).await;
         }
         has_moved
     };
@@ -59,7 +59,7 @@ async fn drain(shared: &Shared, caller: Option<u64>) {
     busy.retain(|client| Some(client.id) != caller);
     while !busy.is_empty() && start.elapsed() < DRAIN_TIMEOUT {
         sleep(POLL_INTERVAL).await;
-        busy.retain(|client| client.is_being_answered() && !client.is_held_up());
+        busy.retain(|client| client.is_being_served() && !client.is_blocked_or_paused());
     }
     sleep(READ_TIME).await;
 }

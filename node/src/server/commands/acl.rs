@@ -8,7 +8,7 @@ use cairn_protocol::database_name;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{After, Context, SharedSettings, lossy};
+use super::{Context, FollowUp, SharedSettings, lossy};
 use crate::ops::{clock, entropy};
 use crate::routing::names::in_replica;
 use crate::server::acl::databases::Databases;
@@ -158,7 +158,7 @@ pub(super) fn dry_run(
     let user = cx.shared.acl.user(&argv[2], &cx.shared.config.get());
     let user = user.ok_or_else(|| no_such("User", &argv[2]))?;
     let user = user.with_numbers(|name| {
-        let mut here = cx.shared.shards.here().into_iter();
+        let mut here = cx.shared.shards.local().into_iter();
         here.find_map(|shard| in_replica(shard.replica(), name))
             .or_else(|| cx.shared.name_cache.get(name))
     });
@@ -225,7 +225,7 @@ pub(super) fn set_user(
     cx: &Context<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
-) -> Result<After, WireError> {
+) -> Result<FollowUp, WireError> {
     let name = &argv[2];
     if name.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
         return Err(WireError::Static("ERR Usernames can't contain spaces or null characters"));
@@ -236,7 +236,7 @@ pub(super) fn set_user(
     })?;
     let settings = cx.shared.config.get();
     let (known, hear_all) = (cx.shared.acl.user(name, &settings), settings.users_hear_all);
-    let new = || User::new_where(hear_all, name).with_id(acl::new_id(cx.shared));
+    let new = || User::with_channel_default(hear_all, name).with_id(acl::new_id(cx.shared));
     let mut user = known.map_or_else(new, Arc::unwrap_or_clone);
     if name == DEFAULT {
         let change = cx.shared.acl.changes() + 1;
@@ -247,7 +247,7 @@ pub(super) fn set_user(
         }
     }
     for rule in rules {
-        user.apply_where(hear_all, &rule).map_err(|why| {
+        user.apply_with_channel_default(hear_all, &rule).map_err(|why| {
             let (rule, why) = (lossy(&rule), why.text());
             WireError::Custom(format!("ERR Error in ACL SETUSER modifier '{rule}': {why}"))
         })?;
@@ -262,7 +262,7 @@ pub(super) fn del_user(
     cx: &Context<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
-) -> Result<After, WireError> {
+) -> Result<FollowUp, WireError> {
     let settings = cx.shared.config.get();
     let mut remove: Vec<Vec<u8>> = argv.iter().skip(2).map(<[u8]>::to_vec).collect();
     if remove.iter().any(|name| name == DEFAULT) {
@@ -282,7 +282,7 @@ pub(super) fn del_user(
     remove.retain(|name| cx.shared.acl.user(name, &settings).is_some());
     w.int(remove.len() as i64);
     Ok(match remove.is_empty() {
-        true => After::Continue,
+        true => FollowUp::Continue,
         false => change(UserChange { put: Vec::new(), remove }),
     })
 }
@@ -290,19 +290,19 @@ pub(super) fn del_user(
 /// Refuses rules with names of databases while an older member could not read them.
 fn check_names(cx: &Context<'_>, user: &User) -> Result<(), WireError> {
     match user.named_databases().next().is_some()
-        && !cx.shared.first_replica().all_have_fourth_engine()
+        && !cx.shared.first_replica().all_support_engine_v4()
     {
         true => Err(database_name::NOT_UPGRADED),
         false => Ok(()),
     }
 }
 
-fn change(users: UserChange) -> After {
-    After::Change(SharedSettings::of_users(users))
+fn change(users: UserChange) -> FollowUp {
+    FollowUp::Change(SharedSettings::of_users(users))
 }
 
 /// ACL LOAD
-pub(super) fn load(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<After, WireError> {
+pub(super) fn load(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<FollowUp, WireError> {
     let settings = cx.shared.config.get();
     settings.aclfile.as_ref().ok_or(NO_FILE)?;
     let put = file::configured(&settings)

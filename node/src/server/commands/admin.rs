@@ -7,12 +7,12 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::any_caller::Caller;
-use super::{After, Context, Waiting};
+use super::{Context, FollowUp, WaitRequest};
 use crate::ops::clock;
 use crate::server::acl::user::User;
 use crate::server::stats::command_log::{CommandLog, CommandLogs};
 use crate::server::stats::{info, tenant_info};
-use crate::server::stop::Why;
+use crate::server::stop::StopReason;
 
 /// Entries that SLOWLOG GET returns unless told otherwise, as in Redis.
 const LOG_GET: usize = 10;
@@ -83,7 +83,7 @@ pub(super) fn log_get(
 /// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] | SHUTDOWN ABORT. Acknowledged writes are always durable;
 /// SAVE and NOSAVE affect only the RDB file. A shutdown does not wait for replicas, so there is
 /// never one to abort.
-pub(super) fn shutdown(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireError> {
+pub(super) fn shutdown(cx: &Context<'_>, argv: Argv<'_>) -> Result<FollowUp, WireError> {
     let words: Vec<Vec<u8>> = argv.iter().skip(1).map(<[u8]>::to_ascii_lowercase).collect();
     let has = |name: &[u8]| words.iter().any(|word| word == name);
     let known = |word: &Vec<u8>| {
@@ -99,19 +99,19 @@ pub(super) fn shutdown(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireEr
     if has(b"save") || has(b"nosave") {
         cx.shared.saves.set_saves_at_stop(has(b"save"));
     }
-    cx.shared.stop.ask(Why::Command);
-    Ok(After::Close)
+    cx.shared.stop.request(StopReason::Command);
+    Ok(FollowUp::Close)
 }
 
 /// WAIT numreplicas timeout.
-pub(super) fn wait(argv: Argv<'_>) -> Result<After, WireError> {
+pub(super) fn wait(argv: Argv<'_>) -> Result<FollowUp, WireError> {
     let replicas = parse_i64(&argv[1]).ok_or(WireError::NotInteger)?;
     let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
-    Ok(After::Wait(Waiting { replicas, longest: timeout(&argv[2])?, local: None }))
+    Ok(FollowUp::Wait(WaitRequest { replicas, longest: timeout(&argv[2])?, local: None }))
 }
 
 /// WAITAOF numlocal numreplicas timeout
-pub(super) fn wait_aof(argv: Argv<'_>) -> Result<After, WireError> {
+pub(super) fn wait_aof(argv: Argv<'_>) -> Result<FollowUp, WireError> {
     let local = match parse_i64(&argv[1]) {
         Some(local @ (0 | 1)) => local == 1,
         _ => {
@@ -120,7 +120,7 @@ pub(super) fn wait_aof(argv: Argv<'_>) -> Result<After, WireError> {
     };
     let replicas = parse_i64(&argv[2]).and_then(|n| usize::try_from(n).ok());
     let replicas = replicas.ok_or(WireError::MustBePositive)?;
-    Ok(After::Wait(Waiting { replicas, longest: timeout(&argv[3])?, local: Some(local) }))
+    Ok(FollowUp::Wait(WaitRequest { replicas, longest: timeout(&argv[3])?, local: Some(local) }))
 }
 
 fn timeout(arg: &[u8]) -> Result<Duration, WireError> {

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use cairn_engine::names;
 use cairn_protocol::WireError;
-use cairn_protocol::cluster::pubsub::Subject;
+use cairn_protocol::cluster::pubsub::SubscriptionKind;
 use cairn_protocol::command::{CommandId, Spec, describe, help};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::{After, Waiting, admin, diagnostics, persistence, pubsub};
+use super::{FollowUp, WaitRequest, admin, diagnostics, persistence, pubsub};
 use crate::server::Shared;
 use crate::server::acl::user::User;
-use crate::server::clients::registry::Names;
+use crate::server::clients::registry::ClientNames;
 use crate::server::stats::info::{self, Snapshot};
 use crate::shard::replica::Replica;
 
@@ -19,7 +19,7 @@ use crate::shard::replica::Replica;
 pub(super) struct Caller<'a> {
     pub shared: &'a Arc<Shared>,
     /// The caller's client names.
-    pub names: Names,
+    pub names: ClientNames,
     /// It expects a node of Redis Cluster.
     pub is_direct: bool,
     /// The caller's user; `None` for a script run by an unrestricted user.
@@ -71,10 +71,14 @@ pub(super) fn answer(
             admin::log_of(&logs(), &argv[2])?.reset();
             w.ok();
         }
-        Id::PubSubChannels => pubsub::channels(caller, Subject::Channel, argv, w)?,
-        Id::PubSubShardChannels => pubsub::channels(caller, Subject::ShardChannel, argv, w)?,
-        Id::PubSubNumSub => pubsub::subscribers(caller, Subject::Channel, argv, w),
-        Id::PubSubShardNumSub => pubsub::subscribers(caller, Subject::ShardChannel, argv, w),
+        Id::PubSubChannels => pubsub::channels(caller, SubscriptionKind::Channel, argv, w)?,
+        Id::PubSubShardChannels => {
+            pubsub::channels(caller, SubscriptionKind::ShardChannel, argv, w)?
+        }
+        Id::PubSubNumSub => pubsub::subscribers(caller, SubscriptionKind::Channel, argv, w),
+        Id::PubSubShardNumSub => {
+            pubsub::subscribers(caller, SubscriptionKind::ShardChannel, argv, w)
+        }
         Id::PubSubNumPat => pubsub::patterns(caller, w),
         Id::MemoryDoctor => diagnostics::memory_doctor(&caller.snapshot(), w),
         Id::MemoryMallocStats => diagnostics::malloc_stats(&caller.snapshot(), w),
@@ -108,9 +112,9 @@ pub(in crate::server) fn answer_script(
     };
     let answered = match waits {
         // A script never blocks; report the current state.
-        Some(Ok(After::Wait(waiting))) => {
+        Some(Ok(FollowUp::Wait(waiting))) => {
             let local = waiting.local.map(|_| !replica.acknowledges_early());
-            Waiting::answer(local, replica.replicas_in_step(), &mut w);
+            WaitRequest::answer(local, replica.replicas_in_sync(), &mut w);
             Ok(true)
         }
         Some(Ok(_)) => Ok(false),
@@ -128,7 +132,7 @@ pub(in crate::server) fn answer_script(
             };
             let caller = Caller {
                 shared,
-                names: Names::default(),
+                names: ClientNames::default(),
                 is_direct: false,
                 user: user.as_deref(),
                 tenant: cairn_protocol::database::tenant(db.0),

@@ -9,9 +9,11 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::{After, Context, lossy};
+use super::{Context, FollowUp, lossy};
 use crate::ops::clock;
-use crate::server::clients::registry::{Class, Client, EndpointType, Filter, Trait, Unblock};
+use crate::server::clients::registry::{
+    Class, Client, ClientPredicate, EndpointType, Filter, Unblock,
+};
 use crate::server::commands::session::ReplyMode;
 
 /// CLIENT INFO
@@ -21,7 +23,7 @@ pub(super) fn info(cx: &Context<'_>, w: &mut Writer<'_>) {
 
 /// CLIENT LIST [filter value ...]
 pub(super) fn list(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
-    let Asked { filter, skips_me } = Asked::parse(argv, true, databases(cx))?;
+    let FilterArgs { filter, skips_me } = FilterArgs::parse(argv, true, databases(cx))?;
     check_users(cx, &filter)?;
     let now = clock::now();
     let mut text = String::new();
@@ -39,7 +41,7 @@ pub(super) fn list(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
 fn matching(cx: &Context<'_>, filter: &Filter) -> Vec<Arc<Client>> {
     match cx.session.account() {
         Some(account) => {
-            account.clients().into_iter().filter(|client| filter.fits(client)).collect()
+            account.clients().into_iter().filter(|client| filter.matches(client)).collect()
         }
         None => cx.shared.clients.matching(filter),
     }
@@ -52,7 +54,7 @@ fn databases(cx: &Context<'_>) -> u64 {
 /// Checks that the users in a filter exist. Skipped for tenants, which must not learn that.
 fn check_users(cx: &Context<'_>, filter: &Filter) -> Result<(), WireError> {
     for asked in filter.wanted.iter().chain(&filter.unwanted) {
-        if let Trait::User(user) = asked
+        if let ClientPredicate::User(user) = asked
             && cx.session.seat.is_none()
             && cx.shared.acl.user(user, &cx.shared.config.get()).is_none()
         {
@@ -64,7 +66,7 @@ fn check_users(cx: &Context<'_>, filter: &Filter) -> Result<(), WireError> {
 
 /// The arguments of CLIENT LIST or CLIENT KILL: the filters of Redis and Valkey 9.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Asked {
+struct FilterArgs {
     filter: Filter,
     /// The SKIPME option, if given.
     skips_me: Option<bool>,
@@ -73,9 +75,9 @@ struct Asked {
 /// Letters of the flags that Redis and Valkey know.
 const FLAGS: &str = "bcdeirtuxABEIMNOPRSTU";
 
-impl Asked {
-    fn parse(argv: Argv<'_>, is_list: bool, databases: u64) -> Result<Asked, WireError> {
-        let (mut asked, mut at) = (Asked::default(), 2);
+impl FilterArgs {
+    fn parse(argv: Argv<'_>, is_list: bool, databases: u64) -> Result<FilterArgs, WireError> {
+        let (mut asked, mut at) = (FilterArgs::default(), 2);
         while let Some(word) = argv.get(at) {
             let option = word.to_ascii_lowercase();
             let stripped = option.strip_prefix(b"not-");
@@ -89,7 +91,7 @@ impl Asked {
                         ids.push(client_id(id, is_list)?);
                         at += 1;
                     }
-                    Trait::Ids(ids)
+                    ClientPredicate::Ids(ids)
                 }
                 b"skipme" if !is_unwanted => {
                     asked.skips_me = Some(yes_no(value)?);
@@ -103,7 +105,7 @@ impl Asked {
                     asked.filter.idle_seconds = Some(seconds("idle", value)?);
                     continue;
                 }
-                option => named(option, value, is_unwanted, databases)?,
+                option => parse_predicate(option, value, is_unwanted, databases)?,
             };
             let filter = &mut asked.filter;
             let them = if is_unwanted { &mut filter.unwanted } else { &mut filter.wanted };
@@ -116,34 +118,34 @@ impl Asked {
 }
 
 /// Parses a filter option that takes one value.
-fn named(
+fn parse_predicate(
     option: &[u8],
     value: &[u8],
     is_unwanted: bool,
     databases: u64,
-) -> Result<Trait, WireError> {
+) -> Result<ClientPredicate, WireError> {
     let unknown = |what: &str, name: &str| {
         let filter = if is_unwanted { format!("NOT-{name}") } else { "provided".to_owned() };
         let value = lossy(value);
         WireError::Custom(format!("ERR Unknown {what} found in the {filter} filter: {value}"))
     };
     Ok(match option {
-        b"type" => Trait::Class(class_of(value)?),
-        b"addr" => Trait::Address(lossy(value)),
-        b"laddr" => Trait::Local(lossy(value)),
-        b"ip" => Trait::Ip(lossy(value)),
-        b"user" => Trait::User(value.to_vec()),
-        b"name" => Trait::Name(lossy(value)),
-        b"lib-name" => Trait::LibName(lossy(value)),
-        b"lib-ver" => Trait::LibVersion(lossy(value)),
+        b"type" => ClientPredicate::Class(class_of(value)?),
+        b"addr" => ClientPredicate::Address(lossy(value)),
+        b"laddr" => ClientPredicate::Local(lossy(value)),
+        b"ip" => ClientPredicate::Ip(lossy(value)),
+        b"user" => ClientPredicate::User(value.to_vec()),
+        b"name" => ClientPredicate::Name(lossy(value)),
+        b"lib-name" => ClientPredicate::LibName(lossy(value)),
+        b"lib-ver" => ClientPredicate::LibVersion(lossy(value)),
         b"flags" => {
             let letters = lossy(value);
             if !letters.chars().all(|letter| FLAGS.contains(letter)) {
                 return Err(unknown("flags", "FLAGS"));
             }
-            Trait::Flags(letters)
+            ClientPredicate::Flags(letters)
         }
-        b"capa" if value.iter().all(|letter| *letter == b'r') => Trait::Redirected,
+        b"capa" if value.iter().all(|letter| *letter == b'r') => ClientPredicate::Redirected,
         b"capa" => return Err(unknown("capa", "CAPA")),
         b"db" => {
             let name = if is_unwanted { "NOT-DB" } else { "DB" };
@@ -153,7 +155,7 @@ fn named(
             let db = u64::try_from(db)
                 .ok()
                 .filter(|db| *db < databases || databases >= cairn_protocol::database::CLASSIC);
-            Trait::Db(db.ok_or_else(|| {
+            ClientPredicate::Db(db.ok_or_else(|| {
                 let last = databases.saturating_sub(1);
                 WireError::Custom(format!("ERR {name} number should be between 0 and {last}"))
             })?)
@@ -196,24 +198,24 @@ pub(super) fn kill(
     cx: &Context<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
-) -> Result<After, WireError> {
+) -> Result<FollowUp, WireError> {
     let by_address = argv.len() == 3;
     let (filter, skip_me) = match by_address {
-        true => (Filter::of(Trait::Address(lossy(&argv[2]))), false),
+        true => (Filter::of(ClientPredicate::Address(lossy(&argv[2]))), false),
         false => {
-            let Asked { filter, skips_me } = Asked::parse(argv, false, databases(cx))?;
+            let FilterArgs { filter, skips_me } = FilterArgs::parse(argv, false, databases(cx))?;
             (filter, skips_me.unwrap_or(true))
         }
     };
     check_users(cx, &filter)?;
-    let (mut killed, mut after) = (0, After::Continue);
+    let (mut killed, mut after) = (0, FollowUp::Continue);
     for client in matching(cx, &filter) {
         if client.id != cx.client.id {
             client.kill();
         } else if skip_me {
             continue;
         } else {
-            after = After::Close;
+            after = FollowUp::Close;
         }
         killed += 1;
     }
@@ -237,7 +239,7 @@ fn yes_no(value: &[u8]) -> Result<bool, WireError> {
 pub(super) fn capa(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     // Unknown capabilities are ignored.
     if argv.iter().skip(2).any(|capability| capability.eq_ignore_ascii_case(b"redirect")) {
-        cx.client.set_follows();
+        cx.client.set_follows_redirects();
     }
     w.ok();
 }
@@ -423,25 +425,28 @@ mod tests {
         f(Argv::from(&args[..]))
     }
 
-    fn asked(words: &[&str], is_list: bool) -> Result<Asked, String> {
+    fn parse_filter(words: &[&str], is_list: bool) -> Result<FilterArgs, String> {
         let words = [&["client", if is_list { "list" } else { "kill" }], words].concat();
-        let parse = |argv: Argv<'_>| Asked::parse(argv, is_list, 16);
+        let parse = |argv: Argv<'_>| FilterArgs::parse(argv, is_list, 16);
         argv_of(&words, parse).map_err(|error| error.text().into_owned())
     }
 
     #[test]
-    fn filters_add_up_and_may_be_turned_round() {
+    fn filters_combine_and_can_be_negated() {
         let words = ["ID", "7", "8", "addr", "1.2.3.4:5", "skipme", "no", "NOT-db", "3", "id", "9"];
-        let (address, db) = (Trait::Address("1.2.3.4:5".into()), Trait::Db(3));
-        let wanted = vec![address, Trait::Ids(vec![9])];
+        let (address, db) = (ClientPredicate::Address("1.2.3.4:5".into()), ClientPredicate::Db(3));
+        let wanted = vec![address, ClientPredicate::Ids(vec![9])];
         let filter = Filter { wanted, unwanted: vec![db], ..Filter::default() };
         for is_list in [false, true] {
-            let found = asked(&words, is_list);
-            assert_eq!(found, Ok(Asked { filter: filter.clone(), skips_me: Some(false) }));
+            let found = parse_filter(&words, is_list);
+            assert_eq!(found, Ok(FilterArgs { filter: filter.clone(), skips_me: Some(false) }));
         }
-        let subscribers = Filter::of(Trait::Class(Class::PubSub));
-        assert_eq!(asked(&["type", "pubsub"], false).map(|asked| asked.filter), Ok(subscribers));
-        assert_eq!(asked(&[], true), Ok(Asked::default()));
+        let subscribers = Filter::of(ClientPredicate::Class(Class::PubSub));
+        assert_eq!(
+            parse_filter(&["type", "pubsub"], false).map(|asked| asked.filter),
+            Ok(subscribers)
+        );
+        assert_eq!(parse_filter(&[], true), Ok(FilterArgs::default()));
     }
 
     #[test]
@@ -463,10 +468,10 @@ mod tests {
             (&["foo", "bar"], "ERR syntax error"),
             (&["id", "1", "addr"], "ERR syntax error"),
         ] {
-            assert_eq!(asked(words, false), Err(text.to_owned()), "{words:?}");
+            assert_eq!(parse_filter(words, false), Err(text.to_owned()), "{words:?}");
         }
-        assert_eq!(asked(&["id"], true), Err("ERR syntax error".to_owned()));
-        assert_eq!(asked(&["id", "x"], true), Err("ERR Invalid client ID".to_owned()));
+        assert_eq!(parse_filter(&["id"], true), Err("ERR syntax error".to_owned()));
+        assert_eq!(parse_filter(&["id", "x"], true), Err("ERR Invalid client ID".to_owned()));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use cairn_store::{Db, cursor_at};
 use super::{Context, lossy, replication};
 use crate::ops::clock;
 use crate::ops::config::SlotMetrics;
-use crate::server::stats::slot_stats::Use;
+use crate::server::stats::slot_stats::SlotUsage;
 use crate::server::stats::topology::{Node, Slots, Topology};
 use crate::shard::replica::Replica;
 
@@ -38,7 +38,7 @@ pub(super) fn answer(
         Id::ClusterShards => shards(&seen(), w),
         Id::ClusterNodes => w.verbatim(b"txt", &all_lines(&seen())),
         Id::ClusterInfo => w.verbatim(b"txt", &info(&seen())),
-        Id::ClusterMyId => w.bulk(own(&seen()).as_bytes()),
+        Id::ClusterMyId => w.bulk(own_node_id(&seen()).as_bytes()),
         Id::ClusterMyShardId => {
             let seen = seen();
             let own = seen.own.and_then(|own| seen.node(own));
@@ -65,7 +65,7 @@ pub(super) fn answer(
         }
         Id::ClusterSlotStats => slot_stats(cx, &seen(), argv, w)?,
         // There are no failure reports; Raft elects the leaders.
-        Id::ClusterCountFailureReports => known(&seen(), &argv[2]).map(|_| w.int(0))?,
+        Id::ClusterCountFailureReports => find_node(&seen(), &argv[2]).map(|_| w.int(0))?,
         // The configuration is durable as soon as it is committed.
         Id::ClusterSaveConfig => w.ok(),
         Id::ClusterHelp => help::answer(Id::Cluster, w),
@@ -90,11 +90,11 @@ fn refusal(spec: &'static Spec) -> WireError {
     WireError::Custom(format!("ERR {name} is not possible here: {instead}"))
 }
 
-fn own(seen: &Topology) -> &str {
+fn own_node_id(seen: &Topology) -> &str {
     seen.own.and_then(|own| seen.node(own)).map_or("", |node| &node.id)
 }
 
-fn known<'a>(seen: &'a Topology, id: &[u8]) -> Result<&'a Node, WireError> {
+fn find_node<'a>(seen: &'a Topology, id: &[u8]) -> Result<&'a Node, WireError> {
     seen.by_id(id).ok_or_else(|| WireError::Custom(format!("ERR Unknown node {}", lossy(id))))
 }
 
@@ -193,7 +193,7 @@ fn line(seen: &Topology, node: &Node) -> String {
 fn info(seen: &Topology) -> String {
     let (served, epoch) = (seen.served(), seen.epoch);
     let fields = [
-        ("cluster_state", if seen.is_whole() { "ok" } else { "fail" }.to_owned()),
+        ("cluster_state", if seen.has_full_coverage() { "ok" } else { "fail" }.to_owned()),
         ("cluster_slots_assigned", SLOTS.to_string()),
         ("cluster_slots_ok", served.to_string()),
         ("cluster_slots_pfail", "0".to_owned()),
@@ -208,7 +208,7 @@ fn info(seen: &Topology) -> String {
 
 /// The slots that CLUSTER SLOT-STATS reports.
 #[derive(Debug, PartialEq, Eq)]
-enum Counted {
+enum SlotSelection {
     /// An inclusive range.
     Range(u16, u16),
     /// The top or bottom slots by a metric.
@@ -234,7 +234,7 @@ impl Metric {
     ];
 
     /// Returns the enabled metrics.
-    fn counted(by: SlotMetrics) -> impl Iterator<Item = (Metric, &'static str)> {
+    fn enabled(by: SlotMetrics) -> impl Iterator<Item = (Metric, &'static str)> {
         Metric::ALL.into_iter().filter(move |(metric, _)| match metric {
             Metric::Keys => true,
             Metric::Time => by.time,
@@ -242,7 +242,7 @@ impl Metric {
         })
     }
 
-    fn of(self, keys: i64, used: Use) -> i64 {
+    fn of(self, keys: i64, used: SlotUsage) -> i64 {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         match self {
             Metric::Keys => keys,
@@ -253,10 +253,10 @@ impl Metric {
     }
 }
 
-impl Counted {
+impl SlotSelection {
     /// Reads `SLOTSRANGE start end` or `ORDERBY metric [LIMIT limit] [ASC | DESC]`, where the metric is one of those
     /// that are `counted`.
-    fn parse(argv: Argv<'_>, counted: SlotMetrics) -> Result<Counted, WireError> {
+    fn parse(argv: Argv<'_>, counted: SlotMetrics) -> Result<SlotSelection, WireError> {
         let is = |at: usize, word: &[u8]| argv[at].eq_ignore_ascii_case(word);
         if argv.len() == 5 && is(2, b"SLOTSRANGE") {
             let slot = |at: usize| {
@@ -266,7 +266,7 @@ impl Counted {
             };
             let (first, last) = (slot(3)?, slot(4)?);
             return match first <= last {
-                true => Ok(Counted::Range(first, last)),
+                true => Ok(SlotSelection::Range(first, last)),
                 false => Err(WireError::Custom(format!(
                     "ERR Start slot number {first} is greater than end slot number {last}"
                 ))),
@@ -278,7 +278,7 @@ impl Counted {
                 lossy(&argv[1])
             )));
         }
-        let by = Metric::counted(counted).find(|(_, name)| is(3, name.as_bytes()));
+        let by = Metric::enabled(counted).find(|(_, name)| is(3, name.as_bytes()));
         let Some((by, _)) = by else {
             return Err(WireError::Static("ERR Unrecognized sort metric for ORDERBY."));
         };
@@ -305,7 +305,7 @@ impl Counted {
             at += 1;
         }
         let most = most.unwrap_or(usize::from(SLOTS));
-        Ok(Counted::Ordered { by, most, is_rising: is_rising.unwrap_or(false) })
+        Ok(SlotSelection::Ordered { by, most, is_rising: is_rising.unwrap_or(false) })
     }
 }
 
@@ -317,20 +317,20 @@ fn slot_stats(
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
     let metrics = cx.shared.config.get().slot_metrics;
-    let counted = Counted::parse(argv, metrics)?;
+    let counted = SlotSelection::parse(argv, metrics)?;
     let master = seen.own.and_then(|own| seen.node(own)).map(|own| own.master.unwrap_or(own.node));
     let own = master.into_iter().flat_map(|master| seen.slots_of(master));
     let own = own.flat_map(|slots| slots.first..=slots.last).filter_map(SlotId::new);
     let is_asked = |slot: &SlotId| match counted {
-        Counted::Range(first, last) => (first..=last).contains(&slot.get()),
-        Counted::Ordered { .. } => true,
+        SlotSelection::Range(first, last) => (first..=last).contains(&slot.get()),
+        SlotSelection::Ordered { .. } => true,
     };
     let mut counts = Vec::new();
     for slot in own.filter(is_asked) {
         counts.push((slot.get(), count_keys(cx, slot)?, cx.shared.slot_stats.of(slot)));
     }
     counts.sort_unstable_by_key(|(slot, ..)| *slot);
-    if let Counted::Ordered { by, most, is_rising } = counted {
+    if let SlotSelection::Ordered { by, most, is_rising } = counted {
         counts.sort_by_key(|(_, keys, used)| {
             let count = by.of(*keys, *used);
             if is_rising { count } else { -count }
@@ -341,8 +341,8 @@ fn slot_stats(
     for (slot, keys, used) in counts {
         w.array(2);
         w.int(slot.into());
-        w.map(Metric::counted(metrics).count());
-        for (metric, name) in Metric::counted(metrics) {
+        w.map(Metric::enabled(metrics).count());
+        for (metric, name) in Metric::enabled(metrics) {
             w.bulk(name.as_bytes());
             w.int(metric.of(keys, used));
         }
@@ -352,7 +352,7 @@ fn slot_stats(
 
 /// CLUSTER REPLICAS id
 fn replicas(seen: &Topology, id: &[u8], w: &mut Writer<'_>) -> Result<(), WireError> {
-    let master = known(seen, id)?;
+    let master = find_node(seen, id)?;
     if master.master.is_some() {
         return Err(WireError::Static("ERR The specified node is not a master"));
     }
@@ -365,11 +365,11 @@ fn replicas(seen: &Topology, id: &[u8], w: &mut Writer<'_>) -> Result<(), WireEr
 /// This node's replica of the shard that has a slot.
 fn replica_with(cx: &Context<'_>, slot: SlotId) -> Option<std::sync::Arc<Replica>> {
     let shards = &cx.shared.shards;
-    if !shards.is_spread() {
+    if !shards.is_sharded() {
         return Some(shards.first().replica().clone());
     }
     let table = shards.table();
-    table.way(table.holder(Unit::of_slot(0, slot)))?.replica().cloned()
+    table.route(table.holder(Unit::of_slot(0, slot)))?.replica().cloned()
 }
 
 fn count_keys(cx: &Context<'_>, slot: SlotId) -> Result<i64, WireError> {
@@ -402,16 +402,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_to_count_are_asked_for_as_in_redis() {
+    fn slot_stats_arguments_parse_as_in_redis() {
         let counted = |text: &str| {
             let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
             let time = SlotMetrics { time: true, ..SlotMetrics::default() };
-            Counted::parse(Argv::from(&words[..]), time).map_err(|error| error.text().into_owned())
+            SlotSelection::parse(Argv::from(&words[..]), time)
+                .map_err(|error| error.text().into_owned())
         };
-        let ordered = |by, most, is_rising| Ok(Counted::Ordered { by, most, is_rising });
+        let ordered = |by, most, is_rising| Ok(SlotSelection::Ordered { by, most, is_rising });
         let (keys, time) = (Metric::Keys, Metric::Time);
         let stats = "CLUSTER SLOT-STATS";
-        assert_eq!(counted(&format!("{stats} SLOTSRANGE 5 16383")), Ok(Counted::Range(5, 16383)));
+        assert_eq!(
+            counted(&format!("{stats} SLOTSRANGE 5 16383")),
+            Ok(SlotSelection::Range(5, 16383))
+        );
         assert_eq!(
             counted(&format!("{stats} ORDERBY KEY-COUNT ASC LIMIT 3")),
             ordered(keys, 3, true)

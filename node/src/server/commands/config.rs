@@ -10,8 +10,8 @@ use cairn_protocol::number::{parse_bytes, parse_i64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::media::is_device;
 
-use super::{After, Context, SharedSettings};
-use crate::ops::config::{self, MEMORY_MIN, SetError, Settings, TlsSettings};
+use super::{Context, FollowUp, SharedSettings};
+use crate::ops::config::{self, MIN_MEMORY_BYTES, SetError, Settings, TlsSettings};
 use crate::ops::host;
 use crate::server::acl;
 use crate::server::acl::tenant::{Tenant, is_tenant};
@@ -43,7 +43,7 @@ fn parameters(cx: &Context<'_>, patterns: &[&[u8]]) -> Vec<(Vec<u8>, String)> {
     };
     for (name, value) in &mut found {
         // With several shards, each pool has only a varying share of the limit.
-        if name.eq_ignore_ascii_case(MAXMEMORY.as_bytes()) && !cx.shared.shards.is_spread() {
+        if name.eq_ignore_ascii_case(MAXMEMORY.as_bytes()) && !cx.shared.shards.is_sharded() {
             *value = memory.to_string();
         }
     }
@@ -88,7 +88,7 @@ pub(super) fn set(
     cx: &Context<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
-) -> Result<After, WireError> {
+) -> Result<FollowUp, WireError> {
     if argv.len() % 2 == 1 {
         return Err(WireError::Syntax);
     }
@@ -103,7 +103,7 @@ pub(super) fn set(
             }
             Some((number, limit)) => {
                 let is_known = number < FIRST_LATE_LIMIT
-                    || cx.shared.first_replica().read_data().store().fills_limit();
+                    || cx.shared.first_replica().read_data().store().uses_full_limit();
                 if !is_known {
                     let reason = "all nodes of the cluster must have been upgraded before";
                     return Err(refused(pair[0], reason.to_owned()));
@@ -117,8 +117,8 @@ pub(super) fn set(
     let changed = cx.shared.config.set(&own, |changed| renew_certificate(cx, &own, &changed.tls));
     let changed = changed.map_err(|refusal| WireError::Custom(refusal.text()))?;
     cx.shared.log.set(changed.log_level);
-    notifications::listen(cx.shared);
-    for router in cx.shared.shards.here() {
+    notifications::update_interest(cx.shared);
+    for router in cx.shared.shards.local() {
         router.replica().set_eviction(changed.eviction());
         router.replica().scripting.set_busy_after_ms(changed.busy_reply_threshold_ms);
     }
@@ -129,7 +129,7 @@ pub(super) fn set(
     stored.chain(shared.memory.map(|_| MAXMEMORY)).for_each(|name| cx.shared.config.note_set(name));
     w.ok();
     let is_own = shared == SharedSettings::default();
-    Ok(if is_own { After::Continue } else { After::Change(shared) })
+    Ok(if is_own { FollowUp::Continue } else { FollowUp::Change(shared) })
 }
 
 /// Reloads the TLS configuration if any of `pairs` is a TLS parameter, even with the same paths,
@@ -151,7 +151,7 @@ fn renew_certificate(
 /// Parses a memory limit and checks that this node can provide it.
 fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
     let refuse = |reason: String| Err(refused(MAXMEMORY.as_bytes(), reason));
-    if cx.shared.shards.is_spread() {
+    if cx.shared.shards.is_sharded() {
         return refuse(
             "the data is in several shards, which divide each node's startup limit: restart it \
              with another --memory"
@@ -172,8 +172,8 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
         bytes => bytes,
     };
     // A standalone node's pool keeps its minimum size. Members on other builds would shrink theirs.
-    if bytes < MEMORY_MIN && !cx.shared.first_replica().is_alone() {
-        return refuse(format!("the pools of a cluster need {MEMORY_MIN} bytes at least"));
+    if bytes < MIN_MEMORY_BYTES && !cx.shared.first_replica().is_standalone() {
+        return refuse(format!("the pools of a cluster need {MIN_MEMORY_BYTES} bytes at least"));
     }
     if bytes > most {
         return refuse(format!(
@@ -181,7 +181,7 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
         ));
     }
     let pool = pool_path(&cx.shared.identity.dir, ShardId::FIRST);
-    let there = bytes_beside(&pool).saturating_add(usage.extents_bytes);
+    let there = pool_free_space(&pool).saturating_add(usage.extents_bytes);
     if bytes > limit && bytes > there {
         return refuse(format!("{} can grow to {there} bytes", pool.display()));
     }
@@ -190,7 +190,7 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
 
 /// Returns the free space of the pool's file system. Unbounded for a device, whose whole capacity
 /// is already reserved.
-fn bytes_beside(pool: &Path) -> u64 {
+fn pool_free_space(pool: &Path) -> u64 {
     match is_device(pool) {
         true => u64::MAX,
         false => host::free_bytes(pool).unwrap_or(u64::MAX),
@@ -302,15 +302,15 @@ mod tests {
 
     /// The data directory may hold only the log and a symlink to the pool.
     #[test]
-    fn room_is_asked_for_where_the_pool_lies() {
+    fn free_space_is_measured_on_the_pools_file_system() {
         let [logs, elsewhere] = ["/tmp", "/dev/shm"].map(|at| tempfile::tempdir_in(at).unwrap());
         let [device, file] = ["device", "file"].map(|name| logs.path().join(name));
         symlink("/dev/zero", &device).unwrap();
-        assert_eq!(bytes_beside(&device), u64::MAX);
+        assert_eq!(pool_free_space(&device), u64::MAX);
         let there = pool_path(elsewhere.path(), ShardId::FIRST);
         std::fs::write(&there, "").unwrap();
         symlink(&there, &file).unwrap();
-        let far_from = |at: &Path| bytes_beside(&file).abs_diff(host::free_bytes(at).unwrap());
+        let far_from = |at: &Path| pool_free_space(&file).abs_diff(host::free_bytes(at).unwrap());
         assert!(far_from(elsewhere.path()) <= far_from(logs.path()));
     }
 }

@@ -6,7 +6,7 @@ use cairn_protocol::database;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::replication::leads_something;
+use super::replication::leads_any_shard;
 use super::{Context, client, lossy};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
@@ -40,15 +40,15 @@ pub(super) fn once(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
     if argv.len() > 1 {
         return Err(WireError::WrongArity("cairn.once"));
     }
-    check_receipts(cx.shared)?;
+    check_once_supported(cx.shared)?;
     w.int(cx.shared.first_replica().wall_ms() as i64 * 1000);
     Ok(())
 }
 
 /// Rejects CAIRN.ONCE while some member might be unable to apply an operation with a request id.
-pub(in crate::server) fn check_receipts(shared: &Shared) -> Result<(), WireError> {
+pub(in crate::server) fn check_once_supported(shared: &Shared) -> Result<(), WireError> {
     let refusal = "NOONCE CAIRN.ONCE can be used once all nodes of the cluster run this version";
-    shared.first_replica().all_have_fourth_engine().then_some(()).ok_or(WireError::Static(refusal))
+    shared.first_replica().all_support_engine_v4().then_some(()).ok_or(WireError::Static(refusal))
 }
 
 /// SELECT index
@@ -103,7 +103,10 @@ pub(crate) fn login_would_fail(shared: &Shared, spec: &Spec, argv: Argv<'_>) -> 
         _ => None,
     };
     login.is_some_and(|(name, password)| {
-        !shared.acl.user(name, &shared.config.get()).is_some_and(|user| user.takes(password))
+        !shared
+            .acl
+            .user(name, &shared.config.get())
+            .is_some_and(|user| user.authenticates(password))
     })
 }
 
@@ -121,7 +124,7 @@ fn log_in(
     {
         return Err(WireError::Static("WRONGPASS this tenant is suspended: ask its operator"));
     }
-    let Some(user) = user.filter(|user| user.takes(password)) else {
+    let Some(user) = user.filter(|user| user.authenticates(password)) else {
         cx.stats.count(Counter::acl_access_denied_auth, 1);
         let denied =
             Entry::new(Reason::Auth, "toplevel", &argv[0], name, cx.client.line(clock::now()));
@@ -131,7 +134,7 @@ fn log_in(
     if user.tenant().map(|it| it.db) != cx.session.account().map(|it| it.limits().db) {
         let admit =
             |tenant| cx.shared.accounts.admit((name, tenant), cx.client, settings.maxclients);
-        cx.session.change_seat(user.tenant().map(admit).transpose()?);
+        cx.session.switch_tenant(user.tenant().map(admit).transpose()?);
     }
     cx.client.set_names(|names| names.user = name.to_vec());
     cx.session.log_in(&user);
@@ -232,7 +235,7 @@ fn greet(cx: &Context<'_>, w: &mut Writer<'_>) {
     let mode = if cx.session.is_direct { "cluster" } else { "standalone" };
     // Every node accepts writes, but some clients never write to a replica. Only Redis Cluster
     // clients get the real role.
-    let is_replica = cx.session.is_direct && !leads_something(cx.shared);
+    let is_replica = cx.session.is_direct && !leads_any_shard(cx.shared);
     let role = if is_replica { "replica" } else { "master" };
     begin_greeting(cx.client.id, mode, 2 + usize::from(!zone.is_empty()), w);
     w.bulk(b"role");

@@ -12,7 +12,7 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::slot_map::Unit;
 use cairn_store::{Db, StoreError};
 
-use super::{After, Context, lossy};
+use super::{Context, FollowUp, lossy};
 use crate::ops::config::DebugClients;
 use crate::shard::replica::Replica;
 
@@ -24,15 +24,15 @@ const POPULATE_BYTES_MAX: usize = 512 << 10;
 
 /// DEBUG POPULATE count [prefix] [size]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::server) struct Population {
+pub(in crate::server) struct PopulateArgs {
     pub(in crate::server) count: u64,
     prefix: Vec<u8>,
     /// The fixed size of each value; `None` for its natural length.
     value_bytes: Option<usize>,
 }
 
-impl Population {
-    fn parse(argv: Argv<'_>) -> Result<Population, WireError> {
+impl PopulateArgs {
+    fn parse(argv: Argv<'_>) -> Result<PopulateArgs, WireError> {
         let number = |text| parse_i64(text).and_then(|number| u64::try_from(number).ok());
         let count = number(&argv[2]).ok_or(WireError::MustBePositive)?;
         let prefix = argv.get(3).unwrap_or(b"key").to_vec();
@@ -45,11 +45,9 @@ impl Population {
             }
         };
         if value_bytes.is_some_and(|bytes| bytes > POPULATE_BYTES_MAX) {
-            return Err(WireError::Static(
-                "ERR a DEBUG POPULATE value is limited to 524288 bytes",
-            ));
+            return Err(WireError::Static("ERR a DEBUG POPULATE value is limited to 524288 bytes"));
         }
-        Ok(Population { count, prefix, value_bytes })
+        Ok(PopulateArgs { count, prefix, value_bytes })
     }
 
     /// A key and its value.
@@ -69,7 +67,7 @@ pub(super) fn run(
     cx: &Context<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
-) -> Result<After, WireError> {
+) -> Result<FollowUp, WireError> {
     let is_allowed = match cx.settings.debug_clients {
         DebugClients::All => true,
         DebugClients::Nobody => false,
@@ -81,38 +79,38 @@ pub(super) fn run(
         ));
     }
     match (argv[1].to_ascii_lowercase().as_slice(), argv.len()) {
-        (b"digest", 2) if !cx.shared.shards.are_all_here() => Err(NOT_HERE),
+        (b"digest", 2) if !cx.shared.shards.are_all_local() => Err(NO_LOCAL_REPLICA),
         (b"sleep", 3) => {
             let seconds = parse_f64(&argv[2]).ok_or(WireError::NotFloat)?;
             w.ok();
-            Ok(After::Sleep(Duration::from_secs_f64(seconds.clamp(0.0, MAX_SLEEP_SECONDS))))
+            Ok(FollowUp::Sleep(Duration::from_secs_f64(seconds.clamp(0.0, MAX_SLEEP_SECONDS))))
         }
         (b"set-active-expire", 3) => {
             let on = parse_i64(&argv[2]).ok_or(WireError::NotInteger)? != 0;
             cx.shared.active_expire.store(on, Ordering::Relaxed);
             w.ok();
-            Ok(After::Continue)
+            Ok(FollowUp::Continue)
         }
-        (b"populate", 3..=5) => Population::parse(argv).map(After::Populate),
-        (b"digest", 2) => Ok(After::Digest),
-        (b"digest-value", 3..) => digest_values(cx, argv, w).map(|()| After::Continue),
-        (b"reload" | b"loadaof", _) => Ok(After::Save(super::Save::LogOnly("OK"))),
+        (b"populate", 3..=5) => PopulateArgs::parse(argv).map(FollowUp::Populate),
+        (b"digest", 2) => Ok(FollowUp::Digest),
+        (b"digest-value", 3..) => digest_values(cx, argv, w).map(|()| FollowUp::Continue),
+        (b"reload" | b"loadaof", _) => Ok(FollowUp::Save(super::Save::LogOnly("OK"))),
         // A no-op: list elements are encoded by their length alone.
         (b"quicklist-packed-threshold", 3) => {
             w.ok();
-            Ok(After::Continue)
+            Ok(FollowUp::Continue)
         }
         (b"error", 3) => Err(WireError::Custom(lossy(&argv[2]).replace(['\r', '\n'], " "))),
         (b"log", 3) => {
             tracing::warn!("DEBUG LOG: {}", lossy(&argv[2]).escape_debug());
             w.ok();
-            Ok(After::Continue)
+            Ok(FollowUp::Continue)
         }
-        (b"object", 3) => object(cx, &argv[2], w).map(|()| After::Continue),
-        (b"protocol", 3) => protocol(&argv[2], w).map(|()| After::Continue),
+        (b"object", 3) => object(cx, &argv[2], w).map(|()| FollowUp::Continue),
+        (b"protocol", 3) => protocol(&argv[2], w).map(|()| FollowUp::Continue),
         (b"help", 2) => {
             help::answer(CommandId::Debug, w);
-            Ok(After::Continue)
+            Ok(FollowUp::Continue)
         }
         _ => Err(WireError::Custom(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try DEBUG HELP.",
@@ -122,7 +120,7 @@ pub(super) fn run(
 }
 
 /// The error when DEBUG needs a shard that has no local replica.
-const NOT_HERE: WireError = WireError::Static(
+const NO_LOCAL_REPLICA: WireError = WireError::Static(
     "ERR DEBUG inspects local data, and this node has no replica of some shards: ask a node that \
      has all",
 );
@@ -130,12 +128,12 @@ const NOT_HERE: WireError = WireError::Static(
 /// This node's replica of the shard that has a key.
 fn replica_of(cx: &Context<'_>, key: &[u8]) -> Result<Arc<Replica>, WireError> {
     let shards = &cx.shared.shards;
-    if !shards.is_spread() {
+    if !shards.is_sharded() {
         return Ok(Arc::clone(shards.first().replica()));
     }
     let table = shards.table();
-    let way = table.way(table.holder(Unit::of(cx.session.db, key)));
-    way.and_then(|way| way.replica().cloned()).ok_or(NOT_HERE)
+    let way = table.route(table.holder(Unit::of(cx.session.db, key)));
+    way.and_then(|way| way.replica().cloned()).ok_or(NO_LOCAL_REPLICA)
 }
 
 /// DEBUG DIGEST-VALUE key ...
@@ -229,7 +227,7 @@ fn protocol(kind: &[u8], w: &mut Writer<'_>) -> Result<(), WireError> {
 }
 
 /// SCRIPT DEBUG YES|SYNC|NO
-pub(super) fn of_scripts(argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
+pub(super) fn script_debug(argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
     match argv[2].to_ascii_lowercase().as_slice() {
         b"no" => w.ok(),
         b"yes" | b"sync" => {

@@ -62,12 +62,12 @@ pub(super) fn graph(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Res
         let text = format!("ERR No samples available for event '{}'", lossy(&argv[2]));
         return Err(WireError::Custom(text));
     }
-    w.verbatim(b"txt", &drawn(&samples, clock::wall_ms() / 1000));
+    w.verbatim(b"txt", &render_graph(&samples, clock::wall_ms() / 1000));
     Ok(())
 }
 
 /// A line for each sample, the newest last.
-fn drawn(samples: &VecDeque<Sample>, now_seconds: u64) -> String {
+fn render_graph(samples: &VecDeque<Sample>, now_seconds: u64) -> String {
     let shown = samples.iter().skip(samples.len().saturating_sub(GRAPH_LINES));
     let longest = shown.clone().map(|sample| sample.took_ms).max().unwrap_or(0).max(1);
     let mut text = String::new();
@@ -95,11 +95,9 @@ pub(super) fn latency_doctor(cx: &Context<'_>, w: &mut Writer<'_>) {
     let threshold_ms = cx.shared.config.get().latency_threshold_ms;
     let events = cx.shared.latency.all();
     let mut text = match (threshold_ms, events.is_empty()) {
-        (0, true) => {
-            "Latency monitoring is off: enable it with CONFIG SET \
+        (0, true) => "Latency monitoring is off: enable it with CONFIG SET \
                       latency-monitor-threshold <milliseconds>.\n"
-                .to_owned()
-        }
+            .to_owned(),
         (_, true) => format!("Nothing has taken {threshold_ms} ms or more.\n"),
         _ => String::new(),
     };
@@ -306,12 +304,14 @@ mod tests {
     #[test]
     fn a_graph_shows_the_newest_and_how_long_ago() {
         let samples = (0..50).map(|at_seconds| Sample { at_seconds, took_ms: at_seconds + 1 });
-        let text = drawn(&samples.collect(), 60);
+        let text = render_graph(&samples.collect(), 60);
         assert_eq!(text.lines().count(), GRAPH_LINES);
         let last = text.lines().last().expect("it has lines");
         assert!(last.contains(" 11 s ago") && last.ends_with(&"#".repeat(50)), "{last}");
         assert_eq!(
-            drawn(&VecDeque::from([Sample { at_seconds: 9, took_ms: 0 }]), 3).lines().count(),
+            render_graph(&VecDeque::from([Sample { at_seconds: 9, took_ms: 0 }]), 3)
+                .lines()
+                .count(),
             1
         );
     }

@@ -10,7 +10,7 @@ use cairn_protocol::slot::{SLOTS, SlotId};
 
 use super::Context;
 use crate::ops::clock;
-use crate::server::stats::hot_keys::{Session, Wish};
+use crate::server::stats::hot_keys::{HotKeysOptions, Session};
 
 /// Default and maximum number of keys reported.
 const COUNT: usize = 10;
@@ -22,10 +22,10 @@ const SECONDS_MAX: i64 = 1_000_000;
 pub(super) fn start(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
     const RUNS: WireError = WireError::Static("ERR hotkey tracking session already in progress");
     // Redis checks this before parsing the arguments.
-    if cx.shared.hot_keys.session().as_ref().is_some_and(Session::goes_on) {
+    if cx.shared.hot_keys.session().as_ref().is_some_and(Session::is_active) {
         return Err(RUNS);
     }
-    let wish = wish(argv, cx.session.is_direct)?;
+    let wish = parse_start_args(argv, cx.session.is_direct)?;
     match cx.shared.hot_keys.start(wish) {
         true => w.ok(),
         false => return Err(RUNS),
@@ -34,7 +34,7 @@ pub(super) fn start(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Res
 }
 
 /// Parses HOTKEYS START. `has_slots` is true in cluster mode.
-fn wish(argv: Argv<'_>, has_slots: bool) -> Result<Wish, WireError> {
+fn parse_start_args(argv: Argv<'_>, has_slots: bool) -> Result<HotKeysOptions, WireError> {
     let refuse = |text| Err(WireError::Static(text));
     let is =
         |at: usize, word: &[u8]| argv.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word));
@@ -58,7 +58,8 @@ fn wish(argv: Argv<'_>, has_slots: bool) -> Result<Wish, WireError> {
         _ => {}
     }
     let (by_time, by_bytes) = (by_time > 0, by_bytes > 0);
-    let mut wish = Wish { by_time, by_bytes, count: COUNT, sample: 1, ..Wish::default() };
+    let mut wish =
+        HotKeysOptions { by_time, by_bytes, count: COUNT, sample: 1, ..HotKeysOptions::default() };
     while at < argv.len() {
         if at + 1 == argv.len() {
             return Err(WireError::Syntax);
@@ -127,10 +128,10 @@ pub(super) fn reset(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireErro
 pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
     let session = cx.shared.hot_keys.session();
     let Some(session) = session.as_ref() else { return w.null() };
-    let Wish { by_time, by_bytes, sample, slots, .. } = &session.wish;
+    let HotKeysOptions { by_time, by_bytes, sample, slots, .. } = &session.wish;
     let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let (is_part, is_sampled) = (!slots.is_empty(), !slots.is_empty() && *sample > 1);
-    let [user_ms, kernel_ms] = session.worked_ms();
+    let [user_ms, kernel_ms] = session.cpu_ms();
     let fields = [
         (is_sampled, "sampled-commands-selected-slots-us", session.sampled.nanos / 1000),
         (is_part, "all-commands-selected-slots-us", session.selected.nanos / 1000),
@@ -139,7 +140,7 @@ pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
         (is_part, "net-bytes-all-commands-selected-slots", session.selected.bytes),
         (true, "net-bytes-all-commands-all-slots", session.all.bytes),
         (true, "collection-start-time-unix-ms", session.started_ms),
-        (true, "collection-duration-ms", clock::millis(session.lasted())),
+        (true, "collection-duration-ms", clock::millis(session.duration())),
         (*by_time, "total-cpu-time-user-ms", user_ms),
         (*by_time, "total-cpu-time-sys-ms", kernel_ms),
         (*by_bytes, "total-net-bytes", session.key_bytes),
@@ -148,7 +149,7 @@ pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
     w.array(1);
     w.map(3 + told.clone().count() + usize::from(*by_time) + usize::from(*by_bytes));
     w.bulk(b"tracking-active");
-    w.int(session.goes_on().into());
+    w.int(session.is_active().into());
     w.bulk(b"sample-ratio");
     w.int(number(*sample));
     w.bulk(b"selected-slots");
@@ -172,11 +173,11 @@ pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
         }
     };
     if *by_time {
-        let us = session.longest().into_iter().map(|(key, nanos)| (key, nanos / 1000));
+        let us = session.top_by_time().into_iter().map(|(key, nanos)| (key, nanos / 1000));
         tell("by-cpu-time-us", us.filter(|(_, us)| *us > 0).collect());
     }
     if *by_bytes {
-        tell("by-net-bytes", session.largest());
+        tell("by-net-bytes", session.top_by_bytes());
     }
 }
 
@@ -199,18 +200,20 @@ fn ranges(slots: &BTreeSet<SlotId>) -> Vec<(u16, u16)> {
 mod tests {
     use super::*;
 
-    fn read(text: &str, has_slots: bool) -> Result<Wish, String> {
+    fn read(text: &str, has_slots: bool) -> Result<HotKeysOptions, String> {
         let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
-        wish(Argv::from(&words[..]), has_slots).map_err(|error| error.text().into_owned())
+        parse_start_args(Argv::from(&words[..]), has_slots)
+            .map_err(|error| error.text().into_owned())
     }
 
     #[test]
-    fn it_is_asked_for_as_in_redis() {
+    fn arguments_parse_as_in_redis() {
         let all = "HOTKEYS START METRICS 2 NET CPU COUNT 3 DURATION 5 SAMPLE 7 SLOTS 3 9 1 2";
         let slots: BTreeSet<SlotId> = [1, 2, 9].into_iter().filter_map(SlotId::new).collect();
         assert_eq!(ranges(&slots), [(1, 2), (9, 9)]);
         let longest = Some(Duration::from_secs(5));
-        let wanted = Wish { by_time: true, by_bytes: true, count: 3, longest, sample: 7, slots };
+        let wanted =
+            HotKeysOptions { by_time: true, by_bytes: true, count: 3, longest, sample: 7, slots };
         assert_eq!(read(all, true), Ok(wanted));
         assert!(read(all, false).is_err_and(|error| error.contains("non-cluster mode")));
         // An unknown metric is ignored if a known one stands beside it.

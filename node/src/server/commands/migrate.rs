@@ -12,7 +12,7 @@ const TIMEOUT_MS: u64 = 1000;
 
 /// The arguments of MIGRATE.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::server) struct Migration {
+pub(in crate::server) struct MigrateArgs {
     pub(in crate::server) host: String,
     pub(in crate::server) port: u16,
     /// The destination database, validated by the target.
@@ -28,10 +28,10 @@ pub(in crate::server) struct Migration {
     pub(in crate::server) keys: Vec<Vec<u8>>,
 }
 
-impl Migration {
+impl MigrateArgs {
     /// MIGRATE host port <key | ""> destination-db timeout [COPY] [REPLACE] [AUTH password |
     /// AUTH2 username password] [KEYS key [key ...]]
-    pub(super) fn parse(argv: Argv<'_>) -> Result<Migration, WireError> {
+    pub(super) fn parse(argv: Argv<'_>) -> Result<MigrateArgs, WireError> {
         let (mut copies, mut replaces, mut login) = (false, false, Vec::new());
         let (mut args, mut keys) = (Args::new(argv, 6), vec![argv[3].to_vec()]);
         while !args.is_empty() {
@@ -62,7 +62,7 @@ impl Migration {
         let db = Args::new(argv, 4).int()?;
         // As in Redis, an invalid port causes a connection error, not a syntax error.
         let port = std::str::from_utf8(&argv[2]).ok().and_then(|port| port.parse().ok());
-        Ok(Migration {
+        Ok(MigrateArgs {
             host: String::from_utf8_lossy(&argv[1]).into_owned(),
             port: port.unwrap_or(0),
             db,
@@ -81,13 +81,13 @@ impl Migration {
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<Migration, String> {
+    fn parse(text: &str) -> Result<MigrateArgs, String> {
         let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
-        Migration::parse(Argv::from(&words[..])).map_err(|error| error.text().into_owned())
+        MigrateArgs::parse(Argv::from(&words[..])).map_err(|error| error.text().into_owned())
     }
 
     #[test]
-    fn what_is_asked_for() {
+    fn parses_arguments() {
         let plain = parse("MIGRATE h 7 k 3 50").expect("it is sound");
         assert_eq!((plain.host.as_str(), plain.port, plain.db), ("h", 7, 3));
         assert_eq!((&plain.keys[..], plain.timeout.as_millis()), (&[b"k".to_vec()][..], 50));

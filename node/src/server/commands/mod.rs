@@ -28,26 +28,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_protocol::WireError;
-use cairn_protocol::cluster::pubsub::Subject;
+use cairn_protocol::cluster::pubsub::SubscriptionKind;
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::{Argv, Writer};
 
 pub(super) use self::acl::random_password;
 pub(super) use self::any_caller::answer_script;
-pub(super) use self::connection::check_receipts;
-pub(super) use self::debug::Population;
-pub(super) use self::migrate::Migration;
+pub(super) use self::connection::check_once_supported;
+pub(super) use self::debug::PopulateArgs;
+pub(super) use self::migrate::MigrateArgs;
 pub(super) use self::persistence::Save;
 use super::Shared;
 use super::acl::records::UserChange;
 use super::clients::registry::Client;
 use super::clients::wake_list::WakeList;
 use super::commands::session::Session;
-use crate::cluster::shards::Order;
+use crate::cluster::shards::AdminCommand;
 use crate::ops::config::Settings;
-use crate::ops::metrics::Shard as Stats;
-use crate::routing::Way;
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::routing::ShardRoute;
 
 /// The state available to a command handler.
 pub(super) struct Context<'a> {
@@ -58,7 +58,7 @@ pub(super) struct Context<'a> {
     pub session: &'a mut Session,
     pub client: &'a Arc<Client>,
     /// The route of the current commands; `None` with a single shard.
-    pub current: Option<&'a Way>,
+    pub current: Option<&'a ShardRoute>,
 }
 
 /// Settings stored in the shard's replicated state.
@@ -81,7 +81,7 @@ impl SharedSettings {
 
 /// The connection's follow-up action after a handler returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum After {
+pub(super) enum FollowUp {
     /// Continues with the next request.
     Continue,
     /// Flushes replies and closes.
@@ -89,7 +89,7 @@ pub(super) enum After {
     /// Sleeps, then continues.
     Sleep(Duration),
     /// Answers WAIT or WAITAOF.
-    Wait(Waiting),
+    Wait(WaitRequest),
     /// Removes a member and replies with the outcome.
     Remove {
         /// The member.
@@ -98,13 +98,13 @@ pub(super) enum After {
         is_forced: bool,
     },
     /// Changes the shard layout and replies with the outcome.
-    Order(Order),
+    Order(AdminCommand),
     /// Replies with the shard layout.
     Layout,
     /// Transfers leadership to the given or the best member, and replies with the outcome.
     HandOver(Option<NodeId>),
     /// Runs DEBUG POPULATE.
-    Populate(Population),
+    Populate(PopulateArgs),
     /// Replies with a digest of all data.
     Digest,
     /// Makes all writes durable, and answers.
@@ -114,7 +114,7 @@ pub(super) enum After {
     /// Begins a backup, or hands out the next bytes of one.
     Backup(BackupStep),
     /// Sends keys to another server.
-    Migrate(Box<Migration>),
+    Migrate(Box<MigrateArgs>),
     /// Passes a descriptor of the string or artifact at the command's key.
     Map,
     /// Writes or reads an artifact.
@@ -134,7 +134,7 @@ pub(super) enum BackupStep {
 
 /// The arguments of WAIT or WAITAOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Waiting {
+pub(super) struct WaitRequest {
     /// Number of replicas that must have all writes acknowledged here.
     pub(super) replicas: usize,
     /// The timeout; zero waits forever.
@@ -143,7 +143,7 @@ pub(super) struct Waiting {
     pub(super) local: Option<bool>,
 }
 
-impl Waiting {
+impl WaitRequest {
     /// Writes the reply: the number of replicas in sync and, for WAITAOF, the local sync status.
     pub(super) fn answer(local: Option<bool>, replicas: usize, w: &mut Writer<'_>) {
         if let Some(local) = local {
@@ -160,12 +160,12 @@ pub(super) fn execute(
     spec: &'static Spec,
     argv: Argv<'_>,
     out: &mut Vec<u8>,
-) -> After {
+) -> FollowUp {
     let from = out.len();
     run(cx, spec, argv, out).unwrap_or_else(|error| {
         out.truncate(from);
         Writer::new(out, cx.session.proto).error(&error);
-        After::Continue
+        FollowUp::Continue
     })
 }
 
@@ -174,21 +174,21 @@ fn run(
     spec: &'static Spec,
     argv: Argv<'_>,
     out: &mut Vec<u8>,
-) -> Result<After, WireError> {
+) -> Result<FollowUp, WireError> {
     use CommandId as Id;
     // These choose the protocol that they answer in.
     match spec.id {
-        Id::Hello => return connection::hello(cx, argv, out).map(|()| After::Continue),
-        Id::Reset => return connection::reset(cx, out).map(|()| After::Continue),
+        Id::Hello => return connection::hello(cx, argv, out).map(|()| FollowUp::Continue),
+        Id::Reset => return connection::reset(cx, out).map(|()| FollowUp::Continue),
         _ => {}
     }
-    if spec.parent == Some(Id::Client) && cx.session.has_said_caching() {
+    if spec.parent == Some(Id::Client) && cx.session.has_caching_flag() {
         // CLIENT CACHING applies to the next command other than CLIENT.
-        cx.session.say_caching();
+        cx.session.set_caching_flag();
     }
     let w = &mut Writer::new(out, cx.session.proto);
     match spec.id {
-        Id::Ping => connection::ping(cx.session.only_listens(), argv, w)?,
+        Id::Ping => connection::ping(cx.session.is_in_subscribed_mode(), argv, w)?,
         Id::Echo => w.bulk(&argv[1]),
         // A CAIRN.IN that is followed by a command never gets here.
         Id::In => return Err(WireError::Syntax),
@@ -202,14 +202,14 @@ fn run(
         Id::Unwatch => transaction::unwatch(cx, w),
         Id::Quit => {
             w.ok();
-            return Ok(After::Close);
+            return Ok(FollowUp::Close);
         }
-        Id::Subscribe => pubsub::subscribe(cx, Subject::Channel, argv, w),
-        Id::PSubscribe => pubsub::subscribe(cx, Subject::Pattern, argv, w),
-        Id::SSubscribe => pubsub::subscribe(cx, Subject::ShardChannel, argv, w),
-        Id::Unsubscribe => pubsub::unsubscribe(cx, Subject::Channel, argv, w),
-        Id::PUnsubscribe => pubsub::unsubscribe(cx, Subject::Pattern, argv, w),
-        Id::SUnsubscribe => pubsub::unsubscribe(cx, Subject::ShardChannel, argv, w),
+        Id::Subscribe => pubsub::subscribe(cx, SubscriptionKind::Channel, argv, w),
+        Id::PSubscribe => pubsub::subscribe(cx, SubscriptionKind::Pattern, argv, w),
+        Id::SSubscribe => pubsub::subscribe(cx, SubscriptionKind::ShardChannel, argv, w),
+        Id::Unsubscribe => pubsub::unsubscribe(cx, SubscriptionKind::Channel, argv, w),
+        Id::PUnsubscribe => pubsub::unsubscribe(cx, SubscriptionKind::Pattern, argv, w),
+        Id::SUnsubscribe => pubsub::unsubscribe(cx, SubscriptionKind::ShardChannel, argv, w),
         Id::Publish => pubsub::publish(cx, false, argv, w),
         Id::SPublish => pubsub::publish(cx, true, argv, w),
         Id::ClientTracking => tracking::tracking(cx, argv, w)?,
@@ -245,9 +245,9 @@ fn run(
         Id::AclUsers => acl::users(cx, w),
         Id::AclWhoAmI => acl::who_am_i(cx, w),
         Id::ConfigGet => config::get(cx, argv, w),
-        Id::ConfigSet if cx.session.seat.is_some() => return Ok(After::Tenant),
+        Id::ConfigSet if cx.session.seat.is_some() => return Ok(FollowUp::Tenant),
         _ if spec.parent == Some(Id::Tenant) && spec.id != Id::TenantHelp => {
-            return Ok(After::Tenant);
+            return Ok(FollowUp::Tenant);
         }
         Id::ConfigSet => return config::set(cx, argv, w),
         Id::ConfigResetStat => {
@@ -269,12 +269,12 @@ fn run(
         Id::ReadWrite => replication::read_only(cx, false, w)?,
         Id::RaftStatus => replication::status(cx, w),
         Id::RaftRemove => return replication::remove(cx, argv),
-        Id::LayoutStatus => return Ok(After::Layout),
+        Id::LayoutStatus => return Ok(FollowUp::Layout),
         _ if spec.parent == Some(Id::Layout) && spec.id != Id::LayoutHelp => {
-            return shards::order(cx, spec, argv).map(After::Order);
+            return shards::parse_layout_change(cx, spec, argv).map(FollowUp::Order);
         }
-        Id::BackupBegin => return Ok(After::Backup(BackupStep::Begin)),
-        Id::BackupNext => return Ok(After::Backup(BackupStep::Next)),
+        Id::BackupBegin => return Ok(FollowUp::Backup(BackupStep::Begin)),
+        Id::BackupNext => return Ok(FollowUp::Backup(BackupStep::Next)),
         Id::BackupEnd => {
             cx.session.backup = None;
             w.ok();
@@ -284,14 +284,14 @@ fn run(
                 "ERR MIGRATE watches its keys itself: UNWATCH yours first",
             ));
         }
-        Id::Migrate => return Ok(After::Migrate(Box::new(Migration::parse(argv)?))),
-        Id::Map => return Ok(After::Map),
+        Id::Migrate => return Ok(FollowUp::Migrate(Box::new(MigrateArgs::parse(argv)?))),
+        Id::Map => return Ok(FollowUp::Map),
         Id::ArtifactCreate
         | Id::ArtifactWrite
         | Id::ArtifactSeal
         | Id::ArtifactAdopt
         | Id::ArtifactRead
-        | Id::ArtifactStat => return Ok(After::Artifact),
+        | Id::ArtifactStat => return Ok(FollowUp::Artifact),
         Id::Debug => return debug::run(cx, argv, w),
         Id::LatencyDoctor => diagnostics::latency_doctor(cx, w),
         Id::LatencyGraph => diagnostics::graph(cx, argv, w)?,
@@ -312,14 +312,14 @@ fn run(
         }
         Id::ReplicaOf | Id::SlaveOf => persistence::replica_of(cx, argv, w)?,
         Id::Failover => return persistence::failover(cx, argv),
-        Id::Sync if !cx.session.is_replica => return Ok(After::Sync),
+        Id::Sync if !cx.session.is_replica => return Ok(FollowUp::Sync),
         Id::Sync | Id::PSync => return Err(persistence::refuse_replica(cx)),
         Id::ReplConf => persistence::repl_conf(cx, argv, w)?,
         // A no-op: migrations never need ASK redirects.
         Id::Asking if cx.session.is_direct => w.ok(),
         Id::Asking => return Err(replication::no_cluster()),
         _ if spec.parent == Some(Id::Cluster) => cluster::answer(cx, spec, argv, w)?,
-        Id::ScriptDebug => debug::of_scripts(argv, w)?,
+        Id::ScriptDebug => debug::script_debug(argv, w)?,
         _ => {
             let (names, is_direct) = (cx.client.names(), cx.session.is_direct);
             let (user, tenant) = (Some(&*cx.session.user), cx.session.tenant());
@@ -329,7 +329,7 @@ fn run(
             }
         }
     }
-    Ok(After::Continue)
+    Ok(FollowUp::Continue)
 }
 
 /// Whether a command is answered by messages, which CLIENT REPLY does not silence.

@@ -4,8 +4,8 @@
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::replication::named;
-use super::{After, Context, lossy};
+use super::replication::find_member;
+use super::{Context, FollowUp, lossy};
 use crate::server::stats::info::Snapshot;
 
 /// A command that makes all writes durable.
@@ -35,12 +35,12 @@ pub(super) fn last_save(snapshot: &Snapshot, w: &mut Writer<'_>) {
 }
 
 /// SAVE, BGSAVE [SCHEDULE], BGREWRITEAOF
-pub(super) fn save(argv: Argv<'_>, save: Save) -> Result<After, WireError> {
+pub(super) fn save(argv: Argv<'_>, save: Save) -> Result<FollowUp, WireError> {
     match argv.get(1) {
         Some(word) if !word.eq_ignore_ascii_case(b"schedule") || argv.len() > 2 => {
             Err(WireError::Syntax)
         }
-        _ => Ok(After::Save(save)),
+        _ => Ok(FollowUp::Save(save)),
     }
 }
 
@@ -71,7 +71,7 @@ pub(super) fn replica_of(
 }
 
 /// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]
-pub(super) fn failover(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireError> {
+pub(super) fn failover(cx: &Context<'_>, argv: Argv<'_>) -> Result<FollowUp, WireError> {
     let words: Vec<Vec<u8>> = argv.iter().skip(1).map(<[u8]>::to_ascii_lowercase).collect();
     let (mut to, mut rest) = (None, words.iter().map(Vec::as_slice));
     while let Some(word) = rest.next() {
@@ -94,18 +94,18 @@ pub(super) fn failover(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireEr
         }
     }
     let replica = cx.shared.first_replica();
-    if replica.is_alone() || replica.members().len() < 2 {
+    if replica.is_standalone() || replica.members().len() < 2 {
         return Err(WireError::Static("ERR FAILOVER requires connected replicas."));
     }
     if !replica.leads() {
         return Err(WireError::Static("ERR FAILOVER is not valid when server is a replica."));
     }
-    let to = to.map(|to| named(&to, &replica.members())).transpose();
+    let to = to.map(|to| find_member(&to, &replica.members())).transpose();
     match to.map_err(WireError::Custom)? {
         Some(node) if node == replica.status().node => {
             Err(WireError::Static("ERR this node is already the leader"))
         }
-        to => Ok(After::HandOver(to)),
+        to => Ok(FollowUp::HandOver(to)),
     }
 }
 
@@ -149,8 +149,8 @@ mod tests {
     #[test]
     fn saving_takes_the_words_that_redis_takes() {
         let ask = |words: &[&[u8]]| save(Argv::from(words), Save::Background);
-        assert_eq!(ask(&[b"BGSAVE"]), Ok(After::Save(Save::Background)));
-        assert_eq!(ask(&[b"BGSAVE", b"Schedule"]), Ok(After::Save(Save::Background)));
+        assert_eq!(ask(&[b"BGSAVE"]), Ok(FollowUp::Save(Save::Background)));
+        assert_eq!(ask(&[b"BGSAVE", b"Schedule"]), Ok(FollowUp::Save(Save::Background)));
         assert!(ask(&[b"BGSAVE", b"now"]).is_err());
         assert!(ask(&[b"BGSAVE", b"schedule", b"now"]).is_err());
     }

@@ -1,8 +1,8 @@
 //! Pub/Sub commands.
 
 use cairn_protocol::WireError;
-use cairn_protocol::cluster::pubsub::{Channel, Subject};
-use cairn_protocol::fuel::{self, Bound};
+use cairn_protocol::cluster::pubsub::{Channel, SubscriptionKind};
+use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::resp::{Argv, Writer};
 
 use super::any_caller::Caller;
@@ -10,21 +10,21 @@ use super::{Context, lossy};
 use crate::server::messages::pubsub::subscriber::Subscriber;
 
 /// Work budget, a few milliseconds, for matching a tenant's pattern against all its channels.
-const MATCHING: Bound = Bound { steps: 300_000, deadline: 0, ..Bound::NONE };
+const MATCH_BUDGET: FuelLimits = FuelLimits { steps: 300_000, deadline: 0, ..FuelLimits::NONE };
 
 /// Returns the subscribe and unsubscribe names used in replies.
-pub(crate) fn verbs(subject: Subject) -> (&'static [u8], &'static [u8]) {
+pub(crate) fn verbs(subject: SubscriptionKind) -> (&'static [u8], &'static [u8]) {
     match subject {
-        Subject::Channel => (b"subscribe", b"unsubscribe"),
-        Subject::Pattern => (b"psubscribe", b"punsubscribe"),
-        Subject::ShardChannel => (b"ssubscribe", b"sunsubscribe"),
+        SubscriptionKind::Channel => (b"subscribe", b"unsubscribe"),
+        SubscriptionKind::Pattern => (b"psubscribe", b"punsubscribe"),
+        SubscriptionKind::ShardChannel => (b"ssubscribe", b"sunsubscribe"),
     }
 }
 
 /// SUBSCRIBE channel ... | PSUBSCRIBE pattern ... | SSUBSCRIBE shardchannel ...
 pub(super) fn subscribe(
     cx: &mut Context<'_>,
-    subject: Subject,
+    subject: SubscriptionKind,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) {
@@ -42,7 +42,7 @@ pub(super) fn subscribe(
 /// UNSUBSCRIBE [channel ...] | PUNSUBSCRIBE [pattern ...] | SUNSUBSCRIBE [shardchannel ...]
 pub(super) fn unsubscribe(
     cx: &mut Context<'_>,
-    subject: Subject,
+    subject: SubscriptionKind,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) {
@@ -94,7 +94,7 @@ pub(super) fn publish(cx: &Context<'_>, is_sharded: bool, argv: Argv<'_>, w: &mu
 /// PUBSUB CHANNELS [pattern] | PUBSUB SHARDCHANNELS [pattern]
 pub(super) fn channels(
     caller: &Caller<'_>,
-    subject: Subject,
+    subject: SubscriptionKind,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
@@ -104,7 +104,7 @@ pub(super) fn channels(
             lossy(&argv[1])
         )));
     }
-    let bound = if caller.tenant.is_some() { MATCHING } else { Bound::NONE };
+    let bound = if caller.tenant.is_some() { MATCH_BUDGET } else { FuelLimits::NONE };
     let names = fuel::within(bound, || names(caller, subject, argv.get(2))).map_err(|_| {
         WireError::Static("TIMELIMIT this pattern takes too long for so many channels: use a shorter one, or none")
     })?;
@@ -116,7 +116,7 @@ pub(super) fn channels(
 /// PUBSUB NUMSUB [channel ...] | PUBSUB SHARDNUMSUB [shardchannel ...]
 pub(super) fn subscribers(
     caller: &Caller<'_>,
-    subject: Subject,
+    subject: SubscriptionKind,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) {
@@ -124,24 +124,28 @@ pub(super) fn subscribers(
     for name in argv.iter().skip(2) {
         w.bulk(name);
         let count = caller.shared.pubsub.subscribers((caller.tenant, subject), name);
-        w.int(if may_know(caller, subject, name) { count as i64 } else { 0 });
+        w.int(if is_visible_to(caller, subject, name) { count as i64 } else { 0 });
     }
 }
 
 /// PUBSUB NUMPAT
 pub(super) fn patterns(caller: &Caller<'_>, w: &mut Writer<'_>) {
-    w.int(names(caller, Subject::Pattern, None).len() as i64);
+    w.int(names(caller, SubscriptionKind::Pattern, None).len() as i64);
 }
 
-fn names(caller: &Caller<'_>, subject: Subject, pattern: Option<&[u8]>) -> Vec<bytes::Bytes> {
+fn names(
+    caller: &Caller<'_>,
+    subject: SubscriptionKind,
+    pattern: Option<&[u8]>,
+) -> Vec<bytes::Bytes> {
     let all = caller.shared.pubsub.names((caller.tenant, subject), pattern);
-    all.into_iter().filter(|name| may_know(caller, subject, name)).collect()
+    all.into_iter().filter(|name| is_visible_to(caller, subject, name)).collect()
 }
 
 /// A user restricted to certain databases sees only names that it may subscribe to. Other users see
 /// all, as in Redis.
-fn may_know(caller: &Caller<'_>, subject: Subject, name: &[u8]) -> bool {
-    caller
-        .user
-        .is_none_or(|user| !user.is_bound() || user.may_listen(name, subject == Subject::Pattern))
+fn is_visible_to(caller: &Caller<'_>, subject: SubscriptionKind, name: &[u8]) -> bool {
+    caller.user.is_none_or(|user| {
+        !user.is_db_restricted() || user.may_subscribe(name, subject == SubscriptionKind::Pattern)
+    })
 }

@@ -4,7 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::ids::NodeId;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{After, Context};
+use super::{Context, FollowUp};
 use crate::server::Shared;
 use crate::server::clients::role::is_master;
 use crate::shard::replica::{GroupMember, Role};
@@ -16,9 +16,9 @@ pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     let offset = i64::try_from(replica.read_data().store().applied().1.0).unwrap_or(i64::MAX);
     let (role, members) = (replica.role(), replica.members());
     let is_master = match cx.session.is_direct {
-        true => leads_something(cx.shared),
+        true => leads_any_shard(cx.shared),
         // Ruby's redis-client asks a Sentinel again only when its master denies being one.
-        false if cx.shared.identity.sentinel_port > 0 && replica.is_missed() => false,
+        false if cx.shared.identity.sentinel_port > 0 && replica.has_lost_quorum() => false,
         false => is_master(role, &cx.shared.config.get(), &cx.client.names()),
     };
     if is_master {
@@ -29,7 +29,7 @@ pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
         w.int(offset);
         w.array(others.len());
         for member in others {
-            let (host, port) = member.for_clients();
+            let (host, port) = member.client_host_port();
             w.array(3);
             w.bulk(host.as_bytes());
             w.bulk(port.to_string().as_bytes());
@@ -39,7 +39,7 @@ pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
         return;
     }
     let leader = members.iter().find(|member| role == Role::Follower(Some(member.node)));
-    let (host, port) = leader.map_or_else(Default::default, |leader| leader.for_clients());
+    let (host, port) = leader.map_or_else(Default::default, |leader| leader.client_host_port());
     w.array(5);
     w.bulk(b"slave");
     w.bulk(host.as_bytes());
@@ -50,7 +50,7 @@ pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
 }
 
 /// Whether clients of Redis Cluster take this node for a master.
-pub(super) fn leads_something(shared: &Shared) -> bool {
+pub(super) fn leads_any_shard(shared: &Shared) -> bool {
     shared.shards.with_data().iter().any(|router| router.replica().leads())
 }
 
@@ -60,7 +60,7 @@ pub(super) fn read_only(
     allowed: bool,
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
-    if cx.shared.first_replica().is_alone() && !cx.session.is_direct {
+    if cx.shared.first_replica().is_standalone() && !cx.session.is_direct {
         return Err(no_cluster());
     }
     cx.session.readonly = allowed;
@@ -74,20 +74,20 @@ pub(super) fn no_cluster() -> WireError {
 }
 
 /// CAIRN.RAFT REMOVE node|address [FORCE]
-pub(super) fn remove(cx: &mut Context<'_>, argv: Argv<'_>) -> Result<After, WireError> {
+pub(super) fn remove(cx: &mut Context<'_>, argv: Argv<'_>) -> Result<FollowUp, WireError> {
     let is_forced = match argv.len() {
         3 => false,
         4 if argv[3].eq_ignore_ascii_case(b"force") => true,
         _ => return Err(WireError::Syntax),
     };
-    let found = named(&super::lossy(&argv[2]), &cx.shared.first_replica().members());
-    found.map(|node| After::Remove { node, is_forced }).map_err(WireError::Custom)
+    let found = find_member(&super::lossy(&argv[2]), &cx.shared.first_replica().members());
+    found.map(|node| FollowUp::Remove { node, is_forced }).map_err(WireError::Custom)
 }
 
 /// Finds a member by id, peer address or client address, as shown by CAIRN.RAFT STATUS.
-pub(super) fn named(text: &str, members: &[GroupMember]) -> Result<NodeId, String> {
+pub(super) fn find_member(text: &str, members: &[GroupMember]) -> Result<NodeId, String> {
     let is_meant = |member: &&GroupMember| {
-        let (host, port) = member.for_clients();
+        let (host, port) = member.client_host_port();
         member.node.to_string() == text
             || member.address.eq_ignore_ascii_case(text)
             || format!("{host}:{port}").eq_ignore_ascii_case(text)
@@ -110,7 +110,8 @@ pub(super) fn named(text: &str, members: &[GroupMember]) -> Result<NodeId, Strin
 /// CAIRN.RAFT STATUS
 pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     let replica = cx.shared.first_replica();
-    let (status, members, voters) = (replica.status(), replica.members(), replica.agreed_voters());
+    let (status, members, voters) =
+        (replica.status(), replica.members(), replica.committed_voters());
     let (role, leader) = match replica.role() {
         Role::Leader => ("leader", Some(status.node)),
         Role::Follower(leader) => ("follower", leader),
@@ -133,7 +134,7 @@ pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
         (b"commit_index", index(status.committed)),
         (b"applied_index", number(applied.0)),
         (b"purged_index", index(status.purged)),
-        (b"snapshot_index", number(cx.shared.commits.committed_index(replica.shard()))),
+        (b"snapshot_index", number(cx.shared.commits.checkpointed_index(replica.shard()))),
         (b"lease_ms", number(status.lease_ms)),
         (b"last_io_ms", status.heard_ms.map_or(-1, number)),
         (b"stale_ms", status.stale_ms.map_or(-1, number)),
@@ -147,7 +148,7 @@ pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     w.array(members.len());
     for member in &members {
         let lag = member.matched.zip(status.last).map(|(at, last)| last.0.saturating_sub(at.0));
-        let (host, port) = member.for_clients();
+        let (host, port) = member.client_host_port();
         w.map(8);
         w.bulk(b"node");
         w.bulk(member.node.to_string().as_bytes());
@@ -173,7 +174,7 @@ fn state(member: &GroupMember) -> &'static str {
     match member.missing_ms {
         // Only the leader knows.
         None => "unknown",
-        Some(_) if member.is_there() => "online",
+        Some(_) if member.is_reachable() => "online",
         Some(_) if member.is_gone() => "gone",
         Some(_) => "offline",
     }
@@ -199,7 +200,7 @@ mod tests {
             [member(7, "10.0.0.1:16379"), member(8, "db-2:16379"), member(9, "[::1]:26379")];
         let outside = Some("db.example.org:7000".to_owned());
         let published = GroupMember { client_address: outside, ..member(7, "10.0.0.1:16379") };
-        assert_eq!(published.for_clients(), ("db.example.org".to_owned(), 7000));
+        assert_eq!(published.client_host_port(), ("db.example.org".to_owned(), 7000));
         for (text, node) in [
             ("7", 7),
             ("10.0.0.1:16379", 7),
@@ -207,19 +208,19 @@ mod tests {
             ("DB-2:6379", 8),
             ("[::1]:16379", 9),
         ] {
-            assert_eq!(named(text, &members), Ok(NodeId(node)), "{text}");
+            assert_eq!(find_member(text, &members), Ok(NodeId(node)), "{text}");
         }
         for text in ["", "6", "07", "10.0.0.1", "10.0.0.1:7", "db-2:26379", "::1:16379"] {
-            let refusal = named(text, &members).expect_err(text);
+            let refusal = find_member(text, &members).expect_err(text);
             assert!(refusal.ends_with("7 at 10.0.0.1:16379, 8 at db-2:16379, 9 at [::1]:26379"));
         }
         // One member's client port is the other's peer port.
         let odd = [member(7, "a:20000"), member(8, "a:30000")];
-        let refusal = named("a:20000", &odd).expect_err("it is either");
+        let refusal = find_member("a:20000", &odd).expect_err("it is either");
         assert_eq!(
             refusal,
             "ERR 'a:20000' may be any of 7 at a:20000, 8 at a:30000: give the node ID"
         );
-        assert_eq!(named("a:30000", &odd), Ok(NodeId(8)));
+        assert_eq!(find_member("a:30000", &odd), Ok(NodeId(8)));
     }
 }

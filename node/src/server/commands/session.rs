@@ -4,17 +4,17 @@
 use std::sync::Arc;
 
 use cairn_engine::Touch;
-use cairn_protocol::once::Once;
+use cairn_protocol::once::DedupId;
 use cairn_protocol::resp::{Limits, Proto};
 use cairn_protocol::{WireError, database};
 
 use crate::artifacts::{ArtifactsBackup, Draft};
-use crate::cluster::shards::SpreadBackup;
+use crate::cluster::shards::ShardedBackup;
 use crate::ops::config::Settings;
 use crate::server::acl::Acl;
 use crate::server::acl::user::User;
 use crate::server::clients::account::Account;
-use crate::server::clients::accounts::Seat;
+use crate::server::clients::accounts::ConnectionPermit;
 use crate::server::clients::queue::{Queue, Watching};
 use crate::server::messages::monitor::Monitoring;
 use crate::server::messages::pubsub::subscriber::Subscriber;
@@ -37,7 +37,7 @@ pub enum ReplyMode {
 
 /// The artifact that a connection writes.
 #[derive(Debug)]
-pub struct OwnDraft {
+pub struct SessionDraft {
     /// The database of its key.
     pub db: u64,
     /// Its key.
@@ -45,25 +45,25 @@ pub struct OwnDraft {
     /// Its file.
     pub draft: Arc<Draft>,
     /// The charge against the tenant's quota.
-    pub held: Option<crate::server::clients::holdings::HeldDraft>,
+    pub held: Option<crate::server::clients::reservations::DraftReservation>,
 }
 
 /// A backup being streamed to the client.
 #[derive(Debug)]
-pub struct TakenBackup {
+pub struct SessionBackup {
     /// The pools, until all have been sent.
-    pub pools: Option<TakenPools>,
+    pub pools: Option<BackupPools>,
     /// The artifacts that the pools reference, if any.
     pub artifacts: Option<ArtifactsBackup>,
 }
 
 /// The pools of a backup in progress.
 #[derive(Debug)]
-pub enum TakenPools {
+pub enum BackupPools {
     /// A single shard.
     One(Arc<Backup>),
     /// Multiple shards.
-    Spread(Box<SpreadBackup>),
+    Spread(Box<ShardedBackup>),
 }
 
 /// A connection's state between commands.
@@ -78,7 +78,7 @@ pub struct Session {
     /// The selected database, saved while CAIRN.IN overrides it.
     pub selected: Option<u64>,
     /// The current command's CAIRN.ONCE request id, until consumed.
-    pub once: Option<Once>,
+    pub once: Option<DedupId>,
     /// The current command's CAIRN.ONCE prefix has been parsed.
     pub has_entered_once: bool,
     /// The current command's database names have been resolved.
@@ -96,7 +96,7 @@ pub struct Session {
     /// The [`Acl::version`] at which `user` was loaded.
     pub(crate) acl_version: u64,
     /// The connection's slot in its tenant's quota.
-    pub seat: Option<Seat>,
+    pub seat: Option<ConnectionPermit>,
     /// The memory of the keys that it watches.
     pub watched_bytes: usize,
     /// Which replies are sent.
@@ -110,11 +110,11 @@ pub struct Session {
     /// Whether reads count as uses of their keys (CLIENT NO-TOUCH).
     pub touch: Touch,
     /// The backup in progress.
-    pub backup: Option<Box<TakenBackup>>,
+    pub backup: Option<Box<SessionBackup>>,
     /// The client has acted as a replica, so it would expect a replication stream after a snapshot.
     pub is_replica: bool,
     /// The artifact being written.
-    pub draft: Option<Box<OwnDraft>>,
+    pub draft: Option<Box<SessionDraft>>,
     /// Pub/Sub subscriptions.
     pub subscriber: Option<Box<Subscriber>>,
     /// CLIENT TRACKING state.
@@ -141,9 +141,9 @@ impl Session {
             has_entered_once: false,
             has_replaced_names: false,
             has_current_map: false,
-            lacks_numbers: lacks_numbers(&user),
+            lacks_numbers: has_unresolved_names(&user),
             authenticated: user.is_open(),
-            is_restricted: !user.is_all_powerful(),
+            is_restricted: !user.is_unrestricted(),
             user,
             acl_version,
             seat: None,
@@ -167,11 +167,11 @@ impl Session {
     /// Authenticates the session as `user`.
     pub fn log_in(&mut self, user: &Arc<User>) {
         self.authenticated = true;
-        self.become_user(user.after(&self.user));
+        self.become_user(user.with_numbers_from(&self.user));
     }
 
     /// Switches to another tenant, or none, and drops all state tied to the previous one.
-    pub fn change_seat(&mut self, seat: Option<Seat>) {
+    pub fn switch_tenant(&mut self, seat: Option<ConnectionPermit>) {
         (self.subscriber, self.tracked, self.monitoring) = (None, None, None);
         (self.watching, self.draft, self.backup, self.seat) = (None, None, None, seat);
     }
@@ -189,7 +189,7 @@ impl Session {
 
     /// The memory of its subscriptions, its transaction and its watched keys.
     #[inline]
-    pub fn kept_bytes(&self) -> usize {
+    pub fn retained_bytes(&self) -> usize {
         let queued =
             self.queue.as_ref().map_or(0, |queue| queue.bytes() + size_of_val(queue.commands()));
         let watched = if self.watching.is_some() { self.watched_bytes } else { 0 };
@@ -197,13 +197,13 @@ impl Session {
     }
 
     /// Records the number that a database name in the user's rules resolved to.
-    pub fn learn_number(&mut self, name: &[u8], db: u64) {
+    pub fn set_db_number(&mut self, name: &[u8], db: u64) {
         self.become_user(self.user.with_numbers(|known| (known == name).then_some(db)));
     }
 
     fn become_user(&mut self, user: Arc<User>) {
-        self.is_restricted = !user.is_all_powerful();
-        self.lacks_numbers = lacks_numbers(&user);
+        self.is_restricted = !user.is_unrestricted();
+        self.lacks_numbers = has_unresolved_names(&user);
         if user.home() != self.user.home() {
             *self.selected.as_mut().unwrap_or(&mut self.db) = user.home().unwrap_or(0);
         }
@@ -215,7 +215,10 @@ impl Session {
     /// # Errors
     /// As [`database::parse`].
     pub fn database(&self, number: &[u8], settings: &Settings) -> Result<u64, WireError> {
-        Ok(database::seen_from(self.user.home(), database::parse(number, settings.databases)?))
+        Ok(database::resolve_in_home(
+            self.user.home(),
+            database::parse(number, settings.databases)?,
+        ))
     }
 
     /// The database in which the running command is executed, now or when its transaction is.
@@ -229,15 +232,16 @@ impl Session {
 
     /// Reloads the user if the ACL has changed.
     #[inline]
-    pub fn follow(&mut self, acl: &Acl, settings: &Settings) {
+    pub fn refresh_user(&mut self, acl: &Acl, settings: &Settings) {
         if self.acl_version != acl.version() {
             self.acl_version = acl.version();
             // A deleted user's connection is being closed; deny the requests already received.
             let gone = || Arc::new(User::new(self.user.name()));
-            let user =
-                acl.user(self.user.name(), settings).filter(|user| !user.shuts_out(&self.user));
-            let user = user.unwrap_or_else(gone).after(&self.user);
-            if !user.is_all_powerful() && user.selectors() != self.user.selectors()
+            let user = acl
+                .user(self.user.name(), settings)
+                .filter(|user| !user.revokes_sessions_of(&self.user));
+            let user = user.unwrap_or_else(gone).with_numbers_from(&self.user);
+            if !user.is_unrestricted() && user.selectors() != self.user.selectors()
                 || user.home() != self.user.home()
             {
                 // The queued commands were checked against the old rules.
@@ -250,7 +254,7 @@ impl Session {
     /// Whether the client is in RESP2 subscribed mode, where it could not tell messages from
     /// replies.
     #[inline]
-    pub fn only_listens(&self) -> bool {
+    pub fn is_in_subscribed_mode(&self) -> bool {
         self.subscriber.is_some() && self.proto == Proto::Resp2
     }
 
@@ -273,18 +277,18 @@ impl Session {
     }
 
     /// Makes CLIENT CACHING apply to the next command.
-    pub fn say_caching(&mut self) {
+    pub fn set_caching_flag(&mut self) {
         self.caching = 2;
     }
 
     /// Whether CLIENT CACHING applies to the current command.
-    pub fn has_said_caching(&self) -> bool {
+    pub fn has_caching_flag(&self) -> bool {
         self.caching > 0
     }
 
     /// Whether stale reads are allowed. Never during a WATCH, even with READONLY, since EXEC relies
     /// on those reads.
-    pub fn takes_stale(&self) -> bool {
+    pub fn allows_stale_reads(&self) -> bool {
         self.readonly && self.watching.is_none()
     }
 
@@ -307,7 +311,7 @@ impl Session {
     }
 }
 
-fn lacks_numbers(user: &User) -> bool {
+fn has_unresolved_names(user: &User) -> bool {
     user.named_databases().any(|(_, db)| database::is_placeholder(db))
 }
 

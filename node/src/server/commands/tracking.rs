@@ -8,7 +8,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::{Context, lossy};
 use crate::routing::session_of;
 use crate::server::messages::notifications;
-use crate::server::messages::tracking::{Mode, Prefixes, Wishes};
+use crate::server::messages::tracking::{Mode, Prefixes, TrackingOptions};
 
 /// The options of CLIENT TRACKING, as they are given.
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl Options {
     }
 
     /// Validates the options against the client's current mode, `before`.
-    fn wishes(self, before: Option<&Mode>) -> Result<Wishes, WireError> {
+    fn validate(self, before: Option<&Mode>) -> Result<TrackingOptions, WireError> {
         let Options { redirect, prefixes, bcast, opt_in, opt_out, no_loop } = self;
         if !bcast && !prefixes.is_empty() {
             return refuse("PREFIX option requires BCAST mode to be enabled");
@@ -80,12 +80,12 @@ impl Options {
             );
         }
         let mode = match (bcast, opt_in, opt_out) {
-            (true, ..) => Mode::Broadcast(joined(had, prefixes)?),
+            (true, ..) => Mode::Broadcast(merge_prefixes(had, prefixes)?),
             (_, true, _) => Mode::OptIn,
             (.., true) => Mode::OptOut,
             _ => Mode::All,
         };
-        Ok(Wishes { mode, redirect, no_loop })
+        Ok(TrackingOptions { mode, redirect, no_loop })
     }
 }
 
@@ -94,7 +94,7 @@ fn refuse<T>(text: &str) -> Result<T, WireError> {
 }
 
 /// Merges new prefixes with the existing ones, rejecting overlaps.
-fn joined(had: Option<&Prefixes>, given: Vec<Box<[u8]>>) -> Result<Prefixes, WireError> {
+fn merge_prefixes(had: Option<&Prefixes>, given: Vec<Box<[u8]>>) -> Result<Prefixes, WireError> {
     let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
     let mut all = had.cloned().unwrap_or_default();
     for (at, prefix) in given.iter().enumerate() {
@@ -130,8 +130,8 @@ pub(super) fn tracking(
     match argv[2].to_ascii_lowercase().as_slice() {
         b"on" => {
             let before = cx.session.tracked.as_ref().map(|tracked| &tracked.tracker.wishes.mode);
-            let wishes = options.wishes(before)?;
-            let number = session_of(cx.shared.clients.life(), cx.client.id);
+            let wishes = options.validate(before)?;
+            let number = session_of(cx.shared.clients.incarnation(), cx.client.id);
             let is_direct = cx.session.is_direct;
             // Keys already tracked stay registered under the same session id.
             cx.session.tracked =
@@ -140,7 +140,7 @@ pub(super) fn tracking(
         b"off" => (cx.session.tracked, cx.session.caching) = (None, 0),
         _ => return Err(WireError::Syntax),
     }
-    notifications::listen(cx.shared);
+    notifications::update_interest(cx.shared);
     w.ok();
     Ok(())
 }
@@ -169,7 +169,7 @@ pub(super) fn caching(
                 "CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
             );
         }
-        b"yes" | b"no" => cx.session.say_caching(),
+        b"yes" | b"no" => cx.session.set_caching_flag(),
         _ => return Err(WireError::Syntax),
     }
     w.ok();
@@ -190,7 +190,7 @@ pub(super) fn get_redir(cx: &Context<'_>, w: &mut Writer<'_>) {
 pub(super) fn info(cx: &Context<'_>, w: &mut Writer<'_>) {
     let tracker = cx.session.tracked.as_ref().map(|tracked| &tracked.tracker);
     let mode = tracker.map(|tracker| &tracker.wishes.mode);
-    let said = cx.session.has_said_caching();
+    let said = cx.session.has_caching_flag();
     let (opt_in, opt_out) = (mode == Some(&Mode::OptIn), mode == Some(&Mode::OptOut));
     let flags = [
         (tracker.is_none(), "off"),

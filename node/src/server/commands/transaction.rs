@@ -8,12 +8,12 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 
 use super::Context;
-use crate::routing::Way;
-use crate::server::clients::account::KEPT_NAME_BYTES;
+use crate::routing::ShardRoute;
+use crate::server::clients::account::NAME_OVERHEAD_BYTES;
 use crate::server::clients::queue::{Queue, Watching};
 
 /// Maximum number of watches registered per acquisition of the shard's lock.
-const KEYS_AT_ONCE: usize = 64;
+const KEYS_PER_LOCK: usize = 64;
 
 /// MULTI
 pub(super) fn multi(cx: &mut Context<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
@@ -45,8 +45,8 @@ pub(super) fn watch(
         return Err(WireError::Static("ERR WATCH inside MULTI is not allowed"));
     }
     let before = if cx.session.watching.is_some() { cx.session.watched_bytes } else { 0 };
-    cx.session.watched_bytes = before + argv.total_bytes() + (argv.len() - 1) * KEPT_NAME_BYTES;
-    let replica = cx.current.map_or(Some(cx.shared.first_replica()), Way::replica);
+    cx.session.watched_bytes = before + argv.total_bytes() + (argv.len() - 1) * NAME_OVERHEAD_BYTES;
+    let replica = cx.current.map_or(Some(cx.shared.first_replica()), ShardRoute::replica);
     let Some(replica) = replica else {
         // No local replica: the shard's leader tracks the watch.
         let nobody = || Watching::new(&Arc::default(), Term::default());
@@ -56,7 +56,7 @@ pub(super) fn watch(
     };
     let db = Db(cx.session.db);
     let names: Vec<&[u8]> = argv.iter().skip(1).collect();
-    for names in names.chunks(KEYS_AT_ONCE) {
+    for names in names.chunks(KEYS_PER_LOCK) {
         // The lock blocks applying, so each change either precedes the watch or is seen by it.
         let engine = replica.read_to_watch();
         let watching = cx

@@ -6,33 +6,33 @@ use std::sync::atomic::Ordering;
 
 use cairn_engine::redefines;
 use cairn_protocol::WireError;
-use cairn_protocol::command::blocking::may_wait;
+use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::spec::{Merge, Shards};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, keys};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Db;
 use parking_lot::MutexGuard;
 
-use super::run::{Ahead, Answered, Run, fetch_over_shards};
-use super::tally::{note_call, note_failure};
+use super::command_stats::{note_call, note_failure};
+use super::read_run::{CompletedRead, Lookahead, ReadRun, prefetch_from_shards};
 use super::{Connection, FLUSH_BYTES, Requests};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
 use crate::routing::target::Target;
-use crate::routing::{Way, staging};
+use crate::routing::{ShardRoute, staging};
 use crate::server::acl::selector::is_search;
-use crate::server::connection::classify::{Detour, Next};
+use crate::server::connection::classify::{Detour, NextStep};
 use crate::server::connection::many_deletes;
 use crate::server::connection::thread::Scratch;
 use crate::server::{commands, row};
-use crate::shard::batch::{Batch, HOLD_READS, Ran, is_brief, is_long};
+use crate::shard::batch::{Batch, ExecutedCommand, READS_PER_LOCK, is_brief, is_long};
 
 /// Bytes of a batch's writes, reads and ready replies after which it is submitted.
 pub(super) const SUBMIT_BYTES: usize = 1 << 20;
 /// Batch limits while free space is low. They are small because a batch of deletes must fit in the
 /// space that compaction leaves.
-const SCARCE_WRITES: u32 = 8;
-const SCARCE_BYTES: usize = 8 << 10;
+const LOW_SPACE_BATCH_WRITES: u32 = 8;
+const LOW_SPACE_BATCH_BYTES: usize = 8 << 10;
 
 /// Returns a batch's size in bytes. A batch that fills its tenant's time slice counts as full.
 #[inline]
@@ -42,8 +42,8 @@ pub(super) fn weight_bytes(batch: &Batch) -> usize {
 
 /// The state shared by all requests of one [`Connection::advance`].
 struct Pass<'g, 'r> {
-    run: Run<'g>,
-    ahead: Ahead<'r>,
+    run: ReadRun<'g>,
+    ahead: Lookahead<'r>,
     /// Keys have been prefetched across shards for the requests before this index.
     fetched_upto: usize,
     requests: Requests<'r>,
@@ -59,51 +59,51 @@ impl Connection {
         scratch: &mut Scratch,
         requests: Requests<'_>,
         at: &mut usize,
-    ) -> Next {
+    ) -> NextStep {
         let thread = Rc::clone(&self.thread);
-        self.follow_table();
+        self.refresh_table();
         let (current, table) = (self.current.clone(), self.table.clone());
         let replica = match &current {
             None => Some(thread.shared.first_replica()),
             Some(current) => current.replica(),
         };
         let mut pass = Pass {
-            run: Run { thread: &thread, replica, reading: None },
-            ahead: Ahead::default(),
+            run: ReadRun { thread: &thread, replica, reading: None },
+            ahead: Lookahead::default(),
             fetched_upto: 0,
             requests,
             is_exact: self.times_each_command(),
             reply_larger_than: thread.settings().reply_larger_than,
         };
-        let (is_attended, mut checked_db, mut next) = (self.is_attended(), 0, None);
-        self.session.follow(&thread.shared.acl, &thread.settings());
+        let (is_attended, mut checked_db, mut next) = (self.has_command_hooks(), 0, None);
+        self.session.refresh_user(&thread.shared.acl, &thread.settings());
         while next.is_none() && *at < requests.len() {
             let known = pass.ahead.spec(*at);
             let taken = self.classify(scratch, (requests, *at), known, is_attended).and_then(
                 |(spec, turn)| {
                     if let (Some(way), Some((_, table))) = (turn, &table) {
-                        self.close(&mut pass.run, scratch, requests);
-                        pass.run.replica = table.way(way.shard()).and_then(Way::replica);
+                        self.finish_read_run(&mut pass.run, scratch, requests);
+                        pass.run.replica = table.route(way.shard()).and_then(ShardRoute::replica);
                         pass.ahead.forget();
                         checked_db = 0;
-                        self.turn_to(scratch, way);
+                        self.switch_shard(scratch, way);
                     }
-                    if self.lacks_use(&pass.run, spec, &mut checked_db) {
-                        return Err(Next::LogUses.into());
+                    if self.needs_access_logged(&pass.run, spec, &mut checked_db) {
+                        return Err(NextStep::LogUses.into());
                     }
                     if is_attended {
-                        self.remember_keys(spec, requests.argv(*at));
+                        self.track_read_keys(spec, requests.argv(*at));
                     }
-                    next = self.act(&mut pass, scratch, spec, *at)?;
+                    next = self.dispatch(&mut pass, scratch, spec, *at)?;
                     if is_attended {
-                        self.show(spec, requests.argv(*at));
+                        self.feed_monitors(spec, requests.argv(*at));
                     }
                     self.last_command = spec.id;
                     Ok(())
                 },
             );
             if let Err(detour) = taken {
-                self.close(&mut pass.run, scratch, requests);
+                self.finish_read_run(&mut pass.run, scratch, requests);
                 match detour {
                     Detour::Stop(next) if self.session.once.is_none() => return next,
                     Detour::Stop(next) => return self.claim_before(next, requests.argv(*at)),
@@ -114,35 +114,35 @@ impl Connection {
             self.session.end_command();
             *at += 1;
         }
-        self.close(&mut pass.run, scratch, requests);
-        next.unwrap_or(Next::Done)
+        self.finish_read_run(&mut pass.run, scratch, requests);
+        next.unwrap_or(NextStep::Done)
     }
 
     /// Executes a request or adds it to the pending batch. Returns any step required before the
     /// next request.
     #[inline]
-    fn act(
+    fn dispatch(
         &mut self,
         pass: &mut Pass<'_, '_>,
         scratch: &mut Scratch,
         spec: &'static Spec,
         at: usize,
-    ) -> Result<Option<Next>, Detour> {
+    ) -> Result<Option<NextStep>, Detour> {
         let argv = pass.requests.argv(at);
-        match if may_wait(spec, argv) { AnsweredBy::Attempt } else { spec.answered_by } {
-            AnsweredBy::Read => self.take_read(pass, scratch, spec, at),
-            AnsweredBy::Write | AnsweredBy::Script => self.take_write(pass, scratch, spec, at),
+        match if may_block(spec, argv) { AnsweredBy::Attempt } else { spec.answered_by } {
+            AnsweredBy::Read => self.dispatch_read(pass, scratch, spec, at),
+            AnsweredBy::Write | AnsweredBy::Script => self.dispatch_write(pass, scratch, spec, at),
             AnsweredBy::Server if spec.id == CommandId::Exec && self.exec_is_plain() => {
-                self.close(&mut pass.run, scratch, pass.requests);
+                self.finish_read_run(&mut pass.run, scratch, pass.requests);
                 let queued = self.session.queue.as_ref().map_or(&[][..], |queue| queue.commands());
                 if scratch.pending && scratch.submission.is_closed_to(queued) {
-                    return Err(Next::Submit.into());
+                    return Err(NextStep::Submit.into());
                 }
-                self.attend_queue();
+                self.run_transaction_hooks();
                 let enough = self.queue_exec(scratch) >= SUBMIT_BYTES;
-                Ok((enough || pass.is_exact).then_some(Next::Submit))
+                Ok((enough || pass.is_exact).then_some(NextStep::Submit))
             }
-            AnsweredBy::Server if spec.timing.is_at_once() && self.session.once.is_none() => {
+            AnsweredBy::Server if spec.timing.is_immediate() && self.session.once.is_none() => {
                 let is_timed = pass.is_exact || self.session.seat.is_some();
                 let (start, from) = (is_timed.then(clock::now), scratch.out.len());
                 self.run_in_place(scratch, pass.requests, spec, at);
@@ -150,46 +150,48 @@ impl Connection {
                 let reply_bytes = scratch.out.len() - from;
                 if start.is_some() || reply_bytes as u64 >= pass.reply_larger_than {
                     let nanos = start.map_or(0, clock::nanos_since);
-                    self.note_ran(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
+                    self.record_execution(nanos, reply_bytes, || {
+                        [ExecutedCommand { spec, argv, reply_bytes }]
+                    });
                 }
-                Ok(self.has_used_turn().then_some(Next::Submit))
+                Ok(self.has_used_time_slice().then_some(NextStep::Submit))
             }
-            AnsweredBy::Server => Err(Next::Server(spec).into()),
-            AnsweredBy::Attempt => Err(Next::Block(spec).into()),
+            AnsweredBy::Server => Err(NextStep::Server(spec).into()),
+            AnsweredBy::Attempt => Err(NextStep::Block(spec).into()),
         }
     }
 
     #[inline]
-    fn take_read(
+    fn dispatch_read(
         &mut self,
         pass: &mut Pass<'_, '_>,
         scratch: &mut Scratch,
         spec: &'static Spec,
         at: usize,
-    ) -> Result<Option<Next>, Detour> {
+    ) -> Result<Option<NextStep>, Detour> {
         let (requests, argv) = (pass.requests, pass.requests.argv(at));
-        if is_search(spec) && self.needs_node(spec, argv) {
-            return Err(Next::FanOut(spec, Target::Database(Merge::Documents)).into());
+        if is_search(spec) && self.needs_search_coordination(spec, argv) {
+            return Err(NextStep::FanOut(spec, Target::Database(Merge::Documents)).into());
         }
         if self.session.once.is_some() {
             return match staging::is_needed(argv) {
-                true => Err(Next::Claim(spec).into()),
-                false => self.take_write(pass, scratch, spec, at),
+                true => Err(NextStep::Claim(spec).into()),
+                false => self.dispatch_write(pass, scratch, spec, at),
             };
         }
-        if is_long(spec) && self.reads_here() {
-            return Err(Next::PinnedRead(spec).into());
+        if is_long(spec) && self.can_read_locally() {
+            return Err(NextStep::PinnedRead(spec).into());
         }
         if scratch.is_busy() || !pass.run.open(&self.session, scratch) {
             // It may be too large to forward. Submit first, so that only this read is rejected.
             if scratch.is_busy() && staging::is_needed(argv) {
-                return Err(Next::Submit.into());
+                return Err(NextStep::Submit.into());
             }
             let silent = self.drops_reply(scratch);
             let mut batch = self.open_batch(scratch);
             batch.push_read(spec, self.session.db, argv, silent);
             return Ok(
-                (weight_bytes(&batch) >= SUBMIT_BYTES || pass.is_exact).then_some(Next::Submit)
+                (weight_bytes(&batch) >= SUBMIT_BYTES || pass.is_exact).then_some(NextStep::Submit)
             );
         }
         let looks_ahead = !self.session.is_restricted
@@ -200,71 +202,71 @@ impl Connection {
             match self.table().filter(|_| self.session.db == 0) {
                 None => pass.ahead = pass.run.look_ahead(&self.session, requests, at),
                 Some(table) if at >= pass.fetched_upto => {
-                    pass.fetched_upto = fetch_over_shards(table, requests, at)
+                    pass.fetched_upto = prefetch_from_shards(table, requests, at)
                 }
                 Some(_) => {}
             }
         }
         let from = scratch.out.len();
         if !pass.run.read(&self.session, spec, argv, pass.ahead.key(at), &mut scratch.out) {
-            return Err(Next::PinnedRead(spec).into());
+            return Err(NextStep::PinnedRead(spec).into());
         }
         let reply = from..scratch.out.len();
-        scratch.run.push(Answered { spec, db: self.session.db, at, reply });
+        scratch.run.push(CompletedRead { spec, db: self.session.db, at, reply });
         // Release the lock so that writers can run and a slow command is timed separately.
-        if pass.is_exact || !is_brief(spec, argv) || scratch.run.len() >= HOLD_READS {
-            self.close(&mut pass.run, scratch, requests);
-            if self.has_used_turn() {
-                return Ok(Some(Next::Flush));
+        if pass.is_exact || !is_brief(spec, argv) || scratch.run.len() >= READS_PER_LOCK {
+            self.finish_read_run(&mut pass.run, scratch, requests);
+            if self.has_used_time_slice() {
+                return Ok(Some(NextStep::Flush));
             }
         }
-        Ok((scratch.out.len() >= FLUSH_BYTES).then_some(Next::Flush))
+        Ok((scratch.out.len() >= FLUSH_BYTES).then_some(NextStep::Flush))
     }
 
     #[inline(always)]
-    fn take_write(
+    fn dispatch_write(
         &mut self,
         pass: &mut Pass<'_, '_>,
         scratch: &mut Scratch,
         spec: &'static Spec,
         at: usize,
-    ) -> Result<Option<Next>, Detour> {
+    ) -> Result<Option<NextStep>, Detour> {
         let (argv, is_script) = (pass.requests.argv(at), spec.answered_by == AnsweredBy::Script);
         if spec.shards == Shards::All(Merge::Definitions) {
-            return Err(Next::FanOut(spec, Target::Database(Merge::Definitions)).into());
+            return Err(NextStep::FanOut(spec, Target::Database(Merge::Definitions)).into());
         }
         if is_script && staging::is_too_long(argv) {
-            return Err(Next::Stage(spec).into());
+            return Err(NextStep::Stage(spec).into());
         }
         if scratch.pending && scratch.submission.is_closed_to(&[spec]) {
-            return Err(Next::Submit.into());
+            return Err(NextStep::Submit.into());
         }
-        self.close(&mut pass.run, scratch, pass.requests);
-        if let Some(damage) = self.damage_below(spec, self.session.db, argv) {
+        self.finish_read_run(&mut pass.run, scratch, pass.requests);
+        if let Some(damage) = self.find_corruption(spec, self.session.db, argv) {
             return Err(Detour::Refuse(Some(spec), damage));
         }
         if many_deletes::is_needed(self.replica(), spec, argv) {
-            return Err(Next::Part(spec).into());
+            return Err(NextStep::Part(spec).into());
         }
         if staging::is_needed(argv) && spec.is_write() {
-            return Err(Next::Stage(spec).into());
+            return Err(NextStep::Stage(spec).into());
         }
         let held = self.queue_write(scratch, pass.requests, spec, at);
         let enough = held >= SUBMIT_BYTES
-            || self.is_wide_for_room(scratch, held)
-            || self.may_serve_others(spec, argv)
-            || self.may_bring_indexes(spec);
+            || self.exceeds_low_space_limit(scratch, held)
+            || self.may_unblock_clients(spec, argv)
+            || self.may_add_indexes(spec);
         // CLIENT CACHING may differ for the next script.
         let is_noted = is_script && self.session.tracked.is_some();
         if is_noted {
-            scratch.submission.batch().set_note_read(self.note_read());
+            scratch.submission.batch().set_read_hook(self.script_read_hook());
         }
-        Ok((enough || pass.is_exact || is_noted).then_some(Next::Submit))
+        Ok((enough || pass.is_exact || is_noted).then_some(NextStep::Submit))
     }
 
     /// Checks the paths to a write's keys for corruption, until scrubbing has verified the pool.
     /// This must precede logging, because a logged write that cannot be applied halts the shard.
-    pub(super) fn damage_below(
+    pub(super) fn find_corruption(
         &self,
         spec: &'static Spec,
         db: u64,
@@ -297,25 +299,25 @@ impl Connection {
             true => batch.push_script_as(spec, db, argv, self.session.user.name(), silent),
             false => batch.push_write(spec, db, argv, silent),
         }
-        batch.name_last(self.session.once);
+        batch.set_last_dedup_id(self.session.once);
         weight_bytes(&batch)
     }
 
     /// Whether the pending batch has reached its limit under low free space: the whole batch must
     /// fit before any of it frees space.
     #[inline(always)]
-    fn is_wide_for_room(&self, scratch: &Scratch, held_bytes: usize) -> bool {
-        if !self.replica().is_some_and(|replica| replica.is_room_scarce()) {
+    fn exceeds_low_space_limit(&self, scratch: &Scratch, held_bytes: usize) -> bool {
+        if !self.replica().is_some_and(|replica| replica.is_space_low()) {
             return false;
         }
         let writes = scratch.submission.batch().write_count();
-        writes >= SCARCE_WRITES || held_bytes >= SCARCE_BYTES
+        writes >= LOW_SPACE_BATCH_WRITES || held_bytes >= LOW_SPACE_BATCH_BYTES
     }
 
     /// Whether the command may add indexes that the space estimates of later writes in the batch
     /// would miss.
     #[inline(always)]
-    fn may_bring_indexes(&self, spec: &Spec) -> bool {
+    fn may_add_indexes(&self, spec: &Spec) -> bool {
         let has_indexes = || self.replica().is_none_or(|it| it.read_data().has_derived());
         redefines(spec.id)
             || matches!(spec.id, CommandId::DbMerge | CommandId::DbBranch) && has_indexes()
@@ -323,7 +325,7 @@ impl Connection {
 
     /// Whether a write may unblock clients that are blocked on its keys.
     #[inline(always)]
-    fn may_serve_others(&self, spec: &'static Spec, argv: Argv<'_>) -> bool {
+    fn may_unblock_clients(&self, spec: &'static Spec, argv: Argv<'_>) -> bool {
         let Some(replica) = self.replica() else { return false };
         let (waiters, db) = (&replica.waiters, self.session.db);
         !waiters.is_idle() && waiters.may_be_served_by(&replica.read_data(), spec, db, argv)
@@ -351,13 +353,17 @@ impl Connection {
             *pending = true;
             batch.set_proto(self.session.proto);
             batch.set_touch(self.session.touch);
-            batch.set_origin(self.number());
+            batch.set_origin(self.session_id());
         }
         batch
     }
 
     /// Appends a ready reply, preserving request order.
-    pub(super) fn place(&self, scratch: &mut Scratch, write: impl FnOnce(&mut Writer<'_>)) {
+    pub(super) fn push_ready_reply(
+        &self,
+        scratch: &mut Scratch,
+        write: impl FnOnce(&mut Writer<'_>),
+    ) {
         let (proto, silent) = (self.session.proto, self.session.is_silent());
         if scratch.is_busy() {
             let mut batch = self.open_batch(scratch);
@@ -408,7 +414,7 @@ impl Connection {
         spec: Option<&'static Spec>,
         refusal: &WireError,
     ) {
-        self.place(scratch, |w| w.error(refusal));
+        self.push_ready_reply(scratch, |w| w.error(refusal));
         let thread = &self.thread;
         thread.stats.count(Counter::total_error_replies, 1);
         thread.shared.metrics.error(&refusal.code());

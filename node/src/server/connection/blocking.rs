@@ -11,32 +11,32 @@ use std::time::{Duration, Instant};
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
-use cairn_protocol::command::blocking::{Attempt, read};
+use cairn_protocol::command::blocking::{BlockingRequest, parse_blocking};
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::spread::on_the_move;
-use super::tally::{note_call, note_failure};
-use super::{BATCH_REQUESTS, Connection, Gone, Requests};
+use super::command_stats::{note_call, note_failure};
+use super::shard_routing::migrating_error;
+use super::{BATCH_REQUESTS, Connection, Disconnected, Requests};
 use crate::ops::clock;
-use crate::routing::blocking::{Asked, Waited};
-use crate::routing::router::Lost;
+use crate::routing::blocking::{BlockingCaller, WaitOutcome};
+use crate::routing::router::UnknownOutcome;
 use crate::routing::target::{self, Target};
 use crate::server::clients::registry::Unblock;
 use crate::server::connection::thread::Scratch;
 use crate::server::row;
-use crate::shard::batch::Ran;
+use crate::shard::batch::ExecutedCommand;
 
 /// Initial and maximum backoff while the keys are migrating between shards.
-const PAUSE: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(1);
+const MAX_BACKOFF: Duration = Duration::from_millis(50);
 /// Effectively forever, but safe to add to an `Instant`.
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// A pending blocking command.
 pub(super) struct Blocked {
     spec: &'static Spec,
-    attempt: Attempt,
+    attempt: BlockingRequest,
     /// Its reply is dropped.
     is_silent: bool,
     since: Instant,
@@ -65,11 +65,11 @@ impl Connection {
         requests: Requests<'_>,
         spec: &'static Spec,
         at: usize,
-        attempt: Result<Attempt, WireError>,
-    ) -> Result<(), Gone> {
+        attempt: Result<BlockingRequest, WireError>,
+    ) -> Result<(), Disconnected> {
         self.last_command = spec.id;
         let argv = requests.argv(at);
-        let damage = self.damage_below(spec, self.session.db, argv);
+        let damage = self.find_corruption(spec, self.session.db, argv);
         let attempt = damage.map_or(attempt, Err);
         let attempt = match attempt {
             Ok(attempt) => attempt,
@@ -86,7 +86,7 @@ impl Connection {
         let is_silent = self.session.is_silent();
         self.blocked = Some(Blocked { spec, attempt, is_silent, since: clock::now() });
         if at + 1 == requests.len()
-            && ![BATCH_REQUESTS, super::turns::TURN_REQUESTS].contains(&requests.len())
+            && ![BATCH_REQUESTS, super::tenant_limits::SLICE_REQUESTS].contains(&requests.len())
         {
             return Ok(());
         }
@@ -95,46 +95,48 @@ impl Connection {
     }
 
     /// Waits for the pending blocking command, if any, and sends its reply.
-    pub(super) async fn wait_if_blocked(&mut self) -> Result<(), Gone> {
+    pub(super) async fn wait_if_blocked(&mut self) -> Result<(), Disconnected> {
         let Some(blocked) = self.blocked.take() else { return Ok(()) };
         let Blocked { spec, attempt, is_silent, since } = blocked;
         // Publish the current state for CLIENT LIST.
         self.note_activity(since);
-        let Attempt { op, longest, shape } = attempt;
+        let BlockingRequest { op, longest, shape } = attempt;
         let proto = self.session.proto;
         let waits_from = Cell::new(None);
-        let (mut op, mut pause) = (op, PAUSE);
+        let (mut op, mut pause) = (op, INITIAL_BACKOFF);
         let (waited, interrupt) = loop {
             let left = longest.map(|longest| longest.saturating_sub(since.elapsed()));
-            let (waited, interrupt) = self.wait_at(op, left, &waits_from).await;
-            let Ok(Waited::Elsewhere(awaited)) = waited else { break (waited, interrupt) };
+            let (waited, interrupt) = self.wait_in_queue(op, left, &waits_from).await;
+            let Ok(WaitOutcome::Elsewhere(awaited)) = waited else { break (waited, interrupt) };
             if interrupt.is_some() {
-                break (Ok(Waited::Left), interrupt);
+                break (Ok(WaitOutcome::Left), interrupt);
             }
             let wanted = OpRef::decode(&awaited).map(|op| target::of_operation(&op));
             match wanted {
-                Ok(Ok(Target::Unit(unit))) if self.turn_away(unit, clock::now()).await => {}
+                Ok(Ok(Target::Unit(unit))) if self.reroute(unit, clock::now()).await => {}
                 // Its keys were in one shard when it began to wait.
-                Ok(Err(refusal)) => break (Ok(Waited::Refused(refusal.text().into_owned())), None),
-                _ => break (Ok(Waited::Refused(on_the_move().text().into_owned())), None),
+                Ok(Err(refusal)) => {
+                    break (Ok(WaitOutcome::Refused(refusal.text().into_owned())), None);
+                }
+                _ => break (Ok(WaitOutcome::Refused(migrating_error().text().into_owned())), None),
             }
             // Back off: the keys may briefly be in neither shard, and each attempt costs a log
             // entry.
             tokio::time::sleep(pause).await;
-            (op, pause) = (awaited, PAUSE_MAX.min(pause * 2));
+            (op, pause) = (awaited, MAX_BACKOFF.min(pause * 2));
         };
         self.client.end_block();
         if matches!(interrupt, Some(Interrupt::Cut)) {
-            return Err(Gone);
+            return Err(Disconnected);
         }
         let mut out = Vec::new();
         match waited {
-            Ok(Waited::Served(reply)) => shape.write(&reply, &mut out),
-            Ok(Waited::Refused(why)) => Writer::new(&mut out, proto).error_text(&why),
-            Ok(Waited::Left | Waited::Elsewhere(_)) => match interrupt {
+            Ok(WaitOutcome::Served(reply)) => shape.write(&reply, &mut out),
+            Ok(WaitOutcome::Refused(why)) => Writer::new(&mut out, proto).error_text(&why),
+            Ok(WaitOutcome::Left | WaitOutcome::Elsewhere(_)) => match interrupt {
                 Some(Interrupt::Gone) => {
-                    self.socket.send_last();
-                    return Err(Gone);
+                    self.socket.send_final_messages();
+                    return Err(Disconnected);
                 }
                 Some(Interrupt::Denied(why)) => Writer::new(&mut out, proto).error(&why),
                 Some(Interrupt::Unblocked(Unblock::Error)) => Writer::new(&mut out, proto)
@@ -142,8 +144,8 @@ impl Connection {
                 _ => Writer::new(&mut out, proto).null_array(),
             },
             Err(_) => {
-                self.socket.break_off();
-                return Err(Gone);
+                self.socket.abort_output();
+                return Err(Disconnected);
             }
         }
         // Time spent blocked does not count as execution time.
@@ -153,41 +155,42 @@ impl Connection {
         self.charge(out.len() as u64);
         note_call(&self.thread, spec, nanos);
         note_failure(&self.thread, spec, &out);
-        if self.notes_use(out.len()) {
+        if self.records_usage(out.len()) {
             let words: Vec<&[u8]> = self.waits_for.iter().map(Vec::as_slice).collect();
-            let ran = Ran { spec, argv: Argv::from(&words[..]), reply_bytes: out.len() };
-            self.note_use(nanos, &[ran]);
+            let ran =
+                ExecutedCommand { spec, argv: Argv::from(&words[..]), reply_bytes: out.len() };
+            self.record_usage(nanos, &[ran]);
         }
         self.waits_for.clear();
-        self.note_kept();
+        self.update_retained_bytes();
         if is_silent {
             out.clear();
         }
         if self.session.tracked.is_some() {
             // Invalidations from while the client was blocked precede the reply.
-            Box::pin(self.hear_of_changes()).await?;
+            Box::pin(self.flush_invalidations()).await?;
         }
         self.socket.flush(&mut out).await
     }
 
     /// Waits in the current shard's wait queue. Sets `waits_from` when the wait begins.
-    async fn wait_at(
+    async fn wait_in_queue(
         &self,
         op: Vec<u8>,
         longest: Option<Duration>,
         waits_from: &Cell<Option<Instant>>,
-    ) -> (Result<Waited, Lost>, Option<Interrupt>) {
-        let shard = self.current().shard();
+    ) -> (Result<WaitOutcome, UnknownOutcome>, Option<Interrupt>) {
+        let shard = self.current_route().shard();
         let Some(shard) = self.thread.shared.shards.remote(shard) else {
-            return (Ok(Waited::Elsewhere(op)), None);
+            return (Ok(WaitOutcome::Elsewhere(op)), None);
         };
         let leaves = AtomicBool::new(false);
-        let (session, proto) = (self.number(), self.session.proto);
-        let asked = Asked { session, proto, leaves: &leaves, stats: &self.thread.stats };
+        let (session, proto) = (self.session_id(), self.session.proto);
+        let asked = BlockingCaller { session, proto, leaves: &leaves, stats: &self.thread.stats };
         let mut waiting = pin!(shard.wait_for_key(op, &asked, || self.begin_wait(waits_from)));
         let is_over = Cell::new(false);
         // Messages of its subscriptions are sent meanwhile.
-        let early = self.socket.attend(async {
+        let early = self.socket.wait_sending_messages(async {
             tokio::select! {
                 biased;
                 waited = &mut waiting => {
@@ -199,7 +202,7 @@ impl Connection {
         });
         match early.await.unwrap_or(Err(Interrupt::Cut)) {
             Ok(waited) => (waited, None),
-            Err(Interrupt::Cut) if is_over.get() => (Ok(Waited::Left), Some(Interrupt::Cut)),
+            Err(Interrupt::Cut) if is_over.get() => (Ok(WaitOutcome::Left), Some(Interrupt::Cut)),
             // A delivery may already be in flight; if so, the client still gets it.
             Err(interrupt) => {
                 leaves.store(true, Ordering::Relaxed);
@@ -217,18 +220,18 @@ impl Connection {
     /// Resolves when the timeout `longest` expires, or the client is unblocked, denied or
     /// disconnected.
     pub(super) async fn interrupted(&self, longest: Option<Duration>) -> Interrupt {
-        let mut over = pin!(tokio::time::sleep(longest.unwrap_or(LONGEST).min(LONGEST)));
+        let mut over = pin!(tokio::time::sleep(longest.unwrap_or(MAX_TIMEOUT).min(MAX_TIMEOUT)));
         std::future::poll_fn(|cx| {
             // Keep reading to detect a disconnect; further requests are buffered.
-            self.socket.receive_ahead(cx);
-            if self.socket.has_gone() || self.thread.shared.stop.has_begun() {
+            self.socket.fill_backlog(cx);
+            if self.socket.is_disconnected() || self.thread.shared.stop.is_draining() {
                 return Poll::Ready(Interrupt::Gone);
             }
             if let Some(how) = self.client.unblocked() {
                 return Poll::Ready(Interrupt::Unblocked(how));
             }
-            if self.client.is_to_judge()
-                && let Err(why) = self.judge_again()
+            if self.client.needs_acl_recheck()
+                && let Err(why) = self.recheck_blocked_permission()
             {
                 return Poll::Ready(Interrupt::Denied(why));
             }
@@ -243,7 +246,7 @@ pub(super) fn attempt_of(
     spec: &'static Spec,
     db: u64,
     argv: Argv<'_>,
-) -> Result<Attempt, WireError> {
+) -> Result<BlockingRequest, WireError> {
     let no_wait = || Err(WireError::Static("ERR this command never blocks"));
-    read(spec, db, argv).unwrap_or_else(no_wait)
+    parse_blocking(spec, db, argv).unwrap_or_else(no_wait)
 }

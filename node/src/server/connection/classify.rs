@@ -10,15 +10,15 @@ use cairn_protocol::command::{
 };
 use cairn_protocol::resp::Argv;
 
-use super::newer::has_newer_value;
-use super::spread::Located;
+use super::restore_compat::has_newer_value;
+use super::shard_routing::Located;
 use super::thread::Scratch;
 use super::{Connection, Requests};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::routing::Way;
+use crate::routing::ShardRoute;
 use crate::routing::target::Target;
-use crate::server::acl::databases::{is_about_running_script, needs_numbers};
+use crate::server::acl::databases::{is_about_running_script, needs_resolved_names};
 use crate::server::acl::log::{self, Entry};
 use crate::server::acl::selector::{Denied, denied_text};
 use crate::server::acl::user::User;
@@ -28,7 +28,7 @@ use crate::server::commands;
 const HTTP_WARNING_MS: u64 = 60_000;
 
 /// The asynchronous step that [`Connection::advance`] needs next.
-pub(super) enum Next {
+pub(super) enum NextStep {
     /// All requests of the batch have run or are pending.
     Done,
     /// Submit the pending batch, then continue.
@@ -57,7 +57,7 @@ pub(super) enum Next {
     /// Refresh the shard map, since the request needs all shards, then continue.
     RefreshMap(&'static Spec),
     /// Resolve the request's database names.
-    Find(Sought),
+    Find(NameLookup),
     /// The request has a CAIRN.ONCE id that no operation can carry: log that it was started.
     Claim(&'static Spec),
     /// Run this command instead of the current request.
@@ -68,7 +68,7 @@ pub(super) enum Next {
 
 /// The database names that must be resolved for a request.
 #[derive(Clone, Copy)]
-pub(super) enum Sought {
+pub(super) enum NameLookup {
     /// The names in the user's rules.
     User,
     /// The database or snapshot given to CAIRN.IN.
@@ -80,14 +80,14 @@ pub(super) enum Sought {
 /// Why a request is neither answered nor added to the pending batch.
 pub(super) enum Detour {
     /// Another step must come first; the request is not consumed.
-    Stop(Next),
+    Stop(NextStep),
     /// It waits for EXEC.
     Queue(&'static Spec),
     Refuse(Option<&'static Spec>, WireError),
 }
 
-impl From<Next> for Detour {
-    fn from(next: Next) -> Detour {
+impl From<NextStep> for Detour {
+    fn from(next: NextStep) -> Detour {
         Detour::Stop(next)
     }
 }
@@ -102,18 +102,19 @@ impl Connection {
         (requests, at): (Requests<'_>, usize),
         known: Option<&'static Spec>,
         is_attended: bool,
-    ) -> Result<(&'static Spec, Option<Way>), Detour> {
+    ) -> Result<(&'static Spec, Option<ShardRoute>), Detour> {
         let (argv, mut entered, mut resolved) = (requests.argv(at), Ok(()), None);
         if self.session.lacks_numbers
             && self.session.authenticated
-            && resolve(argv).is_ok_and(needs_numbers)
+            && resolve(argv).is_ok_and(needs_resolved_names)
         {
-            return Err(Next::Find(Sought::User).into());
+            return Err(NextStep::Find(NameLookup::User).into());
         }
         if requests.has_prefix(at) {
-            if requests.is_named(at) && !self.session.has_entered_once {
-                entered =
-                    self.enter_once(requests.whole(at), argv).map(|spec| resolved = Some(spec));
+            if requests.has_once_prefix(at) && !self.session.has_entered_once {
+                entered = self
+                    .enter_once(requests.with_prefixes(at), argv)
+                    .map(|spec| resolved = Some(spec));
             }
             if let Some(words) = requests.in_database(at)
                 && self.session.selected.is_none()
@@ -122,51 +123,54 @@ impl Connection {
                 if entered.is_ok()
                     && (self.session.selected.is_none() || words.len() - argv.len() > 2)
                 {
-                    return Err(Next::Find(Sought::Prefix).into());
+                    return Err(NextStep::Find(NameLookup::Prefix).into());
                 }
             }
         }
         let spec = match known.map_or_else(|| entered.and_then(|()| self.admit(resolved, argv)), Ok)
         {
             Ok(spec) => spec,
-            Err(_) if is_http(argv) => return Err(Next::Http.into()),
+            Err(_) if is_http(argv) => return Err(NextStep::Http.into()),
             Err(refusal) => {
-                return Err(Detour::Refuse(asked_for(&refusal, argv), self.spoil(refusal)));
+                return Err(Detour::Refuse(
+                    rejected_command(&refusal, argv),
+                    self.fail_transaction(refusal),
+                ));
             }
         };
         if is_attended && self.is_paused(spec, argv) {
-            return Err(Next::Pause(spec).into());
+            return Err(NextStep::Pause(spec).into());
         }
         if databases::has_names(spec.id, argv) && !self.session.has_replaced_names {
-            return Err(Next::Find(Sought::Arguments(spec)).into());
+            return Err(NextStep::Find(NameLookup::Arguments(spec)).into());
         }
         if self.session.is_restricted
             && let Some(home) = self.session.user.home()
-            && let Some(words) = databases::from_home(home, spec.id, argv)
+            && let Some(words) = databases::rewrite_for_home(home, spec.id, argv)
             // Older builds do not support KEEPRULES.
-            && (spec.id != CommandId::DbForget || self.thread.shared.first_replica().all_have_fourth_engine())
+            && (spec.id != CommandId::DbForget || self.thread.shared.first_replica().all_support_engine_v4())
         {
-            return Err(Next::Instead(words).into());
+            return Err(NextStep::Instead(words).into());
         }
         if self.session.is_restricted && is_about_running_script(spec) {
             self.confine_to_family();
         }
         if has_newer_value(spec, argv) {
-            return Err(Next::Newer.into());
+            return Err(NextStep::Newer.into());
         }
         // A Redis Cluster client cannot know which shard has the database of CAIRN.IN.
         if self.session.is_direct
             && self.session.selected.is_none()
             && let Some(elsewhere) = self.redirect(spec, argv)
         {
-            let elsewhere = self.spoil(elsewhere);
-            return Err(self.misplaced(spec, elsewhere));
+            let elsewhere = self.fail_transaction(elsewhere);
+            return Err(self.reject_misrouted(spec, elsewhere));
         }
         if self.session.queue.is_some() && spec.timing.is_queued() {
             return Err(Detour::Queue(spec));
         }
         if needs_all_shards(spec) && self.may_have_old_map(spec) {
-            return Err(Next::RefreshMap(spec).into());
+            return Err(NextStep::RefreshMap(spec).into());
         }
         if self.table.is_none() {
             return Ok((spec, None));
@@ -176,11 +180,11 @@ impl Connection {
             Ok(Located::There(way)) => Ok((spec, Some(way))),
             Ok(Located::Several(target)) => {
                 if is_attended {
-                    self.remember_keys(spec, argv);
+                    self.track_read_keys(spec, argv);
                 }
-                Err(Next::FanOut(spec, target).into())
+                Err(NextStep::FanOut(spec, target).into())
             }
-            Err(refusal) => Err(self.misplaced(spec, refusal)),
+            Err(refusal) => Err(self.reject_misrouted(spec, refusal)),
         }
     }
 
@@ -193,14 +197,14 @@ impl Connection {
         let is_checked = is_read
             && (self.table.is_some() && spec.shards != Shards::All(Merge::Any)
                 || self.session.db != 0
-                || self.session.takes_stale());
+                || self.session.allows_stale_reads());
         !is_checked
             && !self.session.has_current_map
-            && !self.thread.shared.first_replica().is_alone()
+            && !self.thread.shared.first_replica().is_standalone()
     }
 
     /// Rejects a request because of its keys' location. A rejected EXEC still ends its transaction.
-    fn misplaced(&mut self, spec: &'static Spec, refusal: WireError) -> Detour {
+    fn reject_misrouted(&mut self, spec: &'static Spec, refusal: WireError) -> Detour {
         if spec.id == CommandId::Exec {
             self.session.queue = None;
             self.session.watching = None;
@@ -223,10 +227,10 @@ impl Connection {
         if self.session.monitoring.is_some() && spec.answered_by != AnsweredBy::Server {
             return Err(WireError::Static("ERR Replica can't interact with the keyspace"));
         }
-        if self.session.only_listens() && !commands::is_for_subscribers(spec.id) {
+        if self.session.is_in_subscribed_mode() && !commands::is_for_subscribers(spec.id) {
             return Err(commands::not_for_subscribers(spec.name));
         }
-        if self.session.is_restricted && !self.leaves_keys_to_shards(spec, argv) {
+        if self.session.is_restricted && !self.defers_key_check_to_shards(spec, argv) {
             self.check_permission(&self.session.user, spec, db, argv)?;
             if let Some(account) = self.session.account() {
                 self.check_limits(account, spec, argv)?;
@@ -247,7 +251,7 @@ impl Connection {
             AnsweredBy::Server if spec.keys.is_empty() => spec.engine_version_of(argv),
             _ => spec.engine_version_in(db, argv),
         };
-        match needed <= 1 || self.thread.shared.first_replica().takes_version(needed) {
+        match needed <= 1 || self.thread.shared.first_replica().accepts_version(needed) {
             true => Ok(()),
             false => Err(WireError::NotUpgraded(spec.name)),
         }
@@ -293,12 +297,12 @@ impl Connection {
     }
 
     /// Rechecks the pending blocking command against the user's current permissions.
-    pub(super) fn judge_again(&self) -> Result<(), WireError> {
+    pub(super) fn recheck_blocked_permission(&self) -> Result<(), WireError> {
         let (name, settings) = (self.session.user.name(), self.thread.settings());
         // A deleted user has no permissions; its connection is about to be closed.
         let gone = || Arc::new(User::new(name));
         let user = self.thread.shared.acl.user(name, &settings).unwrap_or_else(gone);
-        let user = user.after(&self.session.user);
+        let user = user.with_numbers_from(&self.session.user);
         let words: Vec<&[u8]> = self.waits_for.iter().map(Vec::as_slice).collect();
         self.check_permission(
             &user,
@@ -306,7 +310,7 @@ impl Connection {
             self.waits_in,
             Argv::from(&words[..]),
         )?;
-        self.client.end_judging();
+        self.client.finish_acl_recheck();
         Ok(())
     }
 
@@ -338,7 +342,7 @@ fn needs_all_shards(spec: &Spec) -> bool {
 }
 
 /// The command that a refused request asks for.
-fn asked_for(refusal: &WireError, argv: Argv<'_>) -> Option<&'static Spec> {
+fn rejected_command(refusal: &WireError, argv: Argv<'_>) -> Option<&'static Spec> {
     match refusal {
         WireError::WrongArity(name) => lookup_full(name.as_bytes()),
         _ => resolve(argv).ok(),

@@ -14,8 +14,8 @@ use cairn_protocol::slot_map::Unit;
 
 use super::Connection;
 use crate::ops::clock;
-use crate::routing::several::PAUSE;
-use crate::routing::{Way, target};
+use crate::routing::multi_shard::MIGRATION_RETRY_DELAY;
+use crate::routing::{ShardRoute, target};
 use crate::server::stats::topology::address_of;
 
 /// Redis Cluster's wording, without the advice to use another database.
@@ -23,7 +23,7 @@ const CROSS_SLOT: WireError =
     WireError::Static("CROSSSLOT Keys in request don't hash to the same slot");
 
 /// How long a topology request waits for leaderless shards.
-const LED_WITHIN: Duration = Duration::from_secs(2);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Connection {
     /// Returns the redirect or error that a Redis Cluster client gets instead of executing a
@@ -39,7 +39,7 @@ impl Connection {
         }
         let shared = &self.thread.shared;
         if db == 0 && matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb) {
-            let leads = shared.shards.here().iter().any(|router| router.replica().leads());
+            let leads = shared.shards.local().iter().any(|router| router.replica().leads());
             return (!leads).then_some(WireError::ReadOnly);
         }
         let mut slots = keys_of(spec, argv).map(|at| slot_of(&argv[at]));
@@ -49,12 +49,12 @@ impl Connection {
             return Some(CROSS_SLOT);
         }
         let way = match self.table() {
-            None => &Way::Here(shared.shards.first().clone()),
-            Some(table) => table.way(table.holder(Unit::of_slot(db, slot)))?,
+            None => &ShardRoute::Here(shared.shards.first().clone()),
+            Some(table) => table.route(table.holder(Unit::of_slot(db, slot)))?,
         };
         if let Some(replica) = way.replica() {
             let may_stay = match spec.answered_by {
-                AnsweredBy::Read => replica.is_filled(),
+                AnsweredBy::Read => replica.is_populated(),
                 // A read-only script runs on the leader, but the client need not be redirected.
                 _ => spec.flags.contains(Flags::READONLY),
             };
@@ -88,13 +88,13 @@ impl Connection {
         let is_reached = |leader| {
             !self.session.is_direct || address_of(shared, leader, self.client.local.ip()).is_some()
         };
-        let has_leader = |way: &Way| shared.keeper.leader(way).is_some_and(is_reached);
+        let has_leader = |way: &ShardRoute| shared.keeper.leader(way).is_some_and(is_reached);
         let is_led = || match self.table() {
-            None => has_leader(&Way::Here(shared.shards.first().clone())),
-            Some(table) => table.ways_of(0).all(has_leader),
+            None => has_leader(&ShardRoute::Here(shared.shards.first().clone())),
+            Some(table) => table.routes_of(0).all(has_leader),
         };
-        while start.elapsed() < LED_WITHIN && !is_led() {
-            tokio::time::sleep(PAUSE * 10).await;
+        while start.elapsed() < LEADER_WAIT_TIMEOUT && !is_led() {
+            tokio::time::sleep(MIGRATION_RETRY_DELAY * 10).await;
         }
     }
 }

@@ -4,15 +4,15 @@ use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::spread::for_client;
-use super::tally::{note_call, note_failure};
-use super::{Connection, Gone};
+use super::command_stats::{note_call, note_failure};
+use super::shard_routing::for_client;
+use super::{Connection, Disconnected};
 use crate::ops::clock;
-use crate::routing::Way;
-use crate::routing::several::{Asker, PATIENCE, PAUSE, ShardReply};
+use crate::routing::ShardRoute;
+use crate::routing::multi_shard::{Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, ShardReply};
 use crate::routing::target::Target;
 use crate::server::connection::thread::Scratch;
-use crate::shard::batch::{Batch, Ran};
+use crate::shard::batch::{Batch, ExecutedCommand};
 
 impl Connection {
     /// Executes a multi-shard command.
@@ -22,7 +22,7 @@ impl Connection {
         argv: Argv<'_>,
         spec: &'static Spec,
         target: Target,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         self.last_command = spec.id;
         let start = clock::now();
         let ordered = match target {
@@ -34,19 +34,23 @@ impl Connection {
                 let words = cairn_engine::with_approximation(argv);
                 let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
                 Some(
-                    self.asker()
+                    self.multi_shard_executor()
                         .execute(spec, Argv::from(&words[..]), target)
                         .await
-                        .map_err(|_| Gone)?,
+                        .map_err(|_| Disconnected)?,
                 )
             }
             _ => None,
         };
         let outcome = match ordered {
             Some(outcome) => outcome,
-            None => self.asker().execute(spec, argv, target).await.map_err(|_| Gone)?,
+            None => self
+                .multi_shard_executor()
+                .execute(spec, argv, target)
+                .await
+                .map_err(|_| Disconnected)?,
         };
-        let reply = for_client(self.written(|w| outcome.write(w)));
+        let reply = for_client(self.encode_reply(|w| outcome.write(w)));
         note_failure(&self.thread, spec, &reply);
         if !self.session.is_silent() {
             scratch.out.extend_from_slice(&reply);
@@ -54,7 +58,7 @@ impl Connection {
         let nanos = clock::nanos_since(start);
         note_call(&self.thread, spec, nanos);
         let reply_bytes = reply.len();
-        self.note_ran(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
+        self.record_execution(nanos, reply_bytes, || [ExecutedCommand { spec, argv, reply_bytes }]);
         Ok(())
     }
 
@@ -65,7 +69,7 @@ impl Connection {
         while !self.thread.shared.keeper.refresh_map(&self.thread.stats).await
             && spec.answered_by == AnsweredBy::Script
         {
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > MIGRATION_TIMEOUT {
                 let reply = b"-CLUSTERDOWN the leader of shard 0 does not answer, so no function was changed\r\n";
                 note_failure(&self.thread, spec, reply);
                 if !self.session.is_silent() {
@@ -73,7 +77,7 @@ impl Connection {
                 }
                 return false;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
         }
         self.session.has_current_map = true;
         true
@@ -84,35 +88,35 @@ impl Connection {
         let shared = &self.thread.shared;
         matches!(spec.id, CommandId::FtCreate | CommandId::FtAlter)
             && shared.config.get().approximate_vectors
-            && shared.first_replica().all_have_fourth_engine()
+            && shared.first_replica().all_support_engine_v4()
     }
 
     /// Returns a multi-shard executor for this session.
-    pub(super) fn asker(&self) -> Asker<'_> {
-        Asker {
+    pub(super) fn multi_shard_executor(&self) -> Fanout<'_> {
+        Fanout {
             shards: &self.thread.shared.shards,
             stats: &self.thread.stats,
-            session: self.number(),
+            session: self.session_id(),
             db: self.session.db,
             proto: self.session.proto,
             touch: self.session.touch,
-            takes_stale: self.session.takes_stale(),
+            takes_stale: self.session.allows_stale_reads(),
             means_led_here: self.session.is_direct,
             once: self.session.once,
         }
     }
 
     /// Executes the batch built by `fill` on one shard.
-    pub(super) async fn ask(
+    pub(super) async fn execute_on_shard(
         &self,
-        way: &Way,
+        way: &ShardRoute,
         fill: impl FnOnce(&mut Batch),
-    ) -> Result<ShardReply, Gone> {
-        self.asker().ask(way, fill).await.map_err(|_| Gone)
+    ) -> Result<ShardReply, Disconnected> {
+        self.multi_shard_executor().ask(way, fill).await.map_err(|_| Disconnected)
     }
 
     /// Encodes a reply in the client's protocol.
-    pub(super) fn written(&self, write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
+    pub(super) fn encode_reply(&self, write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
         let mut reply = Vec::new();
         write(&mut Writer::new(&mut reply, self.session.proto));
         reply

@@ -27,7 +27,7 @@ impl Connection {
     ) -> bool {
         let (shared, session) = (&self.thread.shared, &self.session);
         let first = shared.first_replica();
-        let leads_all = first.is_alone() || first.leads() && !shared.shards.is_spread();
+        let leads_all = first.is_standalone() || first.leads() && !shared.shards.is_sharded();
         // A tracked key must be registered before the read index request, since another node may
         // report its change.
         let is_plain =
@@ -35,14 +35,14 @@ impl Connection {
         if leads_all || !is_plain || session.readonly || session.is_direct || scratch.is_busy() {
             return false;
         }
-        self.follow_table();
-        if self.add_questions(scratch, requests, from).is_none() {
+        self.refresh_table();
+        if self.add_read_index_requests(scratch, requests, from).is_none() {
             scratch.read_indexes.clear();
         }
         !scratch.read_indexes.is_empty()
     }
 
-    fn add_questions(
+    fn add_read_index_requests(
         &self,
         scratch: &mut Scratch,
         requests: Requests<'_>,
@@ -55,7 +55,7 @@ impl Connection {
                 scratch.read_indexes.add(replica, replica.leader_to_ask()?);
             }
         }
-        (!self.leaves_use_to_leader(|replica| Some(replica.wall_ms()))).then_some(())
+        (!self.leader_must_log_access(|replica| Some(replica.wall_ms()))).then_some(())
     }
 
     /// This node's replica for a request that is a plain read of keys.
@@ -74,11 +74,11 @@ impl Connection {
 
     fn replica_of(&self, unit: Unit) -> Option<&Arc<Replica>> {
         let Some(table) = self.table() else { return Some(self.thread.shared.first_replica()) };
-        table.way(table.holder(unit))?.replica()
+        table.route(table.holder(unit))?.replica()
     }
 
     /// Whether the leader must serve the read, so that the database access is logged.
-    fn leaves_use_to_leader(&self, now_ms: impl Fn(&Replica) -> Option<u64>) -> bool {
+    fn leader_must_log_access(&self, now_ms: impl Fn(&Replica) -> Option<u64>) -> bool {
         let db = self.session.db;
         let is_due = |replica: &Arc<Replica>| {
             now_ms(replica).is_none_or(|now_ms| is_use_due(replica, &[Db(db)], now_ms))
@@ -87,9 +87,9 @@ impl Connection {
     }
 
     /// Fetches the queued read indexes.
-    pub(super) async fn ask_read_indexes(&self, scratch: &mut Scratch) {
+    pub(super) async fn fetch_read_indexes(&self, scratch: &mut Scratch) {
         scratch.read_indexes.ask().await;
-        if self.leaves_use_to_leader(|replica| scratch.read_indexes.now_ms(replica)) {
+        if self.leader_must_log_access(|replica| scratch.read_indexes.now_ms(replica)) {
             scratch.read_indexes.clear();
         }
     }

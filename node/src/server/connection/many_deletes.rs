@@ -7,25 +7,25 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{Effects, Estimate, LONG_OPERATIONS};
+use cairn_engine::{ENGINE_VERSION_LARGE_OPS, Effects, Estimate};
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::resp::Argv;
-use cairn_store::Spare;
+use cairn_store::SpaceReserve;
 
 use crate::routing::client::ShardClient;
-use crate::routing::several::integer_in;
+use crate::routing::multi_shard::integer_in;
 use crate::routing::staging;
+use crate::shard::capacity;
 use crate::shard::replica::Replica;
-use crate::shard::room;
 
 /// Deletes and parts of up to this many keys are never split.
-const KEYS: usize = 16;
+const MIN_PART_KEYS: usize = 16;
 /// Keys per operation: about 100 us of work.
-const KEYS_AT_ONCE: usize = 256;
+const KEYS_PER_OP: usize = 256;
 /// Maximum keys per part: a few milliseconds of work.
-const KEYS_AT_MOST: usize = 4096;
+const MAX_PART_KEYS: usize = 4096;
 
 /// Whether a write must be proposed in parts.
 #[inline]
@@ -34,11 +34,11 @@ pub(crate) fn is_needed(
     spec: &'static Spec,
     argv: Argv<'_>,
 ) -> bool {
-    if spec.space != Space::Deleted || argv.len() <= KEYS + 1 {
+    if spec.space != Space::Deleted || argv.len() <= MIN_PART_KEYS + 1 {
         return false;
     }
-    let Some(replica) = replica else { return argv.len() > KEYS_AT_MOST };
-    if staging::is_too_long(argv) && !replica.takes_version(LONG_OPERATIONS) {
+    let Some(replica) = replica else { return argv.len() > MAX_PART_KEYS };
+    if staging::is_too_long(argv) && !replica.accepts_version(ENGINE_VERSION_LARGE_OPS) {
         return true;
     }
     fitting(replica, argv.len() - 1) < argv.len() - 1
@@ -48,7 +48,7 @@ pub(crate) fn is_needed(
 fn fitting(replica: &Replica, mut count: usize) -> usize {
     let engine = replica.read_data();
     let demand = |count| Estimate::of_deletes(count as u64).demand(engine.store());
-    while count > 0 && !room::takes(engine.store(), &demand(count), Spare::AChange) {
+    while count > 0 && !capacity::has_space(engine.store(), &demand(count), SpaceReserve::AChange) {
         count /= 2;
     }
     count
@@ -66,12 +66,12 @@ pub(crate) async fn delete(
     done: &mut (i64, Effects),
 ) -> Result<(), WireError> {
     let names: Vec<&[u8]> = argv.iter().skip(1).collect();
-    let (mut left, mut most) = (&names[..], KEYS_AT_MOST);
+    let (mut left, mut most) = (&names[..], MAX_PART_KEYS);
     while !left.is_empty() {
         let some = &left[..left.len().min(most)];
         let fits = way.local().map_or(some.len(), |replica| fitting(replica, some.len()));
-        let (now, later) = left.split_at(fits.max(KEYS).min(some.len()));
-        for names in now.chunks(KEYS_AT_ONCE) {
+        let (now, later) = left.split_at(fits.max(MIN_PART_KEYS).min(some.len()));
+        for names in now.chunks(KEYS_PER_OP) {
             let words: Vec<&[u8]> =
                 std::iter::once(&argv[0]).chain(names.iter().copied()).collect();
             way.batch().push_write(spec, db, Argv::from(&words[..]), false);
@@ -80,23 +80,23 @@ pub(crate) async fn delete(
         if way.is_lost() {
             break;
         }
-        let (mut replies, is_elsewhere) = (Vec::new(), way.batch().is_elsewhere());
+        let (mut replies, is_elsewhere) = (Vec::new(), way.batch().is_misrouted());
         done.1 += way.batch().take_replies(&mut replies);
-        let refusal = add(&replies, &mut done.0);
+        let refusal = sum_replies(&replies, &mut done.0);
         match refusal {
             Some(_) if is_elsewhere => return Err(WireError::Elsewhere),
-            None => (left, most) = (later, KEYS_AT_MOST.min(most * 2)),
+            None => (left, most) = (later, MAX_PART_KEYS.min(most * 2)),
             // The leader may have less free space than this node. Retrying is safe: each key counts
             // once.
-            Some(refusal) if now.len() <= KEYS => return Err(refusal),
-            Some(_) => most = (now.len() / 4).max(KEYS),
+            Some(refusal) if now.len() <= MIN_PART_KEYS => return Err(refusal),
+            Some(_) => most = (now.len() / 4).max(MIN_PART_KEYS),
         }
     }
     Ok(())
 }
 
 /// Adds a part's counts to `deleted` and returns its first error.
-fn add(mut replies: &[u8], deleted: &mut i64) -> Option<WireError> {
+fn sum_replies(mut replies: &[u8], deleted: &mut i64) -> Option<WireError> {
     let mut refusal = None;
     while let Some(end) = replies.iter().position(|byte| *byte == b'\n') {
         let (reply, rest) = replies.split_at(end + 1);

@@ -3,21 +3,21 @@
 //! A command that becomes a log operation carries its id. Any other is *claimed* first: the log
 //! records that it was started, and only the first attempt proceeds.
 
-use cairn_engine::{CLAIMED, Kept, Touch};
+use cairn_engine::{CLAIMED, SavedOutcome, Touch};
 use cairn_protocol::WireError;
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{CommandId, Spec, resolve};
-use cairn_protocol::once::{Once, SenderKind, parse_time};
+use cairn_protocol::once::{DedupId, SenderKind, parse_time};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::slot_map::Unit;
 use cairn_store::hash::siphash13;
 
-use super::classify::Next;
+use super::classify::NextStep;
 use super::thread::Scratch;
-use super::{Connection, Gone};
-use crate::routing::several::NAMED_WORDS_MAX;
+use super::{Connection, Disconnected};
+use crate::routing::multi_shard::DEDUP_ARGS_MAX;
 use crate::routing::target::{self, Target};
-use crate::server::commands::check_receipts;
+use crate::server::commands::check_once_supported;
 
 const ID_BYTES_MAX: usize = 128;
 
@@ -41,7 +41,9 @@ impl Connection {
             true => self.check_permission(user, CommandId::Once.spec(), db, whole.up_to(1)),
             false => Ok(()),
         };
-        let once = allowed.and(spec).and_then(|spec| Ok((spec, self.name_in(whole, spec, ends)?)));
+        let once = allowed
+            .and(spec)
+            .and_then(|spec| Ok((spec, self.parse_once_prefix(whole, spec, ends)?)));
         let (spec, once) = once.inspect_err(|_| {
             if ends {
                 (self.session.queue, self.session.watching) = (None, None);
@@ -53,12 +55,12 @@ impl Connection {
         Ok(spec)
     }
 
-    fn name_in(
+    fn parse_once_prefix(
         &self,
         whole: Argv<'_>,
         spec: &Spec,
         ends_transaction: bool,
-    ) -> Result<Once, WireError> {
+    ) -> Result<DedupId, WireError> {
         use CommandId::{Auth, Hello, Multi, Reset, Select, Watch};
         if self.session.queue.is_some() && !ends_transaction {
             return Err(WireError::Static("ERR in a transaction CAIRN.ONCE must precede EXEC"));
@@ -73,9 +75,9 @@ impl Connection {
         let (time_us, step) = parse_time(&whole[2]).ok_or(WireError::Static(
             "ERR the time of CAIRN.ONCE must be microseconds since 1970, with an optional -step",
         ))?;
-        check_receipts(&self.thread.shared)?;
+        check_once_supported(&self.thread.shared)?;
         if let Some((account, tenant)) = self.session.account().zip(self.session.user.tenant()) {
-            account.hold_receipt(
+            account.reserve_dedup_record(
                 siphash13(&[self.session.user.identity(), 0], &whole[1]),
                 step,
                 tenant.memory_bytes,
@@ -84,7 +86,7 @@ impl Connection {
         // Keyed by user, so that none gets another's replies. A long pipeline uses several small
         // dedup records.
         let key = [self.session.user.identity(), (step >> 8).into()];
-        Ok(Once {
+        Ok(DedupId {
             kind: SenderKind::Client,
             sender: siphash13(&key, &whole[1]),
             time_us,
@@ -97,14 +99,15 @@ impl Connection {
     }
 
     /// For a command with a request id, returns the claim step if one must precede `next`.
-    pub(super) fn claim_before(&self, next: Next, argv: Argv<'_>) -> Next {
+    pub(super) fn claim_before(&self, next: NextStep, argv: Argv<'_>) -> NextStep {
         let is_logged = self.session.queue.as_ref().is_some_and(|queue| queue.is_all_engine());
         match next {
-            Next::Server(spec) if spec.id == CommandId::Exec && is_logged => next,
-            Next::FanOut(_, Target::Keys(_)) if argv.len() <= NAMED_WORDS_MAX => next,
-            Next::Server(spec) | Next::FanOut(spec, _) | Next::Block(spec) | Next::Part(spec) => {
-                Next::Claim(spec)
-            }
+            NextStep::Server(spec) if spec.id == CommandId::Exec && is_logged => next,
+            NextStep::FanOut(_, Target::Keys(_)) if argv.len() <= DEDUP_ARGS_MAX => next,
+            NextStep::Server(spec)
+            | NextStep::FanOut(spec, _)
+            | NextStep::Block(spec)
+            | NextStep::Part(spec) => NextStep::Claim(spec),
             _ => next,
         }
     }
@@ -117,15 +120,15 @@ impl Connection {
         scratch: &mut Scratch,
         spec: &'static Spec,
         argv: Argv<'_>,
-    ) -> Result<bool, Gone> {
+    ) -> Result<bool, Disconnected> {
         let key = keys_of(spec, argv).next().map_or(&[][..], |at| &argv[at]);
         let unit = match &self.session.queue {
             Some(queue) => unit_of(queue.ops()),
             None => Unit::of(self.session.db, key),
         };
         let reply = match spec.id {
-            CommandId::Discard => self.give_up(unit).await?,
-            _ => self.recall(unit, Kept::Nothing).await?,
+            CommandId::Discard => self.abandon_transaction(unit).await?,
+            _ => self.recall(unit, SavedOutcome::Nothing).await?,
         };
         if reply == CLAIMED {
             return Ok(true);
@@ -133,21 +136,28 @@ impl Connection {
         if self.session.queue.take().is_some() {
             self.session.watching = None;
         }
-        self.place(scratch, |w| w.raw(&reply));
+        self.push_ready_reply(scratch, |w| w.raw(&reply));
         Ok(false)
     }
 
     /// Abandons a transaction that has a request id. Returns an earlier attempt's reply, or records
     /// a null as the reply to all attempts.
-    pub(super) async fn give_up(&mut self, unit: Unit) -> Result<Vec<u8>, Gone> {
-        let null = self.written(|w| w.null_array());
-        self.recall(unit, Kept::Reply(self.session.proto, &null)).await
+    pub(super) async fn abandon_transaction(
+        &mut self,
+        unit: Unit,
+    ) -> Result<Vec<u8>, Disconnected> {
+        let null = self.encode_reply(|w| w.null_array());
+        self.recall(unit, SavedOutcome::Reply(self.session.proto, &null)).await
     }
 
     /// Consumes the current request id at the shard that owns `unit`.
-    async fn recall(&mut self, unit: Unit, instead: Kept<'_>) -> Result<Vec<u8>, Gone> {
-        let once = self.session.once.take().ok_or(Gone)?;
-        self.ask_holder(unit, |batch| batch.push_recall(once, instead, unit)).await
+    async fn recall(
+        &mut self,
+        unit: Unit,
+        instead: SavedOutcome<'_>,
+    ) -> Result<Vec<u8>, Disconnected> {
+        let once = self.session.once.take().ok_or(Disconnected)?;
+        self.execute_on_owner(unit, |batch| batch.push_recall(once, instead, unit)).await
     }
 }
 

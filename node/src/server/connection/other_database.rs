@@ -1,7 +1,7 @@
 //! Commands for a database other than the selected one: those with a CAIRN.IN prefix, and those in
 //! which a user with a home names another database of its family.
 
-use cairn_protocol::command::blocking::may_wait;
+use cairn_protocol::command::blocking::may_block;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, resolve};
 use cairn_protocol::database_name::DatabaseName;
 use cairn_protocol::resp::Argv;
@@ -9,9 +9,9 @@ use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::slot_map::Unit;
 use cairn_protocol::{WireError, database};
 
-use super::classify::Sought;
-use super::{Connection, Gone, Requests};
-use crate::routing::several::integer_in;
+use super::classify::NameLookup;
+use super::{Connection, Disconnected, Requests};
+use crate::routing::multi_shard::integer_in;
 use crate::server::connection::thread::Scratch;
 
 impl Connection {
@@ -66,8 +66,8 @@ impl Connection {
     pub(super) fn confine_to_family(&mut self) {
         let db = self.session.db_of_command();
         if db < database::CLASSIC
-            && self.session.user.is_bound()
-            && self.thread.shared.first_replica().takes_version(database::ENGINE_VERSION)
+            && self.session.user.is_db_restricted()
+            && self.thread.shared.first_replica().accepts_version(database::ENGINE_VERSION)
         {
             self.session.selected.get_or_insert(self.session.db);
             self.session.db = database::relative(db, 1);
@@ -76,7 +76,7 @@ impl Connection {
 
     /// Enters a database by its name, which must keep its number while the client waits or watches there.
     fn enter_named(&mut self, db: u64, spec: &Spec, argv: Argv<'_>) {
-        if spec.answered_by == AnsweredBy::Server || may_wait(spec, argv) {
+        if spec.answered_by == AnsweredBy::Server || may_block(spec, argv) {
             self.client
                 .note_awaited(db, self.session.watching.is_some() || self.session.draft.is_some());
         }
@@ -88,19 +88,21 @@ impl Connection {
     pub(super) async fn find_names(
         &mut self,
         scratch: &mut Scratch,
-        sought: Sought,
+        sought: NameLookup,
         (requests, at): (Requests<'_>, usize),
-    ) -> Result<bool, Gone> {
+    ) -> Result<bool, Disconnected> {
         let found = match sought {
-            Sought::User => self.find_numbers_of_user().await,
-            Sought::Prefix => self.enter_by_names(requests, at).await?,
-            Sought::Arguments(spec) => match self.with_numbers(spec, requests.argv(at)).await {
-                Ok(words) => return self.run_instead(scratch, &words).await.map(|()| true),
-                Err(refusal) => Err(refusal),
-            },
+            NameLookup::User => self.resolve_user_databases().await,
+            NameLookup::Prefix => self.enter_by_names(requests, at).await?,
+            NameLookup::Arguments(spec) => {
+                match self.resolve_argument_names(spec, requests.argv(at)).await {
+                    Ok(words) => return self.run_instead(scratch, &words).await.map(|()| true),
+                    Err(refusal) => Err(refusal),
+                }
+            }
         };
         let Err(refusal) = found else { return Ok(false) };
-        let refusal = self.spoil(refusal);
+        let refusal = self.fail_transaction(refusal);
         self.refuse(scratch, None, &refusal);
         self.session.end_command();
         Ok(true)
@@ -111,7 +113,7 @@ impl Connection {
         &mut self,
         scratch: &mut Scratch,
         words: &[Vec<u8>],
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let mut request = Vec::new();
         push_request(&mut request, words.iter().map(Vec::as_slice));
         self.run_rewritten(scratch, &request).await
@@ -122,8 +124,8 @@ impl Connection {
         &mut self,
         requests: Requests<'_>,
         at: usize,
-    ) -> Result<Result<(), WireError>, Gone> {
-        let (words, argv) = (requests.in_database(at).ok_or(Gone)?, requests.argv(at));
+    ) -> Result<Result<(), WireError>, Disconnected> {
+        let (words, argv) = (requests.in_database(at).ok_or(Disconnected)?, requests.argv(at));
         if let (None, Some(name), Ok(spec)) =
             (self.session.selected, DatabaseName::parse(&words[1]), resolve(argv))
         {
@@ -141,7 +143,8 @@ impl Connection {
         if let Err(refusal) = self.check_version(spec, db, argv) {
             return Ok(Err(refusal));
         }
-        let reply = self.ask_holder(unit, |batch| batch.push_read(spec, db, argv, false)).await?;
+        let reply =
+            self.execute_on_owner(unit, |batch| batch.push_read(spec, db, argv, false)).await?;
         Ok(integer_in(&reply).map(|snapshot| self.session.db = snapshot.cast_unsigned()))
     }
 }

@@ -15,12 +15,12 @@ use cairn_protocol::resp::{Limits, RequestDecoder};
 use futures_util::future::{Either, select};
 use tokio::task::yield_now;
 
-use super::ahead::Backlog;
-use super::{Gone, READ_BYTES, READ_BYTES_MAX, READ_REQUESTS};
+use super::input_backlog::Backlog;
+use super::{Disconnected, READ_BYTES, READ_BYTES_MAX, READ_REQUESTS};
 use crate::ops::clock;
 use crate::ops::metrics::Counter;
-use crate::server::clients::account::{Account, Count};
-use crate::server::clients::outbox::Piece;
+use crate::server::clients::account::{Account, UsageCounter};
+use crate::server::clients::outbox::OutboxChunk;
 use crate::server::clients::registry::Client;
 use crate::server::connection::thread::{Scratch, Thread};
 use crate::server::net::stream::Stream;
@@ -31,12 +31,12 @@ const SWAP_BYTES: usize = READ_BYTES / 2;
 /// After this many rounds of push messages, reading the socket takes priority.
 const MESSAGE_TURNS: u32 = 16;
 /// Maximum message chunks per vectored write.
-const MESSAGES_AT_ONCE: usize = 64;
+const CHUNKS_PER_WRITE: usize = 64;
 /// Above this many queued bytes, a tenant's connections take turns sending.
 const LONG_MESSAGE_BYTES: u64 = 128 << 10;
 
 /// Why an idle connection woke up.
-enum Woken {
+enum WakeReason {
     /// The client has sent something.
     Bytes(Box<Scratch>),
     /// Push messages are queued.
@@ -85,12 +85,12 @@ impl Socket {
     }
 
     /// Whether nothing is buffered except a partial request.
-    pub(super) fn is_at_rest(&mut self) -> bool {
-        !self.broken.get() && self.ahead_bytes() == 0 && self.stream.has_sent_all()
+    pub(super) fn is_quiescent(&mut self) -> bool {
+        !self.broken.get() && self.backlog_bytes() == 0 && self.stream.has_sent_all()
     }
 
     /// Stops all further output because the outcome of a write is unknown.
-    pub(super) fn break_off(&self) {
+    pub(super) fn abort_output(&self) {
         self.broken.set(true);
     }
 
@@ -103,10 +103,10 @@ impl Socket {
             // Messages published before a request precede its reply, but a steady stream of them
             // must not starve requests.
             match self.next_bytes(decoder, turn % MESSAGE_TURNS == MESSAGE_TURNS - 1).await {
-                Woken::Bytes(scratch) => return Some(scratch),
-                Woken::Messages => {}
-                Woken::End => {
-                    self.send_last();
+                WakeReason::Bytes(scratch) => return Some(scratch),
+                WakeReason::Messages => {}
+                WakeReason::End => {
+                    self.send_final_messages();
                     return None;
                 }
             }
@@ -114,23 +114,23 @@ impl Socket {
         None
     }
 
-    async fn next_bytes(&mut self, decoder: &RequestDecoder, reads_first: bool) -> Woken {
+    async fn next_bytes(&mut self, decoder: &RequestDecoder, reads_first: bool) -> WakeReason {
         let mut looked_again = false;
         std::future::poll_fn(|cx| {
             if self.client.is_killed() {
-                return Poll::Ready(Woken::End);
+                return Poll::Ready(WakeReason::End);
             }
-            if !reads_first && self.client.outbox.has_some() {
-                return Poll::Ready(Woken::Messages);
+            if !reads_first && self.client.outbox.has_pending() {
+                return Poll::Ready(WakeReason::Messages);
             }
             // Borrow the buffers only for this poll, so that idle connections hold none.
             let mut scratch = self.thread.take_scratch();
             self.restore_partial(&mut scratch.input, decoder);
             let room = self.request_bytes.saturating_mul(READ_REQUESTS).min(READ_BYTES_MAX);
             scratch.input.reserve_exact(room.saturating_sub(scratch.input.len()));
-            if self.take_ahead(&mut scratch.input) {
+            if self.take_backlog(&mut scratch.input) {
                 self.partial = Vec::new();
-                return Poll::Ready(Woken::Bytes(scratch));
+                return Poll::Ready(WakeReason::Bytes(scratch));
             }
             let held = scratch.input.len();
             match self.stream.poll_read(cx, &mut scratch.input) {
@@ -138,26 +138,26 @@ impl Socket {
                     self.partial = Vec::new();
                     self.thread.stats.count(Counter::total_net_input_bytes, n as u64);
                     self.thread.stats.count(Counter::total_reads_processed, 1);
-                    Poll::Ready(Woken::Bytes(scratch))
+                    Poll::Ready(WakeReason::Bytes(scratch))
                 }
                 Poll::Ready(_) => {
                     self.thread.put_scratch(scratch);
-                    Poll::Ready(Woken::End)
+                    Poll::Ready(WakeReason::End)
                 }
                 Poll::Pending => {
                     debug_assert_eq!(held, scratch.input.len());
                     self.keep_partial(&mut scratch.input, 0);
                     self.thread.put_scratch(scratch);
-                    if self.client.outbox.has_some() {
-                        return Poll::Ready(Woken::Messages);
+                    if self.client.outbox.has_pending() {
+                        return Poll::Ready(WakeReason::Messages);
                     }
-                    if !self.thread.shared.stop.has_begun() {
+                    if !self.thread.shared.stop.is_draining() {
                         return Poll::Pending;
                     }
                     // `Pending` may be due to cooperative scheduling or stale readiness. Yield once
                     // before concluding that there is no input.
                     if std::mem::replace(&mut looked_again, true) {
-                        return Poll::Ready(Woken::End);
+                        return Poll::Ready(WakeReason::End);
                     }
                     let _ = pin!(yield_now()).poll(cx);
                     Poll::Pending
@@ -207,11 +207,11 @@ impl Socket {
 
     /// Reads available input into the backlog and registers for more. Stops at the request size
     /// limit, which applies backpressure.
-    pub(super) fn receive_ahead(&self, cx: &mut Context<'_>) {
+    pub(super) fn fill_backlog(&self, cx: &mut Context<'_>) {
         let mut ahead = self.ahead.borrow_mut();
         let before = ahead.len();
         let most = self.request_bytes_max.get();
-        while ahead.has_room(most) && self.stream.poll_read_ready(cx).is_ready() {
+        while ahead.has_capacity(most) && self.stream.poll_read_ready(cx).is_ready() {
             match ahead.fill(|bytes| self.stream.try_read(bytes)) {
                 Ok(1..) => self.thread.stats.count(Counter::total_reads_processed, 1),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -224,24 +224,24 @@ impl Socket {
             self.thread.stats.count(Counter::total_net_input_bytes, received as u64);
             self.client.note_query(ahead.len());
             // A client that is still sending does not count as stalled, except at shutdown.
-            if !self.thread.shared.stop.has_begun() {
+            if !self.thread.shared.stop.is_draining() {
                 self.client.note_output(clock::now(), self.client.waiting_bytes() as usize);
             }
         }
     }
 
     /// Moves as much of the backlog as fits into `input`. Returns false if it is empty.
-    fn take_ahead(&mut self, input: &mut Vec<u8>) -> bool {
+    fn take_backlog(&mut self, input: &mut Vec<u8>) -> bool {
         self.ahead.get_mut().take(input)
     }
 
     /// Returns the size of the backlog.
-    pub(super) fn ahead_bytes(&mut self) -> usize {
+    pub(super) fn backlog_bytes(&mut self) -> usize {
         self.ahead.get_mut().len()
     }
 
     /// Sends what is in `out`, waiting for the client where it must.
-    pub(super) async fn flush(&self, out: &mut Vec<u8>) -> Result<(), Gone> {
+    pub(super) async fn flush(&self, out: &mut Vec<u8>) -> Result<(), Disconnected> {
         if out.is_empty() && !self.broken.get() {
             return Ok(());
         }
@@ -257,7 +257,7 @@ impl Socket {
     pub(super) fn count_sent(&self, bytes: u64) {
         self.thread.stats.count(Counter::total_net_output_bytes, bytes);
         if let Some(account) = &self.account {
-            account.add(Count::BytesOut, bytes);
+            account.add(UsageCounter::BytesOut, bytes);
         }
     }
 
@@ -266,7 +266,7 @@ impl Socket {
         &self,
         out: &mut Vec<u8>,
         file: BorrowedFd<'_>,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         self.check_output(out.len() as u64)?;
         let sent = loop {
             match self.stream.try_write_with(out, file) {
@@ -276,7 +276,7 @@ impl Socket {
                     self.writable().await?;
                     self.client.note_output(clock::now(), 0);
                 }
-                Err(_) => return Err(Gone),
+                Err(_) => return Err(Disconnected),
             }
         };
         self.count_sent(sent as u64);
@@ -285,9 +285,9 @@ impl Socket {
     }
 
     /// Closes a client whose replies are longer than the configuration allows, or must not be sent.
-    pub(super) fn check_output(&self, bytes: u64) -> Result<(), Gone> {
+    pub(super) fn check_output(&self, bytes: u64) -> Result<(), Disconnected> {
         if self.broken.get() || self.client.is_hung_up() {
-            return Err(Gone);
+            return Err(Disconnected);
         }
         let limit = self.client.output_limit(&self.thread.settings().output_limits).hard_bytes;
         if limit == 0 || bytes <= limit {
@@ -295,11 +295,11 @@ impl Socket {
         }
         self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
         tracing::warn!("closing client {}: its replies exceed the limit", self.client.address);
-        Err(Gone)
+        Err(Disconnected)
     }
 
     /// Sends `bytes` without counting them.
-    pub(super) async fn send(&self, mut bytes: &[u8]) -> Result<(), Gone> {
+    pub(super) async fn send(&self, mut bytes: &[u8]) -> Result<(), Disconnected> {
         let mut waited = false;
         loop {
             match self.stream.try_write(bytes) {
@@ -309,7 +309,7 @@ impl Socket {
                     self.client.note_output(clock::now(), bytes.len());
                     self.writable().await?;
                 }
-                Err(_) => return Err(Gone),
+                Err(_) => return Err(Disconnected),
             }
             if bytes.is_empty() {
                 break;
@@ -323,9 +323,9 @@ impl Socket {
 
     /// Sends the queued push messages. Must not be called in the middle of a reply or while an
     /// earlier command is unanswered, since an invalidation could overtake the reply it applies to.
-    pub(super) async fn send_messages(&self) -> Result<(), Gone> {
+    pub(super) async fn send_messages(&self) -> Result<(), Disconnected> {
         let outbox = &self.client.outbox;
-        if !outbox.has_some() {
+        if !outbox.has_pending() {
             return Ok(());
         }
         let (mut messages, mut waited) = (outbox.take(), false);
@@ -333,12 +333,12 @@ impl Socket {
             if let Some(account) = self.account_with_long_messages() {
                 Box::pin(account.await_turn_to_send()).await;
                 if self.client.is_killed() {
-                    return Err(Gone);
+                    return Err(Disconnected);
                 }
             }
             match self.send_some(&messages) {
                 Ok(sent) => {
-                    forget_sent(&mut messages, sent);
+                    discard_sent(&mut messages, sent);
                     outbox.note_sent(sent);
                     self.count_sent(sent as u64);
                 }
@@ -347,7 +347,7 @@ impl Socket {
                     self.client.note_output(clock::now(), outbox.waiting_bytes() as usize);
                     self.writable().await?;
                 }
-                Err(_) => return Err(Gone),
+                Err(_) => return Err(Disconnected),
             }
         }
         self.thread.stats.count(Counter::total_writes_processed, 1);
@@ -360,7 +360,7 @@ impl Socket {
 
     /// Sends queued messages to a closing client, best effort and without blocking; they may
     /// predate the kill. No message may be partly sent.
-    pub(super) fn send_last(&self) {
+    pub(super) fn send_final_messages(&self) {
         if self.account_with_long_messages().is_some() {
             return;
         }
@@ -368,7 +368,7 @@ impl Socket {
         while !messages.is_empty()
             && let Ok(sent) = self.send_some(&messages)
         {
-            forget_sent(&mut messages, sent);
+            discard_sent(&mut messages, sent);
         }
     }
 
@@ -376,9 +376,9 @@ impl Socket {
         self.account.as_deref().filter(|_| self.client.outbox.waiting_bytes() > LONG_MESSAGE_BYTES)
     }
 
-    fn send_some(&self, messages: &VecDeque<Piece>) -> io::Result<usize> {
-        let mut pieces = [IoSlice::new(&[]); MESSAGES_AT_ONCE];
-        let count = messages.len().min(MESSAGES_AT_ONCE);
+    fn send_some(&self, messages: &VecDeque<OutboxChunk>) -> io::Result<usize> {
+        let mut pieces = [IoSlice::new(&[]); CHUNKS_PER_WRITE];
+        let count = messages.len().min(CHUNKS_PER_WRITE);
         for (piece, message) in pieces.iter_mut().zip(messages) {
             *piece = IoSlice::new(message.bytes());
         }
@@ -386,20 +386,23 @@ impl Socket {
     }
 
     /// Awaits `wait` while sending push messages. All earlier replies must have been sent.
-    pub(super) async fn attend<T>(&self, wait: impl Future<Output = T>) -> Result<T, Gone> {
+    pub(super) async fn wait_sending_messages<T>(
+        &self,
+        wait: impl Future<Output = T>,
+    ) -> Result<T, Disconnected> {
         let mut wait = pin!(wait);
         loop {
             let woken = pin!(std::future::poll_fn(|_| match () {
-                () if self.client.is_killed() => Poll::Ready(Err(Gone)),
-                () if self.client.outbox.has_some() => Poll::Ready(Ok(())),
+                () if self.client.is_killed() => Poll::Ready(Err(Disconnected)),
+                () if self.client.outbox.has_pending() => Poll::Ready(Ok(())),
                 () => Poll::Pending,
             }));
             match select(wait.as_mut(), woken).await {
                 Either::Left((done, _)) => return Ok(done),
                 Either::Right((Ok(()), _)) => {}
-                Either::Right((Err(Gone), _)) => {
-                    self.send_last();
-                    return Err(Gone);
+                Either::Right((Err(Disconnected), _)) => {
+                    self.send_final_messages();
+                    return Err(Disconnected);
                 }
             }
             let sending = pin!(self.send_messages());
@@ -413,30 +416,30 @@ impl Socket {
 
     /// Waits until the socket is writable or the connection is killed. Keeps receiving meanwhile,
     /// since a client may send everything before it reads.
-    pub(super) async fn writable(&self) -> Result<(), Gone> {
+    pub(super) async fn writable(&self) -> Result<(), Disconnected> {
         std::future::poll_fn(|cx| {
             if self.client.is_killed() {
-                return Poll::Ready(Err(Gone));
+                return Poll::Ready(Err(Disconnected));
             }
             let ready = self.stream.poll_write_ready(cx);
             if ready.is_pending() {
-                self.receive_ahead(cx);
+                self.fill_backlog(cx);
                 self.account.iter().for_each(|account| account.recount(&self.client));
             }
-            ready.map_err(|_| Gone)
+            ready.map_err(|_| Disconnected)
         })
         .await
     }
 
     /// Whether the client has closed its end, or its connection was killed.
-    pub(super) fn has_gone(&self) -> bool {
+    pub(super) fn is_disconnected(&self) -> bool {
         // Unread input may precede the EOF, so reading cannot detect it.
         self.client.is_killed() || self.stream.is_read_closed()
     }
 }
 
 /// Removes the first `sent` bytes from `messages`.
-fn forget_sent(messages: &mut VecDeque<Piece>, mut sent: usize) {
+fn discard_sent(messages: &mut VecDeque<OutboxChunk>, mut sent: usize) {
     while let Some(message) = messages.front_mut().filter(|_| sent > 0) {
         let len = message.bytes().len();
         if sent < len {

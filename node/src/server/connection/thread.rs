@@ -9,14 +9,14 @@ use rustls::ServerConnection;
 
 use crate::ops::config::Settings;
 use crate::ops::entropy::Seeds;
-use crate::ops::metrics::Shard as Stats;
-use crate::routing::Way;
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::routing::ShardRoute;
 use crate::routing::follower_reads::ReadIndexes;
 use crate::server::Shared;
 use crate::server::clients::registry::Client;
 use crate::server::clients::wake_list::WakeList;
-use crate::server::connection::{Answered, Moved, READ_BYTES};
-use crate::server::net::long_buffers::LongBuffers;
+use crate::server::connection::{CompletedRead, DetachedConnection, READ_BYTES};
+use crate::server::net::buffer_cache::LargeBufferCache;
 use crate::shard::batch::Submission;
 
 /// Buffers with more capacity than this are not pooled with their set.
@@ -42,11 +42,11 @@ pub struct Accepted {
 
 /// A connection assigned to a thread.
 #[derive(Debug)]
-pub enum Arrival {
+pub enum IncomingConnection {
     /// Newly accepted.
     New(Accepted),
     /// Moved from another thread.
-    Moved(Box<Moved>),
+    Moved(Box<DetachedConnection>),
 }
 
 /// Buffers that a connection borrows while it processes a batch.
@@ -74,13 +74,13 @@ pub(crate) struct Scratch {
     /// Read indexes for the current requests.
     pub read_indexes: ReadIndexes,
     /// Reads of the run that is being timed.
-    pub(super) run: Vec<Answered>,
+    pub(super) run: Vec<CompletedRead>,
 }
 
 /// The parked batch of one shard.
 #[derive(Debug)]
 pub(crate) struct Lane {
-    pub way: Way,
+    pub way: ShardRoute,
     pub submission: Arc<Submission>,
     /// Commands whose replies are dropped.
     pub muted: Vec<usize>,
@@ -94,7 +94,7 @@ impl Scratch {
     }
 
     /// Parks the pending batch in the lane of `current`.
-    pub fn park(&mut self, current: &Way) {
+    pub fn park(&mut self, current: &ShardRoute) {
         let at = self.lanes.iter().position(|lane| lane.way.shard() == current.shard());
         let at = at.unwrap_or_else(|| {
             let (way, submission) = (current.clone(), self.spare.pop().unwrap_or_default());
@@ -113,7 +113,7 @@ impl Scratch {
     }
 
     /// Resumes a shard's parked batch, if any.
-    pub fn unpark(&mut self, way: &Way) {
+    pub fn unpark(&mut self, way: &ShardRoute) {
         let lane = self.lanes.iter_mut().find(|lane| lane.way.shard() == way.shard());
         if let Some(lane) = lane {
             std::mem::swap(&mut lane.submission, &mut self.submission);
@@ -133,7 +133,7 @@ impl Scratch {
         Box::new(Scratch { input: Vec::with_capacity(READ_BYTES), ..Scratch::default() })
     }
 
-    fn reset(&mut self, long_buffers: &LongBuffers) {
+    fn reset(&mut self, long_buffers: &LargeBufferCache) {
         if self.input.capacity() > KEEP_BYTES {
             long_buffers.keep(std::mem::take(&mut self.input));
         }
@@ -168,7 +168,7 @@ pub(crate) struct Thread {
     /// Number of buffer sets currently borrowed.
     scratches_taken: Cell<usize>,
     /// Reusable buffers for large requests.
-    pub long_buffers: LongBuffers,
+    pub long_buffers: LargeBufferCache,
     seeds: RefCell<Seeds>,
     /// Subscribers to wake after this thread's connections have published.
     pub wake_list: WakeList,
@@ -180,12 +180,12 @@ impl Thread {
     pub(crate) fn new(number: usize, shared: Arc<Shared>) -> Rc<Thread> {
         Rc::new(Thread {
             number,
-            stats: shared.metrics.shard(),
+            stats: shared.metrics.register_thread(),
             settings: RefCell::new(Rc::new(Settings::clone(&shared.config.get()))),
             settings_version: Cell::new(shared.config.version()),
             scratches: RefCell::default(),
             scratches_taken: Cell::new(0),
-            long_buffers: LongBuffers::default(),
+            long_buffers: LargeBufferCache::default(),
             seeds: RefCell::default(),
             wake_list: WakeList::default(),
             placed: Cell::new(number),
@@ -194,7 +194,7 @@ impl Thread {
     }
 
     /// Returns the thread for the next rebalanced connection, round-robin.
-    pub fn next_place(&self) -> usize {
+    pub fn next_target_thread(&self) -> usize {
         let placed = self.placed.replace(self.placed.get().wrapping_add(1));
         placed % self.shared.io_threads.serving().max(1)
     }

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use cairn_engine::{At, Effects, Engine, Touch};
+use cairn_engine::{Effects, Engine, OpEnv, Touch};
 use cairn_protocol::WireError;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
@@ -16,22 +16,22 @@ use cairn_store::Db;
 
 use super::Connection;
 use super::advance::SUBMIT_BYTES;
-use super::long::FAILED_INSIDE;
-use super::run::Right;
-use super::spread::on_the_move;
-use super::tally::{note_call, note_failure, take_replies};
+use super::command_stats::{note_call, note_failure, take_replies};
+use super::large_reads::INTERNAL_ERROR_REPLY;
+use super::read_run::ReadAuthority;
+use super::shard_routing::migrating_error;
 use crate::ops::clock;
-use crate::ops::metrics::Hold;
-use crate::routing::{Way, staging, target};
+use crate::ops::metrics::LockKind;
+use crate::routing::{ShardRoute, staging, target};
 use crate::server::clients::queue::{Queue, Watching};
-use crate::server::commands::{self, After};
+use crate::server::commands::{self, FollowUp};
 use crate::server::connection::thread::Scratch;
-use crate::shard::batch::{Ran, is_long};
-use crate::shard::tenant_turns::Turn;
+use crate::shard::batch::{ExecutedCommand, is_long};
+use crate::shard::tenant_scheduler::TenantPermit;
 
 /// The replies of a transaction's commands that the engine answers.
 #[derive(Default)]
-pub(super) struct Parts {
+pub(super) struct EngineReplies {
     replies: Vec<u8>,
     /// Where each ends.
     ends: Vec<usize>,
@@ -42,14 +42,14 @@ pub(super) struct Parts {
     deferred: bool,
 }
 
-impl Parts {
+impl EngineReplies {
     /// Answers the reads in `ops` by `read`, until one is deferred.
     fn read(
         ops: &[u8],
-        (proto, mut at): (Proto, At),
-        mut read: impl FnMut(&OpRef<'_>, &At, &mut Writer<'_>) -> Effects,
-    ) -> Parts {
-        let (mut parts, start) = (Parts::default(), clock::now());
+        (proto, mut at): (Proto, OpEnv),
+        mut read: impl FnMut(&OpRef<'_>, &OpEnv, &mut Writer<'_>) -> Effects,
+    ) -> EngineReplies {
+        let (mut parts, start) = (EngineReplies::default(), clock::now());
         for op in operations(ops).flatten() {
             let effects = read(&op, &at, &mut Writer::new(&mut parts.replies, proto));
             parts.effects += effects;
@@ -71,9 +71,9 @@ impl Parts {
 }
 
 /// How EXEC ended.
-pub(super) enum Executed {
+pub(super) enum ExecOutcome {
     /// Executed, with the engine's replies.
-    Done(Parts),
+    Done(EngineReplies),
     /// Nothing was executed: a watched key had changed.
     Broken,
     /// Nothing was executed, and this is the reply.
@@ -89,8 +89,8 @@ impl Connection {
         let is_select = spec.id == CommandId::Select;
         let chosen = is_select.then(|| self.session.database(&argv[1], &self.thread.settings()));
         let write = matches!(spec.answered_by, AnsweredBy::Write | AnsweredBy::Attempt);
-        if let Some(damage) = write.then(|| self.damage_below(spec, db, argv)).flatten() {
-            let damage = self.spoil(damage);
+        if let Some(damage) = write.then(|| self.find_corruption(spec, db, argv)).flatten() {
+            let damage = self.fail_transaction(damage);
             return self.refuse(scratch, Some(spec), &damage);
         }
         let Some(queue) = &mut self.session.queue else { return };
@@ -99,13 +99,13 @@ impl Connection {
             queue.select(chosen);
         }
         match queue.push(spec, argv, db, user) {
-            Ok(()) => self.place(scratch, |w| w.simple("QUEUED")),
+            Ok(()) => self.push_ready_reply(scratch, |w| w.simple("QUEUED")),
             Err(refusal) => self.refuse(scratch, Some(spec), &refusal),
         }
     }
 
     /// Fails the open transaction because a request was rejected, and returns the error to send.
-    pub(super) fn spoil(&mut self, refusal: WireError) -> WireError {
+    pub(super) fn fail_transaction(&mut self, refusal: WireError) -> WireError {
         if refusal == WireError::WrongArity(CommandId::Exec.spec().name) {
             self.session.queue = None;
             self.session.watching = None;
@@ -122,14 +122,14 @@ impl Connection {
     }
 
     /// Runs WATCH locally and on the shard's leader.
-    pub(super) async fn watch(&mut self, scratch: &mut Scratch, argv: Argv<'_>) -> After {
+    pub(super) async fn watch(&mut self, scratch: &mut Scratch, argv: Argv<'_>) -> FollowUp {
         let thread = Rc::clone(&self.thread);
-        let (shard, spec) = (self.current(), CommandId::Watch.spec());
+        let (shard, spec) = (self.current_route(), CommandId::Watch.spec());
         if let Some(watched) = self.watched.as_ref().filter(|_| self.session.watching.is_some())
             && watched.shard() != shard.shard()
         {
             Writer::new(&mut scratch.out, self.session.proto).error(&WireError::CrossSlot);
-            return After::Continue;
+            return FollowUp::Continue;
         }
         let first = self.session.watching.is_none();
         if let Some(forgetting) = self.forgetting.take() {
@@ -137,14 +137,14 @@ impl Connection {
             let _ = forgetting.await;
         }
         let after = commands::execute(&mut self.context(&thread), spec, argv, &mut scratch.out);
-        let (number, db) = (self.number(), self.session.db);
+        let (number, db) = (self.session_id(), self.session.db);
         if let Some(watching) = &mut self.session.watching
             && !shard.replica().is_some_and(|replica| replica.leads())
         {
             self.told_to_watch.set(true);
             let told = match &shard {
-                Way::Here(router) => router.watch_there(number, db, argv, first).await,
-                Way::There(remote) => remote.watch(number, db, argv, first).await,
+                ShardRoute::Here(router) => router.watch_at_leader(number, db, argv, first).await,
+                ShardRoute::There(remote) => remote.watch(number, db, argv, first).await,
             };
             watching.is_broken |= !told;
         }
@@ -155,13 +155,13 @@ impl Connection {
 
     /// Clears this client's watches on the remote leader in the background. Only the next WATCH
     /// waits for that.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn unwatch_remote(&mut self) {
         if self.told_to_watch.replace(false) {
-            let (watched, number) = (self.watched.take(), self.number());
+            let (watched, number) = (self.watched.take(), self.session_id());
             let forget = async move {
                 match watched {
-                    Some(Way::Here(router)) => router.forget_there(number).await,
-                    Some(Way::There(remote)) => remote.forget(number).await,
+                    Some(ShardRoute::Here(router)) => router.unwatch_at_leader(number).await,
+                    Some(ShardRoute::There(remote)) => remote.unwatch(number).await,
                     None => {}
                 }
             };
@@ -189,23 +189,23 @@ impl Connection {
         let silent = self.drops_reply(scratch);
         let mut batch = self.open_batch(scratch);
         batch.push_exec(queue.ops(), queue.commands(), silent);
-        batch.name_last(self.session.once);
+        batch.set_last_dedup_id(self.session.once);
         super::advance::weight_bytes(&batch)
     }
 
     /// Runs EXEC. All earlier requests must have finished.
-    pub(super) async fn exec(&mut self, scratch: &mut Scratch) -> After {
+    pub(super) async fn exec(&mut self, scratch: &mut Scratch) -> FollowUp {
         let proto = self.session.proto;
         let mut refuse = |text| Writer::new(&mut scratch.out, proto).error_text(text);
         let Some(queue) = self.session.queue.take() else {
             refuse("ERR EXEC without MULTI");
-            return After::Continue;
+            return FollowUp::Continue;
         };
         // EXEC always clears the watches.
         let watching = self.session.watching.take();
         if queue.has_failed() {
             refuse("EXECABORT Transaction discarded because of previous errors.");
-            return After::Continue;
+            return FollowUp::Continue;
         }
         if let Some(watched) = self.watched.clone().filter(|_| watching.is_some()) {
             let is_theirs =
@@ -215,57 +215,63 @@ impl Connection {
                 // The watched keys may have migrated and changed unnoticed.
                 let is_known = self.thread.shared.shards.version() == self.watched_version;
                 match !is_known || self.table().is_some_and(|table| table.is_moving) {
-                    true => return self.answer_broken(scratch, &queue).await,
+                    true => return self.answer_watch_conflict(scratch, &queue).await,
                     false => w.error(&WireError::CrossSlot),
                 }
-                return After::Continue;
+                return FollowUp::Continue;
             }
             self.current = self.current.take().map(|_| watched);
         }
         let start = clock::now();
         let executed = loop {
-            let executed = match queue.writes() || self.session.once.is_some() || !self.reads_here()
-            {
-                true => self.exec_writes(scratch, &queue, watching.as_ref()).await,
-                false => match self.exec_reads(&queue, watching.as_ref()).await {
-                    Some(executed) => executed,
-                    None => self.exec_writes(scratch, &queue, watching.as_ref()).await,
-                },
-            };
+            let executed =
+                match queue.writes() || self.session.once.is_some() || !self.can_read_locally() {
+                    true => self.exec_writes(scratch, &queue, watching.as_ref()).await,
+                    false => match self.exec_reads(&queue, watching.as_ref()).await {
+                        Some(executed) => executed,
+                        None => self.exec_writes(scratch, &queue, watching.as_ref()).await,
+                    },
+                };
             match executed {
-                Executed::Elsewhere => {
+                ExecOutcome::Elsewhere => {
                     if watching.is_some() {
                         // The watched keys migrated to a shard that does not have the watch.
-                        break Executed::Broken;
+                        break ExecOutcome::Broken;
                     }
                     let unit = target::of_transaction(queue.ops()).ok().flatten();
                     match unit {
-                        Some(unit) if self.turn_away(unit, start).await => {}
-                        _ => break Executed::Elsewhere,
+                        Some(unit) if self.reroute(unit, start).await => {}
+                        _ => break ExecOutcome::Elsewhere,
                     }
                 }
                 executed => break executed,
             }
         };
         match executed {
-            Executed::Done(parts) => return self.answer_all(scratch, &queue, &parts).await,
-            Executed::Broken => return self.answer_broken(scratch, &queue).await,
-            Executed::Refused(reply) => scratch.out.extend_from_slice(&reply),
-            Executed::Elsewhere => Writer::new(&mut scratch.out, proto).error(&on_the_move()),
+            ExecOutcome::Done(parts) => {
+                return self.write_exec_reply(scratch, &queue, &parts).await;
+            }
+            ExecOutcome::Broken => return self.answer_watch_conflict(scratch, &queue).await,
+            ExecOutcome::Refused(reply) => scratch.out.extend_from_slice(&reply),
+            ExecOutcome::Elsewhere => {
+                Writer::new(&mut scratch.out, proto).error(&migrating_error())
+            }
         }
-        After::Continue
+        FollowUp::Continue
     }
 
     /// Answers a transaction whose watched keys have changed. An earlier attempt at it may have changed them.
-    async fn answer_broken(&mut self, scratch: &mut Scratch, queue: &Queue) -> After {
+    async fn answer_watch_conflict(&mut self, scratch: &mut Scratch, queue: &Queue) -> FollowUp {
         if self.session.once.is_none() {
             Writer::new(&mut scratch.out, self.session.proto).null_array();
-        } else if let Ok(reply) = Box::pin(self.give_up(super::once::unit_of(queue.ops()))).await {
+        } else if let Ok(reply) =
+            Box::pin(self.abandon_transaction(super::once::unit_of(queue.ops()))).await
+        {
             scratch.out.extend_from_slice(&reply);
         } else {
-            self.socket.break_off();
+            self.socket.abort_output();
         }
-        After::Continue
+        FollowUp::Continue
     }
 
     pub(super) async fn exec_writes(
@@ -273,15 +279,15 @@ impl Connection {
         scratch: &mut Scratch,
         queue: &Queue,
         watching: Option<&Watching>,
-    ) -> Executed {
+    ) -> ExecOutcome {
         if watching.is_some_and(|watching| watching.is_broken) {
-            return Executed::Broken;
+            return ExecOutcome::Broken;
         }
-        let mut way = self.way(&mut scratch.submission);
+        let mut way = self.shard_client(&mut scratch.submission);
         let refused = |refusal: WireError| {
             let mut reply = Vec::new();
             Writer::new(&mut reply, self.session.proto).error(&refusal);
-            Executed::Refused(reply)
+            ExecOutcome::Refused(reply)
         };
         let (mut body, mut stages) = (Cow::Borrowed(queue.ops()), Vec::new());
         let mut is_too_long = body.len() > staging::OPERATION_BYTES;
@@ -299,11 +305,11 @@ impl Connection {
         {
             let mut batch = way.batch();
             batch.set_proto(self.session.proto);
-            batch.set_origin(self.number());
+            batch.set_origin(self.session_id());
             batch.push_exec_alone(&body, &commands, watching.map(Watching::guard));
-            batch.name_last(self.session.once);
+            batch.set_last_dedup_id(self.session.once);
             if queue.holds_scripts() {
-                batch.set_note_read(self.note_read());
+                batch.set_read_hook(self.script_read_hook());
             }
         }
         if !is_too_long {
@@ -314,49 +320,49 @@ impl Connection {
         // The leader clears the client's watches with the transaction.
         self.told_to_watch.set(false);
         if way.is_lost() {
-            self.socket.break_off();
-            return Executed::Refused(Vec::new());
+            self.socket.abort_output();
+            return ExecOutcome::Refused(Vec::new());
         }
-        let is_elsewhere = way.batch().is_elsewhere();
-        self.note_refusals(&way.batch());
+        let is_elsewhere = way.batch().is_misrouted();
+        self.record_limit_rejections(&way.batch());
         let ends = way.batch().take_parts();
-        let mut parts = Parts::default();
+        let mut parts = EngineReplies::default();
         parts.nanos = take_replies(&self.thread, &mut way.batch(), &mut parts.replies);
         match ends {
             None => {
                 staging::drop_stages(&mut way, &stages).await;
-                Executed::Broken
+                ExecOutcome::Broken
             }
             // A single error replaces all replies.
-            Some(_) if is_elsewhere => Executed::Elsewhere,
+            Some(_) if is_elsewhere => ExecOutcome::Elsewhere,
             Some(ends) if ends.last().copied().unwrap_or(0) != parts.replies.len() => {
                 self.charge(parts.nanos);
-                Executed::Refused(parts.replies)
+                ExecOutcome::Refused(parts.replies)
             }
-            Some(ends) => Executed::Done(Parts { ends, ..parts }),
+            Some(ends) => ExecOutcome::Done(EngineReplies { ends, ..parts }),
         }
     }
 
     /// Executes a read-only transaction. Returns `None` if this node cannot serve it locally.
-    async fn exec_reads(&self, queue: &Queue, watching: Option<&Watching>) -> Option<Executed> {
+    async fn exec_reads(&self, queue: &Queue, watching: Option<&Watching>) -> Option<ExecOutcome> {
         let replica = self.replica()?;
         // EXEC has already taken the watch from the session, so rule out stale reads here.
         let right = match watching {
-            Some(_) => replica.lease().map(Right::Lease),
-            None => Right::of(replica, &self.session),
+            Some(_) => replica.lease().map(ReadAuthority::Lease),
+            None => ReadAuthority::of(replica, &self.session),
         }?;
-        let at = At { now_ms: replica.wall_ms(), seed: self.thread.next_seed() };
+        let at = OpEnv { now_ms: replica.wall_ms(), seed: self.thread.next_seed() };
         let touch = self.session.touch;
-        let is_broken = |now_ms| watching.is_some_and(|w| w.watch.is_broken(now_ms));
+        let is_broken = |now_ms| watching.is_some_and(|w| w.watch.is_dirty(now_ms));
         let how = (self.session.proto, at);
         let mut parts = None;
         if !queue.is_long(is_long) {
             let engine = replica.read_data();
             let start = clock::now();
             if is_broken(at.now_ms.max(engine.store().clock_ms())) {
-                return Some(Executed::Broken);
+                return Some(ExecOutcome::Broken);
             }
-            let read = Parts::read(queue.ops(), how, |op, at, w| {
+            let read = EngineReplies::read(queue.ops(), how, |op, at, w| {
                 read_under_lock(&engine, op, touch, at, w)
             });
             if read.effects.elsewhere > 0 {
@@ -364,7 +370,7 @@ impl Connection {
             }
             parts = Some(read).filter(|parts| !parts.deferred);
             drop(engine);
-            self.thread.stats.hold(Hold::Read, clock::nanos_since(start));
+            self.thread.stats.record_lock_hold(LockKind::Read, clock::nanos_since(start));
             if !right.holds(replica) {
                 return None;
             }
@@ -372,21 +378,22 @@ impl Connection {
         if parts.is_none() {
             let pinned = replica.pin(&self.thread.stats).touching(touch);
             if is_broken(pinned.now_ms(&at)) {
-                return Some(Executed::Broken);
+                return Some(ExecOutcome::Broken);
             }
             if !right.holds(replica) {
                 return None;
             }
             let ops = queue.ops().to_vec();
-            let read = move || Parts::read(&ops, how, |op, at, w| pinned.read(op, at, w));
-            let _turn = Turn::to_read(cairn_protocol::database::tenant(self.session.db)).await;
+            let read = move || EngineReplies::read(&ops, how, |op, at, w| pinned.read(op, at, w));
+            let _turn =
+                TenantPermit::for_read(cairn_protocol::database::tenant(self.session.db)).await;
             parts = tokio::task::spawn_blocking(read).await.ok();
             if parts.as_ref().is_some_and(|parts| parts.effects.elsewhere > 0) {
                 return None;
             }
         }
         let Some(parts) = parts else {
-            return Some(Executed::Refused(FAILED_INSIDE.to_vec()));
+            return Some(ExecOutcome::Refused(INTERNAL_ERROR_REPLY.to_vec()));
         };
         self.thread.stats.count_effects(&parts.effects);
         let each = parts.nanos / queue.len().max(1) as u64;
@@ -394,11 +401,16 @@ impl Connection {
             note_call(&self.thread, spec, each);
             note_failure(&self.thread, spec, reply);
         }
-        Some(Executed::Done(parts))
+        Some(ExecOutcome::Done(parts))
     }
 
     /// Writes EXEC's reply, running the queued server commands in their positions.
-    async fn answer_all(&mut self, scratch: &mut Scratch, queue: &Queue, parts: &Parts) -> After {
+    async fn write_exec_reply(
+        &mut self,
+        scratch: &mut Scratch,
+        queue: &Queue,
+        parts: &EngineReplies,
+    ) -> FollowUp {
         let thread = Rc::clone(&self.thread);
         // The replies may be those of an earlier attempt, which had other commands.
         let count = if self.session.once.is_some() { parts.ends.len() } else { queue.len() };
@@ -406,21 +418,24 @@ impl Connection {
         let ran = || {
             let replied = parts.iter().map(<[u8]>::len);
             let ran = operations(queue.ops()).flatten().zip(replied);
-            ran.map(|(op, reply_bytes)| Ran { reply_bytes, ..Ran::from(op) })
+            ran.map(|(op, reply_bytes)| ExecutedCommand {
+                reply_bytes,
+                ..ExecutedCommand::from(op)
+            })
         };
         let each = parts.nanos / parts.ends.len().max(1) as u64;
         // Otherwise they are recorded one by one, interleaved with the server commands.
         let is_one_run = queue.is_all_engine() || !self.is_slow(each);
         if is_one_run {
-            self.note_ran(parts.nanos, parts.replies.len(), ran);
+            self.record_execution(parts.nanos, parts.replies.len(), ran);
         }
         let mut one_by_one = (!is_one_run).then(ran).into_iter().flatten();
         if queue.is_all_engine() {
             scratch.out.extend_from_slice(&parts.replies);
-            return After::Continue;
+            return FollowUp::Continue;
         }
         let (mut parts, mut requests) = (parts.iter(), queue.server_commands());
-        let mut after = After::Continue;
+        let mut after = FollowUp::Continue;
         for (at, &spec) in queue.commands().iter().enumerate() {
             match queue.attempt(at) {
                 Some(Err(wrong)) => {
@@ -433,7 +448,7 @@ impl Connection {
                 Some(Ok(shape)) => {
                     shape.write(parts.next().unwrap_or_default(), &mut scratch.out);
                     if let Some(ran) = one_by_one.next() {
-                        self.note_ran(each, ran.reply_bytes, || [ran]);
+                        self.record_execution(each, ran.reply_bytes, || [ran]);
                     }
                     continue;
                 }
@@ -442,14 +457,14 @@ impl Connection {
             if spec.answered_by != AnsweredBy::Server {
                 scratch.out.extend_from_slice(parts.next().unwrap_or_default());
                 if let Some(ran) = one_by_one.next() {
-                    self.note_ran(each, ran.reply_bytes, || [ran]);
+                    self.record_execution(each, ran.reply_bytes, || [ran]);
                 }
                 continue;
             }
             let Some(argv) = requests.next() else { break };
-            if self.pace_transaction(scratch.out.len()).await.is_err() {
-                self.socket.break_off();
-                return After::Close;
+            if self.throttle_transaction(scratch.out.len()).await.is_err() {
+                self.socket.abort_output();
+                return FollowUp::Close;
             }
             let (from, start) = (scratch.out.len(), clock::now());
             if let Some(refusal) = commands::refusal_in_transaction(spec.id) {
@@ -459,25 +474,29 @@ impl Connection {
             }
             let mut cx = self.context(&thread);
             match commands::execute(&mut cx, spec, argv, &mut scratch.out) {
-                After::Change(changes) => self.change(scratch, from, &changes).await,
-                After::Save(save) => Box::pin(self.save(save, &mut scratch.out)).await,
+                FollowUp::Change(changes) => {
+                    self.change_shared_settings(scratch, from, &changes).await
+                }
+                FollowUp::Save(save) => Box::pin(self.save(save, &mut scratch.out)).await,
                 // As in Redis, WAIT does not block inside a transaction.
-                After::Wait(waiting) => {
-                    let found = self.others_in_step();
+                FollowUp::Wait(waiting) => {
+                    let found = self.guaranteed_replicas();
                     let found =
-                        found.unwrap_or_else(|| thread.shared.first_replica().replicas_in_step());
+                        found.unwrap_or_else(|| thread.shared.first_replica().replicas_in_sync());
                     let local =
                         waiting.local.map(|_| !thread.shared.first_replica().acknowledges_early());
                     self.answer_waiting(local, found, &mut scratch.out);
                 }
-                then if after == After::Continue => after = then,
+                then if after == FollowUp::Continue => after = then,
                 _ => {}
             }
             note_failure(&thread, spec, &scratch.out[from..]);
             let nanos = clock::nanos_since(start);
             note_call(&thread, spec, nanos);
             let reply_bytes = scratch.out.len().saturating_sub(from);
-            self.note_ran(nanos, reply_bytes, || [Ran { spec, argv, reply_bytes }]);
+            self.record_execution(nanos, reply_bytes, || {
+                [ExecutedCommand { spec, argv, reply_bytes }]
+            });
         }
         after
     }
@@ -488,7 +507,7 @@ fn read_under_lock(
     engine: &Engine,
     op: &OpRef<'_>,
     touch: Touch,
-    at: &At,
+    at: &OpEnv,
     w: &mut Writer<'_>,
 ) -> Effects {
     let start = w.position();

@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::guard;
-use super::problems::{self, Level, Problem, Seen};
-use super::report::{add_snapshots, report};
+use super::problems::{self, Level, MemberLiveness, Problem};
+use super::report::{merge_snapshots, report};
 use crate::cluster::report::{NoReport, ask};
 use crate::ops::clock;
 use crate::ops::config::HTTP_PORT_OFFSET;
@@ -18,15 +18,15 @@ use crate::server::acl::user::User;
 use crate::shard::replica::{GroupMember, Role};
 
 /// Timeout for other members' reports. Short, since the page must not wait for unresponsive nodes.
-const ANSWER: Duration = Duration::from_millis(700);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A member and its report.
-struct Told {
+struct MemberReport {
     member: GroupMember,
     report: Result<Value, NoReport>,
 }
 
-impl Told {
+impl MemberReport {
     fn answers(&self) -> bool {
         !matches!(self.report, Err(NoReport::Silent(_)))
     }
@@ -38,7 +38,8 @@ pub async fn status(shared: &Shared) -> Value {
     let asked = shared.first_replica().members().into_iter().map(|member| async {
         let report = match &shared.peers {
             Some(peers) if member.node != own => {
-                let asked = ask(peers, shared.first_replica().shard(), member.node, ANSWER).await;
+                let asked =
+                    ask(peers, shared.first_replica().shard(), member.node, REPORT_TIMEOUT).await;
                 // Even an unparsable report shows that the node is up.
                 asked.and_then(|text| {
                     serde_json::from_slice(&text).map_err(|_| NoReport::OtherBuild)
@@ -46,7 +47,7 @@ pub async fn status(shared: &Shared) -> Value {
             }
             _ => Ok(report(shared)),
         };
-        Told { member, report }
+        MemberReport { member, report }
     });
     let mut told = join_all(asked).await;
     if !told.iter().any(|told| told.member.node == own) {
@@ -62,28 +63,30 @@ pub async fn status(shared: &Shared) -> Value {
             missed_ms: 1000,
             missing_ms: None,
         };
-        told.push(Told { member, report: Ok(report(shared)) });
+        told.push(MemberReport { member, report: Ok(report(shared)) });
     }
     let leader = match shared.first_replica().role() {
         Role::Leader => Some(own),
         Role::Follower(leader) => leader,
     };
     let mut status = assemble(own, leader, &told);
-    if shared.shards.is_spread() {
+    if shared.shards.is_sharded() {
         status["layout"] = shared.keeper.known_layout();
         if let Some(found) = status["problems"].as_array_mut() {
-            found.extend(problems::of_shards(&shared.keeper.troubles()).iter().map(Problem::json));
+            found.extend(
+                problems::of_shards(&shared.keeper.unhealthy_shards()).iter().map(Problem::json),
+            );
         }
         let parts =
             told.iter().filter_map(|told| Some(told.report.as_ref().ok()?["snapshots"].clone()));
-        status["snapshots"] = add_snapshots(parts).into();
+        status["snapshots"] = merge_snapshots(parts).into();
     }
     status
 }
 
 /// Redacts what `user` could not learn through commands.
-pub fn withhold(status: &mut Value, user: Option<&User>) {
-    let may = |command| user.is_some_and(|user| guard::may(user, command));
+pub fn redact(status: &mut Value, user: Option<&User>) {
+    let may = |command| user.is_some_and(|user| guard::may_run(user, command));
     let sees_other_homes = user.is_some_and(|user| user.home().is_none());
     let told = [
         ("slow", may(CommandId::SlowLogGet)),
@@ -115,7 +118,7 @@ pub fn withhold(status: &mut Value, user: Option<&User>) {
 }
 
 /// Builds the status document for the page.
-fn assemble(own: NodeId, leader: Option<NodeId>, told: &[Told]) -> Value {
+fn assemble(own: NodeId, leader: Option<NodeId>, told: &[MemberReport]) -> Value {
     let voters = || told.iter().filter(|told| told.member.is_voter);
     // Nodes can still give reports when they are too slow for their leader, or cut off from it alone.
     let report = told.iter().find(|told| Some(told.member.node) == leader).map(|told| &told.report);
@@ -134,8 +137,8 @@ fn assemble(own: NodeId, leader: Option<NodeId>, told: &[Told]) -> Value {
     })
 }
 
-fn node(told: &Told, own: NodeId, leader: Option<NodeId>, all: &[Told]) -> Value {
-    let Told { member, report } = told;
+fn node(told: &MemberReport, own: NodeId, leader: Option<NodeId>, all: &[MemberReport]) -> Value {
+    let MemberReport { member, report } = told;
     // Only the leader knows each member's lag and last contact.
     let known = all.iter().filter_map(|told| told.report.as_ref().ok()?["members"].as_array());
     let id = member.node.to_string();
@@ -156,23 +159,23 @@ fn node(told: &Told, own: NodeId, leader: Option<NodeId>, all: &[Told]) -> Value
 }
 
 /// Returns a member's client address.
-fn address(told: &Told) -> String {
+fn address(told: &MemberReport) -> String {
     if told.member.address.is_empty() {
         let said = told.report.as_ref().ok().and_then(|report| report["address"].as_str());
         return said.unwrap_or("this node").to_owned();
     }
-    let (host, port) = told.member.for_clients();
+    let (host, port) = told.member.client_host_port();
     format!("{host}:{port}")
 }
 
 /// Where a browser finds a member's own console, if it can be reached from elsewhere or is on the same
 /// machine as all others.
-fn console(told: &Told) -> Option<String> {
+fn console(told: &MemberReport) -> Option<String> {
     let http = &told.report.as_ref().ok()?["http"];
     if told.member.client_address.is_some() {
         // If the client port is published elsewhere, assume that the HTTP port keeps its usual
         // offset.
-        let (host, port) = told.member.for_clients();
+        let (host, port) = told.member.client_host_port();
         return Some(format!("http://{host}:{}/", port.checked_add(HTTP_PORT_OFFSET)?));
     }
     let host = told.member.address.rsplit_once(':')?.0;
@@ -181,16 +184,16 @@ fn console(told: &Told) -> Option<String> {
     (is_near || http["is_local"] == false).then(|| format!("http://{host}:{port}/"))
 }
 
-fn problems(told: &[Told]) -> Vec<Problem> {
-    let seen = |told: &Told| Seen {
+fn problems(told: &[MemberReport]) -> Vec<Problem> {
+    let seen = |told: &MemberReport| MemberLiveness {
         address: address(told),
         is_voter: told.member.is_voter,
         answers: told.answers(),
     };
-    let is_member = |told: &&Told| !told.member.address.is_empty();
-    let members: Vec<Seen> = told.iter().filter(is_member).map(seen).collect();
+    let is_member = |told: &&MemberReport| !told.member.address.is_empty();
+    let members: Vec<MemberLiveness> = told.iter().filter(is_member).map(seen).collect();
     let mut found = problems::of_cluster(&members);
-    let is_old = |told: &&Told| matches!(told.report, Err(NoReport::OtherBuild));
+    let is_old = |told: &&MemberReport| matches!(told.report, Err(NoReport::OtherBuild));
     let old: Vec<String> = told.iter().filter(is_old).map(address).collect();
     if !old.is_empty() {
         found.push(Problem::new(
@@ -208,7 +211,7 @@ mod tests {
 
     use super::*;
 
-    fn told(node: u64, host: &str, report: Result<Value, NoReport>) -> Told {
+    fn member_report(node: u64, host: &str, report: Result<Value, NoReport>) -> MemberReport {
         let member = GroupMember {
             node: NodeId(node),
             address: format!("{host}:16379"),
@@ -219,7 +222,7 @@ mod tests {
             missed_ms: 1000,
             missing_ms: None,
         };
-        Told { member, report }
+        MemberReport { member, report }
     }
 
     #[test]
@@ -229,9 +232,9 @@ mod tests {
             "members": [{ "node": "3", "lag": 12, "silent_ms": 9000 }],
         });
         let all = [
-            told(1, "10.0.0.1", Ok(json!({ "http": { "port": 8379, "is_local": true } }))),
-            told(2, "10.0.0.2", Ok(leads)),
-            told(3, "10.0.0.3", Err(NoReport::Silent("no answer".into()))),
+            member_report(1, "10.0.0.1", Ok(json!({ "http": { "port": 8379, "is_local": true } }))),
+            member_report(2, "10.0.0.2", Ok(leads)),
+            member_report(3, "10.0.0.3", Err(NoReport::Silent("no answer".into()))),
         ];
         let status = assemble(NodeId(1), Some(NodeId(2)), &all);
         let nodes = &status["nodes"];
@@ -245,29 +248,29 @@ mod tests {
     }
 
     #[test]
-    fn nobody_leads_without_a_majority() {
-        let silent = |node| told(node, "h", Err(NoReport::Silent("no answer".into())));
-        let all = [told(1, "h", Ok(json!({}))), silent(2), silent(3)];
+    fn there_is_no_leader_without_a_majority() {
+        let silent = |node| member_report(node, "h", Err(NoReport::Silent("no answer".into())));
+        let all = [member_report(1, "h", Ok(json!({}))), silent(2), silent(3)];
         let status = assemble(NodeId(1), Some(NodeId(1)), &all);
         assert_eq!(status["has_majority"], false);
         assert_eq!(status["nodes"][0]["leads"], false);
-        let all =
-            [1, 2, 3].map(|node| told(node, "h", Ok(json!({ "misses_majority": node == 1 }))));
+        let all = [1, 2, 3]
+            .map(|node| member_report(node, "h", Ok(json!({ "misses_majority": node == 1 }))));
         assert_eq!(assemble(NodeId(2), Some(NodeId(1)), &all)["has_majority"], false);
     }
 
     #[test]
-    fn a_report_of_any_shape_is_taken() {
+    fn a_report_of_any_shape_is_accepted() {
         for odd in [
             json!(null),
             json!([1]),
             json!({ "members": 3, "http": "x" }),
             json!({ "members": [[]] }),
         ] {
-            let status = assemble(NodeId(1), None, &[told(1, "h", Ok(odd.clone()))]);
+            let status = assemble(NodeId(1), None, &[member_report(1, "h", Ok(odd.clone()))]);
             assert_eq!(status["nodes"][0]["report"], odd);
         }
-        let old = assemble(NodeId(1), None, &[told(1, "h", Err(NoReport::OtherBuild))]);
+        let old = assemble(NodeId(1), None, &[member_report(1, "h", Err(NoReport::OtherBuild))]);
         assert_eq!(
             (&old["nodes"][0]["answers"], &old["problems"][0]["level"]),
             (&json!(true), &json!("note"))

@@ -20,7 +20,7 @@ const NO_PASSWORD: &str = "Other machines see databases only with a password. Si
 
 /// Returns why a caller at the node's address `local` may not access databases, regardless of
 /// permissions.
-pub fn why_closed(
+pub fn data_denial_reason(
     caller: Caller<'_>,
     local: IpAddr,
     user: &User,
@@ -52,7 +52,7 @@ pub fn why_closed(
 mod tests {
     use hyper::{HeaderMap, Method};
 
-    use super::super::guard::Asked;
+    use super::super::guard::RequestKind;
     use super::*;
     use crate::ops::config::OPTIONS;
 
@@ -85,10 +85,10 @@ mod tests {
                 authority: None,
                 headers,
                 peer,
-                asked: Asked::Commands,
+                asked: RequestKind::Commands,
             };
             assert_eq!(
-                why_closed(caller, ip, &User::usual(password), &settings),
+                data_denial_reason(caller, ip, &User::implicit_default(password), &settings),
                 wanted,
                 "{options}"
             );

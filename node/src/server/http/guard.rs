@@ -22,15 +22,15 @@ use hyper::{Method, StatusCode};
 use crate::ops::config::Settings;
 use crate::server::acl::Acl;
 use crate::server::acl::databases::Databases;
-use crate::server::acl::initial::Knows;
+use crate::server::acl::initial_sync::UserSyncState;
 use crate::server::acl::user::{DEFAULT, User};
 
 /// Delay after a wrong password, to slow down guessing.
-pub const WRONG_PASSWORD: Duration = Duration::from_millis(500);
+pub const WRONG_PASSWORD_DELAY: Duration = Duration::from_millis(500);
 
 /// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum RequestKind {
     /// A health probe, which needs no authentication.
     Probe,
     /// Statistics that INFO also reports.
@@ -55,12 +55,12 @@ pub struct Caller<'a> {
     /// The caller's address.
     pub peer: SocketAddr,
     /// The kind of request.
-    pub asked: Asked,
+    pub asked: RequestKind,
 }
 
 /// Why a request is not answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum AccessDenial {
     /// The method is not allowed.
     Method,
     /// The users have not been loaded yet.
@@ -78,13 +78,13 @@ pub enum Refusal {
     },
 }
 
-impl Refusal {
+impl AccessDenial {
     /// Returns the HTTP status code.
     pub fn status(&self) -> StatusCode {
         match self {
-            Refusal::Method => StatusCode::METHOD_NOT_ALLOWED,
-            Refusal::Password { .. } => StatusCode::UNAUTHORIZED,
-            Refusal::TooEarly => StatusCode::SERVICE_UNAVAILABLE,
+            AccessDenial::Method => StatusCode::METHOD_NOT_ALLOWED,
+            AccessDenial::Password { .. } => StatusCode::UNAUTHORIZED,
+            AccessDenial::TooEarly => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::FORBIDDEN,
         }
     }
@@ -92,23 +92,24 @@ impl Refusal {
     /// Returns the human-readable response body.
     pub fn text(&self) -> String {
         match self {
-            Refusal::Method => "Only GET and HEAD: nothing can be changed here.".into(),
-            Refusal::TooEarly => {
+            AccessDenial::Method => "Only GET and HEAD: nothing can be changed here.".into(),
+            AccessDenial::TooEarly => {
                 "This node has just started and has not received the cluster's ACLs yet: try \
-                 again.".into()
+                 again."
+                    .into()
             }
-            Refusal::OtherSite => "Cross-site requests are refused.".into(),
-            Refusal::Name(name) => format!(
+            AccessDenial::OtherSite => "Cross-site requests are refused.".into(),
+            AccessDenial::Name(name) => format!(
                 "This node does not recognise the host name '{name}'. Use its IP address, set the \
                  name with --advertise, or set a password, which allows any name."
             ),
-            Refusal::Protected => {
+            AccessDenial::Protected => {
                 "Protected mode: no password is set, so only local requests are served. Set one \
                  (ACL SETUSER default resetpass >PASSWORD), or start the node with \
                  --protected-mode no."
                     .into()
             }
-            Refusal::Password { .. } => {
+            AccessDenial::Password { .. } => {
                 "A user's password is required; the user name defaults to 'default'. Statistics \
                  require permission to run INFO."
                     .into()
@@ -126,30 +127,34 @@ pub fn check(
     acl: &Acl,
     settings: &Settings,
     hostname: &str,
-) -> Result<Option<Arc<User>>, Refusal> {
-    let has_commands = caller.asked == Asked::Commands;
+) -> Result<Option<Arc<User>>, AccessDenial> {
+    let has_commands = caller.asked == RequestKind::Commands;
     if !has_commands && ![Method::GET, Method::HEAD].contains(caller.method) {
-        return Err(Refusal::Method);
+        return Err(AccessDenial::Method);
     }
     // A form cannot send this header. A script of another site needs a preflight for it, which is refused.
     let is_marked = caller.headers.contains_key("x-cairn-console");
     if !is_own_page(caller.headers) || has_commands && !is_marked {
-        return Err(Refusal::OtherSite);
+        return Err(AccessDenial::OtherSite);
     }
-    if caller.asked == Asked::Probe {
+    if caller.asked == RequestKind::Probe {
         return Ok(None);
     }
-    if acl.knows() == Knows::Nothing {
-        return Err(Refusal::TooEarly);
+    if acl.sync_state() == UserSyncState::Nothing {
+        return Err(AccessDenial::TooEarly);
     }
     let usual = acl.default_user(settings);
     let named = name_and_password(caller.headers).and_then(|(name, password)| {
-        acl.user(&name, settings).filter(|user| user.takes(&password))
+        acl.user(&name, settings).filter(|user| user.authenticates(&password))
     });
-    let named = named.filter(|user| caller.asked != Asked::Figures || may(user, CommandId::Info));
-    let is_open = caller.asked != Asked::Login && usual.is_open() && may(&usual, CommandId::Info);
+    let named =
+        named.filter(|user| caller.asked != RequestKind::Figures || may_run(user, CommandId::Info));
+    let is_open =
+        caller.asked != RequestKind::Login && usual.is_open() && may_run(&usual, CommandId::Info);
     let Some(user) = named.or_else(|| is_open.then(|| Arc::clone(&usual))) else {
-        return Err(Refusal::Password { was_given: caller.headers.contains_key(AUTHORIZATION) });
+        return Err(AccessDenial::Password {
+            was_given: caller.headers.contains_key(AUTHORIZATION),
+        });
     };
     // Any page can name a user who has no password.
     let lacks_password = usual.is_open() || has_commands && user.is_open();
@@ -157,19 +162,19 @@ pub fn check(
         return Ok(Some(user));
     }
     if settings.protected_mode && !caller.peer.ip().to_canonical().is_loopback() {
-        return Err(Refusal::Protected);
+        return Err(AccessDenial::Protected);
     }
     let named = caller.headers.get_all(HOST).iter().map(|name| name.to_str().unwrap_or("?"));
     let own = [&settings.advertise, &settings.client_advertise].map(|name| host_of(name));
     let is_foreign = |name: &&str| !is_own_name(host_of(name), [own[0], own[1], hostname]);
     match named.chain(caller.authority).find(is_foreign) {
-        Some(name) => Err(Refusal::Name(host_of(name).to_owned())),
+        Some(name) => Err(AccessDenial::Name(host_of(name).to_owned())),
         None => Ok(Some(user)),
     }
 }
 
 /// Whether a user may run a command, and hence see the same information here.
-pub fn may(user: &User, command: CommandId) -> bool {
+pub fn may_run(user: &User, command: CommandId) -> bool {
     let spec = command.spec();
     let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
     // A tenant's commands are scoped to the tenant, but these pages cover the whole node.
@@ -179,14 +184,16 @@ pub fn may(user: &User, command: CommandId) -> bool {
 
 /// Whether a user may see the names and accounts of tenants.
 pub fn may_see_tenants(user: &User) -> bool {
-    user.home().is_none() && may(user, CommandId::TenantList) && may(user, CommandId::TenantInfo)
+    user.home().is_none()
+        && may_run(user, CommandId::TenantList)
+        && may_run(user, CommandId::TenantInfo)
 }
 
 /// Whether a user may see the name and size of any key.
 pub fn may_see_keys(user: &User) -> bool {
     // A NUL key stands in for all keys.
     let asked: [&[u8]; 3] = [b"MEMORY", b"USAGE", b"\0"];
-    may(user, CommandId::Scan)
+    may_run(user, CommandId::Scan)
         && user.home().is_none()
         && user.selectors().iter().all(|selector| *selector.databases() == Databases::All)
         && user.check(CommandId::MemoryUsage.spec(), 0, Argv::from(&asked)).is_ok()
@@ -257,7 +264,7 @@ mod tests {
         headers: &[(&'static str, &str)],
         settings: &Settings,
         peer: [u8; 4],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AccessDenial> {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(*name, HeaderValue::from_str(value).expect("a header"));
@@ -268,7 +275,7 @@ mod tests {
             authority: None,
             headers: &map,
             peer,
-            asked: Asked::Figures,
+            asked: RequestKind::Figures,
         };
         check(caller, &acl(), settings, "Machine-1").map(drop)
     }
@@ -276,17 +283,17 @@ mod tests {
     /// Returns an ACL whose users are loaded.
     fn acl() -> Acl {
         let acl = Acl::default();
-        acl.set_knows(Knows::Current);
+        acl.set_sync_state(UserSyncState::Current);
         acl
     }
 
-    fn here(headers: &[(&'static str, &str)]) -> Result<(), Refusal> {
+    fn here(headers: &[(&'static str, &str)]) -> Result<(), AccessDenial> {
         get(headers, &Settings::defaults(), [127, 0, 0, 1])
     }
 
     // Promise: monitoring.md#access
     #[test]
-    fn names_that_others_can_give_are_not_answered() {
+    fn foreign_host_names_are_rejected() {
         for own in [
             "127.0.0.1:8379",
             "localhost:8379",
@@ -307,12 +314,12 @@ mod tests {
         ] {
             assert_eq!(
                 here(&[("host", other)]),
-                Err(Refusal::Name(host_of(other).into())),
+                Err(AccessDenial::Name(host_of(other).into())),
                 "{other}"
             );
         }
         let two = [("host", "localhost"), ("host", "evil.example")];
-        assert_eq!(here(&two), Err(Refusal::Name("evil.example".into())));
+        assert_eq!(here(&two), Err(AccessDenial::Name("evil.example".into())));
         let settings = Settings { advertise: "db-1.internal:16379".into(), ..Settings::defaults() };
         assert_eq!(get(&[("host", "DB-1.internal:8379")], &settings, [127, 0, 0, 1]), Ok(()));
         // The name that other nodes' consoles link to.
@@ -323,7 +330,7 @@ mod tests {
 
     // Promise: monitoring.md#access
     #[test]
-    fn pages_of_other_sites_are_not_answered_and_their_links_are() {
+    fn cross_site_requests_are_rejected_but_links_work() {
         let host = ("host", "localhost:8379");
         let site = |site: &str, mode: &str, dest: &str| {
             here(&[
@@ -342,17 +349,21 @@ mod tests {
             ("same-site", "cors", "empty"),
             ("cross-site", "navigate", "iframe"),
         ] {
-            assert_eq!(site(from, mode, dest), Err(Refusal::OtherSite), "{from} {mode} {dest}");
+            assert_eq!(
+                site(from, mode, dest),
+                Err(AccessDenial::OtherSite),
+                "{from} {mode} {dest}"
+            );
         }
         assert_eq!(here(&[host, ("origin", "http://localhost:8379")]), Ok(()));
         for origin in ["http://evil.example", "http://localhost:3000", "null"] {
-            assert_eq!(here(&[host, ("origin", origin)]), Err(Refusal::OtherSite), "{origin}");
+            assert_eq!(here(&[host, ("origin", origin)]), Err(AccessDenial::OtherSite), "{origin}");
         }
     }
 
     // Promise: monitoring.md#access
     #[test]
-    fn a_password_is_asked_for_where_there_is_one() {
+    fn a_configured_password_is_required() {
         let settings = Settings { requirepass: "open:sesame".into(), ..Settings::defaults() };
         let with = |words: &str| {
             let value = format!("Basic {}", BASE64_STANDARD.encode(words));
@@ -361,10 +372,10 @@ mod tests {
         assert_eq!(with("default:open:sesame"), Ok(()));
         assert_eq!(with(":open:sesame"), Ok(()));
         for wrong in ["default:open", "admin:open:sesame", "open:sesame", "", "default:"] {
-            assert_eq!(with(wrong), Err(Refusal::Password { was_given: true }), "{wrong}");
+            assert_eq!(with(wrong), Err(AccessDenial::Password { was_given: true }), "{wrong}");
         }
         let without = get(&[], &settings, [127, 0, 0, 1]);
-        assert_eq!(without, Err(Refusal::Password { was_given: false }));
+        assert_eq!(without, Err(AccessDenial::Password { was_given: false }));
     }
 
     // Promise: monitoring.md#access
@@ -373,7 +384,7 @@ mod tests {
         let mut settings = Settings::defaults();
         let from_outside =
             |settings: &Settings| get(&[("host", "192.0.2.9")], settings, [192, 0, 2, 1]);
-        assert_eq!(from_outside(&settings), Err(Refusal::Protected));
+        assert_eq!(from_outside(&settings), Err(AccessDenial::Protected));
         settings.protected_mode = false;
         assert_eq!(from_outside(&settings), Ok(()));
     }
@@ -385,12 +396,15 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(HOST, HeaderValue::from_static("load-balancer.example"));
         let peer = SocketAddr::from(([192, 0, 2, 1], 1));
-        let ask = |method: &Method, asked: Asked| {
+        let ask = |method: &Method, asked: RequestKind| {
             let caller = Caller { method, authority: None, headers: &headers, peer, asked };
             check(caller, &acl(), &settings, "").map(drop)
         };
-        assert_eq!(ask(&Method::GET, Asked::Probe), Ok(()));
-        assert_eq!(ask(&Method::POST, Asked::Probe), Err(Refusal::Method));
-        assert_eq!(ask(&Method::GET, Asked::Figures), Err(Refusal::Password { was_given: false }));
+        assert_eq!(ask(&Method::GET, RequestKind::Probe), Ok(()));
+        assert_eq!(ask(&Method::POST, RequestKind::Probe), Err(AccessDenial::Method));
+        assert_eq!(
+            ask(&Method::GET, RequestKind::Figures),
+            Err(AccessDenial::Password { was_given: false })
+        );
     }
 }

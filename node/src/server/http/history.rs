@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 
 use crate::ops::clock;
 use crate::ops::host;
-use crate::ops::metrics::{HISTOGRAM_BUCKETS, Metrics, Pulse};
+use crate::ops::metrics::{ActivityTotals, HISTOGRAM_BUCKETS, Metrics};
 
 /// Tolerance for a sample that is taken early.
-const EARLY: Duration = Duration::from_millis(200);
+const JITTER_TOLERANCE: Duration = Duration::from_millis(200);
 
 /// A node's activity during one interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,7 +53,7 @@ struct Series {
     step: Duration,
     /// Maximum number of points.
     most: usize,
-    last: Option<(Instant, Pulse, f64)>,
+    last: Option<(Instant, ActivityTotals, f64)>,
     points: VecDeque<Point>,
 }
 
@@ -65,7 +65,7 @@ impl History {
     }
 
     /// The points of the last minutes, the oldest first.
-    pub fn lately(&self) -> Vec<Point> {
+    pub fn recent(&self) -> Vec<Point> {
         self.lately.lock().points.iter().copied().collect()
     }
 
@@ -79,10 +79,10 @@ impl Series {
     fn note(&mut self, metrics: &Metrics, now: Instant) {
         let since = self.last.as_ref().map(|(at, ..)| now.saturating_duration_since(*at));
         // Tolerate timer jitter.
-        if since.is_some_and(|since| since + EARLY < self.step) {
+        if since.is_some_and(|since| since + JITTER_TOLERANCE < self.step) {
             return;
         }
-        let (pulse, (user, system)) = (metrics.pulse(), host::cpu_seconds());
+        let (pulse, (user, system)) = (metrics.activity_totals(), host::cpu_seconds());
         let cpu = user + system;
         let last = self.last.replace((now, pulse.clone(), cpu));
         if let Some(((_, old, old_cpu), since)) = last.zip(since) {
@@ -90,8 +90,8 @@ impl Series {
             let point = Point {
                 at_ms: clock::wall_ms(),
                 commands: (pulse.commands - old.commands) as f64 / seconds,
-                read_us: slowest(&pulse.reads, &old.reads),
-                wait_us: slowest(&pulse.waits, &old.waits),
+                read_us: p99_us(&pulse.reads, &old.reads),
+                wait_us: p99_us(&pulse.waits, &old.waits),
                 cpu: (cpu - old_cpu).max(0.0) / seconds,
             };
             if self.points.len() == self.most {
@@ -104,7 +104,7 @@ impl Series {
 
 /// Returns the p99 of the samples since `old` in microseconds, interpolated linearly within its
 /// bucket.
-fn slowest(now: &[u64; HISTOGRAM_BUCKETS], old: &[u64; HISTOGRAM_BUCKETS]) -> Option<f64> {
+fn p99_us(now: &[u64; HISTOGRAM_BUCKETS], old: &[u64; HISTOGRAM_BUCKETS]) -> Option<f64> {
     let new: Vec<u64> = now.iter().zip(old).map(|(now, old)| now - old).collect();
     let mut left = new.iter().sum::<u64>() as f64 * 0.99;
     for (bucket, count) in new.into_iter().enumerate().filter(|(_, count)| *count > 0) {
@@ -120,34 +120,34 @@ fn slowest(now: &[u64; HISTOGRAM_BUCKETS], old: &[u64; HISTOGRAM_BUCKETS]) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ops::metrics::{Counter, Hold};
+    use crate::ops::metrics::{Counter, LockKind};
 
     #[test]
-    fn a_point_is_what_was_done_since_the_one_before() {
+    fn a_point_covers_the_interval_since_the_previous_one() {
         let (metrics, history) = (Metrics::new(0), History::default());
-        let (shard, start) = (metrics.shard(), clock::now());
+        let (shard, start) = (metrics.register_thread(), clock::now());
         shard.count(Counter::total_commands_processed, 7);
         history.note(&metrics, start);
-        assert_eq!(history.lately(), [], "nobody knows how long the first seven took");
+        assert_eq!(history.recent(), [], "nobody knows how long the first seven took");
         shard.count(Counter::total_commands_processed, 400);
-        (0..100).for_each(|_| shard.hold(Hold::Read, 900));
+        (0..100).for_each(|_| shard.record_lock_hold(LockKind::Read, 900));
         history.note(&metrics, start + Duration::from_secs(1));
-        assert_eq!(history.lately(), []);
+        assert_eq!(history.recent(), []);
         history.note(&metrics, start + Duration::from_secs(2));
-        let point = history.lately()[0];
+        let point = history.recent()[0];
         assert_eq!((point.commands, point.wait_us), (200.0, None));
         let read_us = point.read_us.expect("there were some");
         assert!((1.0..1.024).contains(&read_us), "{read_us}");
     }
 
     #[test]
-    fn old_points_go_and_those_of_the_day_stay() {
+    fn each_series_keeps_its_newest_points() {
         let (metrics, history) = (Metrics::new(0), History::default());
         let start = clock::now();
         let seconds = |seconds| start + Duration::from_secs(seconds);
         (0..2000).step_by(2).for_each(|at| history.note(&metrics, seconds(at)));
-        assert_eq!((history.lately().len(), history.today().len()), (150, 6));
+        assert_eq!((history.recent().len(), history.today().len()), (150, 6));
         (0..400).for_each(|step| history.note(&metrics, seconds(2000 + step * 300)));
-        assert_eq!((history.lately().len(), history.today().len()), (150, 288));
+        assert_eq!((history.recent().len(), history.today().len()), (150, 288));
     }
 }

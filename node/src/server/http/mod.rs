@@ -11,16 +11,16 @@
 //!
 //! [`derived_port`] chooses the port, [`serve`] limits each caller's resources, and [`guard`]
 //! controls access. [`report`] and [`problems`] describe this node, and [`cluster`] gathers the
-//! reports of all nodes. [`history`] stores the plots' samples, [`holders`] breaks down memory
+//! reports of all nodes. [`history`] stores the plots' samples, [`memory_breakdown`] breaks down memory
 //! usage, and [`prometheus`] renders the metrics. [`relay`] executes the database pages' commands
 //! for the callers that [`exposure`] allows.
 
 mod cluster;
 mod exposure;
 mod guard;
-mod heaviest;
 pub mod history;
-pub mod holders;
+mod largest_families;
+pub mod memory_breakdown;
 mod page;
 pub mod problems;
 mod prometheus;
@@ -49,16 +49,16 @@ pub use serve::start;
 
 use super::Shared;
 use super::acl::user::User;
-use super::clients::registry::Names;
+use super::clients::registry::ClientNames;
 use super::stats::info::{self, Snapshot};
 use super::stats::readiness;
-use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::ops::{clock, host};
-use guard::{Asked, Caller, Refusal};
+use guard::{AccessDenial, Caller, RequestKind};
 use relay::Accept;
 
 /// How long the cluster status is cached, since computing it queries all nodes.
-const STATUS_FOR: Duration = Duration::from_secs(1);
+const STATUS_CACHE_TTL: Duration = Duration::from_secs(1);
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -69,8 +69,8 @@ pub fn report(shared: &Weak<Shared>) -> Option<Bytes> {
 }
 
 /// Returns this node's status.
-fn look(shared: &Shared) -> Snapshot {
-    Snapshot { tenants: shared.accounts.largest(), ..info::gather(shared, &Names::default()) }
+fn gather_status(shared: &Shared) -> Snapshot {
+    Snapshot { tenants: shared.accounts.largest(), ..info::gather(shared, &ClientNames::default()) }
 }
 
 /// The HTTP request handler and its state.
@@ -86,7 +86,7 @@ struct Site {
 
 impl Site {
     fn new(shared: Arc<Shared>, accept: Accept) -> Site {
-        let stats = shared.metrics.shard();
+        let stats = shared.metrics.register_thread();
         let status = Mutex::default();
         Site { shared, stats, accept, hostname: host::name(), status }
     }
@@ -101,19 +101,20 @@ impl Site {
         let (head, mut body) = request.into_parts();
         let path = head.uri.path();
         let asked = match path {
-            "/health" | "/ready" | "/safe-to-stop" => Asked::Probe,
-            "/login" => Asked::Login,
-            "/api/commands" if head.method == Method::POST => Asked::Commands,
-            _ if path == "/api/session" || page::file(path).is_some() => Asked::Page,
-            _ => Asked::Figures,
+            "/health" | "/ready" | "/safe-to-stop" => RequestKind::Probe,
+            "/login" => RequestKind::Login,
+            "/api/commands" if head.method == Method::POST => RequestKind::Commands,
+            _ if path == "/api/session" || page::file(path).is_some() => RequestKind::Page,
+            _ => RequestKind::Figures,
         };
         let authority = head.uri.authority().map(|authority| authority.as_str());
         let caller =
             Caller { method: &head.method, authority, headers: &head.headers, peer, asked };
         let settings = self.shared.config.get();
-        let why_closed = |user: &User| exposure::why_closed(caller, local.ip(), user, &settings);
+        let why_closed =
+            |user: &User| exposure::data_denial_reason(caller, local.ip(), user, &settings);
         let mut response = match guard::check(caller, &self.shared.acl, &settings, &self.hostname) {
-            Ok(Some(user)) if asked == Asked::Commands => match why_closed(&user) {
+            Ok(Some(user)) if asked == RequestKind::Commands => match why_closed(&user) {
                 Some(why) => answer(StatusCode::FORBIDDEN, TEXT, why),
                 None => self.execute(caller, local, &user, &mut body).await,
             },
@@ -160,7 +161,7 @@ impl Site {
                 response
             }
             "/metrics" => {
-                let mut seen = look(&self.shared);
+                let mut seen = gather_status(&self.shared);
                 seen.totals = self.shared.metrics.totals_since_start();
                 if !user.is_some_and(guard::may_see_tenants) {
                     seen.tenants.clear();
@@ -172,7 +173,7 @@ impl Site {
             }
             "/api/status" => {
                 let mut status = self.status().await;
-                cluster::withhold(&mut status, user);
+                cluster::redact(&mut status, user);
                 answer(StatusCode::OK, JSON, status.to_string())
             }
             "/health" => answer(StatusCode::OK, TEXT, "ok\n"),
@@ -196,7 +197,7 @@ impl Site {
     async fn status(&self) -> Value {
         let mut last = self.status.lock().await;
         match &*last {
-            Some((at, status)) if at.elapsed() < STATUS_FOR => status.clone(),
+            Some((at, status)) if at.elapsed() < STATUS_CACHE_TTL => status.clone(),
             _ => {
                 let status = cluster::status(&self.shared).await;
                 *last = Some((clock::now(), status.clone()));
@@ -205,18 +206,18 @@ impl Site {
         }
     }
 
-    async fn refuse(&self, refusal: &Refusal) -> Response<Full<Bytes>> {
-        if *refusal == (Refusal::Password { was_given: true }) {
+    async fn refuse(&self, refusal: &AccessDenial) -> Response<Full<Bytes>> {
+        if *refusal == (AccessDenial::Password { was_given: true }) {
             self.stats.count(Counter::acl_access_denied_auth, 1);
-            tokio::time::sleep(guard::WRONG_PASSWORD).await;
+            tokio::time::sleep(guard::WRONG_PASSWORD_DELAY).await;
         }
         let mut response = answer(refusal.status(), TEXT, refusal.text() + "\n");
         let headers = response.headers_mut();
         match refusal {
-            Refusal::Method => {
+            AccessDenial::Method => {
                 headers.insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             }
-            Refusal::Password { .. } => {
+            AccessDenial::Password { .. } => {
                 let asks = HeaderValue::from_static("Basic realm=\"cairn\", charset=\"UTF-8\"");
                 headers.insert(WWW_AUTHENTICATE, asks);
             }

@@ -6,16 +6,16 @@ use cairn_protocol::ids::ShardId;
 use cairn_store::pool_bytes;
 use serde_json::{Value, json};
 
-use crate::cluster::shards::Troubles;
+use crate::cluster::shards::UnhealthyShards;
 use crate::ops::config::Settings;
 use crate::ops::units::human_bytes;
 use crate::server::stats::info::Snapshot;
-use crate::server::stats::readiness::STALLED;
+use crate::server::stats::readiness::STALL_THRESHOLD;
 use crate::shard::replica::{Role, Unready};
 
 /// Memory usage thresholds for a warning and for a critical problem.
-const FULL_SOON: u64 = 85;
-const FULL: u64 = 95;
+const MEMORY_WARNING_PERCENT: u64 = 85;
+const MEMORY_CRITICAL_PERCENT: u64 = 95;
 /// How many shards a problem names at most.
 const SHARDS_NAMED: usize = 16;
 /// Warn this many days before a certificate expires.
@@ -106,8 +106,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     if s.is_member && s.stopped.is_empty() && !hears_leader(s) {
         say(
             Level::Bad,
-            "It cannot reach a leader: commands wait, and fail after ten seconds."
-                .into(),
+            "It cannot reach a leader: commands wait, and fail after ten seconds.".into(),
             "Start the nodes that are down, or repair the network between them: more than half of \
              the members must reach each other.",
         );
@@ -141,10 +140,8 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         && s.is_member
         && s.is_voter
     {
-        let remedy = match Duration::from_millis(s.write_wait_ms) >= STALLED {
-            true => {
-                "Check its disk and the leader's, and whether a slow command is running."
-            }
+        let remedy = match Duration::from_millis(s.write_wait_ms) >= STALL_THRESHOLD {
+            true => "Check its disk and the leader's, and whether a slow command is running.",
             false => "Fix the reported cause: the node resumes automatically.",
         };
         say(Level::Bad, format!("It is refusing writes: {why}"), remedy);
@@ -217,7 +214,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
     let free_bytes = pool_bytes.saturating_sub(taken_bytes);
     let refused_writes = s.totals.errors.iter().any(|(code, count)| code == "OOM" && *count > 0);
     // Slab fragmentation can make writes fail before the pool is nearly full.
-    let is_full_soon = refused_writes || taken_bytes * 100 >= pool_bytes * FULL_SOON;
+    let is_full_soon = refused_writes || taken_bytes * 100 >= pool_bytes * MEMORY_WARNING_PERCENT;
     if s.filled_by_snapshots && is_full_soon {
         let then = match s.maxmemory_policy {
             "noeviction" => "writes are refused",
@@ -243,7 +240,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
         );
     }
     let percent = (s.used_memory * 100).checked_div(s.maxmemory).unwrap_or(0);
-    if percent < FULL_SOON || s.maxmemory_policy != "noeviction" {
+    if percent < MEMORY_WARNING_PERCENT || s.maxmemory_policy != "noeviction" {
         return;
     }
     let kept = match s.snapshots_kept_bytes {
@@ -251,7 +248,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
         bytes => format!(", drop snapshots (they hold {} more)", human_bytes(bytes)),
     };
     say(
-        if percent >= FULL { Level::Bad } else { Level::Warning },
+        if percent >= MEMORY_CRITICAL_PERCENT { Level::Bad } else { Level::Warning },
         format!(
             "Its memory is {percent} % full ({} of {}): writes are refused at the limit.",
             human_bytes(s.used_memory),
@@ -265,7 +262,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
 }
 
 /// Diagnoses shard problems.
-pub fn of_shards(troubles: &Troubles) -> Vec<Problem> {
+pub fn of_shards(troubles: &UnhealthyShards) -> Vec<Problem> {
     let named = |shards: &[ShardId]| {
         let first: Vec<String> = shards.iter().take(SHARDS_NAMED).map(ShardId::to_string).collect();
         match shards.len() - first.len() {
@@ -296,7 +293,7 @@ pub fn of_shards(troubles: &Troubles) -> Vec<Problem> {
 
 /// A member as the others see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct MemberLiveness {
     /// HOST:PORT for clients.
     pub address: String,
     /// Whether it is a voter.
@@ -306,7 +303,7 @@ pub struct Seen {
 }
 
 /// Diagnoses cluster problems from which members respond.
-pub fn of_cluster(members: &[Seen]) -> Vec<Problem> {
+pub fn of_cluster(members: &[MemberLiveness]) -> Vec<Problem> {
     let voters = members.iter().filter(|member| member.is_voter).count();
     let there = members.iter().filter(|member| member.is_voter && member.answers).count();
     let has_majority = there * 2 > voters;
@@ -341,7 +338,7 @@ mod tests {
     use super::*;
     use crate::shard::replica::GroupStatus;
 
-    fn sound() -> Snapshot {
+    fn healthy() -> Snapshot {
         let raft = GroupStatus { heard_ms: Some(0), ..GroupStatus::default() };
         Snapshot {
             role: Role::Leader,
@@ -356,14 +353,14 @@ mod tests {
     }
 
     fn levels(change: impl FnOnce(&mut Snapshot)) -> Vec<Level> {
-        let mut snapshot = sound();
+        let mut snapshot = healthy();
         change(&mut snapshot);
         let found = of_node(&snapshot, &Settings::defaults());
         found.iter().map(|problem| problem.level).collect()
     }
 
     #[test]
-    fn a_sound_node_has_none_and_each_fault_is_told() {
+    fn each_node_fault_is_reported() {
         assert_eq!(levels(|_| {}), []);
         assert_eq!(levels(|s| s.stopped = "the disk failed".into()), [Level::Bad]);
         assert_eq!(
@@ -403,41 +400,46 @@ mod tests {
     }
 
     #[test]
-    fn shards_that_are_not_well_are_named() {
-        assert_eq!(of_shards(&Troubles::default()), []);
-        let troubles = Troubles { down: vec![ShardId(3)], short: (4..24).map(ShardId).collect() };
+    fn unhealthy_shards_are_listed() {
+        assert_eq!(of_shards(&UnhealthyShards::default()), []);
+        let troubles =
+            UnhealthyShards { down: vec![ShardId(3)], short: (4..24).map(ShardId).collect() };
         let [down, short] = &of_shards(&troubles)[..] else { panic!("there are two kinds") };
         assert_eq!((down.level, short.level), (Level::Bad, Level::Warning));
         assert!(down.what.ends_with(": 3.") && short.what.ends_with("19 and 4 more."));
     }
 
     #[test]
-    fn a_node_that_anyone_can_write_to_is_told() {
+    fn an_unprotected_node_is_reported() {
         let mut settings = Settings::defaults();
         settings.bind = vec!["0.0.0.0".parse().expect("an address")];
-        assert_eq!(of_node(&sound(), &settings), []);
+        assert_eq!(of_node(&healthy(), &settings), []);
         settings.protected_mode = false;
-        assert_eq!(of_node(&sound(), &settings)[0].level, Level::Warning);
-        let closed = Snapshot { asks_password: true, ..sound() };
+        assert_eq!(of_node(&healthy(), &settings)[0].level, Level::Warning);
+        let closed = Snapshot { asks_password: true, ..healthy() };
         assert_eq!(of_node(&closed, &settings), []);
     }
 
     #[test]
-    fn silent_members_matter_more_when_they_are_many() {
+    fn severity_rises_with_unresponsive_members() {
         let cluster = |answers: &[bool]| {
-            let seen = |(at, answers): (usize, &bool)| Seen {
+            let seen = |(at, answers): (usize, &bool)| MemberLiveness {
                 address: format!("node-{at}:6379"),
                 is_voter: true,
                 answers: *answers,
             };
-            let members: Vec<Seen> = answers.iter().enumerate().map(seen).collect();
+            let members: Vec<MemberLiveness> = answers.iter().enumerate().map(seen).collect();
             of_cluster(&members)
         };
         assert_eq!(cluster(&[true; 3]), []);
         let one = cluster(&[true, false, true]);
         assert_eq!((one.len(), one[0].level), (1, Level::Warning));
         assert!(one[0].what.contains("node-1:6379") && one[0].what.contains("cannot tolerate"));
-        assert!(cluster(&[true, true, true, true, false])[0].what.ends_with("the cluster is still available."));
+        assert!(
+            cluster(&[true, true, true, true, false])[0]
+                .what
+                .ends_with("the cluster is still available.")
+        );
         let two = cluster(&[true, false, false]);
         assert_eq!((two.len(), two[0].level), (2, Level::Bad));
         assert_eq!(cluster(&[true, true])[0].level, Level::Note);

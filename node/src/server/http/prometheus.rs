@@ -12,8 +12,8 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::ops::metrics::{CommandTotals, Counter, Totals, command_bucket_end};
-use crate::server::clients::account::{Account, Count};
-use crate::server::stats::info::{ShardHere, Snapshot};
+use crate::server::clients::account::{Account, UsageCounter};
+use crate::server::stats::info::{LocalShardInfo, Snapshot};
 use crate::shard::replica::{GroupMember, Role};
 use crate::transport::{Class, LinkState, LinkStatus, RefusedCounts};
 
@@ -474,27 +474,27 @@ static FAMILIES: &[Family] = &[
     })
     .by("tenant"),
     counter("cairn_tenant_operations", "A large tenant's commands.", |s| {
-        by_tenant(s, |it| it.get(Count::Operations))
+        by_tenant(s, |it| it.get(UsageCounter::Operations))
     })
     .by("tenant"),
     counter("cairn_tenant_cpu_seconds", "A large tenant's processor time.", |s| {
-        by_tenant(s, |it| it.get(Count::CpuNs) as f64 / 1e9)
+        by_tenant(s, |it| it.get(UsageCounter::CpuNs) as f64 / 1e9)
     })
     .by("tenant"),
     counter("cairn_tenant_input_bytes", "Bytes of a large tenant's requests.", |s| {
-        by_tenant(s, |it| it.get(Count::BytesIn))
+        by_tenant(s, |it| it.get(UsageCounter::BytesIn))
     })
     .by("tenant"),
     counter("cairn_tenant_output_bytes", "Bytes of a large tenant's replies and messages.", |s| {
-        by_tenant(s, |it| it.get(Count::BytesOut))
+        by_tenant(s, |it| it.get(UsageCounter::BytesOut))
     })
     .by("tenant"),
     counter("cairn_tenant_refusals", "Commands and connections that a large tenant's limits refused.", |s| {
-        by_tenant(s, |it| it.get(Count::Refusals))
+        by_tenant(s, |it| it.get(UsageCounter::Refusals))
     })
     .by("tenant"),
     counter("cairn_tenant_throttled_seconds", "Time for which a large tenant's rates held it back.", |s| {
-        by_tenant(s, |it| it.get(Count::ThrottledNs) as f64 / 1e9)
+        by_tenant(s, |it| it.get(UsageCounter::ThrottledNs) as f64 / 1e9)
     })
     .by("tenant"),
 ];
@@ -511,8 +511,9 @@ fn by_command(totals: &Totals, value: impl Fn(&CommandTotals) -> Value) -> Vec<S
 }
 
 /// A sample for each of several shards that this node has a replica of.
-fn by_shard(s: &Snapshot, value: impl Fn(&ShardHere) -> u64) -> Vec<Sample> {
-    let sample = |shard: &ShardHere| labelled([("shard", shard.shard.to_string())], value(shard));
+fn by_shard(s: &Snapshot, value: impl Fn(&LocalShardInfo) -> u64) -> Vec<Sample> {
+    let sample =
+        |shard: &LocalShardInfo| labelled([("shard", shard.shard.to_string())], value(shard));
     s.shards.iter().map(sample).collect()
 }
 
@@ -680,9 +681,9 @@ mod tests {
     #[test]
     fn only_commands_that_were_called_are_told_and_buckets_add_up() {
         let metrics = Metrics::new(TABLE.len());
-        let shard = metrics.shard();
+        let shard = metrics.register_thread();
         [100, 900, 2_000, 5_000_000_000].iter().for_each(|nanos| shard.command(0, *nanos));
-        shard.wait(3_000);
+        shard.record_wait(3_000);
         let seen = Snapshot { totals: metrics.totals_since_start(), ..Snapshot::default() };
         let text = render(seen);
         let told: Vec<&str> = text

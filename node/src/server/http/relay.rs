@@ -191,9 +191,8 @@ fn unreadable() -> Failure {
 }
 
 fn lost(why: impl std::fmt::Display) -> Failure {
-    let text = format!(
-        "No reply came: {why}. A change may still take effect, so check before you retry."
-    );
+    let text =
+        format!("No reply came: {why}. A change may still take effect, so check before you retry.");
     (StatusCode::SERVICE_UNAVAILABLE, text)
 }
 

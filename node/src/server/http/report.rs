@@ -9,14 +9,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use cairn_protocol::command::TABLE;
-use cairn_store::layout::backup::MOMENTS;
+use cairn_store::layout::backup::SNAPSHOT_PREFIX;
 use serde_json::{Value, json};
 
 use super::history::Point;
-use super::{look, problems};
+use super::{gather_status, problems};
 use crate::ops::{clock, host};
 use crate::server::Shared;
-use crate::server::clients::account::{Account, Count};
+use crate::server::clients::account::{Account, UsageCounter};
 use crate::server::stats::command_log::Entry;
 use crate::server::stats::info::Snapshot;
 use crate::shard::replica::{GroupMember, Role};
@@ -33,7 +33,7 @@ const SNAPSHOTS: usize = 20;
 /// Builds the report.
 pub fn report(shared: &Shared) -> Value {
     let settings = shared.config.get();
-    let s = look(shared);
+    let s = gather_status(shared);
     let found = problems::of_node(&s, &settings);
     json!({
         "version": env!("CARGO_PKG_VERSION"),
@@ -42,7 +42,7 @@ pub fn report(shared: &Shared) -> Value {
         "medium": s.medium,
         "durability": s.durability,
         "leads": s.role == Role::Leader,
-        "misses_majority": shared.first_replica().is_missed(),
+        "misses_majority": shared.first_replica().has_lost_quorum(),
         "term": s.raft.term.0,
         "stale_ms": s.raft.stale_ms,
         "http": http(&shared.identity.http),
@@ -51,13 +51,13 @@ pub fn report(shared: &Shared) -> Value {
         "cache": cache(&s),
         "log_bytes": s.log.file_bytes,
         "databases": databases(&s),
-        "history": points(&shared.history.lately()),
+        "history": points(&shared.history.recent()),
         "day": points(&shared.history.today()),
         "processors": host::cores(),
         "disk": disk(&shared.identity.dir),
         "commands": commands(&s),
         "clients_by_name": clients(shared),
-        "holders": holders(shared),
+        "holders": memory_breakdown(shared),
         "tenants": s.tenants.iter().map(|account| tenant(account)).collect::<Vec<_>>(),
         "slow": shared.command_logs.of(None).slow.newest(SLOW).iter().map(slow).collect::<Vec<_>>(),
         "snapshots": snapshots(shared),
@@ -72,11 +72,11 @@ fn tenant(account: &Account) -> Value {
         "maxmemory": account.limits().memory_bytes,
         "held_bytes": account.held_bytes(),
         "connections": account.connections(),
-        "operations": account.get(Count::Operations),
-        "cpu_us": account.get(Count::CpuNs) / 1000,
-        "bytes_in": account.get(Count::BytesIn),
-        "bytes_out": account.get(Count::BytesOut),
-        "refusals": account.get(Count::Refusals),
+        "operations": account.get(UsageCounter::Operations),
+        "cpu_us": account.get(UsageCounter::CpuNs) / 1000,
+        "bytes_in": account.get(UsageCounter::BytesIn),
+        "bytes_out": account.get(UsageCounter::BytesOut),
+        "refusals": account.get(UsageCounter::Refusals),
         "at_limit": account.at_limit(),
     })
 }
@@ -98,7 +98,7 @@ fn points(points: &[Point]) -> Vec<Value> {
 
 /// Reports the capacity and free space of the data directory's file system.
 fn disk(dir: &Path) -> Value {
-    let room = host::room(dir).ok().filter(|room| room.total_bytes < u64::MAX);
+    let room = host::disk_space(dir).ok().filter(|room| room.total_bytes < u64::MAX);
     room.map_or(Value::Null, |room| json!({ "free": room.free_bytes, "total": room.total_bytes }))
 }
 
@@ -145,9 +145,9 @@ fn clients(shared: &Shared) -> Vec<Value> {
     groups.sort_by_key(|(_, group)| Reverse((group.waiting_bytes, group.count)));
     let told = groups.iter().take(CLIENTS).map(|((name, ip, user), group)| {
         json!({
-            "name": shown(name),
+            "name": sanitize_text(name),
             "from": ip,
-            "user": shown(user),
+            "user": sanitize_text(user),
             "count": group.count,
             "waiting": group.waiting_bytes,
             "idle_ms": group.idle_ms,
@@ -159,10 +159,10 @@ fn clients(shared: &Shared) -> Vec<Value> {
 
 /// Reports the memory breakdown of the shards that this node leads, so that each shard is counted
 /// once.
-fn holders(shared: &Shared) -> Value {
+fn memory_breakdown(shared: &Shared) -> Value {
     let mut led = shared.shards.with_data();
     led.retain(|shard| shard.replica().leads());
-    shared.holders.look(&led)
+    shared.holders.scan_and_report(&led)
 }
 
 /// HOST:PORT for clients, as far as it is known here.
@@ -222,33 +222,33 @@ fn slow(entry: &Entry) -> Value {
     json!({
         "at_seconds": entry.at_seconds,
         "took_us": entry.amount,
-        "command": shown(&words.join(" ")),
-        "client": shown(if entry.name.is_empty() { &entry.address } else { &entry.name }),
+        "command": sanitize_text(&words.join(" ")),
+        "client": sanitize_text(if entry.name.is_empty() { &entry.address } else { &entry.name }),
     })
 }
 
 /// Lists snapshots. With several shards, each leader reports its shard's part.
 fn snapshots(shared: &Shared) -> Vec<Value> {
     let mut here = shared.shards.with_data();
-    here.retain(|shard| !shared.shards.is_spread() || shard.replica().leads());
+    here.retain(|shard| !shared.shards.is_sharded() || shard.replica().leads());
     let told = here.iter().map(|shard| {
         // CAIRN.SNAPSHOT LIST reports a corrupt catalog.
         let all = shard.replica().read_data().store().snapshots().unwrap_or_default();
-        let all = all.iter().rev().filter(|snapshot| !snapshot.name.starts_with(MOMENTS));
+        let all = all.iter().rev().filter(|snapshot| !snapshot.name.starts_with(SNAPSHOT_PREFIX));
         let told = all.take(SNAPSHOTS).map(|snapshot| {
             json!({
-                "name": shown(&String::from_utf8_lossy(&snapshot.name)),
+                "name": sanitize_text(&String::from_utf8_lossy(&snapshot.name)),
                 "taken_ms": snapshot.taken_ms,
                 "live": snapshot.live_bytes,
             })
         });
         Value::Array(told.collect())
     });
-    add_snapshots(told)
+    merge_snapshots(told)
 }
 
 /// Merges snapshot lists, summing the sizes of snapshots with the same name.
-pub fn add_snapshots(lists: impl Iterator<Item = Value>) -> Vec<Value> {
+pub fn merge_snapshots(lists: impl Iterator<Item = Value>) -> Vec<Value> {
     let mut sums: Vec<Value> = Vec::new();
     for one in lists.flat_map(|list| list.as_array().cloned().unwrap_or_default()) {
         match sums.iter_mut().find(|sum| sum["name"] == one["name"]) {
@@ -278,7 +278,7 @@ fn members(s: &Snapshot) -> Vec<Value> {
 
 /// Truncates untrusted text for display, and replaces control and bidirectional formatting
 /// characters.
-pub fn shown(text: &str) -> String {
+pub fn sanitize_text(text: &str) -> String {
     let is_odd = |c: char| {
         c.is_control()
             || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -300,15 +300,15 @@ mod tests {
         let one = |name: &str, taken_ms, live| json!({ "name": name, "taken_ms": taken_ms, "live": live });
         let lists =
             [json!([one("a", 1, 10), one("b", 2, 5)]), json!(null), json!([one("a", 1, 7), 3])];
-        let sums = add_snapshots(lists.into_iter());
+        let sums = merge_snapshots(lists.into_iter());
         assert_eq!(sums[..2], [one("b", 2, 5), one("a", 1, 17)]);
     }
 
     #[test]
-    fn words_are_shown_as_they_are_and_cannot_turn_around_what_stands_beside_them() {
-        assert_eq!(shown("SET <b>é</b> \"1\""), "SET <b>é</b> \"1\"");
-        assert_eq!(shown("a\r\nb\u{202e}c\0"), "a\u{fffd}\u{fffd}b\u{fffd}c\u{fffd}");
-        let long = shown(&"x".repeat(1000));
+    fn sanitizing_replaces_control_and_bidi_characters() {
+        assert_eq!(sanitize_text("SET <b>é</b> \"1\""), "SET <b>é</b> \"1\"");
+        assert_eq!(sanitize_text("a\r\nb\u{202e}c\0"), "a\u{fffd}\u{fffd}b\u{fffd}c\u{fffd}");
+        let long = sanitize_text(&"x".repeat(1000));
         assert_eq!(long.chars().count(), SLOW_CHARS + 1);
     }
 }

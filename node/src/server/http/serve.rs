@@ -20,16 +20,16 @@ use crate::server::Shared;
 use crate::server::net::port_thread::{PortThread, register};
 
 /// Maximum concurrent connections; further ones are closed.
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// Timeout for a request head, from the connect or the previous response.
-const REQUEST: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits on the request head's size and number of headers.
 const HEAD_BYTES: usize = 16 << 10;
 const HEADERS: usize = 64;
 /// Maximum lifetime of a connection.
-const CONNECTION: Duration = Duration::from_secs(60);
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// Grace period for the last response after that.
-const LAST_ANSWER: Duration = Duration::from_secs(10);
+const CLOSE_GRACE: Duration = Duration::from_secs(10);
 
 /// Starts the thread that answers HTTP, unless there is no such port.
 ///
@@ -46,7 +46,7 @@ pub fn start(
     let shared = Arc::clone(shared);
     let spawn = move |listeners| {
         let site = Rc::new(Site::new(shared, accept));
-        let room = Arc::new(Semaphore::new(CONNECTIONS));
+        let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for listener in listeners {
             tokio::task::spawn_local(accept_all(listener, Rc::clone(&site), Arc::clone(&room)));
         }
@@ -85,14 +85,14 @@ async fn serve(stream: TcpStream, peer: SocketAddr, site: Rc<Site>) {
     let mut connection = std::pin::pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(REQUEST)
+            .header_read_timeout(REQUEST_TIMEOUT)
             .max_buf_size(HEAD_BYTES)
             .max_headers(HEADERS)
             .serve_connection(TokioIo::new(stream), answer)
     );
     // Errors concern only the caller's connection and are ignored.
-    if tokio::time::timeout(CONNECTION, connection.as_mut()).await.is_err() {
+    if tokio::time::timeout(CONNECTION_LIFETIME, connection.as_mut()).await.is_err() {
         connection.as_mut().graceful_shutdown();
-        let _ = tokio::time::timeout(LAST_ANSWER, connection).await;
+        let _ = tokio::time::timeout(CLOSE_GRACE, connection).await;
     }
 }

@@ -22,11 +22,11 @@ use crate::server::clients::registry::{Class, Client, EndpointType};
 const GRACE: Duration = Duration::from_secs(2);
 /// How long clients use the endpoint, which gives the node time to restart. A redis-py process
 /// cannot exit during it.
-const AWAY: Duration = Duration::from_secs(15);
+const REDIRECT_DURATION: Duration = Duration::from_secs(15);
 /// The node does not wait for clients that have been idle this long.
 const IDLE_MS: u64 = 1500;
 /// Interval between checks for remaining clients.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Libraries that `tests/rigs/sentinel` tests with planned stops. Others also request notices by
 /// default but mishandle them: node-redis 6 reconnects without its database and subscriptions.
@@ -50,14 +50,14 @@ pub struct Departure {
 impl Departure {
     /// Sends the notice to a client that has asked for it, once. The client must be about to read: redis-py 8.1 takes
     /// a closed connection with unread bytes for an open one, and fails its next command.
-    pub fn tell(&self, shared: &Shared, client: &Client) {
+    pub fn notify(&self, shared: &Shared, client: &Client) {
         let Some(notice) = self.notice(shared, client) else { return };
         if !self.told.lock().insert(client.id) {
             return;
         }
         let endpoint = (notice == Notice::ToLeader).then_some(&self.leader);
         let encode = |w: &mut Writer<'_>| moving(self.number, endpoint, w);
-        client.tell(&mut Message::new(&encode), &shared.config.get().output_limits);
+        client.push_message(&mut Message::new(&encode), &shared.config.get().output_limits);
     }
 
     /// The notice for a client. One that wants an address and could not use the leader's gets none: it may not expect
@@ -93,7 +93,7 @@ fn wanted_endpoint(client: &Client) -> Option<EndpointType> {
 
 /// Notifies clients before their next reply, and waits for the active ones to leave. Returns false
 /// if there were none.
-pub async fn send_clients_away(shared: &Shared) -> bool {
+pub async fn redirect_clients(shared: &Shared) -> bool {
     let Some((own, leader)) = own_and_leader(shared) else { return false };
     let (number, spared) = (clock::wall_ms(), hosts_of_subscribers(shared));
     let departure = Departure { number, own, leader, spared, told: Mutex::default() };
@@ -106,14 +106,14 @@ pub async fn send_clients_away(shared: &Shared) -> bool {
         {
             let is_reading = client.is_blocked();
             if is_reading {
-                departure.tell(shared, client);
+                departure.notify(shared, client);
             }
             is_awaited |= is_reading || client.idle_ms(clock::now()) < IDLE_MS;
         }
         if !is_awaited {
             break;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         has_waited = true;
     }
     has_waited
@@ -133,7 +133,8 @@ fn own_and_leader(shared: &Shared) -> Option<(Endpoint, Endpoint)> {
     let first = shared.first_replica();
     let (own, members) = (first.status().node, first.members());
     let leader = shared.keeper.first_leader().filter(|leader| *leader != own)?;
-    let endpoint = |node| Some(members.iter().find(|member| member.node == node)?.for_clients());
+    let endpoint =
+        |node| Some(members.iter().find(|member| member.node == node)?.client_host_port());
     endpoint(own).zip(endpoint(leader))
 }
 
@@ -169,7 +170,7 @@ fn moving(number: u64, endpoint: Option<&Endpoint>, w: &mut Writer<'_>) {
     w.push(4);
     w.bulk(b"MOVING");
     w.int(number as i64);
-    w.int(if endpoint.is_some() { AWAY } else { GRACE }.as_secs() as i64);
+    w.int(if endpoint.is_some() { REDIRECT_DURATION } else { GRACE }.as_secs() as i64);
     match endpoint {
         Some((host, port)) => w.bulk(format!("{host}:{port}").as_bytes()),
         None => w.null(),

@@ -19,22 +19,22 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::notifications;
-use crate::routing::feed::{Heard, Unheard};
+use crate::routing::feed::{FeedError, FeedUpdate};
 use crate::routing::remote::RemoteShard;
 use crate::server::Shared;
 
 /// How often to check whether a local replica supplies a shard's events.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before retrying at another node.
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How often followers are reminded which events to retain.
-const REMIND: Duration = Duration::from_secs(1);
+const RETENTION_REFRESH: Duration = Duration::from_secs(1);
 /// How long a client waits for the feeds of all shards. A shard without a feed by then has no
 /// leader, so it cannot be read either.
-const PATIENCE: Duration = Duration::from_secs(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retry interval for a leader that does not support feeds. Clients that need them are rejected
 /// meanwhile.
-const OLDER: Duration = Duration::from_millis(500);
+const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The source of a log entry's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,10 +48,10 @@ pub enum Source {
 /// Deduplicates a shard's events while both sources supply them, as when a replica is added or
 /// removed.
 #[derive(Debug)]
-pub struct Told(Mutex<Progress>);
+pub struct EventDedup(Mutex<Progress>);
 
 /// An empty range.
-const NOTHING: RangeInclusive<u64> = RangeInclusive::new(1, 0);
+const EMPTY_RANGE: RangeInclusive<u64> = RangeInclusive::new(1, 0);
 
 #[derive(Debug)]
 struct Progress {
@@ -61,18 +61,18 @@ struct Progress {
     late: RangeInclusive<u64>,
 }
 
-impl Told {
-    fn new() -> Told {
-        Told(Mutex::new(Progress { last: (LogIndex(0), Source::Here), late: NOTHING }))
+impl EventDedup {
+    fn new() -> EventDedup {
+        EventDedup(Mutex::new(Progress { last: (LogIndex(0), Source::Here), late: EMPTY_RANGE }))
     }
 
     /// Records that a remote feed starts after `begun`. `known` is the previous feed's last entry.
-    fn begin_there(&self, begun: LogIndex, known: Option<LogIndex>) {
+    fn begin_remote(&self, begun: LogIndex, known: Option<LogIndex>) {
         let mut progress = self.0.lock();
         // A replica that has delivered nothing may be new and replaying old entries.
         progress.late = match progress.last {
             (LogIndex(last @ 1..), Source::Here) => last + 1..=begun.0,
-            _ => NOTHING,
+            _ => EMPTY_RANGE,
         };
         if known.is_some_and(|known| begun < known) {
             // The shard lost its last entries in a crash, and their indexes are being reused.
@@ -82,7 +82,7 @@ impl Told {
 
     /// Whether `by` should deliver an entry's events. The first source to see an entry delivers all
     /// of it.
-    pub fn is_news(&self, index: LogIndex, by: Source) -> bool {
+    pub fn should_deliver(&self, index: LogIndex, by: Source) -> bool {
         let mut progress = self.0.lock();
         if index > progress.last.0 {
             progress.last = (index, by);
@@ -97,17 +97,17 @@ impl Told {
 
 /// The state of one shard's feed from other nodes.
 #[derive(Debug, Default)]
-struct Hearing {
+struct ShardFeedState {
     classes: EventClasses,
     /// The leader runs an older build without feeds.
     is_older: bool,
-    told: Option<Arc<Told>>,
+    told: Option<Arc<EventDedup>>,
 }
 
 /// The remote feeds of all shards.
 #[derive(Debug, Default)]
 pub struct Feeds {
-    hearings: Mutex<BTreeMap<ShardId, Hearing>>,
+    hearings: Mutex<BTreeMap<ShardId, ShardFeedState>>,
     /// Signals that the set of needed events may have changed.
     wishes: watch::Sender<()>,
     /// Signals that a feed's state has changed.
@@ -116,19 +116,19 @@ pub struct Feeds {
 
 impl Feeds {
     /// Must be called when the set of events that clients need may have changed.
-    pub fn note_wishes(&self) {
+    pub fn notify_interest_changed(&self) {
         self.wishes.send_replace(());
     }
 
     /// Returns a shard's deduplication state; `None` if it never had a remote feed.
-    pub fn told(&self, shard: ShardId) -> Option<Arc<Told>> {
+    pub fn dedup(&self, shard: ShardId) -> Option<Arc<EventDedup>> {
         self.hearings.lock().get(&shard)?.told.clone()
     }
 
-    fn begin(&self, shard: ShardId) -> Arc<Told> {
+    fn begin(&self, shard: ShardId) -> Arc<EventDedup> {
         let mut hearings = self.hearings.lock();
         let told = &mut hearings.entry(shard).or_default().told;
-        Arc::clone(told.get_or_insert_with(|| Arc::new(Told::new())))
+        Arc::clone(told.get_or_insert_with(|| Arc::new(EventDedup::new())))
     }
 
     fn note(&self, shard: ShardId, classes: EventClasses, is_older: bool) {
@@ -143,12 +143,12 @@ impl Feeds {
 
     /// Whether this node receives all `wanted` events of a shard. Fails if its leader does not
     /// support feeds.
-    fn hears(&self, remote: &RemoteShard, wanted: EventClasses) -> Result<bool, Older> {
-        if remote.is_heard_here() {
+    fn covers(&self, remote: &RemoteShard, wanted: EventClasses) -> Result<bool, FeedUnsupported> {
+        if remote.has_local_feed() {
             return Ok(true);
         }
         match self.hearings.lock().get(&remote.shard()) {
-            Some(hearing) if hearing.is_older => Err(Older),
+            Some(hearing) if hearing.is_older => Err(FeedUnsupported),
             Some(hearing) => Ok(hearing.classes.contains(wanted)),
             None => Ok(false),
         }
@@ -157,15 +157,15 @@ impl Feeds {
 
 /// A shard's leader runs an older build that does not support feeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Older;
+pub struct FeedUnsupported;
 
 /// Returns the event classes that clients need from remote shards.
-fn wanted(shared: &Shared) -> EventClasses {
+fn needed_classes(shared: &Shared) -> EventClasses {
     let kinds = [
         // A key miss is reported by the node that serves the read.
         (true, notifications::events(shared).without(EventClasses::MISSED)),
         (shared.tracking.concerns_all_shards(), EventClasses::CHANGES),
-        (shared.pubsub.has_some(), EventClasses::PUBLISHED),
+        (shared.pubsub.has_subscriptions(), EventClasses::PUBLISHED),
     ];
     let wanted = kinds.into_iter().filter(|(is_wanted, _)| *is_wanted);
     wanted.fold(EventClasses::NONE, |all, (_, classes)| all.or(classes))
@@ -174,26 +174,26 @@ fn wanted(shared: &Shared) -> EventClasses {
 /// Waits until this node receives the events that its clients need from all shards.
 ///
 /// # Errors
-/// [`Older`].
-pub async fn settle(shared: &Shared) -> Result<(), Older> {
-    let until = Instant::now() + PATIENCE;
+/// [`FeedUnsupported`].
+pub async fn wait_until_ready(shared: &Shared) -> Result<(), FeedUnsupported> {
+    let until = Instant::now() + READY_TIMEOUT;
     let mut news = shared.feeds.news.subscribe();
     let mut is_noted = false;
-    while shared.shards.is_spread() {
+    while shared.shards.is_sharded() {
         news.borrow_and_update();
-        let (table, wanted) = (shared.shards.table(), wanted(shared));
+        let (table, wanted) = (shared.shards.table(), needed_classes(shared));
         let mut hears_all = true;
         for remote in table.remotes() {
-            hears_all &= wanted == EventClasses::NONE || shared.feeds.hears(remote, wanted)?;
+            hears_all &= wanted == EventClasses::NONE || shared.feeds.covers(remote, wanted)?;
         }
         if hears_all || Instant::now() >= until {
             break;
         }
         if !std::mem::replace(&mut is_noted, true) {
-            shared.feeds.note_wishes();
+            shared.feeds.notify_interest_changed();
         }
         // Also poll, since a local replica catches up without a signal.
-        let _ = timeout_at(until.min(Instant::now() + LOOK), news.changed()).await;
+        let _ = timeout_at(until.min(Instant::now() + POLL_INTERVAL), news.changed()).await;
     }
     Ok(())
 }
@@ -205,7 +205,7 @@ pub async fn follow_all(shared: &Arc<Shared>) {
     loop {
         changes.borrow_and_update();
         for remote in shared.shards.remotes() {
-            let hear = || tokio::spawn(Arc::clone(&remote).hear_of_waits());
+            let hear = || tokio::spawn(Arc::clone(&remote).poll_deliveries());
             waits.entry(remote.shard()).or_insert_with(hear);
         }
         for remote in shared.shards.table().remotes() {
@@ -225,7 +225,7 @@ pub async fn follow_all(shared: &Arc<Shared>) {
 
 /// A feed's position.
 #[derive(Clone, Copy, Default)]
-struct HeardUpto {
+struct FeedPosition {
     /// The last entry delivered, if any.
     upto: Option<LogIndex>,
     /// Client caches have been invalidated up to this entry.
@@ -234,62 +234,65 @@ struct HeardUpto {
 
 async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
     let (shard, mut wishes) = (remote.shard(), shared.feeds.wishes.subscribe());
-    let (mut place, mut reminded) = (HeardUpto::default(), None::<Instant>);
+    let (mut place, mut reminded) = (FeedPosition::default(), None::<Instant>);
     loop {
         wishes.borrow_and_update();
-        let classes = wanted(&shared);
-        if classes == EventClasses::NONE || remote.is_heard_here() {
+        let classes = needed_classes(&shared);
+        if classes == EventClasses::NONE || remote.has_local_feed() {
             (place, reminded) = Default::default();
             shared.feeds.note(shard, EventClasses::NONE, false);
             let is_idle = classes == EventClasses::NONE;
-            let wait = if is_idle { Duration::MAX } else { LOOK };
+            let wait = if is_idle { Duration::MAX } else { POLL_INTERVAL };
             let _ = timeout(wait, wishes.changed()).await;
             continue;
         }
         let told = shared.feeds.begin(shard);
         let others_are_wanted =
-            async { while wanted(&shared) == classes && wishes.changed().await.is_ok() {} };
+            async { while needed_classes(&shared) == classes && wishes.changed().await.is_ok() {} };
         let heard = tokio::select! {
             biased;
-            heard = remote.hear(classes, place.upto) => heard,
+            heard = remote.poll_feed(classes, place.upto) => heard,
             () = others_are_wanted => continue,
         };
         match heard {
             Ok(heard) => {
                 let upto = heard.upto;
-                take(&shared, &told, &mut place, heard, (shard, classes)).await;
-                if reminded.is_none_or(|last| last.elapsed() >= REMIND) {
+                deliver_batch(&shared, &told, &mut place, heard, (shard, classes)).await;
+                if reminded.is_none_or(|last| last.elapsed() >= RETENTION_REFRESH) {
                     reminded = Some(Instant::now());
-                    tokio::spawn(timeout(REMIND, Arc::clone(&remote).have_kept(classes, upto)));
+                    tokio::spawn(timeout(
+                        RETENTION_REFRESH,
+                        Arc::clone(&remote).request_feed_retention(classes, upto),
+                    ));
                 }
             }
-            Err(Unheard::Soon) => sleep(PAUSE).await,
-            Err(Unheard::Older) => {
+            Err(FeedError::Soon) => sleep(RETRY_DELAY).await,
+            Err(FeedError::Older) => {
                 shared.feeds.note(shard, EventClasses::NONE, true);
-                sleep(OLDER).await;
+                sleep(UNSUPPORTED_RETRY_DELAY).await;
                 // Tracking clients would otherwise keep stale data.
-                shared.tracking.break_off();
+                shared.tracking.disconnect_trackers();
             }
         }
     }
 }
 
 /// Delivers a batch of feed events to clients.
-async fn take(
+async fn deliver_batch(
     shared: &Shared,
-    told: &Told,
-    place: &mut HeardUpto,
-    heard: Heard,
+    told: &EventDedup,
+    place: &mut FeedPosition,
+    heard: FeedUpdate,
     (shard, classes): (ShardId, EventClasses),
 ) {
-    let Heard { is_new, since, upto, happenings } = heard;
+    let FeedUpdate { is_new, since, upto, happenings } = heard;
     if is_new {
-        told.begin_there(upto, place.upto);
+        told.begin_remote(upto, place.upto);
         place.upto = None;
     }
     if place.upto.is_none_or(|known| since > known.max(place.forgotten)) {
         // Earlier events may have been missed.
-        shared.tracking.forget_kept(shared, &shared.config.get());
+        shared.tracking.invalidate_if_cached(shared, &shared.config.get());
         place.forgotten = since.max(upto);
     }
     place.upto = Some(upto);
@@ -302,22 +305,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_entry_is_told_once_and_whole_by_whoever_comes_first() {
-        let told = Told::new();
+    fn each_entry_is_delivered_once_by_the_first_source() {
+        let told = EventDedup::new();
         let says = |rows: &[(u64, Source, bool)]| {
             for (index, by, wanted) in rows {
-                assert_eq!(told.is_news(LogIndex(*index), *by), *wanted, "{index} by {by:?}");
+                assert_eq!(
+                    told.should_deliver(LogIndex(*index), *by),
+                    *wanted,
+                    "{index} by {by:?}"
+                );
             }
         };
         use Source::{Here, There};
         says(&[(3, Here, true), (3, Here, true)]);
-        told.begin_there(LogIndex(5), None);
+        told.begin_remote(LogIndex(5), None);
         // The local replica lags, and only it can deliver the entries up to 5.
         says(&[(6, There, true), (6, There, true), (4, Here, true), (6, Here, false)]);
         // Another replica may begin with the first entry.
         says(&[(3, Here, false), (6, Here, false)]);
         says(&[(7, Here, true), (7, There, false), (7, Here, true), (8, There, true)]);
-        told.begin_there(LogIndex(7), Some(LogIndex(8)));
+        told.begin_remote(LogIndex(7), Some(LogIndex(8)));
         says(&[(8, There, true)]);
     }
 }

@@ -12,13 +12,13 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
-use super::pubsub::courier;
+use super::pubsub::exchange;
 use super::{feeds, notifications};
-use crate::cluster::service::MessageTaker;
+use crate::cluster::service::MessageHandler;
 use crate::server::Shared;
 
 /// How long a stopping node waits for its published messages to reach the others.
-const FAREWELL: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The thread.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl Messenger {
     ///
     /// # Errors
     /// The thread or its runtime cannot be created.
-    pub fn start(shared: Arc<Shared>) -> io::Result<(Messenger, MessageTaker)> {
+    pub fn start(shared: Arc<Shared>) -> io::Result<(Messenger, MessageHandler)> {
         let (sender, arrivals) = unbounded_channel();
         let stop = Arc::new(Notify::new());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -41,15 +41,15 @@ impl Messenger {
         let work = move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = notifications::tell_all(&shared, begun) => {}
+                    () = notifications::dispatch_all(&shared, begun) => {}
                     () = feeds::follow_all(&shared) => {}
-                    () = courier::meet(&shared) => {}
-                    () = courier::receive(&shared, arrivals) => {}
+                    () = exchange::discover_peers(&shared) => {}
+                    () = exchange::receive(&shared, arrivals) => {}
                     () = stopped.notified() => {}
                 }
                 // The sender tasks keep running meanwhile.
-                let _ = timeout(FAREWELL, async {
-                    while !shared.pubsub.neighbours.have_all() {
+                let _ = timeout(FLUSH_TIMEOUT, async {
+                    while !shared.pubsub.neighbours.are_flushed() {
                         sleep(Duration::from_millis(1)).await;
                     }
                 })
@@ -60,7 +60,7 @@ impl Messenger {
         // Wait before admitting clients, or the events of their writes would be discarded with
         // those of log replay.
         let _ = beginning.recv();
-        Ok((Messenger { stop, thread }, courier::taker(sender)))
+        Ok((Messenger { stop, thread }, exchange::batch_handler(sender)))
     }
 
     /// Stops the thread after flushing published messages to the other nodes.

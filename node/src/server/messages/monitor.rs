@@ -15,7 +15,7 @@ use crate::ops::config::OutputLimits;
 use crate::server::clients::outbox::Message;
 use crate::server::clients::registry::Client;
 
-type Seen = (Option<u64>, u64);
+type MonitorKey = (Option<u64>, u64);
 
 /// The clients in MONITOR mode.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub struct Monitors {
     /// Their number, checked before each batch of commands.
     count: AtomicUsize,
     /// By tenant and number. A tenant is shown only the commands in its own databases.
-    clients: RwLock<BTreeMap<Seen, Arc<Client>>>,
+    clients: RwLock<BTreeMap<MonitorKey, Arc<Client>>>,
 }
 
 /// Keeps a client in MONITOR mode until dropped.
@@ -46,7 +46,7 @@ impl Drop for Monitoring {
 impl Monitors {
     /// Whether any client is monitoring.
     #[inline]
-    pub fn has_some(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
 
@@ -61,7 +61,7 @@ impl Monitors {
     }
 
     /// Sends a command to the monitors, with secrets redacted. Admin commands are skipped.
-    pub fn show(
+    pub fn feed(
         &self,
         limits: &OutputLimits,
         (now_us, db, from): (u64, u64, impl Display),
@@ -78,9 +78,9 @@ impl Monitors {
         for tenant in std::iter::once(None).chain(database::tenant(db).map(Some)) {
             let encode = |w: &mut Writer<'_>| {
                 let (seconds, us, db) =
-                    (now_us / 1_000_000, now_us % 1_000_000, database::shown_at(tenant, db));
+                    (now_us / 1_000_000, now_us % 1_000_000, database::visible_number(tenant, db));
                 let mut line = format!("+{seconds}.{us:06} [{db} {from}]");
-                for arg in secrets::shown(spec, argv) {
+                for arg in secrets::redacted_args(spec, argv) {
                     line.push(' ');
                     push_quoted(&mut line, arg);
                 }
@@ -89,7 +89,7 @@ impl Monitors {
             };
             let mut message = Message::new(&encode);
             for (_, client) in clients.range((tenant, 0)..=(tenant, u64::MAX)) {
-                client.tell(&mut message, limits);
+                client.push_message(&mut message, limits);
             }
         }
     }
@@ -123,14 +123,14 @@ mod tests {
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 60866));
         let monitors = Arc::<Monitors>::default();
         let client = Arc::new(Client::new(1, address, address, 3));
-        assert!(!monitors.has_some());
+        assert!(!monitors.is_active());
         let monitoring = monitors.begin(&client);
         let argv = Argv::from(words);
         let spec = resolve(argv).expect("a command");
         let at = (1_339_518_083_107_412, 3, address);
-        monitors.show(&OutputLimits::default(), at, (spec, argv));
+        monitors.feed(&OutputLimits::default(), at, (spec, argv));
         drop(monitoring);
-        assert!(!monitors.has_some());
+        assert!(!monitors.is_active());
         let mut shown = Vec::new();
         client.outbox.move_to(&mut shown);
         String::from_utf8(shown).expect("text")

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use cairn_engine::{EventClasses, Events, Happened, Happening, Noted};
+use cairn_engine::{EventBatch, EventClasses, EventPayload, EventRecord, Events};
 use cairn_protocol::cluster::pubsub::Channel;
 use cairn_protocol::database;
 use cairn_store::Db;
@@ -20,7 +20,7 @@ use tokio::sync::Notify as Bell;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
 
-use super::feeds::{Source, Told};
+use super::feeds::{EventDedup, Source};
 use crate::ops::config::Settings;
 use crate::routing::router::Router;
 use crate::server::Shared;
@@ -30,63 +30,63 @@ use crate::server::clients::wake_list::WakeList;
 use crate::shard::replica::Replica;
 
 /// Events delivered before yielding to the thread's other tasks.
-const TOLD_AT_ONCE: usize = 256;
+const EVENTS_PER_YIELD: usize = 256;
 /// Delay before polling for the rest of a partly applied entry.
-const HALF_APPLIED: Duration = Duration::from_millis(1);
+const PARTIAL_ENTRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The events that this node publishes, by its own setting or by that of a tenant.
 pub fn events(shared: &Shared) -> EventClasses {
-    shared.config.get().notify.wanted().or(shared.accounts.events())
+    shared.config.get().notify.enabled_classes().or(shared.accounts.events())
 }
 
 /// Returns the event classes that clients need from local shards.
-fn wanted(shared: &Shared) -> EventClasses {
+fn needed_classes(shared: &Shared) -> EventClasses {
     let events = events(shared);
     if shared.tracking.is_on() { events.or(EventClasses::CHANGES) } else { events }
 }
 
 /// Makes the engines record exactly the events that clients need. Must be called whenever that set
 /// may have changed.
-pub fn listen(shared: &Shared) {
+pub fn update_interest(shared: &Shared) {
     // Serialize updates, so that the latest state wins.
     let _alone = shared.listening.lock();
-    for router in shared.shards.here() {
-        listen_to(shared, router.replica());
+    for router in shared.shards.local() {
+        update_replica_interest(shared, router.replica());
     }
-    shared.feeds.note_wishes();
+    shared.feeds.notify_interest_changed();
 }
 
 /// Updates the recorded events if tenants need additional ones.
-pub fn follow_tenants(shared: &Shared) {
+pub fn update_tenant_interest(shared: &Shared) {
     let events = shared.accounts.events();
     if events != EventClasses::NONE && !shared.first_replica().listened().contains(events) {
-        listen(shared);
+        update_interest(shared);
     }
 }
 
 /// Updates the recorded events of one replica.
-pub fn listen_to(shared: &Shared, replica: &Replica) {
-    replica.listen(wanted(shared));
+pub fn update_replica_interest(shared: &Shared, replica: &Replica) {
+    replica.listen(needed_classes(shared));
 }
 
 /// Delivers the events of all local replicas, forever. `begun` is dropped once new events can no
 /// longer be mistaken for replayed ones.
-pub async fn tell_all(shared: &Arc<Shared>, begun: Sender<()>) {
+pub async fn dispatch_all(shared: &Arc<Shared>, begun: Sender<()>) {
     let mut begun = Some(begun);
     let (mut changes, mut telling) =
         (shared.shards.changes(), Vec::<(Arc<Replica>, JoinSet<()>)>::new());
     loop {
         changes.borrow_and_update();
-        let here = shared.shards.here();
+        let here = shared.shards.local();
         let is =
             |replica: &Arc<Replica>, other: &Arc<Router>| Arc::ptr_eq(replica, other.replica());
         telling.retain(|(replica, _)| here.iter().any(|router| is(replica, router)));
         for router in &here {
             if !telling.iter().any(|(replica, _)| is(replica, router)) {
                 let (shared, replica) = (Arc::clone(shared), Arc::clone(router.replica()));
-                drop_old_news(&shared, &replica);
+                discard_replayed_events(&shared, &replica);
                 let (told, mut task) = (Arc::clone(&replica), JoinSet::new());
-                task.spawn(async move { tell(&shared, &told).await });
+                task.spawn(async move { dispatch_replica(&shared, &told).await });
                 telling.push((replica, task));
             }
         }
@@ -99,45 +99,45 @@ pub async fn tell_all(shared: &Arc<Shared>, begun: Sender<()>) {
 
 /// Discards the events from log replay at startup. Invalidates client caches, in case a client read
 /// an old value that early.
-fn drop_old_news(shared: &Shared, replica: &Replica) {
+fn discard_replayed_events(shared: &Shared, replica: &Replica) {
     let watches = Arc::clone(replica.read().watches());
-    if !replica.take_happened(&watches.events).happenings.is_empty() {
-        shared.tracking.forget_kept(shared, &shared.config.get());
+    if !replica.take_events(&watches.events).happenings.is_empty() {
+        shared.tracking.invalidate_if_cached(shared, &shared.config.get());
     }
 }
 
 /// Delivers the events of one replica.
-async fn tell(shared: &Shared, replica: &Replica) {
+async fn dispatch_replica(shared: &Shared, replica: &Replica) {
     let bell = Arc::new(Bell::new());
     let watches = Arc::clone(replica.read().watches());
     let ringing = Arc::clone(&bell);
-    watches.events.ring_by(Box::new(move || ringing.notify_one()));
-    let telling = shared.tracking.tell_of(&watches);
+    watches.events.set_waker(Box::new(move || ringing.notify_one()));
+    let telling = shared.tracking.register_source(&watches);
     loop {
-        let round = tell_some(shared, replica, &watches.events).await;
-        telling.note_told(round);
+        let round = dispatch_pending(shared, replica, &watches.events).await;
+        telling.mark_delivered(round);
         replica.forget_silent_readers();
         match replica.feed_is_behind() {
-            true => sleep(HALF_APPLIED).await,
+            true => sleep(PARTIAL_ENTRY_DELAY).await,
             false => bell.notified().await,
         }
     }
 }
 
-/// Delivers the queued events and returns their [`Happened::round`].
-async fn tell_some(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
-    let Happened { happenings, lost, round, .. } = replica.take_happened(events);
-    let told = shared.feeds.told(replica.shard());
+/// Delivers the queued events and returns their [`EventBatch::round`].
+async fn dispatch_pending(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
+    let EventBatch { happenings, lost, round, .. } = replica.take_events(events);
+    let told = shared.feeds.dedup(replica.shard());
     let source = told.as_deref().map(|told| (told, Source::Here));
-    deliver(shared, happenings, source, replica.is_alone() || replica.leads()).await;
+    deliver(shared, happenings, source, replica.is_standalone() || replica.leads()).await;
     if lost > 0 {
         tracing::warn!(
             "{lost} keyspace events were dropped: keys change faster than clients can be notified"
         );
         shared.tracking.invalidate_all(shared, &shared.config.get(), None);
     }
-    if replica.listened() != wanted(shared) {
-        listen(shared);
+    if replica.listened() != needed_classes(shared) {
+        update_interest(shared);
     }
     round
 }
@@ -145,8 +145,8 @@ async fn tell_some(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
 /// Delivers a shard's events to this node's clients, deduplicated if the shard has two sources.
 pub async fn deliver(
     shared: &Shared,
-    happenings: Vec<Noted>,
-    source: Option<(&Told, Source)>,
+    happenings: Vec<EventRecord>,
+    source: Option<(&EventDedup, Source)>,
     leads: bool,
 ) {
     let (settings, wake_list) = (shared.config.get(), WakeList::default());
@@ -154,14 +154,14 @@ pub async fn deliver(
     let is_news = |class, index| {
         // Key misses belong to no log entry.
         class == EventClasses::MISSED
-            || source.is_none_or(|(told, source)| told.is_news(index, source))
+            || source.is_none_or(|(told, source)| told.should_deliver(index, source))
     };
     // BCAST clients get each changed key once.
     let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();
     let tenant_of = |db: Option<Db>| database::tenant(db?.0);
-    for (number, Noted { index, class, what }) in happenings.into_iter().enumerate() {
+    for (number, EventRecord { index, class, what }) in happenings.into_iter().enumerate() {
         match what {
-            Happening::Event { name, db, key } => {
+            EventPayload::Event { name, db, key } => {
                 // Other classes were recorded only for other nodes.
                 if events.contains(class) && is_news(class, index) {
                     // A key miss is reported by the node that served the read.
@@ -171,7 +171,7 @@ pub async fn deliver(
             }
             // Not deduplicated: a repeated invalidation is harmless, and a lagging local replica
             // may be read.
-            Happening::Changed { db, key, origin } => {
+            EventPayload::Changed { db, key, origin } => {
                 shared.tracking.invalidate(shared, &settings, (db, &key), origin);
                 // If several sessions changed the key, NOLOOP exempts none of them.
                 changed
@@ -181,19 +181,19 @@ pub async fn deliver(
                     .and_modify(|by| *by = if *by == origin { origin } else { 0 })
                     .or_insert(origin);
             }
-            Happening::Published { tenant, is_sharded, channel, payload } => {
+            EventPayload::Published { tenant, is_sharded, channel, payload } => {
                 if is_news(class, index) {
                     let limits = &settings.output_limits;
                     let channel = Channel { tenant, is_sharded, name: &channel };
                     shared.pubsub.deliver(channel, &payload, limits, &wake_list);
                 }
             }
-            Happening::AllChanged(db) => {
+            EventPayload::AllChanged(db) => {
                 changed.remove(&tenant_of(db));
                 shared.tracking.invalidate_all(shared, &settings, db);
             }
         }
-        if number % TOLD_AT_ONCE == TOLD_AT_ONCE - 1 {
+        if number % EVENTS_PER_YIELD == EVENTS_PER_YIELD - 1 {
             wake_list.wake_all();
             yield_now().await;
         }
@@ -224,7 +224,7 @@ fn publish(
             }
             None => settings.notify,
         };
-        if !notify.wanted().contains(class) {
+        if !notify.enabled_classes().contains(class) {
             continue;
         }
         let is_told = |client: &Client| {
@@ -236,7 +236,7 @@ fn publish(
             let channel = Channel { tenant, is_sharded: false, name: channel };
             shared.pubsub.deliver_to(&is_told, (channel, payload), limits, wake_list);
         };
-        let number = database::shown_at(home, db.0);
+        let number = database::visible_number(home, db.0);
         if notify.by_key {
             send(&[format!("__keyspace@{number}__:").as_bytes(), key].concat(), name.as_bytes());
         }

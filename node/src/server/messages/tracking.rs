@@ -3,7 +3,7 @@
 //! A key is tracked before it is read, on whichever node, so no change is missed. It is invalidated
 //! once and then untracked until the next read. An invalidation follows the replies to all earlier
 //! commands, so it covers what they returned. It precedes the reply to any request sent after the
-//! change was acknowledged, because the connection waits for pending events ([`Tracking::settle`]).
+//! change was acknowledged, because the connection waits for pending events ([`Tracking::wait_for_invalidations`]).
 //!
 //! With BCAST no keys are tracked: the client registers prefixes and gets every matching change.
 
@@ -33,12 +33,12 @@ use crate::server::clients::registry::{Class, Client};
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// How long a client waits for its redirect target to be sent the invalidations.
-const REDIRECTED: Duration = Duration::from_millis(10);
+const REDIRECT_FLUSH_TIMEOUT: Duration = Duration::from_millis(10);
 /// Maximum keys evicted per second after the table limit is lowered.
-const FORGOTTEN_AT_ONCE: usize = 100_000;
+const MAX_EVICTIONS_PER_CALL: usize = 100_000;
 
 /// A tenant's tracking table may use its buffer quota divided by this.
-const TENANT_PART: u64 = 16;
+const TENANT_QUOTA_DIVISOR: u64 = 16;
 
 /// Clients by tenant and number.
 type Trackers = BTreeMap<(Option<u64>, u64), Arc<Tracker>>;
@@ -66,7 +66,7 @@ pub enum Mode {
 
 /// The options of CLIENT TRACKING.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wishes {
+pub struct TrackingOptions {
     /// Which keys.
     pub mode: Mode,
     /// The id of the client that receives the invalidations; 0 for this client.
@@ -87,7 +87,7 @@ pub struct Tracker {
     /// The client uses the direct port, so it reads only local shards.
     is_direct: bool,
     /// The tracking options.
-    pub wishes: Wishes,
+    pub wishes: TrackingOptions,
 }
 
 /// Keeps tracking enabled for a client until dropped.
@@ -130,29 +130,29 @@ pub struct Tracking {
 #[derive(Debug)]
 struct Source {
     watches: Arc<Watches>,
-    /// The last [`Happened::round`](cairn_engine::Happened) that was fully delivered.
+    /// The last [`EventBatch::round`](cairn_engine::EventBatch) that was fully delivered.
     told: watch::Sender<u64>,
 }
 
 /// Keeps a replica registered as an event source until dropped.
 #[derive(Debug)]
-pub struct Telling<'t> {
+pub struct EventSourceGuard<'t> {
     tracking: &'t Tracking,
     source: Arc<Source>,
 }
 
-impl Telling<'_> {
+impl EventSourceGuard<'_> {
     /// Records that `round` was fully delivered.
-    pub fn note_told(&self, round: u64) {
+    pub fn mark_delivered(&self, round: u64) {
         self.source.told.send_if_modified(|told| std::mem::replace(told, round) != round);
     }
 }
 
-impl Drop for Telling<'_> {
+impl Drop for EventSourceGuard<'_> {
     fn drop(&mut self) {
         self.tracking.sources.write().retain(|source| !Arc::ptr_eq(source, &self.source));
         // Release all waiters.
-        self.note_told(u64::MAX);
+        self.mark_delivered(u64::MAX);
     }
 }
 
@@ -186,12 +186,13 @@ impl Tracking {
         self: &Arc<Self>,
         (client, session): (&Arc<Client>, u64),
         is_direct: bool,
-        wishes: Wishes,
+        wishes: TrackingOptions,
     ) -> Tracked {
         client.note_tracking(Some(wishes.redirect), matches!(wishes.mode, Mode::Broadcast(_)));
         let tenant = client.tenant();
-        let bytes_max =
-            client.user().and_then(|user| Some(user.tenant()?.buffer_bytes_max() / TENANT_PART));
+        let bytes_max = client
+            .user()
+            .and_then(|user| Some(user.tenant()?.buffer_bytes_max() / TENANT_QUOTA_DIVISOR));
         let bytes_max = bytes_max.unwrap_or(u64::MAX);
         let tracker = Arc::new(Tracker {
             client: Arc::clone(client),
@@ -206,19 +207,19 @@ impl Tracking {
     }
 
     /// Registers a replica as an event source.
-    pub fn tell_of(&self, watches: &Arc<Watches>) -> Telling<'_> {
+    pub fn register_source(&self, watches: &Arc<Watches>) -> EventSourceGuard<'_> {
         let (watches, told) = (Arc::clone(watches), watch::Sender::new(0));
         let source = Arc::new(Source { watches, told });
         self.sources.write().push(Arc::clone(&source));
-        Telling { tracking: self, source }
+        EventSourceGuard { tracking: self, source }
     }
 
     /// Waits until all local changes so far have been delivered to `tracker` or its redirect
     /// target.
-    pub async fn settle(&self, shared: &Shared, tracker: &Tracker) {
+    pub async fn wait_for_invalidations(&self, shared: &Shared, tracker: &Tracker) {
         let sources: Vec<Arc<Source>> = self.sources.read().clone();
         for source in sources {
-            let round = source.watches.events.told_by();
+            let round = source.watches.events.covering_round();
             if *source.told.borrow() < round {
                 // Cannot fail: `source` owns the sender.
                 let _ = source.told.subscribe().wait_for(|told| *told >= round).await;
@@ -227,10 +228,10 @@ impl Tracking {
         let Some(other) = shared.clients.get(tracker.wishes.redirect) else { return };
         let since = Instant::now();
         // The target is already awake and usually finishes within a timer tick, so yield first.
-        while other.outbox.has_some() && since.elapsed() < REDIRECTED {
-            match since.elapsed() < REDIRECTED / 10 {
+        while other.outbox.has_pending() && since.elapsed() < REDIRECT_FLUSH_TIMEOUT {
+            match since.elapsed() < REDIRECT_FLUSH_TIMEOUT / 10 {
                 true => yield_now().await,
-                false => sleep(REDIRECTED / 10).await,
+                false => sleep(REDIRECT_FLUSH_TIMEOUT / 10).await,
             }
         }
     }
@@ -253,7 +254,7 @@ impl Tracking {
     }
 
     /// Tracks the keys that a client's command is about to read.
-    pub fn remember(
+    pub fn track_keys(
         &self,
         shared: &Shared,
         settings: &Settings,
@@ -267,7 +268,7 @@ impl Tracking {
             let mut is_over = has_too_many(keys, settings) || keys.bytes() > tracker.bytes_max;
             drop(all);
             while is_over {
-                self.forget_one(shared, settings, tracker.tenant, name);
+                self.evict_one(shared, settings, tracker.tenant, name);
                 is_over = self
                     .keys
                     .lock()
@@ -278,7 +279,7 @@ impl Tracking {
     }
 
     /// Evicts and invalidates one key to make space for `name`.
-    fn forget_one(&self, shared: &Shared, settings: &Settings, tenant: Option<u64>, name: &[u8]) {
+    fn evict_one(&self, shared: &Shared, settings: &Settings, tenant: Option<u64>, name: &[u8]) {
         let victim = self.keys.lock().get(&tenant).and_then(|keys| keys.victim(name));
         if let Some(victim) = victim {
             self.invalidate_for(shared, settings, tenant, (None, &victim), 0);
@@ -286,12 +287,12 @@ impl Tracking {
     }
 
     /// Evicts keys down to `tracking-table-max-keys`, with bounded work per call.
-    pub fn keep_limit(&self, shared: &Shared, settings: &Settings) {
-        for _ in 0..FORGOTTEN_AT_ONCE {
+    pub fn enforce_key_limit(&self, shared: &Shared, settings: &Settings) {
+        for _ in 0..MAX_EVICTIONS_PER_CALL {
             if !self.keys.lock().get(&None).is_some_and(|keys| has_too_many(keys, settings)) {
                 return;
             }
-            self.forget_one(shared, settings, None, b"");
+            self.evict_one(shared, settings, None, b"");
         }
     }
 
@@ -325,7 +326,7 @@ impl Tracking {
             keys.retain(key, |id| {
                 let Some(tracker) = trackers.get(&(tenant, *id)) else { return false };
                 let is_spared =
-                    tracker.is_spared(origin) || db.is_some_and(|db| !tracker.may_use(db));
+                    tracker.skips_own_change(origin) || db.is_some_and(|db| !tracker.may_use(db));
                 if !is_spared && !matches!(tracker.wishes.mode, Mode::Broadcast(_)) {
                     told.push(tracker);
                 }
@@ -333,7 +334,7 @@ impl Tracking {
             });
         }
         if !told.is_empty() {
-            tell(shared, settings, Some(&[key]), told.into_iter());
+            send_invalidation(shared, settings, Some(&[key]), told.into_iter());
         }
     }
 
@@ -347,11 +348,11 @@ impl Tracking {
             Some(family) => tracker.may_use(family),
         };
         self.keys.lock().retain(|tenant, _| !of_tenant(&trackers, *tenant).all(|it| is_told(&it)));
-        tell(shared, settings, None, trackers.values().filter(is_told));
+        send_invalidation(shared, settings, None, trackers.values().filter(is_told));
     }
 
     /// Invalidates all caches after changes may have been missed, unless nothing is cached.
-    pub fn forget_kept(&self, shared: &Shared, settings: &Settings) {
+    pub fn invalidate_if_cached(&self, shared: &Shared, settings: &Settings) {
         let keeps_unread =
             |tracker: &Arc<Tracker>| matches!(tracker.wishes.mode, Mode::Broadcast(_));
         let keeps_some = self.keys.lock().values().any(|keys| keys.items > 0);
@@ -362,7 +363,7 @@ impl Tracking {
 
     /// Closes the tracking clients that can read remote shards, because this node no longer
     /// receives all changes.
-    pub fn break_off(&self) {
+    pub fn disconnect_trackers(&self) {
         let trackers = self.trackers.read();
         let told = trackers.values().filter(|tracker| !tracker.is_direct);
         told.for_each(|tracker| tracker.client.kill());
@@ -392,17 +393,18 @@ impl Tracking {
             let family: Vec<_> = family.take_while(|(key, _)| key.starts_with(prefix)).collect();
             let keys: Vec<&[u8]> = family.iter().map(|(key, _)| &***key).collect();
             let has_changed_some = |tracker: &&Arc<Tracker>| {
-                family.iter().any(|(_, origin)| tracker.is_spared(**origin))
+                family.iter().any(|(_, origin)| tracker.skips_own_change(**origin))
             };
             let (some, all): (Vec<_>, Vec<_>) = trackers.into_iter().partition(has_changed_some);
             if !keys.is_empty() {
-                tell(shared, settings, Some(&keys), all.into_iter());
+                send_invalidation(shared, settings, Some(&keys), all.into_iter());
             }
             for tracker in some {
-                let others = family.iter().filter(|(_, origin)| !tracker.is_spared(**origin));
+                let others =
+                    family.iter().filter(|(_, origin)| !tracker.skips_own_change(**origin));
                 let keys: Vec<&[u8]> = others.map(|(key, _)| &***key).collect();
                 if !keys.is_empty() {
-                    tell(shared, settings, Some(&keys), std::iter::once(tracker));
+                    send_invalidation(shared, settings, Some(&keys), std::iter::once(tracker));
                 }
             }
         }
@@ -418,13 +420,13 @@ impl Tracker {
         self.client.user().is_none_or(|user| user.may_use(db.0))
     }
 
-    fn is_spared(&self, origin: u64) -> bool {
+    fn skips_own_change(&self, origin: u64) -> bool {
         self.wishes.no_loop && origin == self.session
     }
 }
 
 /// Sends an invalidation of `keys`, or of everything, to each tracker or its redirect target.
-fn tell<'t>(
+fn send_invalidation<'t>(
     shared: &Shared,
     settings: &Settings,
     keys: Option<&[&[u8]]>,
@@ -459,12 +461,12 @@ fn tell<'t>(
     for tracker in trackers {
         let (client, other) = (&tracker.client, tracker.wishes.redirect);
         if other == 0 {
-            client.tell(&mut any, limits);
+            client.push_message(&mut any, limits);
             continue;
         }
         if let Some(other) = shared.clients.get(other).filter(|other| client.may_reach(other)) {
             let is_subscriber = other.class() == Class::PubSub;
-            other.tell(if is_subscriber { &mut subscriber } else { &mut any }, limits);
+            other.push_message(if is_subscriber { &mut subscriber } else { &mut any }, limits);
             continue;
         }
         client.note_broken_redirect();
@@ -475,6 +477,6 @@ fn tell<'t>(
                 w.int(other as i64);
             }
         };
-        client.tell(&mut Message::new(&broken), limits);
+        client.push_message(&mut Message::new(&broken), limits);
     }
 }

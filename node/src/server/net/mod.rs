@@ -1,7 +1,7 @@
 //! Client networking: sockets, TLS and buffers.
 
+pub(crate) mod buffer_cache;
 pub mod certificate;
-pub(crate) mod long_buffers;
 pub mod port_thread;
 pub(crate) mod stream;
 pub mod unix_socket;

@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 const ENCRYPTED_BYTES_MAX: usize = 64 << 10;
 /// Bytes that a connection may encrypt before yielding. With a fast reader it would otherwise never
 /// block.
-const TURN_BYTES: usize = 1 << 20;
+const YIELD_AFTER_BYTES: usize = 1 << 20;
 
 /// A client's connection.
 pub(crate) enum Stream {
@@ -35,7 +35,7 @@ pub(crate) enum Stream {
 }
 
 /// A stream that is detached from any runtime.
-pub(crate) type Parted = (std::net::TcpStream, Option<Box<ServerConnection>>);
+pub(crate) type DetachedStream = (std::net::TcpStream, Option<Box<ServerConnection>>);
 
 /// A TLS stream after its handshake.
 pub(crate) struct Tls {
@@ -56,7 +56,7 @@ impl Stream {
     }
 
     /// Detaches the stream from this thread. All output must have [been sent](Self::has_sent_all).
-    pub fn part(self) -> io::Result<Parted> {
+    pub fn detach(self) -> io::Result<DetachedStream> {
         match self {
             Stream::Plain(socket) => socket.into_std().map(|socket| (socket, None)),
             Stream::Tls(tls) => {
@@ -67,7 +67,7 @@ impl Stream {
     }
 
     /// Attaches a stream to this thread.
-    pub fn join((socket, session): Parted) -> io::Result<Stream> {
+    pub fn attach((socket, session): DetachedStream) -> io::Result<Stream> {
         TcpStream::from_std(socket).map(|socket| Stream::new(socket, session))
     }
 
@@ -85,8 +85,9 @@ impl Stream {
         let session = tls.session.get_mut();
         session.send_close_notify();
         while session.wants_write()
-            && session.write_tls(&mut Tried(&tls.socket)).is_ok_and(|sent| sent > 0)
-        {}
+            && session.write_tls(&mut NonBlockingIo(&tls.socket)).is_ok_and(|sent| sent > 0)
+        {
+        }
     }
 
     /// Reads into the spare capacity of `buffer`. Returns 0 at EOF.
@@ -114,7 +115,12 @@ impl Stream {
             Stream::Plain(socket) => uninterrupted(|| socket.try_read_buf(buffer)),
             Stream::Tls(tls) => {
                 let room = buffer.capacity() - buffer.len();
-                decrypt(&mut tls.session.borrow_mut(), &mut Tried(&tls.socket), buffer, room)
+                decrypt(
+                    &mut tls.session.borrow_mut(),
+                    &mut NonBlockingIo(&tls.socket),
+                    buffer,
+                    room,
+                )
             }
         }
     }
@@ -157,7 +163,7 @@ impl Stream {
     }
 
     /// Returns the most bytes that one write can accept.
-    pub fn bytes_at_once(&self) -> u64 {
+    pub fn max_write_bytes(&self) -> u64 {
         match self {
             Stream::Plain(_) => u64::MAX,
             Stream::Tls(_) => ENCRYPTED_BYTES_MAX as u64,
@@ -169,7 +175,7 @@ impl Stream {
         match self {
             Stream::Plain(socket) => socket.poll_write_ready(cx),
             Stream::Tls(tls) => {
-                if tls.turn.replace(0) >= TURN_BYTES {
+                if tls.turn.replace(0) >= YIELD_AFTER_BYTES {
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }
@@ -201,7 +207,7 @@ impl Tls {
         &self,
         write: impl FnOnce(&mut ServerConnection) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        if self.turn.get() >= TURN_BYTES {
+        if self.turn.get() >= YIELD_AFTER_BYTES {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let mut session = self.session.borrow_mut();
@@ -209,7 +215,7 @@ impl Tls {
             self.encrypted.set(write(&mut session)?);
         }
         while session.wants_write() {
-            session.write_tls(&mut Tried(&self.socket))?;
+            session.write_tls(&mut NonBlockingIo(&self.socket))?;
         }
         let sent = self.encrypted.take();
         self.turn.set(self.turn.get() + sent);
@@ -284,15 +290,15 @@ impl Read for Polled<'_, '_> {
 }
 
 /// Adapts a socket's non-blocking `try_*` calls to `Read` and `Write`.
-pub(crate) struct Tried<'a>(pub &'a TcpStream);
+pub(crate) struct NonBlockingIo<'a>(pub &'a TcpStream);
 
-impl Read for Tried<'_> {
+impl Read for NonBlockingIo<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         uninterrupted(|| self.0.try_read(buffer))
     }
 }
 
-impl Write for Tried<'_> {
+impl Write for NonBlockingIo<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         uninterrupted(|| self.0.try_write(bytes))
     }

@@ -3,7 +3,7 @@
 //!
 //! The node never needs these files itself. They are for backup jobs, and for a Redis that takes over.
 
-mod moment;
+mod point_in_time;
 mod write;
 
 use std::fs::{self, File};
@@ -17,8 +17,8 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use self::write::Written;
 use super::Shared;
-use crate::ops::metrics::Shard as Stats;
-use crate::ops::redis_files::{FileId, Present, Record, move_aside};
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::ops::redis_files::{DetectedFiles, FileId, RdbRecord, move_aside};
 use crate::ops::temp_dir::{self, TempDir};
 use crate::ops::{clock, durable};
 use crate::routing::Shards;
@@ -42,7 +42,7 @@ pub struct Saves {
 
 #[derive(Debug)]
 struct State {
-    record: Option<Record>,
+    record: Option<RdbRecord>,
     /// When the running save began.
     begun: Option<Instant>,
     /// When the last save ended, or the node started.
@@ -82,7 +82,7 @@ struct Position {
 
 impl Position {
     fn of(shards: &Shards) -> Position {
-        let here = shards.here();
+        let here = shards.local();
         let replicas = || here.iter().map(|router| router.replica());
         Position {
             ops: replicas().map(|replica| replica.applied_ops()).sum(),
@@ -94,7 +94,7 @@ impl Position {
 impl Saves {
     /// `record` is what the previous process left, `file` the RDB file, and `keys` the number of keys at start.
     pub fn new(
-        record: Option<Record>,
+        record: Option<RdbRecord>,
         file: &Path,
         (shards, keys): (&Shards, u64),
         stats: Arc<Stats>,
@@ -126,7 +126,7 @@ impl Saves {
     pub fn status(&self, shards: &Shards) -> Status {
         let now = Position::of(shards);
         // A node does not see the changes in shards that it has no replica of.
-        let unseen = u64::from(shards.is_spread() && !shards.are_all_here());
+        let unseen = u64::from(shards.is_sharded() && !shards.are_all_local());
         let state = self.state.lock();
         let (ops, entries) =
             (now.ops.abs_diff(state.saved.ops), now.entries.abs_diff(state.saved.entries));
@@ -152,7 +152,7 @@ impl Saves {
 
 /// A save that runs in a thread of its own.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningSave {
     /// Fires once the point-in-time view is captured. Closed if the save fails before that.
     pub captured: oneshot::Receiver<()>,
     /// Gets the outcome.
@@ -163,7 +163,7 @@ pub struct Running {
 ///
 /// # Errors
 /// One is running already.
-pub fn begin_save(shared: &Arc<Shared>) -> Result<Running, String> {
+pub fn begin_save(shared: &Arc<Shared>) -> Result<RunningSave, String> {
     {
         let mut state = shared.saves.state.lock();
         if state.begun.is_some() {
@@ -176,10 +176,10 @@ pub fn begin_save(shared: &Arc<Shared>) -> Result<Running, String> {
     let started = spawn(move || {
         // A client waits for one of the two at most.
         let on_capture = || on_capture.send(()).unwrap_or_default();
-        let _ = on_end.send(save(&own, on_capture, &|| own.stop.has_begun()));
+        let _ = on_end.send(save(&own, on_capture, &|| own.stop.is_draining()));
     });
     started.inspect_err(|_| shared.saves.state.lock().begun = None)?;
-    Ok(Running { captured, done })
+    Ok(RunningSave { captured, done })
 }
 
 /// Begins a save if a save point has been reached.
@@ -209,7 +209,7 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     let (dir, files) = (&settings.dir, &settings.redis_files);
     // Not by default on a member: its cluster keeps taking writes, or has already lost its
     // majority.
-    let by_default = saves.is_automatic(shared) && shared.first_replica().is_alone();
+    let by_default = saves.is_automatic(shared) && shared.first_replica().is_standalone();
     let mut state = saves.state.lock();
     // A running save is cancelled by the stop.
     saves.ended.wait_while(&mut state, |state| state.begun.is_some());
@@ -218,10 +218,10 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     }
     drop(state);
     let (rdb, aof) = (dir.join(&files.dbfilename), dir.join(&files.appendfilename));
-    let present = Present::find(dir, files);
+    let present = DetectedFiles::find(dir, files);
     let known = saves.state.lock().record;
-    let is_intact =
-        known.is_some_and(|record| record.knows(&rdb, dir)) && present.foreign().next().is_none();
+    let is_intact = known.is_some_and(|record| record.is_own_file(&rdb, dir))
+        && present.foreign().next().is_none();
     if saves.status(&shared.shards).changes > 0 || !is_intact {
         save(shared, || (), &|| false).map_err(|why| {
             format!(
@@ -235,7 +235,7 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     if files.appendonly.unwrap_or(record.had_aof) {
         link_or_copy(&rdb, &aof, dir)?;
     }
-    Record { is_current: true, ..record }.write(dir)?;
+    RdbRecord { is_current: true, ..record }.write(dir)?;
     tracing::info!("{} has all data: Redis can take over", rdb.display());
     Ok(())
 }
@@ -278,7 +278,7 @@ fn save(
 fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
     let settings = shared.config.get();
     let (dir, files) = (&settings.dir, &settings.redis_files);
-    let (present, record) = (Present::find(dir, files), shared.saves.state.lock().record);
+    let (present, record) = (DetectedFiles::find(dir, files), shared.saves.state.lock().record);
     // Data that this node has not loaded must not be overwritten, and Redis would prefer a stale AOF.
     let unloaded: Vec<&Path> = match record {
         Some(_) => present.foreign().collect(),
@@ -296,11 +296,12 @@ fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
         || present.aof_dir.or(present.aof_file).is_some();
     let file = FileId::of(&written.path, dir);
     // After a crash in between, either file must count as this node's own.
-    Record { had_aof, is_current: false, next: file, ..record.unwrap_or_default() }.write(dir)?;
+    RdbRecord { had_aof, is_current: false, next: file, ..record.unwrap_or_default() }
+        .write(dir)?;
     let renamed = durable::rename(&written.path, &path);
     renamed.map_err(|error| format!("cannot replace {}: {error}", path.display()))?;
     let record =
-        Record { had_aof, saved_at: written.time_seconds, saved: file, ..Record::default() };
+        RdbRecord { had_aof, saved_at: written.time_seconds, saved: file, ..RdbRecord::default() };
     record.write(dir)?;
     shared.saves.state.lock().record = Some(record);
     tracing::info!("saved {} keys in {}", written.keys, path.display());
@@ -328,7 +329,7 @@ pub async fn snapshot(shared: &Arc<Shared>) -> Result<Snapshot, String> {
     spawn(move || {
         let made = without_panic(|| {
             let work = TempDir::create(shared.identity.dir.join(SYNC_DIR))?;
-            let is_cancelled = || shared.stop.has_begun() || sender.is_closed();
+            let is_cancelled = || shared.stop.is_draining() || sender.is_closed();
             let Written { path, len_bytes, .. } =
                 write::write(&shared, work.path(), || (), &is_cancelled)?;
             let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use cairn_engine::{ExportOptions, Exported, export};
+use cairn_engine::{ExportOptions, ExportStats, export};
 
-use super::moment::{CANCELLED, Moment};
+use super::point_in_time::{CANCELLED, PointInTime};
 use crate::ops::redis_files::{CAIRN_FIELD, TIME_FIELD};
 use crate::server::Shared;
 
@@ -38,7 +38,7 @@ pub(super) fn write(
     let path = work_dir.join("rdb");
     let failed = |error| format!("cannot write {}: {error}", path.display());
     let mut file = File::create_new(&path).map_err(failed)?;
-    let moment = Moment::capture(shared, work_dir, on_capture, is_cancelled)?;
+    let moment = PointInTime::capture(shared, work_dir, on_capture, is_cancelled)?;
     let time_seconds = moment.now_ms / 1000;
     let time = time_seconds.to_string();
     let about = [(CAIRN_FIELD, env!("CARGO_PKG_VERSION")), (TIME_FIELD, time.as_str())];
@@ -75,7 +75,7 @@ pub(super) fn write(
     Ok(Written { path, len_bytes, keys: exported.keys, time_seconds })
 }
 
-fn check_complete(exported: &Exported) -> Result<(), String> {
+fn check_complete(exported: &ExportStats) -> Result<(), String> {
     let lacking = [
         (exported.artifacts, "artifacts"),
         (exported.left_out, "snapshots and branches of databases"),

@@ -157,7 +157,7 @@ pub(super) fn id(shared: &Shared, node: NodeId) -> String {
 fn instance(shared: &Shared, member: &GroupMember, local: IpAddr) -> Instance {
     let (node, keeper) = (member.node, &shared.keeper);
     let address = match shared.peers {
-        Some(_) => member.for_clients(),
+        Some(_) => member.client_host_port(),
         None => client_advertise(&shared.config.get())
             .rsplit_once(':')
             .and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)))
@@ -169,7 +169,7 @@ fn instance(shared: &Shared, member: &GroupMember, local: IpAddr) -> Instance {
         address: Address::new(address),
         sentinel: keeper.sentinel_address(node).map(Address::new),
         // The leader hears its members more often than they hear each other.
-        is_up: member.seen_ms.map_or_else(|| keeper.answers(node), |_| member.is_there()),
+        is_up: member.seen_ms.map_or_else(|| keeper.is_responsive(node), |_| member.is_reachable()),
         is_voter: member.is_voter,
         silent_ms: keeper.silence(node).unwrap_or(shared.identity.started.elapsed()).as_millis()
             as u64,

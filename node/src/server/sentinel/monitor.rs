@@ -14,13 +14,13 @@ use super::deployment::{Deployment, Event};
 use crate::ops::clock;
 use crate::server::Shared;
 
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A subscriber that lags by this many events is closed.
 const EVENTS_MAX: usize = 1024;
 /// Queries wait for a new leader for this many election timeouts after the last one was lost.
-const ELECTED_WITHIN: u32 = 3;
+const ELECTION_WAIT_TIMEOUTS: u32 = 3;
 /// After this many election timeouts without a leader, the node counts as partitioned.
-const CUT_OFF_AFTER: u32 = 6;
+const PARTITION_TIMEOUTS: u32 = 6;
 
 /// The state that all connections of the port share.
 pub(super) struct Monitor {
@@ -51,7 +51,7 @@ impl Monitor {
     }
 
     /// Returns the current cluster state for a client connected to `local`.
-    pub fn look(&self, local: IpAddr) -> Option<Deployment> {
+    pub fn observe(&self, local: IpAddr) -> Option<Deployment> {
         let seen = Deployment::of(&self.shared, self.master.get(), local)?;
         let master = Some(seen.master.node);
         if seen.master.is_up && self.master.replace(master) != master {
@@ -61,15 +61,15 @@ impl Monitor {
         Some(seen)
     }
 
-    /// Like `look`, but waits for an ongoing election. Clients handle a short delay better than "no
+    /// Like `observe`, but waits for an ongoing election. Clients handle a short delay better than "no
     /// master".
-    pub async fn look_after_election(&self, local: IpAddr) -> Option<Deployment> {
+    pub async fn observe_after_election(&self, local: IpAddr) -> Option<Deployment> {
         loop {
-            let seen = self.look(local)?;
-            if seen.master.is_up || self.is_lost_for(&seen, ELECTED_WITHIN) {
+            let seen = self.observe(local)?;
+            if seen.master.is_up || self.is_lost_for(&seen, ELECTION_WAIT_TIMEOUTS) {
                 return Some(seen);
             }
-            sleep(LOOK / 4).await;
+            sleep(POLL_INTERVAL / 4).await;
         }
     }
 
@@ -79,7 +79,7 @@ impl Monitor {
     }
 
     /// Resolves when this node is partitioned; immediately if it already is.
-    pub async fn until_cut_off(&self) {
+    pub async fn until_partitioned(&self) {
         // The sender lives as long as this does.
         let _ = self.is_cut_off.subscribe().wait_for(|is_cut_off| *is_cut_off).await;
     }
@@ -88,11 +88,12 @@ impl Monitor {
     pub async fn watch(&self) {
         let (mut before, mut was_led) = (None, false);
         while self.shared.peers.is_some() {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             // Only a standalone node uses the local address.
-            let seen = self.look(Ipv4Addr::UNSPECIFIED.into());
+            let seen = self.observe(Ipv4Addr::UNSPECIFIED.into());
             // A node that is joining knows no member yet.
-            let is_cut_off = seen.as_ref().is_none_or(|seen| self.is_lost_for(seen, CUT_OFF_AFTER));
+            let is_cut_off =
+                seen.as_ref().is_none_or(|seen| self.is_lost_for(seen, PARTITION_TIMEOUTS));
             self.is_cut_off
                 .send_if_modified(|was| std::mem::replace(was, is_cut_off) != is_cut_off);
             let Some(seen) = seen else { continue };

@@ -7,9 +7,9 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::deployment::{self, Address, Deployment, Instance};
 use super::monitor::Monitor;
-use crate::cluster::shards::{ORDER_WITHIN, Order};
+use crate::cluster::shards::{ADMIN_TIMEOUT, AdminCommand};
 use crate::server::Shared;
-use crate::server::acl::initial::Knows;
+use crate::server::acl::initial_sync::UserSyncState;
 use crate::server::stats::info::REDIS_VERSION;
 use crate::server::tasks::listener::is_protected;
 
@@ -70,7 +70,7 @@ pub(super) async fn sentinel(
     w: &mut Writer<'_>,
 ) -> Result<(), WireError> {
     let query = parse(argv)?;
-    let seen = monitor.look_after_election(local.ip()).await;
+    let seen = monitor.observe_after_election(local.ip()).await;
     let seen = seen.filter(|_| argv.get(2).is_none_or(|name| name == monitor.name.as_bytes()));
     let shared = &monitor.shared;
     match (query, &seen) {
@@ -131,8 +131,9 @@ async fn failover(shared: &Shared, seen: &Deployment, peer: SocketAddr) -> Resul
     let settings = shared.config.get();
     let is_data_open = || {
         let user = shared.acl.default_user(&settings);
-        let is_let_in = shared.acl.knows() == Knows::Current && !is_protected(&settings, peer);
-        is_let_in && user.is_open() && user.is_all_powerful()
+        let is_let_in =
+            shared.acl.sync_state() == UserSyncState::Current && !is_protected(&settings, peer);
+        is_let_in && user.is_open() && user.is_unrestricted()
     };
     if settings.sentinel.password.is_empty() && !is_data_open() {
         return Err(WireError::Static(
@@ -143,7 +144,7 @@ async fn failover(shared: &Shared, seen: &Deployment, peer: SocketAddr) -> Resul
     if !seen.master.is_up || !seen.others.iter().any(|other| other.is_voter) {
         return Err(WireError::Static("NOGOODSLAVE No suitable replica to promote"));
     }
-    let handed = shared.keeper.order(Order::HandOver).await;
+    let handed = shared.keeper.submit_admin(AdminCommand::HandOver).await;
     handed.map(drop).map_err(|why| WireError::Custom(format!("ERR {why}")))
 }
 
@@ -199,7 +200,7 @@ fn master(monitor: &Monitor, seen: &Deployment) -> Fields {
         ("num-slaves", seen.replicas().count().to_string()),
         ("num-other-sentinels", seen.sentinels().count().to_string()),
         ("quorum", seen.quorum().to_string()),
-        ("failover-timeout", ORDER_WITHIN.as_millis().to_string()),
+        ("failover-timeout", ADMIN_TIMEOUT.as_millis().to_string()),
         ("parallel-syncs", "1".into()),
     ]);
     fields
@@ -243,7 +244,7 @@ pub(super) fn info(monitor: &Monitor, local: SocketAddr, argv: Argv<'_>, w: &mut
         local.port(),
         identity.started.elapsed().as_secs(),
     );
-    let master = monitor.look(local.ip()).map(|seen| {
+    let master = monitor.observe(local.ip()).map(|seen| {
         format!(
             "master0:name={},status={},address={},slaves={},sentinels={}\r\n",
             monitor.name,

@@ -19,10 +19,10 @@ use super::session::Session;
 use crate::server::Shared;
 use crate::server::clients::switchover;
 use crate::server::net::port_thread::{PortThread, register};
-use crate::server::tasks::listener::{TOO_MANY, accepted, tune};
+use crate::server::tasks::listener::{TOO_MANY_CLIENTS, accepted, tune};
 
 /// Timeout for the TLS handshake and for sending a reply.
-const PATIENCE: Duration = Duration::from_secs(10);
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
 /// The port may have no password, and no request to it needs to be long.
 const LIMITS: Limits = Limits {
     max_bulk_bytes: 16 << 10,
@@ -43,11 +43,11 @@ pub fn start(
         return Ok(None);
     }
     let weak = Arc::downgrade(shared);
-    shared.keeper.hand_over_by(Box::new(move || {
+    shared.keeper.set_switchover(Box::new(move || {
         let shared = weak.upgrade();
         Box::pin(async move {
             let Some(shared) = shared else { return false };
-            switchover::hand_over(&shared, None, None).await
+            switchover::transfer_leadership(&shared, None, None).await
         })
     }));
     let shared = Arc::clone(shared);
@@ -67,7 +67,7 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Sem
         let Some((socket, _)) = accepted(listener.accept().await).await else { continue };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
             // The text fits the socket's empty buffer.
-            let _ = SockRef::from(&socket).send(TOO_MANY);
+            let _ = SockRef::from(&socket).send(TOO_MANY_CLIENTS);
             continue;
         };
         let monitor = Rc::clone(&monitor);
@@ -76,8 +76,8 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Sem
             // it replies.
             tokio::select! {
                 biased;
-                () = monitor.until_cut_off() => {}
-                ended = meet(socket, Rc::clone(&monitor)) => {
+                () = monitor.until_partitioned() => {}
+                ended = serve_connection(socket, Rc::clone(&monitor)) => {
                     if let Err(error) = ended {
                         tracing::debug!("a connection to the Sentinel port has ended: {error}");
                     }
@@ -89,20 +89,20 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Sem
 }
 
 /// Serves a connection, with TLS if the advertised data port uses it.
-async fn meet(socket: TcpStream, monitor: Rc<Monitor>) -> io::Result<()> {
+async fn serve_connection(socket: TcpStream, monitor: Rc<Monitor>) -> io::Result<()> {
     let settings = monitor.shared.config.get();
     tune(&SockRef::from(&socket), &settings);
     let session = Session::new(Rc::clone(&monitor), socket.local_addr()?, socket.peer_addr()?);
     match monitor.shared.certificate.as_ref().filter(|_| !settings.has_plain_port()) {
         Some(certificate) => {
             let handshake = TlsAcceptor::from(certificate.config()).accept(socket);
-            converse(timeout(PATIENCE, handshake).await??, session, &monitor).await
+            run_session(timeout(IO_TIMEOUT, handshake).await??, session, &monitor).await
         }
-        None => converse(socket, session, &monitor).await,
+        None => run_session(socket, session, &monitor).await,
     }
 }
 
-async fn converse(
+async fn run_session(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     mut session: Session,
     monitor: &Monitor,
@@ -114,7 +114,7 @@ async fn converse(
         match decoder.decode(&input, &mut frames, 1) {
             Ok(0) => tokio::select! {
                 biased;
-                event = events.recv() => session.tell(&event.map_err(io::Error::other)?, &mut out),
+                event = events.recv() => session.push_event(&event.map_err(io::Error::other)?, &mut out),
                 read = stream.read_buf(&mut input) => session.is_over = read? == 0,
             },
             Ok(bytes) => {
@@ -128,9 +128,9 @@ async fn converse(
                 session.is_over = true;
             }
         }
-        timeout(PATIENCE, stream.write_all(&out)).await??;
-        timeout(PATIENCE, stream.flush()).await??;
+        timeout(IO_TIMEOUT, stream.write_all(&out)).await??;
+        timeout(IO_TIMEOUT, stream.flush()).await??;
         out.clear();
     }
-    timeout(PATIENCE, stream.shutdown()).await?
+    timeout(IO_TIMEOUT, stream.shutdown()).await?
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use cairn_protocol::cluster::pubsub::Subject;
+use cairn_protocol::cluster::pubsub::SubscriptionKind;
 use cairn_protocol::command::{CommandId as Id, Flags, is_http, lookup, resolve};
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_protocol::{WireError, glob};
@@ -43,7 +43,7 @@ pub(super) struct Session {
 
 impl Session {
     pub fn new(monitor: Rc<Monitor>, local: SocketAddr, peer: SocketAddr) -> Session {
-        let user = User::usual(&monitor.shared.config.get().sentinel.password);
+        let user = User::implicit_default(&monitor.shared.config.get().sentinel.password);
         Session {
             id: monitor.shared.clients.next_id(),
             monitor,
@@ -69,7 +69,7 @@ impl Session {
     }
 
     /// Appends an event, once for each subscription that it matches.
-    pub fn tell(&self, (channel, text): &Event, out: &mut Vec<u8>) {
+    pub fn push_event(&self, (channel, text): &Event, out: &mut Vec<u8>) {
         let (mut w, channel) = (Writer::new(out, self.proto), channel.as_bytes());
         let mut push = |words: &[&[u8]]| {
             w.push(words.len());
@@ -116,10 +116,10 @@ impl Session {
                 w.array(1);
                 w.bulk(self.monitor.name.as_bytes());
             }
-            Id::Subscribe => self.subscribe(Subject::Channel, argv, w)?,
-            Id::PSubscribe => self.subscribe(Subject::Pattern, argv, w)?,
-            Id::Unsubscribe => self.unsubscribe(Subject::Channel, argv, w),
-            Id::PUnsubscribe => self.unsubscribe(Subject::Pattern, argv, w),
+            Id::Subscribe => self.subscribe(SubscriptionKind::Channel, argv, w)?,
+            Id::PSubscribe => self.subscribe(SubscriptionKind::Pattern, argv, w)?,
+            Id::Unsubscribe => self.unsubscribe(SubscriptionKind::Channel, argv, w),
+            Id::PUnsubscribe => self.unsubscribe(SubscriptionKind::Pattern, argv, w),
             Id::ClientId => w.int(self.id as i64),
             Id::ClientGetName if self.name.is_empty() => w.null(),
             Id::ClientGetName => w.bulk(self.name.as_bytes()),
@@ -142,7 +142,7 @@ impl Session {
     }
 
     fn log_in(&mut self, (name, password): (&[u8], &[u8])) -> Result<(), WireError> {
-        if name != DEFAULT || !self.user.takes(password) {
+        if name != DEFAULT || !self.user.authenticates(password) {
             return Err(WireError::WrongPass);
         }
         self.is_authenticated = true;
@@ -170,13 +170,13 @@ impl Session {
         self.channels.len() + self.patterns.len()
     }
 
-    fn names(&mut self, subject: Subject) -> &mut BTreeSet<Vec<u8>> {
-        if subject == Subject::Pattern { &mut self.patterns } else { &mut self.channels }
+    fn names(&mut self, subject: SubscriptionKind) -> &mut BTreeSet<Vec<u8>> {
+        if subject == SubscriptionKind::Pattern { &mut self.patterns } else { &mut self.channels }
     }
 
     fn subscribe(
         &mut self,
-        subject: Subject,
+        subject: SubscriptionKind,
         argv: Argv<'_>,
         w: &mut Writer<'_>,
     ) -> Result<(), WireError> {
@@ -196,7 +196,7 @@ impl Session {
         Ok(())
     }
 
-    fn unsubscribe(&mut self, subject: Subject, argv: Argv<'_>, w: &mut Writer<'_>) {
+    fn unsubscribe(&mut self, subject: SubscriptionKind, argv: Argv<'_>, w: &mut Writer<'_>) {
         let names: Vec<Vec<u8>> = match argv.len() {
             1 => self.names(subject).iter().cloned().collect(),
             _ => argv.iter().skip(1).map(<[u8]>::to_vec).collect(),

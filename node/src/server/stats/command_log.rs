@@ -16,11 +16,11 @@ const TENANT_ENTRIES_MAX: usize = 16;
 
 /// Commands that probes and monitoring send every few seconds. On a busy machine they would crowd
 /// out the clients' entries.
-const ASKED_BY_PROBES: [CommandId; 2] = [CommandId::DbSize, CommandId::Info];
+const PROBE_COMMANDS: [CommandId; 2] = [CommandId::DbSize, CommandId::Info];
 
 /// Whether a command is eligible for these logs.
-pub fn is_kept(spec: &Spec) -> bool {
-    !spec.flags.contains(Flags::SKIP_SLOWLOG) && !ASKED_BY_PROBES.contains(&spec.id)
+pub fn is_loggable(spec: &Spec) -> bool {
+    !spec.flags.contains(Flags::SKIP_SLOWLOG) && !PROBE_COMMANDS.contains(&spec.id)
 }
 
 /// A logged command.
@@ -138,16 +138,17 @@ pub fn request_bytes(argv: Argv<'_>) -> u64 {
 }
 
 /// Truncates arguments for logging, noting what was omitted, and redacts secrets.
-pub fn cut_args(spec: &'static Spec, argv: Argv<'_>) -> Vec<Vec<u8>> {
+pub fn truncate_args(spec: &'static Spec, argv: Argv<'_>) -> Vec<Vec<u8>> {
     let kept = if argv.len() > MAX_ARGS { MAX_ARGS - 1 } else { argv.len() };
-    let mut args: Vec<Vec<u8>> = secrets::shown(spec, argv).take(kept).map(cut_arg).collect();
+    let mut args: Vec<Vec<u8>> =
+        secrets::redacted_args(spec, argv).take(kept).map(truncate_arg).collect();
     if kept < argv.len() {
         args.push(format!("... ({} more arguments)", argv.len() - kept).into_bytes());
     }
     args
 }
 
-fn cut_arg(arg: &[u8]) -> Vec<u8> {
+fn truncate_arg(arg: &[u8]) -> Vec<u8> {
     let mut cut = arg[..arg.len().min(MAX_ARG_BYTES)].to_vec();
     if cut.len() < arg.len() {
         let rest = format!("... ({} more bytes)", arg.len() - cut.len());
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_newest_and_numbers_go_on_after_a_reset() {
+    fn keeps_the_newest_and_ids_survive_a_reset() {
         let log = CommandLog::default();
         (0..5).for_each(|us| log.push(entry(us), 3));
         assert_eq!(log.newest(2).iter().map(|e| e.id).collect::<Vec<_>>(), [4, 3]);
@@ -197,20 +198,20 @@ mod tests {
     }
 
     #[test]
-    fn what_probes_ask_pushes_nothing_out() {
+    fn probe_commands_are_not_logged() {
         let kept = [CommandId::Get, CommandId::Keys, CommandId::Info, CommandId::DbSize];
-        assert_eq!(kept.map(|id| is_kept(id.spec())), [true, true, false, false]);
+        assert_eq!(kept.map(|id| is_loggable(id.spec())), [true, true, false, false]);
     }
 
     #[test]
     fn long_requests_are_cut_as_redis_cuts_them() {
         let long = [b'x'; 130];
         let args: Vec<&[u8]> = std::iter::repeat_n(&long[..], 40).collect();
-        let cut = cut_args(CommandId::Del.spec(), Argv::from(&args[..]));
+        let cut = truncate_args(CommandId::Del.spec(), Argv::from(&args[..]));
         assert_eq!(cut.len(), 32);
         assert_eq!(cut[31], b"... (9 more arguments)");
         assert!(cut[0].ends_with(b"x... (2 more bytes)"));
         let login: [&[u8]; 2] = [b"AUTH", &long];
-        assert_eq!(cut_args(CommandId::Auth.spec(), Argv::from(&login))[1], b"(redacted)");
+        assert_eq!(truncate_args(CommandId::Auth.spec(), Argv::from(&login))[1], b"(redacted)");
     }
 }

@@ -13,7 +13,7 @@ use crate::ops::{clock, host};
 
 /// The options of HOTKEYS START.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct HotKeysOptions {
     /// Rank keys by execution time.
     pub by_time: bool,
     /// Rank keys by request and reply bytes.
@@ -30,15 +30,15 @@ pub struct Wish {
 
 /// The cost of some commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct CommandCost {
     /// Nanoseconds of work.
     pub nanos: u64,
     /// Bytes of requests and replies.
     pub bytes: u64,
 }
 
-impl Taken {
-    fn add(&mut self, other: Taken) {
+impl CommandCost {
+    fn add(&mut self, other: CommandCost) {
         self.nanos += other.nanos;
         self.bytes += other.bytes;
     }
@@ -48,15 +48,15 @@ impl Taken {
 #[derive(Debug)]
 pub struct Session {
     /// The session's options.
-    pub wish: Wish,
+    pub wish: HotKeysOptions,
     /// When it began, in Unix milliseconds.
     pub started_ms: u64,
     /// Commands that name keys.
-    pub all: Taken,
+    pub all: CommandCost,
     /// The subset on the selected slots.
-    pub selected: Taken,
+    pub selected: CommandCost,
     /// The subset of those that was sampled.
-    pub sampled: Taken,
+    pub sampled: CommandCost,
     /// Bytes that were counted for keys.
     pub key_bytes: u64,
     by_time: TopKeys,
@@ -70,13 +70,13 @@ pub struct Session {
 }
 
 impl Session {
-    fn new(wish: Wish) -> Session {
+    fn new(wish: HotKeysOptions) -> Session {
         Session {
             wish,
             started_ms: clock::wall_ms(),
-            all: Taken::default(),
-            selected: Taken::default(),
-            sampled: Taken::default(),
+            all: CommandCost::default(),
+            selected: CommandCost::default(),
+            sampled: CommandCost::default(),
             key_bytes: 0,
             by_time: TopKeys::default(),
             by_bytes: TopKeys::default(),
@@ -88,32 +88,32 @@ impl Session {
     }
 
     /// Whether the session is running.
-    pub fn goes_on(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.took.is_none()
     }
 
     /// Returns the session's duration so far.
-    pub fn lasted(&self) -> Duration {
+    pub fn duration(&self) -> Duration {
         self.took.unwrap_or_else(|| self.started.elapsed())
     }
 
     /// Returns the process's user and system CPU time since the session began.
-    pub fn worked_ms(&self) -> [u64; 2] {
+    pub fn cpu_ms(&self) -> [u64; 2] {
         let (user, kernel) = host::cpu_seconds();
         [user - self.worked.0, kernel - self.worked.1].map(|seconds| (seconds * 1000.0) as u64)
     }
 
     /// The keys that took the most nanoseconds.
-    pub fn longest(&self) -> Vec<(&[u8], u64)> {
+    pub fn top_by_time(&self) -> Vec<(&[u8], u64)> {
         self.by_time.heaviest(self.wish.count)
     }
 
     /// The keys that took the most bytes.
-    pub fn largest(&self) -> Vec<(&[u8], u64)> {
+    pub fn top_by_bytes(&self) -> Vec<(&[u8], u64)> {
         self.by_bytes.heaviest(self.wish.count)
     }
 
-    fn note<'a>(&mut self, keys: impl ExactSizeIterator<Item = &'a [u8]>, taken: Taken) {
+    fn note<'a>(&mut self, keys: impl ExactSizeIterator<Item = &'a [u8]>, taken: CommandCost) {
         let count = keys.len() as u64;
         let mut keys = keys.peekable();
         let Some(first) = keys.peek() else { return };
@@ -159,7 +159,7 @@ impl HotKeys {
         let mut session = self.session.lock();
         if let Some(session) = session.as_mut()
             && let Some(longest) = session.wish.longest
-            && session.goes_on()
+            && session.is_active()
             && session.started.elapsed() >= longest
         {
             session.took = Some(longest);
@@ -169,9 +169,9 @@ impl HotKeys {
     }
 
     /// Starts a session. Returns false if one is running.
-    pub fn start(&self, wish: Wish) -> bool {
+    pub fn start(&self, wish: HotKeysOptions) -> bool {
         let mut session = self.session();
-        if session.as_ref().is_some_and(Session::goes_on) {
+        if session.as_ref().is_some_and(Session::is_active) {
             return false;
         }
         *session = Some(Session::new(wish));
@@ -182,7 +182,7 @@ impl HotKeys {
     /// Stops the session and keeps its results. Returns false if none is running.
     pub fn stop(&self) -> bool {
         let mut session = self.session();
-        let Some(session) = session.as_mut().filter(|session| session.goes_on()) else {
+        let Some(session) = session.as_mut().filter(|session| session.is_active()) else {
             return false;
         };
         session.took = Some(session.started.elapsed());
@@ -193,7 +193,7 @@ impl HotKeys {
     /// Discards the results. Returns false while a session is running.
     pub fn reset(&self) -> bool {
         let mut session = self.session();
-        if session.as_ref().is_some_and(Session::goes_on) {
+        if session.as_ref().is_some_and(Session::is_active) {
             return false;
         }
         *session = None;
@@ -201,12 +201,12 @@ impl HotKeys {
     }
 
     /// Records commands, each with its keys and cost.
-    pub fn note<'a, K>(&self, commands: impl Iterator<Item = (K, Taken)>)
+    pub fn note<'a, K>(&self, commands: impl Iterator<Item = (K, CommandCost)>)
     where
         K: ExactSizeIterator<Item = &'a [u8]>,
     {
         let mut session = self.session();
-        if let Some(session) = session.as_mut().filter(|session| session.goes_on()) {
+        if let Some(session) = session.as_mut().filter(|session| session.is_active()) {
             commands.for_each(|(keys, taken)| session.note(keys, taken));
         }
     }
@@ -218,20 +218,26 @@ mod tests {
 
     fn note(hot: &HotKeys, keys: &[&str], nanos: u64, bytes: u64) {
         let keys = keys.iter().map(|key| key.as_bytes());
-        hot.note(std::iter::once((keys, Taken { nanos, bytes })));
+        hot.note(std::iter::once((keys, CommandCost { nanos, bytes })));
     }
 
-    fn wish() -> Wish {
-        Wish { by_time: true, by_bytes: true, count: 2, sample: 1, ..Wish::default() }
+    fn options() -> HotKeysOptions {
+        HotKeysOptions {
+            by_time: true,
+            by_bytes: true,
+            count: 2,
+            sample: 1,
+            ..HotKeysOptions::default()
+        }
     }
 
     #[test]
-    fn keys_of_one_command_share_what_it_took() {
+    fn keys_of_one_command_share_its_cost() {
         let hot = HotKeys::default();
         note(&hot, &["early"], 1, 1);
         assert!(!hot.is_on() && !hot.stop() && hot.reset());
-        assert!(hot.start(wish()) && hot.is_on());
-        assert!(!hot.start(wish()) && !hot.reset());
+        assert!(hot.start(options()) && hot.is_on());
+        assert!(!hot.start(options()) && !hot.reset());
         note(&hot, &["a", "b", "c"], 300, 31);
         note(&hot, &["b"], 50, 5);
         note(&hot, &[], 1000, 1000);
@@ -239,32 +245,32 @@ mod tests {
         note(&hot, &["late"], 9000, 9000);
         let session = hot.session();
         let session = session.as_ref().expect("it is kept");
-        assert_eq!(session.longest(), [(&b"b"[..], 150), (b"a", 100)]);
-        assert_eq!(session.largest(), [(&b"b"[..], 15), (b"a", 10)]);
-        assert_eq!((session.all, session.key_bytes), (Taken { nanos: 350, bytes: 36 }, 35));
+        assert_eq!(session.top_by_time(), [(&b"b"[..], 150), (b"a", 100)]);
+        assert_eq!(session.top_by_bytes(), [(&b"b"[..], 15), (b"a", 10)]);
+        assert_eq!((session.all, session.key_bytes), (CommandCost { nanos: 350, bytes: 36 }, 35));
     }
 
     #[test]
-    fn only_some_slots_and_commands_are_looked_at() {
+    fn slots_are_filtered_and_commands_sampled() {
         let hot = HotKeys::default();
         let slots = BTreeSet::from([slot_of(b"foo")]);
-        assert!(hot.start(Wish { slots, sample: 4, ..wish() }));
+        assert!(hot.start(HotKeysOptions { slots, sample: 4, ..options() }));
         (0..4000).for_each(|_| note(&hot, &["foo"], 1, 1));
         (0..4000).for_each(|_| note(&hot, &["bar"], 1, 1));
         let session = hot.session();
         let session = session.as_ref().expect("it goes on");
         assert_eq!((session.all.nanos, session.selected.nanos), (8000, 4000));
         assert!((600..1400).contains(&session.sampled.nanos), "{:?}", session.sampled);
-        assert_eq!(session.longest(), [(&b"foo"[..], session.sampled.nanos)]);
+        assert_eq!(session.top_by_time(), [(&b"foo"[..], session.sampled.nanos)]);
     }
 
     #[test]
-    fn it_ends_by_itself() {
+    fn a_session_ends_after_its_duration() {
         let hot = HotKeys::default();
-        assert!(hot.start(Wish { longest: Some(Duration::ZERO), ..wish() }));
+        assert!(hot.start(HotKeysOptions { longest: Some(Duration::ZERO), ..options() }));
         note(&hot, &["a"], 1, 1);
         assert!(!hot.is_on() && !hot.stop());
         assert_eq!(hot.session().as_ref().map(|session| session.all.nanos), Some(0));
-        assert!(hot.start(wish()));
+        assert!(hot.start(options()));
     }
 }

@@ -9,23 +9,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub use cairn_engine::script::REDIS_VERSION;
-use cairn_engine::{Census, cached_scripts};
+use cairn_engine::{KeyCounts, cached_scripts};
 use cairn_protocol::cluster::envelope;
 use cairn_protocol::command::TABLE;
 use cairn_store::log::LogUsage;
 use cairn_store::media::Dax;
-use cairn_store::{Db, Evacuated, TableSums, View};
+use cairn_store::{CompactionStats, Db, TableSums, View};
 
 use super::readiness;
-use crate::artifacts::shelf::Usage;
-use crate::cluster::shards::Troubles;
+use crate::artifacts::file_store::Usage;
+use crate::cluster::shards::UnhealthyShards;
 use crate::ops::metrics::{CommandTotals, Counter, Instantaneous, Totals};
 use crate::ops::units::human_bytes;
 use crate::ops::{clock, host};
 use crate::routing::router::Router;
 use crate::server::acl::user::User;
 use crate::server::clients::account::Account;
-use crate::server::clients::registry::Names;
+use crate::server::clients::registry::ClientNames;
 use crate::server::clients::role::is_master;
 use crate::server::messages::tracking::TrackingCounts;
 use crate::server::net::certificate::Certificate;
@@ -49,7 +49,7 @@ pub struct Keys {
 
 /// A replica of one of several shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShardHere {
+pub struct LocalShardInfo {
     /// The shard's number.
     pub shard: u32,
     /// This node leads it.
@@ -124,11 +124,11 @@ pub struct Snapshot {
     pub maxmemory_policy: &'static str,
     pub keyspace: Vec<Keys>,
     /// The local replicas, if the data is sharded.
-    pub shards: Vec<ShardHere>,
+    pub shards: Vec<LocalShardInfo>,
     /// A key migration is in progress.
     pub is_moving: bool,
     /// The cluster's unhealthy shards.
-    pub troubles: Troubles,
+    pub troubles: UnhealthyShards,
     /// This node is a voter in a shard other than the first that has no reachable leader.
     pub misses_shard_leader: bool,
     pub totals: Totals,
@@ -162,7 +162,7 @@ pub struct Snapshot {
     pub filled_by_snapshots: bool,
     pub pool_used_bytes: u64,
     pub evacuating: bool,
-    pub evacuated: Evacuated,
+    pub evacuated: CompactionStats,
     pub log: LogUsage,
     pub committed_index: u64,
     /// Entries that a restart would replay, in all shards.
@@ -214,7 +214,7 @@ pub struct Snapshot {
 
 /// Collects the data from all subsystems. `names` identify the client, which affects the reported
 /// role.
-pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
+pub fn gather(shared: &Shared, names: &ClientNames) -> Snapshot {
     let settings = shared.config.get();
     let (identity, raft) = (&shared.identity, shared.first_replica().status());
     let certificate = shared.certificate.as_deref();
@@ -238,7 +238,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         mapped_bytes: shared.mapped.usage().bytes,
         artifacts: shared.artifacts.shelf.usage(),
         artifacts_missing: shared.artifacts.missing(),
-        tls_certificate_until: certificate.map(Certificate::until).unwrap_or_default(),
+        tls_certificate_until: certificate.map(Certificate::expires_at).unwrap_or_default(),
         tls_certificate_days: certificate.and_then(Certificate::days_left),
         server_time_usec: clock::wall_us(),
         uptime_seconds: identity.started.elapsed().as_secs(),
@@ -248,7 +248,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         connected_clients: shared.clients.len() as u64,
         maxclients: settings.maxclients,
         blocked_clients: shared.clients.blocked(),
-        blocking_keys: shared.shards.here().iter().fold([0; 2], |[all, grouped], shard| {
+        blocking_keys: shared.shards.local().iter().fold([0; 2], |[all, grouped], shard| {
             let [more, more_grouped] = shard.replica().waiters.keys();
             [all + more, grouped + more_grouped]
         }),
@@ -257,9 +257,9 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         watching_clients: shared.clients.watching(),
         watching_clients_of_peers: shared
             .shards
-            .here()
+            .local()
             .iter()
-            .map(|shard| shard.watched_from_elsewhere())
+            .map(|shard| shard.remote_watch_count())
             .sum::<usize>() as u64,
         used_memory_rss: host::resident_bytes(),
         anonymous_bytes: host::anonymous_bytes(),
@@ -280,19 +280,19 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         stopped: shared.first_replica().stop_reason().map(ToString::to_string).unwrap_or_default(),
         last_voided: shared
             .shards
-            .here()
+            .local()
             .iter()
-            .find_map(|at| at.replica().last_void())
+            .find_map(|at| at.replica().last_aborted())
             .unwrap_or_default(),
-        long_work: shared.shards.here().iter().filter_map(|at| at.replica().long_work()).collect(),
+        long_work: shared.shards.local().iter().filter_map(|at| at.replica().long_work()).collect(),
         unready: readiness::unready(shared),
-        is_sharded: shared.shards.is_spread(),
+        is_sharded: shared.shards.is_sharded(),
         write_wait_ms: clock::millis(shared.waits.longest(clock::now())),
-        troubles: shared.keeper.troubles(),
+        troubles: shared.keeper.unhealthy_shards(),
         role: shared.first_replica().role(),
         is_master: is_master(shared.first_replica().role(), &settings, names),
         is_member: shared.first_replica().is_member(),
-        is_taken_out: shared.first_replica().is_taken_out(),
+        is_taken_out: shared.first_replica().is_removed(),
         is_voter: shared.first_replica().is_voter(),
         raft,
         asks_password: !shared.acl.default_user(&settings).is_open(),
@@ -303,7 +303,7 @@ pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
         ..Snapshot::default()
     };
     let commits = shared.commits.totals();
-    snapshot.committed_index = shared.commits.committed_index(shared.first_replica().shard());
+    snapshot.committed_index = shared.commits.checkpointed_index(shared.first_replica().shard());
     snapshot.commits = commits.count;
     snapshot.rdb = settings.redis_files.writes_rdb.then(|| shared.saves.status(&shared.shards));
     snapshot.committed_at_ms = match commits.at_ms {
@@ -331,7 +331,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.dead_bytes = usage.dead_bytes;
     snapshot.leaked_pieces = store.leaked().pieces;
     snapshot.snapshots_kept_bytes = usage.kept_bytes;
-    snapshot.receipts_bytes = store.receipts_bytes();
+    snapshot.receipts_bytes = store.total_dedup_bytes();
     snapshot.databases = store.view().totals();
     snapshot.filled_by_snapshots = store.is_filled_by_snapshots();
     // CAIRN.SNAPSHOT LIST reports a corrupt catalog; INFO has no way to.
@@ -340,9 +340,9 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.pool_used_bytes = usage.used_bytes;
     snapshot.maxmemory = store.limit_bytes();
     snapshot.epoch = store.epoch().0;
-    snapshot.committed_epoch = store.committed_epoch().0;
+    snapshot.committed_epoch = store.checkpointed_epoch().0;
     snapshot.lazyfree = store.has_dropped();
-    snapshot.dropped_trees = store.trees_cut_off();
+    snapshot.dropped_trees = store.dropped_tree_count();
     snapshot.cached_scripts = cached_scripts(store.view());
     snapshot.watched_keys = engine.watches().len() as u64;
     (snapshot.indexes, snapshot.index_bytes) = (engine.index_counts(), engine.index_bytes());
@@ -352,16 +352,16 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     (snapshot.applied_term, snapshot.applied_index) = (term.0, index.0);
     snapshot.uncommitted_entries = index.0.saturating_sub(snapshot.committed_index);
     snapshot.clock_ms = store.clock_ms();
-    snapshot.has_switched = store.has_fifth_engine();
+    snapshot.has_switched = store.has_engine_v5();
     drop(engine);
-    if shared.shards.is_spread() {
+    if shared.shards.is_sharded() {
         from_other_shards(shared, databases, snapshot);
     }
 }
 
 fn keys_of(view: &View<'_>, db: Db, now_ms: u64) -> Keys {
-    let Census { keys, expires, .. } = Census::of(view, db, now_ms);
-    Keys { keys, expires, mean_ttl_ms: Census::mean_ttl_ms(view, db, now_ms) }
+    let KeyCounts { keys, expires, .. } = KeyCounts::of(view, db, now_ms);
+    Keys { keys, expires, mean_ttl_ms: KeyCounts::mean_ttl_ms(view, db, now_ms) }
 }
 
 impl Snapshot {
@@ -379,14 +379,14 @@ pub fn keyspace_at(shared: &Shared, home: Db) -> Vec<Keys> {
         let engine = router.replica().read_data();
         let now_ms = router.replica().wall_ms().max(engine.store().clock_ms());
         let keys = |member| keys_of(&engine.store().view(), home.relative(member), now_ms);
-        engine.has(home, b"").then(|| (0..Db::CLASSIC).map(keys).collect())
+        engine.owns(home, b"").then(|| (0..Db::CLASSIC).map(keys).collect())
     };
-    shared.shards.here().iter().find_map(of_replica).unwrap_or_default()
+    shared.shards.local().iter().find_map(of_replica).unwrap_or_default()
 }
 
 /// Adds the usage of the other local replicas, and the cluster-wide key counts.
 fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
-    for router in shared.shards.here().iter().skip(1) {
+    for router in shared.shards.local().iter().skip(1) {
         let (replica, shard) = (router.replica(), router.replica().shard());
         let lag_entries = from_group(replica, snapshot);
         let engine = replica.read_data();
@@ -395,14 +395,14 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         snapshot.dead_bytes += usage.dead_bytes;
         snapshot.leaked_pieces += store.leaked().pieces;
         snapshot.snapshots_kept_bytes += usage.kept_bytes;
-        snapshot.receipts_bytes += store.receipts_bytes();
+        snapshot.receipts_bytes += store.total_dedup_bytes();
         snapshot.databases = snapshot.databases.and(store.view().totals());
         snapshot.filled_by_snapshots |= store.is_filled_by_snapshots();
         snapshot.pool_bytes += usage.extents_bytes;
         snapshot.pool_used_bytes += usage.used_bytes;
         snapshot.lazyfree |= store.has_dropped();
-        snapshot.has_switched &= store.has_fifth_engine();
-        snapshot.dropped_trees += store.trees_cut_off();
+        snapshot.has_switched &= store.has_engine_v5();
+        snapshot.dropped_trees += store.dropped_tree_count();
         snapshot.watched_keys += engine.watches().len() as u64;
         snapshot.index_bytes += engine.index_bytes();
         for (most, own) in snapshot.indexes.iter_mut().zip(engine.index_counts()) {
@@ -412,9 +412,9 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         let snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
         snapshot.snapshots = snapshot.snapshots.max(snapshots);
         snapshot.cached_scripts = snapshot.cached_scripts.max(cached_scripts(store.view()));
-        let committed = shared.commits.committed_index(shard);
+        let committed = shared.commits.checkpointed_index(shard);
         snapshot.uncommitted_entries += store.applied().1.0.saturating_sub(committed);
-        snapshot.shards.push(ShardHere {
+        snapshot.shards.push(LocalShardInfo {
             shard: shard.0,
             leads: replica.leads(),
             is_halted: replica.stop_reason().is_some(),
@@ -442,7 +442,7 @@ fn from_group(replica: &Replica, snapshot: &mut Snapshot) -> u64 {
     }
     let status = replica.status();
     if replica.is_voter() {
-        snapshot.misses_shard_leader |= !status.hears_leader() || replica.is_missed();
+        snapshot.misses_shard_leader |= !status.hears_leader() || replica.has_lost_quorum();
         let both = snapshot.raft.stale_ms.zip(status.stale_ms);
         snapshot.raft.stale_ms = both.map(|(one, other)| one.max(other));
     }
@@ -724,14 +724,14 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
     lines.field("role", if s.is_master { "master" } else { "slave" });
     match &s.role {
         Role::Leader => {
-            let there = others.iter().filter(|member| member.is_there());
+            let there = others.iter().filter(|member| member.is_reachable());
             lines.field("connected_slaves", there.count());
             for (at, member) in others.iter().enumerate() {
-                let (host, port) = member.for_clients();
+                let (host, port) = member.client_host_port();
                 let offset = member.matched.map_or(0, |index| index.0);
                 // Seconds since it acknowledged anything, as in Redis.
                 let lag = member.seen_ms.map_or(-1, |ms| number(ms / 1000));
-                let state = match (member.is_there(), member.matched) {
+                let state = match (member.is_reachable(), member.matched) {
                     (false, _) => "offline",
                     (true, Some(_)) => "online",
                     (true, None) => "wait_bgsave",
@@ -744,7 +744,8 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
         }
         Role::Follower(leader) => {
             let leader = others.iter().find(|member| Some(member.node) == *leader);
-            let (host, port) = leader.map_or_else(Default::default, |leader| leader.for_clients());
+            let (host, port) =
+                leader.map_or_else(Default::default, |leader| leader.client_host_port());
             lines.field("master_host", host);
             lines.field("master_port", port);
             let is_up = leader.is_some() && s.raft.hears_leader() && s.is_member;
@@ -770,7 +771,7 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
     lines.field("raft_member", u8::from(s.is_member));
     lines.field("raft_voter", u8::from(s.is_voter));
     lines.field("sharded", u8::from(s.is_sharded));
-    lines.field("unready", plain(s.unready.as_ref().map_or("", Unready::text)));
+    lines.field("unready", sanitize_value(s.unready.as_ref().map_or("", Unready::text)));
     lines.field("stale_ms", s.raft.stale_ms.map_or(-1, number));
 }
 
@@ -890,11 +891,11 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
         }
         lines.field(&format!("{name}_lock_hold_nsec_max"), max);
     }
-    lines.field("stopped", plain(&s.stopped));
+    lines.field("stopped", sanitize_value(&s.stopped));
     lines.field("write_wait_ms", s.write_wait_ms);
     lines.field("shards_down", s.troubles.down.len());
     lines.field("shards_short_of_replicas", s.troubles.short.len());
-    lines.field("last_voided", plain(&s.last_voided));
+    lines.field("last_voided", sanitize_value(&s.last_voided));
     for work in &s.long_work {
         let (user, db, command, ms) =
             (work.user.replace([',', '='], "_"), work.db, work.command, work.millis());
@@ -946,7 +947,7 @@ fn peers(s: &Snapshot, lines: &mut Lines) {
 
 /// Sanitizes free text. Some clients parse commas and equals signs in a value as subfields, and
 /// fail on malformed ones.
-fn plain(text: &str) -> String {
+fn sanitize_value(text: &str) -> String {
     text.replace(['\r', '\n'], " ").replace(',', ";").replace('=', ":")
 }
 
@@ -961,7 +962,7 @@ fn peer_text(peer: &PeerStatus) -> String {
         let _ = write!(text, ",{}={}", class.name(), link.state.name());
     }
     if let Some(link) = peer.links.iter().find(|link| link.state == LinkState::BackingOff) {
-        let _ = write!(text, ",error={}", plain(&link.last_error));
+        let _ = write!(text, ",error={}", sanitize_value(&link.last_error));
     }
     text
 }
@@ -976,7 +977,7 @@ mod tests {
 
     fn snapshot() -> Snapshot {
         let metrics = Metrics::new(TABLE.len());
-        let shard = metrics.shard();
+        let shard = metrics.register_thread();
         shard.command(0, 2500);
         shard.count(Counter::keyspace_hits, 7);
         metrics.error("WRONGTYPE");
@@ -1044,7 +1045,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_told_with_what_they_speak_and_why_they_cannot_be_reached() {
+    fn a_peer_line_has_its_version_and_link_error() {
         let mut peer = PeerStatus {
             node: NodeId(7),
             address: "host:1".into(),
@@ -1072,7 +1073,7 @@ mod tests {
     }
 
     #[test]
-    fn what_tools_look_for_is_there() {
+    fn has_the_fields_that_tools_expect() {
         let all = text(&["everything"]);
         for field in [
             "used_memory:2048",

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_one_sample_and_the_oldest_go() {
+    fn keeps_one_sample_per_second_and_drops_the_oldest() {
         let monitor = LatencyMonitor::default();
         let sample = |at_seconds, took_ms| Sample { at_seconds, took_ms };
         for (at, ms) in [(1, 5), (1, 9), (1, 3), (2, 4)] {

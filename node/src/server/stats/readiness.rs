@@ -9,27 +9,27 @@ use cairn_protocol::resp::Argv;
 use parking_lot::Mutex;
 
 use crate::ops::clock;
-use crate::ops::metrics::Shard as Stats;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::client::ShardClient;
 use crate::server::Shared;
 use crate::shard::batch::{Submission, error_code};
 use crate::shard::replica::Unready;
 
 /// Timeout for the probe read through the leader, as in `cairn health`.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node whose writes have stalled this long is not ready. Slightly longer than clients wait for a
 /// leader.
-pub const STALLED: Duration = Duration::from_secs(12);
+pub const STALL_THRESHOLD: Duration = Duration::from_secs(12);
 /// Interval between checks for stalls.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks how long writes have been stalled, whatever the cause.
 #[derive(Debug, Default)]
-pub struct Waits(Mutex<Waiting>);
+pub struct WriteStalls(Mutex<StallState>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct StallState {
     /// For each replica with pending work at the last check: its applied index, and since when that
     /// is unchanged.
     standing: BTreeMap<ShardId, (LogIndex, Instant)>,
@@ -37,7 +37,7 @@ struct Waiting {
     of_clients: Duration,
 }
 
-impl Waits {
+impl WriteStalls {
     /// Returns the longest ongoing stall.
     pub fn longest(&self, now: Instant) -> Duration {
         let waiting = self.0.lock();
@@ -60,15 +60,15 @@ impl Waits {
             (shard, before.copied().unwrap_or((applied, now)))
         });
         let standing = standing.collect();
-        *waiting = Waiting { standing, of_clients };
+        *waiting = StallState { standing, of_clients };
     }
 }
 
 /// Checks for stalls forever. Takes no lock that a stalled writer could hold.
-pub async fn watch_waits(shared: &Shared) {
+pub async fn monitor_stalls(shared: &Shared) {
     loop {
-        tokio::time::sleep(LOOK).await;
-        let (here, now) = (shared.shards.here(), clock::now());
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let (here, now) = (shared.shards.local(), clock::now());
         let busy = here.iter().map(|shard| shard.replica()).filter(|one| one.has_waiting());
         let clients = shared.clients.all();
         let of_clients = clients.iter().map(|client| client.shard_wait_ms(now)).max();
@@ -83,15 +83,15 @@ pub async fn watch_waits(shared: &Shared) {
 /// Returns why this node is not ready, from local state only: an unhealthy replica or stalled
 /// writes.
 pub fn unready(shared: &Shared) -> Option<Unready> {
-    let waited = match shared.peers.is_some() && shared.shards.is_spread() {
+    let waited = match shared.peers.is_some() && shared.shards.is_sharded() {
         // Clients of all nodes wait for a shard that is unavailable or stalled.
         true => shared.waits.longest_at(clock::now(), |shard| {
             shared.shards.by_id(shard).is_some_and(|it| shared.keeper.is_at_fault(it.replica()))
         }),
         false => shared.waits.longest(clock::now()),
     };
-    let stalled =
-        (waited >= STALLED).then(|| format!("writes have waited for {} s", waited.as_secs()));
+    let stalled = (waited >= STALL_THRESHOLD)
+        .then(|| format!("writes have waited for {} s", waited.as_secs()));
     // A transient reason must not hide a persistent one.
     let reasons = shared.keeper.unready().into_iter();
     reasons.chain(stalled.map(Unready::Other)).min_by_key(|why| *why == Unready::Behind)
@@ -99,13 +99,13 @@ pub fn unready(shared: &Shared) -> Option<Unready> {
 
 /// Returns why this node cannot serve clients; `None` if it can. `stats` are the calling thread's.
 pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
-    if shared.stop.has_begun() {
+    if shared.stop.is_draining() {
         return Some("it is stopping".to_owned());
     }
     if let Some(why) = unready(shared) {
         return Some(why.text().to_owned());
     }
-    if shared.shards.is_spread() {
+    if shared.shards.is_sharded() {
         // The first shard has no keys to read, and its replica was just found to be in sync with a
         // leader.
         return None;
@@ -115,8 +115,8 @@ pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
     let mut submission = Submission::new();
     let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
     way.batch().push_read(spec, 0, Argv::from(&[&b"DBSIZE"[..]][..]), false);
-    if tokio::time::timeout(PATIENCE, way.run()).await.is_err() {
-        return Some(format!("no leader answered within {} s", PATIENCE.as_secs()));
+    if tokio::time::timeout(PROBE_TIMEOUT, way.run()).await.is_err() {
+        return Some(format!("no leader answered within {} s", PROBE_TIMEOUT.as_secs()));
     }
     let mut reply = Vec::new();
     way.batch().take_replies(&mut reply);
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_replica_waits_for_as_long_as_it_has_work_and_applies_none() {
-        let (waits, start) = (Waits::default(), clock::now());
+        let (waits, start) = (WriteStalls::default(), clock::now());
         let look = |seconds, busy: &[(u32, u64)], client_seconds| {
             let now = start + Duration::from_secs(seconds);
             let busy = busy.iter().map(|(shard, index)| (ShardId(*shard), LogIndex(*index)));

@@ -7,7 +7,7 @@ use cairn_protocol::slot::{SLOTS, SlotId};
 
 /// The total cost of some commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Use {
+pub struct SlotUsage {
     /// Nanoseconds of work.
     pub nanos: u64,
     /// Bytes of the requests.
@@ -29,7 +29,7 @@ pub struct SlotStats(OnceLock<Vec<Counters>>);
 
 impl SlotStats {
     /// Counts a command on keys of `slot`.
-    pub fn add(&self, slot: SlotId, used: Use) {
+    pub fn add(&self, slot: SlotId, used: SlotUsage) {
         let all = || (0..SLOTS).map(|_| Counters::default()).collect();
         let counters = &self.0.get_or_init(all)[usize::from(slot.get())];
         counters.nanos.fetch_add(used.nanos, Ordering::Relaxed);
@@ -38,10 +38,10 @@ impl SlotStats {
     }
 
     /// The cost of the commands on keys of `slot`.
-    pub fn of(&self, slot: SlotId) -> Use {
-        let Some(all) = self.0.get() else { return Use::default() };
+    pub fn of(&self, slot: SlotId) -> SlotUsage {
+        let Some(all) = self.0.get() else { return SlotUsage::default() };
         let Counters { nanos, bytes_in, bytes_out } = &all[usize::from(slot.get())];
-        Use {
+        SlotUsage {
             nanos: nanos.load(Ordering::Relaxed),
             bytes_in: bytes_in.load(Ordering::Relaxed),
             bytes_out: bytes_out.load(Ordering::Relaxed),
@@ -64,14 +64,15 @@ mod tests {
 
     #[test]
     fn each_slot_has_its_own_sum_until_a_reset() {
-        let (stats, used) = (SlotStats::default(), Use { nanos: 5, bytes_in: 7, bytes_out: 9 });
+        let (stats, used) =
+            (SlotStats::default(), SlotUsage { nanos: 5, bytes_in: 7, bytes_out: 9 });
         let slots = [0, 16383].map(|slot| SlotId::new(slot).expect("a slot"));
         stats.reset();
         stats.add(slots[1], used);
         stats.add(slots[1], used);
-        let twice = Use { nanos: 10, bytes_in: 14, bytes_out: 18 };
-        assert_eq!(slots.map(|slot| stats.of(slot)), [Use::default(), twice]);
+        let twice = SlotUsage { nanos: 10, bytes_in: 14, bytes_out: 18 };
+        assert_eq!(slots.map(|slot| stats.of(slot)), [SlotUsage::default(), twice]);
         stats.reset();
-        assert_eq!(stats.of(slots[1]), Use::default());
+        assert_eq!(stats.of(slots[1]), SlotUsage::default());
     }
 }

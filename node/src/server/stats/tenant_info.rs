@@ -11,10 +11,10 @@ use super::info::{self, Keys, Lines, REDIS_VERSION, Section};
 use crate::ops::clock;
 use crate::server::Shared;
 use crate::server::acl::tenant::Tenant;
-use crate::server::clients::account::{Account, Count};
+use crate::server::clients::account::{Account, UsageCounter};
 use crate::shard::replica::Replica;
 
-struct Seen<'a> {
+struct TenantView<'a> {
     shared: &'a Shared,
     tenant: &'a Tenant,
     account: Arc<Account>,
@@ -23,23 +23,23 @@ struct Seen<'a> {
 
 /// This node's replica of the shard that has a tenant's data.
 pub fn replica_of(shared: &Shared, db: u64) -> Option<Arc<Replica>> {
-    if !shared.shards.is_spread() {
+    if !shared.shards.is_sharded() {
         return Some(Arc::clone(shared.first_replica()));
     }
     let table = shared.shards.table();
-    table.way(table.holder(Unit::of_family(db)))?.replica().cloned()
+    table.route(table.holder(Unit::of_family(db)))?.replica().cloned()
 }
 
 /// Returns the size of a tenant's data; `None` without a local replica.
-pub fn bytes_here(shared: &Shared, db: u64) -> Option<u64> {
+pub fn local_data_bytes(shared: &Shared, db: u64) -> Option<u64> {
     let replica = replica_of(shared, db)?;
     let engine = replica.read_data();
-    engine.has(Db(db), b"").then(|| tenant_bytes(&engine.store().view(), Db(db)))
+    engine.owns(Db(db), b"").then(|| tenant_bytes(&engine.store().view(), Db(db)))
 }
 
 /// The text for `sections`, as [`info::render`] takes them.
 pub fn render(shared: &Shared, tenant: &Tenant, is_direct: bool, sections: &[String]) -> String {
-    let all: [Section<Seen<'_>>; _] = [
+    let all: [Section<TenantView<'_>>; _] = [
         ("Server", server),
         ("Clients", clients),
         ("Memory", memory),
@@ -58,7 +58,7 @@ pub fn render(shared: &Shared, tenant: &Tenant, is_direct: bool, sections: &[Str
         ("CPU", |s, lines| {
             lines.field(
                 "used_cpu_user",
-                format_args!("{:.6}", s.account.get(Count::CpuNs) as f64 / 1e9),
+                format_args!("{:.6}", s.account.get(UsageCounter::CpuNs) as f64 / 1e9),
             );
         }),
         ("Modules", info::modules),
@@ -71,10 +71,10 @@ pub fn render(shared: &Shared, tenant: &Tenant, is_direct: bool, sections: &[Str
         }),
     ];
     let account = shared.accounts.get_or_empty(tenant);
-    info::render_from(&all, &Seen { shared, tenant, account, is_direct }, sections)
+    info::render_from(&all, &TenantView { shared, tenant, account, is_direct }, sections)
 }
 
-fn server(s: &Seen<'_>, lines: &mut Lines) {
+fn server(s: &TenantView<'_>, lines: &mut Lines) {
     let (identity, seconds) = (&s.shared.identity, s.shared.identity.started.elapsed().as_secs());
     lines.field("redis_version", REDIS_VERSION);
     lines.field("redis_mode", if s.is_direct { "cluster" } else { "standalone" });
@@ -86,17 +86,20 @@ fn server(s: &Seen<'_>, lines: &mut Lines) {
     lines.field("uptime_in_days", seconds / 86_400);
 }
 
-fn clients(s: &Seen<'_>, lines: &mut Lines) {
+fn clients(s: &TenantView<'_>, lines: &mut Lines) {
     let (all, most) = (s.account.clients(), s.tenant.connections);
     lines.field("connected_clients", all.len());
     lines.field("maxclients", if most > 0 { most } else { s.shared.config.get().maxclients });
-    lines.field("blocked_clients", all.iter().filter(|client| client.is_held_up()).count());
+    lines.field(
+        "blocked_clients",
+        all.iter().filter(|client| client.is_blocked_or_paused()).count(),
+    );
     lines.field("watching_clients", all.iter().filter(|client| client.watched() > 0).count());
 }
 
-fn memory(s: &Seen<'_>, lines: &mut Lines) {
-    let data_bytes =
-        bytes_here(s.shared, s.tenant.db).unwrap_or_else(|| s.account.data_bytes.load(Relaxed));
+fn memory(s: &TenantView<'_>, lines: &mut Lines) {
+    let data_bytes = local_data_bytes(s.shared, s.tenant.db)
+        .unwrap_or_else(|| s.account.data_bytes.load(Relaxed));
     lines.bytes("used_memory", data_bytes + s.account.buffer_bytes());
     lines.field("used_memory_dataset", data_bytes);
     lines.field("mem_clients_normal", s.account.buffer_bytes());
@@ -104,17 +107,17 @@ fn memory(s: &Seen<'_>, lines: &mut Lines) {
     lines.field("maxmemory_policy", s.tenant.policy.name());
 }
 
-fn stats(s: &Seen<'_>, lines: &mut Lines) {
-    lines.field("total_commands_processed", s.account.get(Count::Operations));
-    lines.field("total_net_input_bytes", s.account.get(Count::BytesIn));
-    lines.field("total_net_output_bytes", s.account.get(Count::BytesOut));
+fn stats(s: &TenantView<'_>, lines: &mut Lines) {
+    lines.field("total_commands_processed", s.account.get(UsageCounter::Operations));
+    lines.field("total_net_input_bytes", s.account.get(UsageCounter::BytesIn));
+    lines.field("total_net_output_bytes", s.account.get(UsageCounter::BytesOut));
     let [channels, patterns, shard_channels] = s.shared.pubsub.counts(Some(s.tenant.db));
     lines.field("pubsub_channels", channels);
     lines.field("pubsub_patterns", patterns);
     lines.field("pubsubshard_channels", shard_channels);
 }
 
-fn keyspace(s: &Seen<'_>, lines: &mut Lines) {
+fn keyspace(s: &TenantView<'_>, lines: &mut Lines) {
     let mut all = info::keyspace_at(s.shared, Db(s.tenant.db));
     if all.is_empty() {
         all.extend(

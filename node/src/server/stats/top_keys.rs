@@ -41,13 +41,13 @@ impl TopKeys {
         while self.weights.len() >= KEYS_MAX
             || self.name_bytes + key.len() > NAME_BYTES_MAX && !self.weights.is_empty()
         {
-            self.forget_half();
+            self.evict_half();
         }
         self.name_bytes += key.len();
         self.weights.insert(key.into(), Weight { sum: weight, since: self.forgotten });
     }
 
-    fn forget_half(&mut self) {
+    fn evict_half(&mut self) {
         let forgotten = self.forgotten;
         let claim = |weight: &Weight| weight.sum.saturating_sub(forgotten - weight.since);
         let mut claims: Vec<u64> = self.weights.values().map(claim).collect();

@@ -12,10 +12,10 @@ use cairn_protocol::slot::SLOTS;
 use cairn_protocol::slot_map::Unit;
 
 use crate::ops::config::PEER_PORT_OFFSET;
-use crate::routing::Way;
+use crate::routing::ShardRoute;
 use crate::server::Shared;
 use crate::server::clients::registry::Client;
-use crate::shard::recovery::LONE_NODE;
+use crate::shard::recovery::STANDALONE_NODE;
 use crate::shard::replica::GroupMember;
 
 /// A node.
@@ -71,11 +71,11 @@ impl Topology {
     /// Returns the current topology as presented to `client`.
     pub fn of(shared: &Shared, client: &Client) -> Topology {
         let (shards, first) = (&shared.shards, shared.first_replica());
-        let table = shards.is_spread().then(|| shards.table());
+        let table = shards.is_sharded().then(|| shards.table());
         let known = first.members();
         let members: Vec<NodeId> = match &shared.peers {
             Some(_) => known.iter().map(|member| member.node).collect(),
-            None => vec![LONE_NODE],
+            None => vec![STANDALONE_NODE],
         };
         let nodes: Vec<Node> = members
             .iter()
@@ -88,16 +88,17 @@ impl Topology {
                     port,
                     peer_port: peer_port(shared, &known, *node),
                     zone: shared.keeper.zone(*node),
-                    is_there: shared.keeper.answers(*node),
+                    is_there: shared.keeper.is_responsive(*node),
                     master: None,
                 })
             })
             .collect();
-        let leader = |way: &Way| shared.keeper.leader(way).filter(|leader| is_in(&nodes, *leader));
+        let leader =
+            |way: &ShardRoute| shared.keeper.leader(way).filter(|leader| is_in(&nodes, *leader));
         let mut slots: Vec<Slots> = Vec::new();
         match &table {
             None => {
-                let first = Way::Here(shards.first().clone());
+                let first = ShardRoute::Here(shards.first().clone());
                 if let Some(master) = leader(&first) {
                     slots.push(Slots { first: 0, last: SLOTS - 1, master, replicas: members });
                 }
@@ -116,7 +117,7 @@ impl Topology {
                         continue;
                     }
                     last = Some(shard);
-                    if let Some(master) = table.way(shard).and_then(leader) {
+                    if let Some(master) = table.route(shard).and_then(leader) {
                         let replicas = match table.map.shards.get(&shard) {
                             Some(placed) => placed.nodes.clone(),
                             // Every node has the first shard.
@@ -179,7 +180,7 @@ impl Topology {
     }
 
     /// Whether all slots have a leader.
-    pub fn is_whole(&self) -> bool {
+    pub fn has_full_coverage(&self) -> bool {
         self.served() == u32::from(SLOTS)
     }
 }
@@ -235,11 +236,11 @@ mod tests {
     }
 
     #[test]
-    fn only_who_leads_nothing_is_a_replica() {
+    fn only_a_node_that_leads_no_shard_is_a_replica() {
         let all = vec![node(1), node(2), node(3)];
         let led = vec![slots(0, 8191, &[1, 2, 3]), slots(8192, 16383, &[2, 3, 1])];
         let topology = Topology::new(Some(NodeId(3)), all, led, 7);
-        assert!(topology.is_whole());
+        assert!(topology.has_full_coverage());
         assert_eq!(topology.masters().len(), 2);
         assert!(topology.slots.iter().all(|slots| slots.replicas == [NodeId(3)]));
         assert_eq!(topology.node(NodeId(3)).and_then(|node| node.master), Some(NodeId(1)));
@@ -252,6 +253,6 @@ mod tests {
         let led = vec![slots(0, 16382, &[1, 2])];
         let topology = Topology::new(None, vec![node(1)], led, 0);
         assert!(topology.slots[0].replicas.is_empty());
-        assert_eq!((topology.served(), topology.is_whole()), (16383, false));
+        assert_eq!((topology.served(), topology.has_full_coverage()), (16383, false));
     }
 }

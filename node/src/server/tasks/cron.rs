@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use crate::ops::config::{ClientMemory, Settings};
-use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::server::Shared;
 use crate::server::clients::registry::{Class, Client, close_largest};
 use crate::server::messages::notifications;
@@ -14,7 +14,7 @@ use crate::server::stats::tenant_info;
 /// A lower `maxmemory-clients` would close the connection that wants to raise it.
 const CLIENTS_BYTES_MIN: u64 = 128 << 10;
 /// Idle tenant accounts checked per second.
-const ACCOUNTS_AT_ONCE: usize = 200;
+const ACCOUNTS_PER_SWEEP: usize = 200;
 
 /// Whether and why to close a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,18 +28,17 @@ enum Verdict {
 pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.history.note(&shared.metrics, now);
     // Skip busy replicas: this thread also handles signals and must not block.
-    let here = shared.shards.here();
-    let idle =
-        here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_engine_taken());
+    let here = shared.shards.local();
+    let idle = here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_engine_busy());
     shared.note_memory(idle.map(|replica| replica.read().store().usage().live_bytes).sum());
     let settings = shared.config.get();
-    shared.tracking.keep_limit(shared, &settings);
+    shared.tracking.enforce_key_limit(shared, &settings);
     shared.cursors.drop_idle(now);
     shared.mapped.drop_idle(now);
-    look_at_tenants(shared, &settings);
+    refresh_tenant_accounts(shared, &settings);
     for client in shared.clients.all() {
-        client.look(now);
-        match judge(&client, &settings, now) {
+        client.reset_idle_if_serving(now);
+        match check_client(&client, &settings, now) {
             Verdict::Keep => {}
             Verdict::Idle => client.kill(),
             Verdict::TakesNothing => {
@@ -52,13 +51,13 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
 }
 
 /// Closes connections while they hold too much memory. This is done ten times a second.
-pub fn keep_memory(shared: &Shared, stats: &Stats) {
-    shared.accounts.active().iter().for_each(|account| account.keep_limit());
-    notifications::follow_tenants(shared);
+pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
+    shared.accounts.active().iter().for_each(|account| account.enforce_buffer_quota());
+    notifications::update_tenant_interest(shared);
     let settings = shared.config.get();
     let bytes_max = match settings.maxmemory_clients {
         ClientMemory::Bytes(bytes) => bytes,
-        ClientMemory::Percent(percent) if shared.shards.is_spread() => {
+        ClientMemory::Percent(percent) if shared.shards.is_sharded() => {
             settings.memory.unwrap_or(0) / 100 * percent
         }
         ClientMemory::Percent(percent) => {
@@ -69,7 +68,7 @@ pub fn keep_memory(shared: &Shared, stats: &Stats) {
         let closed = close_largest(
             shared.clients.all(),
             bytes_max.max(CLIENTS_BYTES_MIN),
-            Client::is_spared,
+            Client::is_eviction_exempt,
         );
         if closed > 0 {
             stats.count(Counter::evicted_clients, closed);
@@ -82,19 +81,18 @@ pub fn keep_memory(shared: &Shared, stats: &Stats) {
 }
 
 /// Updates the data size of connected tenants and of a batch of others, and drops deleted tenants.
-fn look_at_tenants(shared: &Shared, settings: &Settings) {
-    let others = shared.accounts.next_some(ACCOUNTS_AT_ONCE);
+fn refresh_tenant_accounts(shared: &Shared, settings: &Settings) {
+    let others = shared.accounts.next_batch(ACCOUNTS_PER_SWEEP);
     for account in shared.accounts.active().iter().chain(&others) {
         let db = account.limits().db;
-        if tenant_info::replica_of(shared, db).is_none_or(|replica| !replica.is_engine_taken()) {
+        if tenant_info::replica_of(shared, db).is_none_or(|replica| !replica.is_engine_busy()) {
             account
                 .data_bytes
-                .store(tenant_info::bytes_here(shared, db).unwrap_or(0), Ordering::Relaxed);
+                .store(tenant_info::local_data_bytes(shared, db).unwrap_or(0), Ordering::Relaxed);
         }
     }
-    for account in others
-        .iter()
-        .filter(|it| it.connections() == 0 && !shared.first_replica().is_engine_taken())
+    for account in
+        others.iter().filter(|it| it.connections() == 0 && !shared.first_replica().is_engine_busy())
     {
         let db = account.limits().db;
         if shared.acl.user(account.name.as_bytes(), settings).and_then(|user| user.home())
@@ -103,17 +101,18 @@ fn look_at_tenants(shared: &Shared, settings: &Settings) {
             shared.forget_tenant(db);
         }
     }
-    shared.accounts.tidy();
+    shared.accounts.prune_inactive();
 }
 
-fn judge(client: &Client, settings: &Settings, now: Instant) -> Verdict {
+fn check_client(client: &Client, settings: &Settings, now: Instant) -> Verdict {
     let stalled_ms = client.stalled_ms(now);
     let past = |seconds: u64, ms: u64| seconds > 0 && ms > seconds.saturating_mul(1000);
     let soft = client.output_limit(&settings.output_limits);
     let over_soft = soft.soft_bytes > 0
         && client.waiting_bytes() > soft.soft_bytes
         && past(soft.soft_seconds.max(1), stalled_ms);
-    let is_crowded = past(soft.soft_seconds.max(1), client.crowded_ms(now, soft.soft_bytes));
+    let is_crowded =
+        past(soft.soft_seconds.max(1), client.over_soft_limit_ms(now, soft.soft_bytes));
     if over_soft || is_crowded || past(settings.output_stall_seconds, stalled_ms) {
         return Verdict::TakesNothing;
     }
@@ -127,7 +126,7 @@ fn judge(client: &Client, settings: &Settings, now: Instant) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use cairn_protocol::cluster::pubsub::Subject;
+    use cairn_protocol::cluster::pubsub::SubscriptionKind;
     use cairn_protocol::resp::Writer;
 
     use super::*;
@@ -144,58 +143,66 @@ mod tests {
         let start = clock::now();
         let later = start + Duration::from_secs(100);
         let mut settings = Settings::defaults();
-        assert_eq!(judge(&client, &settings, later), Verdict::Keep, "no timeout by default");
+        assert_eq!(check_client(&client, &settings, later), Verdict::Keep, "no timeout by default");
         settings.timeout_seconds = 90;
-        assert_eq!(judge(&client, &settings, later), Verdict::Idle);
-        assert_eq!(judge(&client, &settings, start), Verdict::Keep);
+        assert_eq!(check_client(&client, &settings, later), Verdict::Idle);
+        assert_eq!(check_client(&client, &settings, start), Verdict::Keep);
         client.note_output(start, 10);
-        assert_eq!(judge(&client, &settings, later), Verdict::TakesNothing);
+        assert_eq!(check_client(&client, &settings, later), Verdict::TakesNothing);
         settings.output_stall_seconds = 0;
-        assert_eq!(judge(&client, &settings, later), Verdict::Keep, "it has replies to take");
+        assert_eq!(
+            check_client(&client, &settings, later),
+            Verdict::Keep,
+            "it has replies to take"
+        );
         settings.output_limits.normal.soft_bytes = 9;
         settings.output_limits.normal.soft_seconds = 50;
-        assert_eq!(judge(&client, &settings, later), Verdict::TakesNothing);
+        assert_eq!(check_client(&client, &settings, later), Verdict::TakesNothing);
         client.note_output(start, 9);
-        assert_eq!(judge(&client, &settings, later), Verdict::Keep);
+        assert_eq!(check_client(&client, &settings, later), Verdict::Keep);
     }
 
     #[test]
-    fn who_is_being_answered_is_not_idle() {
+    fn a_client_being_served_is_not_idle() {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let client = Client::new(1, address, address, 3);
         let after = |seconds| client.since + Duration::from_secs(seconds);
         let mut settings = Settings::defaults();
         settings.timeout_seconds = 90;
-        client.set_answered(true);
-        client.look(after(95));
-        assert_eq!(judge(&client, &settings, after(95)), Verdict::Keep);
-        client.set_answered(false);
-        client.look(after(180));
-        assert_eq!(judge(&client, &settings, after(180)), Verdict::Keep, "idle for 85 s");
-        assert_eq!(judge(&client, &settings, after(190)), Verdict::Idle);
+        client.set_serving(true);
+        client.reset_idle_if_serving(after(95));
+        assert_eq!(check_client(&client, &settings, after(95)), Verdict::Keep);
+        client.set_serving(false);
+        client.reset_idle_if_serving(after(180));
+        assert_eq!(check_client(&client, &settings, after(180)), Verdict::Keep, "idle for 85 s");
+        assert_eq!(check_client(&client, &settings, after(190)), Verdict::Idle);
     }
 
     #[test]
-    fn subscribers_may_idle_but_not_leave_too_much_for_long() {
+    fn subscribers_may_idle_but_obey_output_limits() {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let client = Client::new(1, address, address, 3);
         let after = |seconds| client.since + Duration::from_secs(seconds);
         let mut settings = Settings::defaults();
         settings.timeout_seconds = 5;
-        client.note_subscriptions(Subject::Channel, 1);
-        assert_eq!(judge(&client, &settings, after(100)), Verdict::Keep);
+        client.note_subscriptions(SubscriptionKind::Channel, 1);
+        assert_eq!(check_client(&client, &settings, after(100)), Verdict::Keep);
         settings.output_limits.pubsub =
             OutputLimit { hard_bytes: 0, soft_bytes: 3, soft_seconds: 9 };
         let message = |w: &mut Writer<'_>| w.raw(b"1234");
-        assert!(client.tell(&mut Message::new(&message), &settings.output_limits));
-        assert_eq!(judge(&client, &settings, after(200)), Verdict::Keep, "since when is not known");
-        assert_eq!(judge(&client, &settings, after(209)), Verdict::Keep);
-        assert_eq!(judge(&client, &settings, after(210)), Verdict::TakesNothing);
+        assert!(client.push_message(&mut Message::new(&message), &settings.output_limits));
+        assert_eq!(
+            check_client(&client, &settings, after(200)),
+            Verdict::Keep,
+            "since when is not known"
+        );
+        assert_eq!(check_client(&client, &settings, after(209)), Verdict::Keep);
+        assert_eq!(check_client(&client, &settings, after(210)), Verdict::TakesNothing);
         client.outbox.note_sent(1);
-        assert_eq!(judge(&client, &settings, after(211)), Verdict::Keep);
+        assert_eq!(check_client(&client, &settings, after(211)), Verdict::Keep);
         client.outbox.note_sent(3);
         settings.output_limits.pubsub.hard_bytes = 3;
-        assert!(!client.tell(&mut Message::new(&message), &settings.output_limits));
+        assert!(!client.push_message(&mut Message::new(&message), &settings.output_limits));
         assert!(client.is_killed() && client.outbox.has_overflowed());
     }
 }

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use socket2::Socket;
 
 use crate::ops::config::{DIRECT_PORT_OFFSET, DerivedPort, HTTP_PORT_OFFSET, Settings};
-use crate::server::tasks::listener::{bind, is_not_there, listen};
+use crate::server::tasks::listener::{bind, is_addr_unavailable, listen};
 
 /// Describes one derived port.
 #[derive(Clone, Copy, Debug)]
-pub struct Purpose {
+pub struct PortSpec {
     /// The option that sets it.
     option: &'static str,
     /// The offset from the client port.
@@ -25,7 +25,7 @@ pub struct Purpose {
 }
 
 /// The console, the metrics and the probes.
-pub const HTTP: Purpose = Purpose {
+pub const HTTP: PortSpec = PortSpec {
     option: "--http-port",
     offset: HTTP_PORT_OFFSET,
     lacking: "no console and no metrics",
@@ -35,7 +35,7 @@ pub const HTTP: Purpose = Purpose {
 };
 
 /// Redis Cluster.
-pub const DIRECT: Purpose = Purpose {
+pub const DIRECT: PortSpec = PortSpec {
     option: "--direct-port",
     offset: DIRECT_PORT_OFFSET,
     lacking: "no port for Redis Cluster clients",
@@ -45,7 +45,7 @@ pub const DIRECT: Purpose = Purpose {
 };
 
 /// Redis Sentinel.
-pub const SENTINEL: Purpose = Purpose {
+pub const SENTINEL: PortSpec = PortSpec {
     option: "--sentinel-port",
     offset: 20_000,
     lacking: "no port for Redis Sentinel clients",
@@ -57,7 +57,7 @@ pub const SENTINEL: Purpose = Purpose {
 /// Sockets that are bound but not yet listening.
 #[derive(Debug)]
 pub struct Bound {
-    purpose: Purpose,
+    purpose: PortSpec,
     sockets: Vec<Socket>,
     /// The port was set explicitly, so a failure aborts startup.
     is_given: bool,
@@ -69,7 +69,7 @@ impl Bound {
     ///
     /// # Errors
     /// An address cannot be bound. The message includes a remedy.
-    pub fn take(purpose: Purpose, settings: &Settings) -> Result<Bound, String> {
+    pub fn bind_all(purpose: PortSpec, settings: &Settings) -> Result<Bound, String> {
         let clients = settings.client_port();
         let nothing = Bound { purpose, sockets: Vec::new(), is_given: false };
         let (mut port, is_given) = match (purpose.choice)(settings) {
@@ -80,7 +80,7 @@ impl Bound {
             DerivedPort::Auto => match clients.checked_add(purpose.offset) {
                 Some(port) => (port, false),
                 None => {
-                    let Purpose { lacking, option, .. } = purpose;
+                    let PortSpec { lacking, option, .. } = purpose;
                     tracing::warn!(
                         "{lacking}: the port derived from {clients} is out of range; set one with \
                          {option}"
@@ -102,18 +102,20 @@ impl Bound {
                 }
                 Err(error)
                     if if_there.contains(ip)
-                        && (is_not_there(&error) || !is_given || settings.binds_by_default()) =>
+                        && (is_addr_unavailable(&error)
+                            || !is_given
+                            || settings.binds_by_default()) =>
                 {
                     missing = Some((error, address));
                 }
                 Err(error) => {
-                    return purpose.go_without(&error, address, is_given).map(|()| nothing);
+                    return purpose.handle_bind_error(&error, address, is_given).map(|()| nothing);
                 }
             }
         }
         match missing {
             Some((error, address)) if sockets.is_empty() => {
-                purpose.go_without(&error, address, is_given).map(|()| nothing)
+                purpose.handle_bind_error(&error, address, is_given).map(|()| nothing)
             }
             _ => Ok(Bound { purpose, sockets, is_given }),
         }
@@ -128,7 +130,7 @@ impl Bound {
     /// Starts listening.
     ///
     /// # Errors
-    /// As [`Bound::take`]: another server may have started listening there since.
+    /// As [`Bound::bind_all`]: another server may have started listening there since.
     pub fn listen(self, backlog: u32) -> Result<Vec<TcpListener>, String> {
         let mut listeners = Vec::new();
         for socket in self.sockets {
@@ -137,7 +139,7 @@ impl Bound {
             match listen(socket, backlog) {
                 Ok(listener) => listeners.push(listener),
                 Err(error) => {
-                    let goes_on = self.purpose.go_without(&error, address, self.is_given);
+                    let goes_on = self.purpose.handle_bind_error(&error, address, self.is_given);
                     return goes_on.map(|()| Vec::new());
                 }
             }
@@ -146,15 +148,15 @@ impl Bound {
     }
 }
 
-impl Purpose {
+impl PortSpec {
     /// Handles a bind failure: only warns if a default port is in use, and fails otherwise.
-    fn go_without(
+    fn handle_bind_error(
         &self,
         error: &std::io::Error,
         address: SocketAddr,
         is_given: bool,
     ) -> Result<(), String> {
-        let Purpose { option, offset, lacking, doing, .. } = self;
+        let PortSpec { option, offset, lacking, doing, .. } = self;
         let is_taken = error.kind() == ErrorKind::AddrInUse;
         if is_taken && !is_given {
             tracing::warn!(
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
 
     fn listeners(settings: &Settings) -> Result<Vec<SocketAddr>, String> {
-        let listeners = Bound::take(HTTP, settings)?.listen(64)?;
+        let listeners = Bound::bind_all(HTTP, settings)?.listen(64)?;
         Ok(listeners.iter().map(|listener| listener.local_addr().expect("bound")).collect())
     }
 
@@ -205,7 +207,7 @@ mod tests {
 
     // Promise: monitoring.md#access
     #[test]
-    fn an_address_that_need_not_be_there_may_be_missing() {
+    fn an_optional_address_may_be_missing() {
         // TEST-NET-1: no machine has it.
         let (nowhere, here) = ([192, 0, 2, 1].into(), [127, 0, 0, 1].into());
         let mut settings = Settings { port: 0, ..Settings::defaults() };
@@ -217,7 +219,7 @@ mod tests {
 
     // Promise: monitoring.md#access
     #[test]
-    fn the_last_ports_leave_none_and_port_0_takes_any() {
+    fn overflow_disables_the_port_and_port_0_picks_any() {
         let at = |port| listeners(&Settings { port, ..Settings::defaults() }).expect("no error");
         assert_eq!(at(65_000), []);
         assert!(at(0)[0].port() > 0);

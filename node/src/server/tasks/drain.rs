@@ -11,37 +11,37 @@ use crate::server::Shared;
 use crate::server::clients::registry::Client;
 
 /// How long a client may go without reading its replies.
-const UNTAKEN: Duration = Duration::from_secs(1);
+const READ_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client may wait for a reply; the majority may be gone, or a script may never end.
-const UNANSWERED: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Overall limit for draining.
-const LONGEST: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks. A killed connection has until the next one to exit before it is
 /// aborted.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits for the io threads, which end with their last connection.
 pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
     let start = clock::now();
     let (mut looked, mut closed, mut sent) = (start, 0, BTreeMap::new());
     while !threads.iter().all(JoinHandle::is_finished) {
-        let here = shared.shards.here();
+        let here = shared.shards.local();
         here.iter().for_each(|shard| shard.replica().drive());
         let now = clock::now();
-        if now - start > LONGEST + LOOK * 5 {
+        if now - start > DRAIN_TIMEOUT + POLL_INTERVAL * 5 {
             // Something that cannot be interrupted ends with the process.
             break;
         }
-        if now - looked >= LOOK {
+        if now - looked >= POLL_INTERVAL {
             looked = now;
             // Also stop scripts that were queued behind the last one.
-            here.iter().for_each(|shard| shard.replica().end_script());
+            here.iter().for_each(|shard| shard.replica().kill_script());
             let clients = shared.clients.all();
-            note_takers(&clients, &mut sent, now);
+            detect_read_progress(&clients, &mut sent, now);
             for client in clients {
                 if client.is_killed() {
                     client.abort();
-                } else if is_given_up(&client, start, now) {
+                } else if has_timed_out(&client, start, now) {
                     client.kill();
                     closed += 1;
                 }
@@ -60,7 +60,7 @@ pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
 /// Detects read progress by comparing the kernel's send queues with the last values in `sent`.
 /// Writability is too coarse: it returns only after a third of the buffer, possibly megabytes, has
 /// drained.
-fn note_takers(clients: &[Arc<Client>], sent: &mut BTreeMap<u64, u64>, now: Instant) {
+fn detect_read_progress(clients: &[Arc<Client>], sent: &mut BTreeMap<u64, u64>, now: Instant) {
     if clients.iter().all(|client| client.waiting_bytes() == 0) {
         return;
     }
@@ -68,15 +68,15 @@ fn note_takers(clients: &[Arc<Client>], sent: &mut BTreeMap<u64, u64>, now: Inst
     for client in clients {
         let Some(queue) = queues.get(&host::tcp_address(client.address)) else { continue };
         if sent.insert(client.id, *queue).is_some_and(|before| before != *queue) {
-            client.note_taking(now);
+            client.note_output_progress(now);
         }
     }
 }
 
-fn is_given_up(client: &Client, start: Instant, now: Instant) -> bool {
-    let (held_up, takes) = client.held_up(now);
-    let most = if takes { UNTAKEN } else { UNANSWERED };
-    held_up.min(now - start) >= most || now - start >= LONGEST
+fn has_timed_out(client: &Client, start: Instant, now: Instant) -> bool {
+    let (held_up, takes) = client.stall_time(now);
+    let most = if takes { READ_STALL_TIMEOUT } else { REPLY_TIMEOUT };
+    held_up.min(now - start) >= most || now - start >= DRAIN_TIMEOUT
 }
 
 #[cfg(test)]
@@ -86,18 +86,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_takes_replies_has_longer_than_who_does_not() {
+    fn a_client_that_reads_gets_more_time() {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let client = Client::new(1, address, address, 3);
         let at = |ms| client.since + Duration::from_millis(ms);
         let start = at(60_000);
-        assert!(!is_given_up(&client, start, at(61_900)), "it waits for an answer");
-        assert!(is_given_up(&client, start, at(62_000)));
+        assert!(!has_timed_out(&client, start, at(61_900)), "it waits for an answer");
+        assert!(has_timed_out(&client, start, at(62_000)));
         client.note_output(at(50_000), 10);
-        assert!(!is_given_up(&client, start, at(60_900)), "the node stops since a moment ago");
-        assert!(is_given_up(&client, start, at(61_000)));
+        assert!(!has_timed_out(&client, start, at(60_900)), "the node stops since a moment ago");
+        assert!(has_timed_out(&client, start, at(61_000)));
         client.note_output(at(64_500), 5);
-        assert!(!is_given_up(&client, start, at(64_900)), "it has taken some");
-        assert!(is_given_up(&client, start, at(65_000)));
+        assert!(!has_timed_out(&client, start, at(64_900)), "it has taken some");
+        assert!(has_timed_out(&client, start, at(65_000)));
     }
 }

@@ -21,27 +21,27 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::{AbortHandle, JoinSet, LocalSet};
 use tokio::time::{interval, timeout};
 
-use super::listener::Dealer;
+use super::listener::ClientDispatcher;
 use crate::ops::clock;
-use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::server::Shared;
 use crate::server::clients::registry::Client;
 use crate::server::connection::thread::Accepted;
 use crate::server::net::certificate::Certificate;
-use crate::server::net::stream::Tried;
+use crate::server::net::stream::NonBlockingIo;
 
 /// Maximum concurrent handshakes, each holding a socket.
 pub const HANDSHAKES_MAX: usize = 1024;
 /// Timeout for a handshake, including network delays.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to linger so that a rejected client receives the error.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum input discarded while lingering.
-const FAREWELL_BYTES: u64 = 64 << 10;
+const LINGER_BYTES: u64 = 64 << 10;
 /// Interval between checks of the certificate files.
-const LOOK: Duration = Duration::from_secs(20);
+const CERT_POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// Minimum interval between log lines about rejected clients.
-const SAY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The first byte of a connection under TLS: a handshake (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 22;
 
@@ -64,7 +64,7 @@ impl Handshakes {
     /// # Errors
     /// The thread or its runtime cannot be created.
     pub fn start(
-        dealer: Dealer,
+        dealer: ClientDispatcher,
         shared: Arc<Shared>,
         certificate: Arc<Certificate>,
         stats: Arc<Stats>,
@@ -74,16 +74,16 @@ impl Handshakes {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let work = move || {
             let said = Cell::new(None);
-            let host = Host { dealer, shared, certificate, stats, said };
-            LocalSet::new().block_on(&runtime, meet_all(arrivals, Rc::new(host)));
+            let host = HandshakeContext { dealer, shared, certificate, stats, said };
+            LocalSet::new().block_on(&runtime, run_handshakes(arrivals, Rc::new(host)));
         };
         let thread = crate::ops::threads::named("cairn-tls").spawn(work)?;
         Ok(Handshakes { sender, thread })
     }
 
     /// Returns a handle for submitting connections.
-    pub fn shaking(&self) -> Shaking {
-        Shaking(self.sender.clone())
+    pub fn sender(&self) -> HandshakeSender {
+        HandshakeSender(self.sender.clone())
     }
 
     /// Stops the thread and drops unfinished handshakes.
@@ -96,19 +96,19 @@ impl Handshakes {
 
 /// Submits connections to the handshake thread.
 #[derive(Debug)]
-pub struct Shaking(Sender<Arrival>);
+pub struct HandshakeSender(Sender<Arrival>);
 
-impl Shaking {
+impl HandshakeSender {
     /// Submits a connection, waiting for queue capacity.
-    pub(crate) async fn take(&self, stream: std::net::TcpStream, address: SocketAddr) {
+    pub(crate) async fn submit(&self, stream: std::net::TcpStream, address: SocketAddr) {
         // Without the thread the node is stopping.
         let _ = self.0.send((stream, address)).await;
     }
 }
 
 /// State shared by all handshakes.
-struct Host {
-    dealer: Dealer,
+struct HandshakeContext {
+    dealer: ClientDispatcher,
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
     stats: Arc<Stats>,
@@ -132,10 +132,10 @@ impl From<io::Error> for Failure {
     }
 }
 
-async fn meet_all(mut arrivals: Receiver<Arrival>, host: Rc<Host>) {
+async fn run_handshakes(mut arrivals: Receiver<Arrival>, host: Rc<HandshakeContext>) {
     let mut tasks = JoinSet::new();
     let mut open: BTreeMap<u64, (AbortHandle, SocketAddr)> = BTreeMap::new();
-    let mut looks = interval(LOOK);
+    let mut looks = interval(CERT_POLL_INTERVAL);
     for number in 0.. {
         let (stream, address) = loop {
             tokio::select! {
@@ -148,36 +148,33 @@ async fn meet_all(mut arrivals: Receiver<Arrival>, host: Rc<Host>) {
                         open.remove(&ended);
                     }
                 }
-                _ = looks.tick() => host.certificate.look(),
+                _ = looks.tick() => host.certificate.check_for_updates(),
             }
         };
         if open.len() >= HANDSHAKES_MAX
             && let Some((_, (oldest, address))) = open.pop_first()
         {
             oldest.abort();
-            host.refuse(
-                address,
-                "too many handshakes are pending",
-            );
+            host.refuse(address, "too many handshakes are pending");
         }
         let host = Rc::clone(&host);
         let task = tasks.spawn_local(async move {
-            host.meet(stream, address).await;
+            host.handle_connection(stream, address).await;
             number
         });
         open.insert(number, (task, address));
     }
 }
 
-impl Host {
-    async fn meet(&self, stream: std::net::TcpStream, address: SocketAddr) {
+impl HandshakeContext {
+    async fn handle_connection(&self, stream: std::net::TcpStream, address: SocketAddr) {
         let Ok(socket) = TcpStream::from_std(stream) else { return };
         let Ok(mut session) = ServerConnection::new(self.certificate.config()) else { return };
         // A failure only makes the handshake slower.
         let _ = socket.set_nodelay(true);
-        match timeout(HANDSHAKE_TIMEOUT, agree(&socket, &mut session)).await {
+        match timeout(HANDSHAKE_TIMEOUT, complete_handshake(&socket, &mut session)).await {
             Ok(Ok(())) => match self.dealer.admit(&socket, address) {
-                Ok(client) => return self.deal(socket, session, client),
+                Ok(client) => return self.dispatch(socket, session, client),
                 // Both fit the socket's empty buffer.
                 Err(refusal) => drop(session.writer().write(refusal)),
             },
@@ -185,21 +182,21 @@ impl Host {
             Ok(Err(Failure::Plain)) => {
                 self.refuse(address, "it does not speak TLS");
                 drop(socket.try_write(PLAIN));
-                return part(socket).await;
+                return linger_and_close(socket).await;
             }
             Ok(Err(Failure::Refused(why))) => self.refuse(address, &why),
             Err(_) => return self.refuse(address, "its handshake took too long"),
         }
         session.send_close_notify();
-        drop(session.write_tls(&mut Tried(&socket)));
-        part(socket).await;
+        drop(session.write_tls(&mut NonBlockingIo(&socket)));
+        linger_and_close(socket).await;
     }
 
-    fn deal(&self, socket: TcpStream, session: ServerConnection, client: Arc<Client>) {
+    fn dispatch(&self, socket: TcpStream, session: ServerConnection, client: Arc<Client>) {
         match socket.into_std() {
             Ok(stream) => {
                 let tls = Some(Box::new(session));
-                self.dealer.deal(Accepted { stream, tls, client });
+                self.dealer.dispatch(Accepted { stream, tls, client });
             }
             Err(_) => self.shared.clients.remove(client.id),
         }
@@ -210,7 +207,7 @@ impl Host {
     fn refuse(&self, address: SocketAddr, why: &str) {
         self.stats.count(Counter::rejected_connections, 1);
         let now = clock::now();
-        if self.said.get().is_none_or(|said| now.duration_since(said) >= SAY) {
+        if self.said.get().is_none_or(|said| now.duration_since(said) >= LOG_INTERVAL) {
             self.said.set(Some(now));
             tracing::info!("refused {address} on the TLS port: {why}");
         }
@@ -219,14 +216,17 @@ impl Host {
 
 /// Lingers before closing: closing with unread input resets the connection, which can discard the
 /// error just sent.
-async fn part(socket: TcpStream) {
+async fn linger_and_close(socket: TcpStream) {
     let _ = SockRef::from(&socket).shutdown(Shutdown::Write);
-    let mut rest = socket.take(FAREWELL_BYTES);
-    let _ = timeout(FAREWELL_TIMEOUT, tokio::io::copy(&mut rest, &mut tokio::io::sink())).await;
+    let mut rest = socket.take(LINGER_BYTES);
+    let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut rest, &mut tokio::io::sink())).await;
 }
 
 /// Drives a handshake to completion.
-async fn agree(socket: &TcpStream, session: &mut ServerConnection) -> Result<(), Failure> {
+async fn complete_handshake(
+    socket: &TcpStream,
+    session: &mut ServerConnection,
+) -> Result<(), Failure> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 0 {
         return Err(Failure::Gone);
@@ -236,7 +236,7 @@ async fn agree(socket: &TcpStream, session: &mut ServerConnection) -> Result<(),
     }
     loop {
         while session.wants_write() {
-            if let Err(error) = session.write_tls(&mut Tried(socket)) {
+            if let Err(error) = session.write_tls(&mut NonBlockingIo(socket)) {
                 would_block(error)?;
                 socket.writable().await?;
             }
@@ -244,7 +244,7 @@ async fn agree(socket: &TcpStream, session: &mut ServerConnection) -> Result<(),
         if !session.is_handshaking() {
             return Ok(());
         }
-        match session.read_tls(&mut Tried(socket)) {
+        match session.read_tls(&mut NonBlockingIo(socket)) {
             Ok(0) => return Err(Failure::Gone),
             Ok(_) => {
                 session.process_new_packets().map_err(|error| Failure::Refused(reason(&error)))?;

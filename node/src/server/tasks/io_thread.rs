@@ -18,9 +18,9 @@ use tokio::task::{JoinSet, LocalSet};
 use crate::ops::host;
 use crate::server::Shared;
 use crate::server::connection::Connection;
-use crate::server::connection::thread::{Accepted, Arrival, Thread};
+use crate::server::connection::thread::{Accepted, IncomingConnection, Thread};
 use crate::server::net::stream::Stream;
-use crate::transport::quic::take_shortcuts;
+use crate::transport::quic::enable_fast_path;
 
 /// Maximum interval between an idle thread's wakeups.
 const TICK: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// A running thread.
 #[derive(Debug)]
 pub struct IoThread {
-    sender: UnboundedSender<Arrival>,
+    sender: UnboundedSender<IncomingConnection>,
     handle: JoinHandle<()>,
     /// Its directory below `/proc`.
     directory: PathBuf,
@@ -45,10 +45,10 @@ impl IoThread {
         let (tell, told) = channel();
         let work = move || {
             // The thread that starts this one waits for the answer.
-            let _ = tell.send(host::this_thread());
+            let _ = tell.send(host::thread_proc_dir());
             if number == 0 {
                 // The other threads serve only under load, and may be left without connections.
-                take_shortcuts();
+                enable_fast_path();
             }
             LocalSet::new().block_on(&runtime, serve_all(receiver, Thread::new(number, shared)));
         };
@@ -64,7 +64,7 @@ impl IoThread {
     }
 
     /// Hands a connection to the thread; false if the thread is gone.
-    pub fn give(&self, arrival: Arrival) -> bool {
+    pub fn assign(&self, arrival: IncomingConnection) -> bool {
         self.sender.send(arrival).is_ok()
     }
 
@@ -85,7 +85,7 @@ async fn keep_a_timer(thread: Rc<Thread>) {
     }
 }
 
-async fn serve_all(mut receiver: UnboundedReceiver<Arrival>, thread: Rc<Thread>) {
+async fn serve_all(mut receiver: UnboundedReceiver<IncomingConnection>, thread: Rc<Thread>) {
     let mut connections = JoinSet::new();
     let waking = Rc::clone(&thread);
     tokio::task::spawn_local(async move { waking.wake_list.keep_waking().await });
@@ -102,14 +102,16 @@ async fn serve_all(mut receiver: UnboundedReceiver<Arrival>, thread: Rc<Thread>)
     while connections.join_next().await.is_some() {}
 }
 
-fn adopt(thread: &Rc<Thread>, arrival: Arrival, connections: &mut JoinSet<()>) {
+fn adopt(thread: &Rc<Thread>, arrival: IncomingConnection, connections: &mut JoinSet<()>) {
     let (client, adopted) = match arrival {
-        Arrival::New(Accepted { stream, tls, client }) => {
+        IncomingConnection::New(Accepted { stream, tls, client }) => {
             let begin = |stream| Connection::new(Rc::clone(thread), stream, Arc::clone(&client));
-            let connection = Stream::join((stream, tls)).map(begin);
+            let connection = Stream::attach((stream, tls)).map(begin);
             (client, connection)
         }
-        Arrival::Moved(moved) => (Arc::clone(moved.client()), moved.arrive(Rc::clone(thread))),
+        IncomingConnection::Moved(moved) => {
+            (Arc::clone(moved.client()), moved.attach(Rc::clone(thread)))
+        }
     };
     match adopted {
         Ok(connection) => client.set_task(connections.spawn_local(connection.serve())),

@@ -16,21 +16,21 @@ use parking_lot::{Mutex, RwLock};
 use super::io_thread::IoThread;
 use crate::ops::{clock, host};
 use crate::server::Shared;
-use crate::server::connection::thread::Arrival;
+use crate::server::connection::thread::IncomingConnection;
 
 /// Interval between load samples.
-const LOOK: Duration = Duration::from_millis(400);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(400);
 /// Consecutive samples required to scale down.
-const LOOKS_FOR_FEWER: u32 = 5;
+const SCALE_DOWN_SAMPLES: u32 = 5;
 /// Utilization at which a thread counts as saturated.
-const FULL: f64 = 0.9;
+const SATURATED: f64 = 0.9;
 /// Maximum utilization after scaling down.
-const COMFORTABLE: f64 = 0.6;
+const TARGET_UTILIZATION: f64 = 0.6;
 /// Idle cores required to add a thread. Co-located clients leave less, and more threads would only
 /// compete with them.
-const FREE: f64 = 0.65;
+const SCALE_UP_IDLE_CORES: f64 = 0.65;
 /// Below this many idle cores, threads compete for CPU time.
-const SCARCE: f64 = 0.1;
+const CONTENDED_IDLE_CORES: f64 = 0.1;
 
 /// The threads that serve connections.
 #[derive(Debug, Default)]
@@ -42,12 +42,12 @@ pub struct IoThreads {
     version: AtomicU64,
     /// Round-robin counter for new connections.
     next: AtomicUsize,
-    look: Mutex<Look>,
+    look: Mutex<Autoscaler>,
 }
 
 /// The last load sample and the scaling state.
 #[derive(Debug, Default)]
-struct Look {
+struct Autoscaler {
     at: Option<Instant>,
     /// Processor time that each thread had used.
     used: Vec<Duration>,
@@ -69,12 +69,12 @@ impl IoThreads {
     }
 
     /// Adjusts the number of active threads. Called periodically.
-    pub fn keep_up(&self, shared: &Arc<Shared>) {
+    pub fn autoscale(&self, shared: &Arc<Shared>) {
         let mut look = self.look.lock();
         let serving = self.serving();
         let wanted = match shared.config.get().io_threads {
             Some(count) => count,
-            None => match look.again(serving, &self.threads.read()) {
+            None => match look.sample(serving, &self.threads.read()) {
                 Some(count) => count.min(host::cores()),
                 None => return,
             },
@@ -111,16 +111,16 @@ impl IoThreads {
     }
 
     /// Assigns a new connection round-robin.
-    pub(crate) fn deal(&self, arrival: Arrival) {
+    pub(crate) fn dispatch(&self, arrival: IncomingConnection) {
         let number = self.next.fetch_add(1, Ordering::Relaxed) % self.serving().max(1);
         // Without threads the node is stopping.
-        self.give(number, || Some(arrival));
+        self.assign(number, || Some(arrival));
     }
 
     /// Sends the connection produced by `leave` to thread `number`, if that thread still exists.
-    pub(crate) fn give(&self, number: usize, leave: impl FnOnce() -> Option<Arrival>) {
+    pub(crate) fn assign(&self, number: usize, leave: impl FnOnce() -> Option<IncomingConnection>) {
         if let Some(thread) = self.threads.read().get(number) {
-            leave().map(|arrival| thread.give(arrival));
+            leave().map(|arrival| thread.assign(arrival));
         }
     }
 
@@ -132,12 +132,12 @@ impl IoThreads {
     }
 }
 
-impl Look {
+impl Autoscaler {
     /// Takes a sample if one is due, and returns the desired thread count if there is a decision.
-    fn again(&mut self, serving: usize, threads: &[IoThread]) -> Option<usize> {
+    fn sample(&mut self, serving: usize, threads: &[IoThread]) -> Option<usize> {
         let now = clock::now();
         let since = self.at.map_or(Duration::MAX, |at| now.duration_since(at));
-        if since < LOOK {
+        if since < SAMPLE_INTERVAL {
             return None;
         }
         let used: Vec<_> = threads.iter().take(serving).map(IoThread::processor_time).collect();
@@ -146,7 +146,7 @@ impl Look {
         let spent: Duration =
             self.used.iter().zip(&before).map(|(now, before)| now.saturating_sub(*before)).sum();
         let busy = spent.as_secs_f64() / since.as_secs_f64();
-        if is_first || serving == 1 && busy < FULL {
+        if is_first || serving == 1 && busy < SATURATED {
             // Idle time is irrelevant here, so skip reading it.
             self.idle = None;
             return None;
@@ -154,14 +154,14 @@ impl Look {
         let idle = host::idle_time();
         let idle_before = self.idle.replace(idle)?;
         let idle = idle.saturating_sub(idle_before).as_secs_f64() / since.as_secs_f64();
-        let fitting = fitting(serving, busy, idle);
+        let fitting = desired_threads(serving, busy, idle);
         self.fewer = match self.fewer {
             _ if fitting >= serving => (0, 0),
             (looks, most) => (looks + 1, most.max(fitting)),
         };
         match self.fewer {
             (0, _) => Some(fitting),
-            (LOOKS_FOR_FEWER.., most) => {
+            (SCALE_DOWN_SAMPLES.., most) => {
                 self.fewer = (0, 0);
                 Some(most)
             }
@@ -172,38 +172,38 @@ impl Look {
 
 /// Returns the desired thread count, given that `serving` threads used `busy` cores while `idle`
 /// cores were free.
-fn fitting(serving: usize, busy: f64, idle: f64) -> usize {
-    if busy >= FULL * serving as f64 {
-        return if idle < FREE {
+fn desired_threads(serving: usize, busy: f64, idle: f64) -> usize {
+    if busy >= SATURATED * serving as f64 {
+        return if idle < SCALE_UP_IDLE_CORES {
             serving
         } else {
             serving + (idle.round() as usize).clamp(1, serving)
         };
     }
-    let part = if idle < SCARCE { 1.0 } else { COMFORTABLE };
+    let part = if idle < CONTENDED_IDLE_CORES { 1.0 } else { TARGET_UTILIZATION };
     ((busy / part).ceil() as usize).clamp(1, serving)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::fitting;
+    use super::desired_threads;
 
     #[test]
     fn more_threads_serve_while_all_are_busy_and_processors_are_idle() {
-        assert_eq!(fitting(1, 0.98, 1.0), 2);
-        assert_eq!(fitting(1, 0.98, 7.0), 2, "twice as many at most");
-        assert_eq!(fitting(4, 3.9, 3.9), 8);
-        assert_eq!(fitting(4, 3.9, 0.7), 5);
-        assert_eq!(fitting(1, 0.98, 0.5), 1, "clients take the rest");
-        assert_eq!(fitting(1, 0.5, 1.5), 1, "it has time left");
+        assert_eq!(desired_threads(1, 0.98, 1.0), 2);
+        assert_eq!(desired_threads(1, 0.98, 7.0), 2, "twice as many at most");
+        assert_eq!(desired_threads(4, 3.9, 3.9), 8);
+        assert_eq!(desired_threads(4, 3.9, 0.7), 5);
+        assert_eq!(desired_threads(1, 0.98, 0.5), 1, "clients take the rest");
+        assert_eq!(desired_threads(1, 0.5, 1.5), 1, "it has time left");
     }
 
     #[test]
-    fn fewer_serve_where_those_have_time_enough() {
-        assert_eq!(fitting(8, 0.0, 8.0), 1);
-        assert_eq!(fitting(4, 1.3, 2.0), 3);
-        assert_eq!(fitting(2, 0.7, 1.0), 2, "one would be too busy");
-        assert_eq!(fitting(2, 0.95, 0.0), 1, "they only wait for each other");
-        assert_eq!(fitting(2, 1.4, 0.0), 2);
+    fn scales_down_when_underutilized() {
+        assert_eq!(desired_threads(8, 0.0, 8.0), 1);
+        assert_eq!(desired_threads(4, 1.3, 2.0), 3);
+        assert_eq!(desired_threads(2, 0.7, 1.0), 2, "one would be too busy");
+        assert_eq!(desired_threads(2, 0.95, 0.0), 1, "they only wait for each other");
+        assert_eq!(desired_threads(2, 1.4, 0.0), 2);
     }
 }

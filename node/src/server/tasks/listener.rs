@@ -13,14 +13,14 @@ use rustix::process::geteuid;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
-use super::handshake::Shaking;
+use super::handshake::HandshakeSender;
 use crate::ops::config::Settings;
-use crate::ops::metrics::{Counter, Shard as Stats};
+use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::server::Shared;
 use crate::server::clients::registry::Client;
-use crate::server::connection::thread::{Accepted, Arrival};
+use crate::server::connection::thread::{Accepted, IncomingConnection};
 
-pub(crate) const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 
 const PROTECTED: &[u8] = b"-DENIED Cairn is running in protected mode because protected mode is \
 enabled and no password is set for the default user. In this mode connections are only accepted \
@@ -53,12 +53,12 @@ pub fn bind(address: SocketAddr) -> io::Result<Socket> {
 
 /// Whether [`bind`] failed because this machine, or container, does not have the address, nor perhaps IPv6
 /// at all.
-pub fn is_not_there(error: &io::Error) -> bool {
+pub fn is_addr_unavailable(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::Unsupported)
 }
 
 /// Whether [`bind`] failed because another server listens there.
-pub fn is_taken(error: &io::Error) -> bool {
+pub fn is_addr_in_use(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse
 }
 
@@ -77,7 +77,9 @@ pub fn listen(socket: Socket, backlog: u32) -> io::Result<std::net::TcpListener>
 
 fn refusal(address: SocketAddr, error: &io::Error) -> io::Error {
     let hint = match error.kind() {
-        io::ErrorKind::AddrInUse => "; the port is in use: stop the other server, or choose another --port",
+        io::ErrorKind::AddrInUse => {
+            "; the port is in use: stop the other server, or choose another --port"
+        }
         io::ErrorKind::PermissionDenied => "; ports under 1024 need a privilege",
         _ => "",
     };
@@ -88,32 +90,32 @@ fn refusal(address: SocketAddr, error: &io::Error) -> io::Error {
 }
 
 /// The destination of an accepted connection.
-pub enum Next {
+pub enum AcceptTarget {
     /// An I/O thread.
-    Serve(Dealer),
+    Serve(ClientDispatcher),
     /// The TLS handshake thread.
-    Shake(Shaking),
+    Shake(HandshakeSender),
 }
 
 /// Accepts on one listener until it is dropped or aborted.
-pub async fn accept_all(listener: TcpListener, next: Next) {
+pub async fn accept_all(listener: TcpListener, next: AcceptTarget) {
     loop {
         let Some((stream, address)) = accepted(listener.accept().await).await else { continue };
         let Ok(stream) = stream.into_std() else { continue };
         match &next {
-            Next::Serve(dealer) => dealer.take(stream, address),
-            Next::Shake(shaking) => shaking.take(stream, address).await,
+            AcceptTarget::Serve(dealer) => dealer.accept(stream, address),
+            AcceptTarget::Shake(shaking) => shaking.submit(stream, address).await,
         }
     }
 }
 
 /// Accepts on the Unix socket. Its clients count as loopback clients of the TCP port.
-pub async fn accept_local(listener: UnixListener, dealer: Dealer) {
+pub async fn accept_local(listener: UnixListener, dealer: ClientDispatcher) {
     let address = SocketAddr::from(([127, 0, 0, 1], dealer.shared.identity.port));
     loop {
         let Some((stream, _)) = accepted(listener.accept().await).await else { continue };
         let Ok(stream) = stream.into_std() else { continue };
-        dealer.take(OwnedFd::from(stream).into(), address);
+        dealer.accept(OwnedFd::from(stream).into(), address);
     }
 }
 
@@ -127,29 +129,29 @@ pub(crate) async fn accepted<T>(outcome: io::Result<T>) -> Option<T> {
 }
 
 /// Admits clients and dispatches them to the I/O threads.
-pub struct Dealer {
+pub struct ClientDispatcher {
     shared: Arc<Shared>,
     stats: Arc<Stats>,
 }
 
-impl Dealer {
+impl ClientDispatcher {
     /// Creates a dispatcher. `stats` belong to the thread that uses it.
-    pub fn new(shared: Arc<Shared>, stats: Arc<Stats>) -> Dealer {
-        Dealer { shared, stats }
+    pub fn new(shared: Arc<Shared>, stats: Arc<Stats>) -> ClientDispatcher {
+        ClientDispatcher { shared, stats }
     }
 
     /// Admits and dispatches a connection, or sends it the rejection.
-    pub fn take(&self, mut stream: std::net::TcpStream, address: SocketAddr) {
+    pub fn accept(&self, mut stream: std::net::TcpStream, address: SocketAddr) {
         match self.admit(&stream, address) {
-            Ok(client) => self.deal(Accepted { stream, tls: None, client }),
+            Ok(client) => self.dispatch(Accepted { stream, tls: None, client }),
             // It fits the socket's empty buffer; a peer that is gone already needs no explanation.
             Err(refusal) => drop(stream.write(refusal)),
         }
     }
 
     /// Dispatches an admitted client.
-    pub(crate) fn deal(&self, accepted: Accepted) {
-        self.shared.io_threads.deal(Arrival::New(accepted));
+    pub(crate) fn dispatch(&self, accepted: Accepted) {
+        self.shared.io_threads.dispatch(IncomingConnection::New(accepted));
     }
 
     /// Registers a connection as a client, or returns the error reply to send.
@@ -163,7 +165,7 @@ impl Dealer {
             >= settings.maxclients
             && !shared.clients.close_one_without_login()
         {
-            Some(TOO_MANY)
+            Some(TOO_MANY_CLIENTS)
         } else if is_protected(&settings, address) && shared.acl.default_user(&settings).is_open() {
             Some(PROTECTED)
         } else {

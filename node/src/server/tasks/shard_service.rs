@@ -9,8 +9,8 @@ use cairn_protocol::ids::ShardId;
 use tokio::task::JoinSet;
 
 use crate::background::homes::{Homes, UserRecords};
-use crate::background::moving::Mover;
-use crate::background::{chores, recency, weighing};
+use crate::background::migration::Migrator;
+use crate::background::{history_usage, maintenance, recency};
 use crate::ops::clock;
 use crate::routing::router::Router;
 use crate::server::acl::records;
@@ -22,28 +22,28 @@ use crate::shard::replica::Replica;
 const UNKNOWN_TIME_LIMIT_MS: u64 = 250;
 
 /// Connects a replica to this node's settings, users and subscribers, before clients can reach it.
-pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
+pub fn configure_replica(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let settings = shared.config.get();
     replica.set_eviction(settings.eviction());
     replica.scripting.set_busy_after_ms(settings.busy_reply_threshold_ms);
     let counting = Arc::downgrade(shared);
-    replica.scripting.count_receivers_by(Box::new(move |db, is_sharded, channel| {
+    replica.scripting.set_receiver_counter(Box::new(move |db, is_sharded, channel| {
         let channel = Channel { tenant: database::tenant(db.0), is_sharded, name: channel };
         counting.upgrade().map_or(0, |shared| shared.pubsub.receivers(channel))
     }));
     let asked = Arc::downgrade(shared);
-    replica.scripting.permit_by(Box::new(move |view, user, command, is_tried| {
-        asked
-            .upgrade()
-            .map_or(Ok(None), |shared| acl::permit(&shared, view, user, command, is_tried))
+    replica.scripting.set_permission_check(Box::new(move |view, user, command, is_tried| {
+        asked.upgrade().map_or(Ok(None), |shared| {
+            acl::check_script_command(&shared, view, user, command, is_tried)
+        })
     }));
     let asked = Arc::downgrade(shared);
-    replica.scripting.ask_server_by(Box::new(move |replica, command, user, proto| {
+    replica.scripting.set_server_handler(Box::new(move |replica, command, user, proto| {
         let shared = asked.upgrade()?;
         commands::answer_script(&shared, replica, command, user, proto)
     }));
     let asked = Arc::downgrade(shared);
-    replica.read().time_limits().find_by(Box::new(move |name| {
+    replica.read().time_limits().set_lookup(Box::new(move |name| {
         let user = asked.upgrade().and_then(|shared| shared.acl.user(name, &shared.config.get()));
         let tenant = user.as_ref().and_then(|user| user.tenant());
         TimeRules {
@@ -53,36 +53,41 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
         }
     }));
     let (asked, monitors) = (Arc::downgrade(shared), Arc::clone(&shared.monitors));
-    replica.scripting.monitor_by(Box::new(move || {
-        let shared = monitors.has_some().then(|| asked.upgrade())??;
+    replica.scripting.set_monitor(Box::new(move || {
+        let shared = monitors.is_active().then(|| asked.upgrade())??;
         let (monitors, limits) = (Arc::clone(&monitors), shared.config.get().output_limits);
         Some(Box::new(move |op| {
-            monitors.show(
+            monitors.feed(
                 &limits,
                 (clock::wall_us(), op.db, "lua"),
                 (op.command.spec(), op.argv()),
             );
         }))
     }));
-    notifications::listen_to(shared, replica);
+    notifications::update_replica_interest(shared, replica);
 }
 
 /// Spawns a replica's background tasks. Its key events are delivered by the messages thread
-/// ([`notifications::tell_all`]).
-pub fn attend(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mut JoinSet<()>) {
+/// ([`notifications::dispatch_all`]).
+pub fn spawn_replica_tasks(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mut JoinSet<()>) {
     if router.replica().shard() == ShardId::FIRST {
         tasks.spawn(acl::tenant_store::resume_deletions(Arc::clone(shared)));
     }
-    tasks.spawn(recency::keep(Arc::clone(&router)));
+    tasks.spawn(recency::run(Arc::clone(&router)));
     let metrics = Arc::clone(&shared.metrics);
-    let mover = Mover::new(Arc::clone(&router), shared.shards.clone(), metrics);
-    tasks.spawn(mover.keep());
-    let stats = shared.metrics.shard();
+    let mover = Migrator::new(Arc::clone(&router), shared.shards.clone(), metrics);
+    tasks.spawn(mover.run());
+    let stats = shared.metrics.register_thread();
     let users = UserRecords { changes: records::changes, homes: records::homes };
     let homes = Homes::new(shared.shards.clone(), users);
-    tasks.spawn(weighing::keep(Arc::clone(&router), Arc::clone(&stats)));
-    tasks.spawn(chores::keep(Arc::clone(&router), stats, homes, Arc::clone(&shared.active_expire)));
-    let (pending, stats) = (Arc::clone(&router), shared.metrics.shard());
-    tasks.spawn(async move { pending.keep_pending(&stats).await });
-    tasks.spawn(async move { router.keep_line().await });
+    tasks.spawn(history_usage::run(Arc::clone(&router), Arc::clone(&stats)));
+    tasks.spawn(maintenance::run(
+        Arc::clone(&router),
+        stats,
+        homes,
+        Arc::clone(&shared.active_expire),
+    ));
+    let (pending, stats) = (Arc::clone(&router), shared.metrics.register_thread());
+    tasks.spawn(async move { pending.sweep_pending(&stats).await });
+    tasks.spawn(async move { router.expire_silent_waiters().await });
 }

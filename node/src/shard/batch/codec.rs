@@ -9,8 +9,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_engine::{At, Effects, Engine, Fatal, Touch, Transaction, is_wide};
-use cairn_protocol::cluster::forward::{BROKEN, Commands, ELSEWHERE, NUMBERED, TIMED, UNLOGGED};
+use cairn_engine::{Effects, Engine, Fatal, OpEnv, Touch, Transaction, is_amplifying};
+use cairn_protocol::cluster::forward::{
+    ELSEWHERE, ForwardedCommands, NUMBERED, TIMED, UNLOGGED, WATCH_ABORTED,
+};
 use cairn_protocol::cluster::message::ForwardKind;
 use cairn_protocol::command::spec::Effort;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
@@ -18,34 +20,34 @@ use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Proto, Writer};
 
 use super::answer::{Answer, Part};
+use super::dry_run::holds_scripts;
 use super::execute::{Located, lacks, read};
-use super::rehearsed::holds_scripts;
 use crate::ops::clock;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::{
-    Batch, Elsewhere, Guard, HOLD_READS, Source, Step, is_brief, seed_of_read, split_off,
+    Batch, Misrouted, READS_PER_LOCK, Source, Step, WatchGuard, is_brief, seed_of_read, split_off,
 };
 use crate::shard::pinned_read::{PinnedRead, PinnedRoot};
 
 const SILENT: u8 = 128;
-pub(super) const HEAD: usize = 5;
+pub(super) const STEP_HEADER_BYTES: usize = 5;
 /// Maximum size of a batch that may be coalesced.
 const SHORT_BYTES: usize = 4 << 10;
 
 /// A deferred read, before it is pinned.
-pub struct PutOff {
+pub struct DeferredRead {
     op: Vec<u8>,
-    at: At,
+    at: OpEnv,
     silent: bool,
 }
 
 /// Progress through a batch's reads, and the deferred ones with their reply offsets.
 #[derive(Default)]
-pub struct Upto {
+pub struct ReadProgress {
     steps: usize,
     reads: usize,
     raw: usize,
-    pub(crate) put_off: Vec<(usize, PutOff)>,
+    pub(crate) put_off: Vec<(usize, DeferredRead)>,
 }
 
 /// Forwarded steps that this build cannot decode.
@@ -82,12 +84,12 @@ impl Batch {
     }
 
     /// Encodes the batch for forwarding on behalf of `session`.
-    pub fn pack(&self, session: u64) -> Commands {
+    pub fn pack(&self, session: u64) -> ForwardedCommands {
         let packed = match self.staged() {
             Some(staged) => self.pack_staged(staged),
             None => self.pack_steps(),
         };
-        Commands {
+        ForwardedCommands {
             kind: if self.is_read_only() { ForwardKind::Read } else { ForwardKind::Write },
             session,
             resp: if self.proto == Proto::Resp3 { 3 } else { 2 },
@@ -100,7 +102,7 @@ impl Batch {
     }
 
     fn pack_steps(&self) -> Vec<u8> {
-        let held = self.steps.len() * HEAD + self.held_bytes();
+        let held = self.steps.len() * STEP_HEADER_BYTES + self.held_bytes();
         let mut packed = Vec::with_capacity(held);
         let (mut writes, mut reads, mut raw) = (&self.writes[..], &self.reads[..], &self.raw[..]);
         for step in &self.steps {
@@ -120,12 +122,17 @@ impl Batch {
     ///
     /// # Errors
     /// [`Unreadable`]; the batch is of no use then.
-    pub fn unpack(&mut self, commands: &Commands, guard: Option<Guard>) -> Result<(), Unreadable> {
+    pub fn unpack(
+        &mut self,
+        commands: &ForwardedCommands,
+        guard: Option<WatchGuard>,
+    ) -> Result<(), Unreadable> {
         self.set_proto(if commands.resp == 3 { Proto::Resp3 } else { Proto::Resp2 });
         let mut rest = &commands.steps[..];
         while !rest.is_empty() {
-            let (head, tail) =
-                rest.split_first_chunk::<HEAD>().ok_or_else(|| unreadable("cut short"))?;
+            let (head, tail) = rest
+                .split_first_chunk::<STEP_HEADER_BYTES>()
+                .ok_or_else(|| unreadable("cut short"))?;
             let [tag, a, b, c, d] = *head;
             let len = u32::from_le_bytes([a, b, c, d]);
             let bytes = tail.get(..len as usize).ok_or_else(|| unreadable("cut short"))?;
@@ -167,19 +174,19 @@ impl Batch {
         if if is_read { !spec.accepts(op.argv().len()) } else { source == Source::Read } {
             return Err(unreadable(format_args!("{} is not a read", spec.name)));
         }
-        self.note_database(op.db);
+        self.track_database(op.db);
         if source == Source::Read {
             self.commands.push(spec);
             return Ok(());
         }
         self.write_count += 1;
         self.logs_reads |= is_read;
-        self.wide |= is_wide(&op);
+        self.wide |= is_amplifying(&op);
         self.scripts |= holds_scripts(&op);
         self.better_with = self.better_with.max(spec.better_with);
         self.engine_version = self.engine_version.max(op.engine_version());
         if op.command == CommandId::InternalExec {
-            let parts = Transaction::new(&op, &At { now_ms: 0, seed: 0 }).map_err(unreadable)?;
+            let parts = Transaction::new(&op, &OpEnv { now_ms: 0, seed: 0 }).map_err(unreadable)?;
             for (part, _) in parts {
                 let spec = part.command.spec();
                 self.engine_version = self.engine_version.max(part.engine_version());
@@ -187,7 +194,7 @@ impl Batch {
                 self.commands.push(spec);
                 self.inner_count += 1;
             }
-            self.note_transaction(op.argv().get(1).unwrap_or_default());
+            self.track_transaction(op.argv().get(1).unwrap_or_default());
         }
         self.commands.push(spec);
         Ok(())
@@ -201,8 +208,8 @@ impl Batch {
     pub(crate) fn answer_reads(
         &mut self,
         engine: &Engine,
-        at: &At,
-        upto: &mut Upto,
+        at: &OpEnv,
+        upto: &mut ReadProgress,
     ) -> Result<bool, Fatal> {
         let start = self.tenant.is_some().then(clock::now);
         let answered = self.answer_some_reads(engine, at, upto);
@@ -213,18 +220,18 @@ impl Batch {
     fn answer_some_reads(
         &mut self,
         engine: &Engine,
-        at: &At,
-        upto: &mut Upto,
+        at: &OpEnv,
+        upto: &mut ReadProgress,
     ) -> Result<bool, Fatal> {
         let Batch { steps, reads, raw, replies, .. } = self;
         let (mut reads, mut raw) = (&reads[upto.reads..], &raw[upto.raw..]);
         let mut held = 0;
         for step in &steps[upto.steps..] {
-            if held >= HOLD_READS {
+            if held >= READS_PER_LOCK {
                 return Ok(false);
             }
             upto.steps += 1;
-            let at = At { seed: seed_of_read(at.seed, upto.steps), ..*at };
+            let at = OpEnv { seed: seed_of_read(at.seed, upto.steps), ..*at };
             let (start, silent) = (replies.len(), step.silent);
             match step.source {
                 Source::Raw => {
@@ -245,13 +252,14 @@ impl Batch {
                         false => read(engine, &op, key, self.touch, &at, &mut writer)?,
                     };
                     if effects.deferred {
-                        upto.put_off.push((start, PutOff { op: bytes.to_vec(), at, silent }));
+                        upto.put_off.push((start, DeferredRead { op: bytes.to_vec(), at, silent }));
                     } else {
                         self.effects += effects;
                         if effects.elsewhere > 0 {
                             self.elsewhere.add(upto.steps - 1);
                         }
-                        held += if is_brief(op.command.spec(), op.argv()) { 1 } else { HOLD_READS };
+                        held +=
+                            if is_brief(op.command.spec(), op.argv()) { 1 } else { READS_PER_LOCK };
                     }
                 }
             }
@@ -263,11 +271,11 @@ impl Batch {
     }
 
     /// Stores reads with their pinned roots for [`Batch::take_deferred`].
-    pub(crate) fn defer(&mut self, reads: Vec<(usize, PutOff, PinnedRoot)>) {
+    pub(crate) fn defer(&mut self, reads: Vec<(usize, DeferredRead, PinnedRoot)>) {
         let (proto, touch) = (self.proto, self.touch);
         self.deferred = reads
             .into_iter()
-            .map(|(start, PutOff { op, at, silent }, pinned)| {
+            .map(|(start, DeferredRead { op, at, silent }, pinned)| {
                 (start, PinnedRead::of(pinned.touching(touch), op, at, proto, silent))
             })
             .collect();
@@ -284,10 +292,10 @@ impl Batch {
     }
 
     /// Discards the replies to its reads, before a retry.
-    pub(crate) fn unanswer(&mut self) {
+    pub(crate) fn discard_replies(&mut self) {
         self.replies.clear();
         self.deferred.clear();
-        self.elsewhere = Elsewhere::default();
+        self.elsewhere = Misrouted::default();
         self.effects = Effects::default();
     }
 
@@ -302,12 +310,12 @@ impl Batch {
         let (mut count, ends, deferred) =
             (self.commands.len(), self.take_parts(), self.take_deferred());
         let mut parts = VecDeque::new();
-        let mut flags = if alone && ends.is_none() { BROKEN } else { 0 };
+        let mut flags = if alone && ends.is_none() { WATCH_ABORTED } else { 0 };
         flags |= if self.is_unlogged { UNLOGGED } else { 0 };
         if self.tenant.is_some() {
             (flags, count) = (flags | TIMED, self.apply_nanos().div_ceil(1000) as usize);
         }
-        if let Elsewhere::Steps(steps) = &self.elsewhere
+        if let Misrouted::Steps(steps) = &self.elsewhere
             && !steps.is_empty()
         {
             flags |= ELSEWHERE;
@@ -344,11 +352,11 @@ impl Batch {
         self.is_unlogged = flags & UNLOGGED != 0;
         if flags & ELSEWHERE != 0 {
             self.elsewhere = match flags & NUMBERED {
-                0 => Elsewhere::ByReply,
-                _ => Elsewhere::Steps(take_list(&mut rest)?),
+                0 => Misrouted::ByReply,
+                _ => Misrouted::Steps(take_list(&mut rest)?),
             };
         }
-        if flags & BROKEN != 0 {
+        if flags & WATCH_ABORTED != 0 {
             self.abort();
         } else if let Some(ends) = &mut self.split {
             ends.extend(take_list(&mut rest)?.into_iter().map(|end| end as usize));
@@ -405,12 +413,12 @@ mod tests {
     }
 
     #[test]
-    fn the_lock_is_let_go_between_runs_of_reads_and_behind_each_that_may_be_slow() {
+    fn the_lock_is_released_between_runs_and_after_slow_reads() {
         let engine = engine();
         let holds = |command: &str, count: usize| {
-            let (mut batch, mut upto) = (Batch::default(), Upto::default());
+            let (mut batch, mut upto) = (Batch::default(), ReadProgress::default());
             (0..count).for_each(|_| push(&mut batch, command));
-            let at = At { now_ms: 1, seed: 1 };
+            let at = OpEnv { now_ms: 1, seed: 1 };
             (1..).find(|_| batch.answer_reads(&engine, &at, &mut upto).expect("a sound pool"))
         };
         assert_eq!([64, 65, 512].map(|count| holds("GET a", count)), [Some(1), Some(2), Some(8)]);
@@ -418,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_travels_whole() {
+    fn a_batch_round_trips() {
         let mut batch = Batch::default();
         batch.set_proto(Proto::Resp3);
         push(&mut batch, "SET a 1");
@@ -433,7 +441,7 @@ mod tests {
         assert_eq!(there.pack(7), packed);
         assert_eq!((there.commands().len(), there.touch), (3, Touch::Peek));
         for len in 0..packed.steps.len() {
-            let cut = Commands { steps: packed.steps.slice(..len), ..packed.clone() };
+            let cut = ForwardedCommands { steps: packed.steps.slice(..len), ..packed.clone() };
             let mut there = Batch::default();
             // A cut between two steps leaves a valid, shorter batch.
             if there.unpack(&cut, None).is_ok() {
@@ -443,9 +451,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_under_a_lease_that_ended_does_not_stand_before_the_leaders_answer() {
+    fn replies_from_an_expired_lease_are_discarded() {
         let mut batch = Batch { replies: b"$3\r\nold\r\n".to_vec(), ..Batch::default() };
-        batch.unanswer();
+        batch.discard_replies();
         batch.take_answer(0, b"$3\r\nnew\r\n").expect("it reads back");
         let mut told = Vec::new();
         batch.take_replies(&mut told);
@@ -453,19 +461,19 @@ mod tests {
     }
 
     #[test]
-    fn no_reply_but_the_leader_says_which_commands_are_anothers() {
+    fn misrouted_steps_are_identified_by_index_not_reply_text() {
         let text = b"-ELSEWHERE another shard has this key\r\n";
         let replies = [&text[..], text, b":1\r\n"].concat();
         let ends = [text.len(), 2 * text.len(), replies.len()];
         for (may_number, wanted) in [(true, [false, true, false]), (false, [true, true, false])] {
-            let elsewhere = Elsewhere::Steps(vec![1]);
+            let elsewhere = Misrouted::Steps(vec![1]);
             let mut there = Batch { replies: replies.clone(), elsewhere, ..Batch::default() };
             let Answer { flags, mut parts, .. } =
                 there.answer(false, || may_number, Instant::from_nanos(1));
             let mut asked = Batch::default();
             let payload = split_ready(&mut parts, usize::MAX);
             asked.take_answer(flags, &payload).expect("it reads back");
-            let elsewhere = asked.take_elsewhere().expect("one is");
+            let elsewhere = asked.take_misrouted().expect("one is");
             assert_eq!(elsewhere.marks(&replies, &ends), wanted);
             let mut told = Vec::new();
             asked.take_replies(&mut told);
@@ -480,7 +488,7 @@ mod tests {
         let packed = batch.pack(0);
         let mut bytes = packed.steps.to_vec();
         bytes[0] = 1;
-        let forged = Commands { steps: Bytes::from(bytes), ..packed };
+        let forged = ForwardedCommands { steps: Bytes::from(bytes), ..packed };
         assert!(Batch::default().unpack(&forged, None).is_err());
     }
 
@@ -497,7 +505,7 @@ mod tests {
         asked.take_answer(flags, &payload).expect("it reads back");
         assert_eq!(asked.take_parts(), Some(vec![5, 9]));
         let mut broken = Batch { split: Some(Vec::new()), ..Batch::default() };
-        broken.take_answer(BROKEN, &[]).expect("it reads back");
+        broken.take_answer(WATCH_ABORTED, &[]).expect("it reads back");
         assert_eq!(broken.take_parts(), None);
         let mut hostile = Batch { split: Some(Vec::new()), ..Batch::default() };
         assert!(hostile.take_answer(0, &[0xff; 8]).is_err());

@@ -1,8 +1,8 @@
 //! Applies a committed batch: runs its steps in order, prefetching their keys.
 
 use cairn_engine::{
-    Applying, At, Effects, Engine, Fatal, Member, Parts, Prefetch, Touch, Unapplied, WINDOW,
-    fetch_members, member_of,
+    ApplyError, Effects, Engine, EntryApplier, Fatal, Member, OpEnv, PREFETCH_WINDOW, Prefetch,
+    ReplyParts, Touch, fetch_members, member_of,
 };
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -19,7 +19,7 @@ use crate::shard::write_guard::WriteGuard;
 
 /// Progress through a batch, from which it resumes after a failed operation.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Done {
+pub(crate) struct BatchProgress {
     steps: usize,
     /// Commands of those steps.
     commands: usize,
@@ -30,13 +30,13 @@ pub(crate) struct Done {
 }
 
 /// The bytes of the steps that are left, by their source.
-struct Left<'a> {
+struct RemainingBytes<'a> {
     writes: &'a [u8],
     reads: &'a [u8],
     raw: &'a [u8],
 }
 
-impl<'a> Left<'a> {
+impl<'a> RemainingBytes<'a> {
     #[inline]
     fn take(&mut self, step: &Step) -> &'a [u8] {
         let bytes = match step.source {
@@ -56,20 +56,21 @@ impl Batch {
     /// [`Batch::take_deferred`].
     ///
     /// # Errors
-    /// As [`Applying::next`]. Earlier replies are kept. The caller applies the batch again, or
+    /// As [`EntryApplier::next`]. Earlier replies are kept. The caller applies the batch again, or
     /// fails it with [`Batch::fail`].
     pub(crate) fn apply(
         &mut self,
         turn: &mut WriteGuard<'_>,
-        applying: &mut Applying,
-        done: &mut Done,
+        applying: &mut EntryApplier,
+        done: &mut BatchProgress,
         copy: Option<&[u8]>,
-    ) -> Result<(), Unapplied> {
+    ) -> Result<(), ApplyError> {
         debug_assert!(copy.is_none_or(|copy| copy == self.writes));
         turn.engine().watches().set_origin(self.origin);
         // The steps borrow their bytes while the rest of the batch changes.
         let bytes = [&mut self.writes, &mut self.reads, &mut self.raw].map(std::mem::take);
-        let left = Left { writes: copy.unwrap_or(&bytes[0]), reads: &bytes[1], raw: &bytes[2] };
+        let left =
+            RemainingBytes { writes: copy.unwrap_or(&bytes[0]), reads: &bytes[1], raw: &bytes[2] };
         let applied = self.apply_steps(turn, applying, done, left);
         [self.writes, self.reads, self.raw] = bytes;
         turn.engine().watches().set_origin(0);
@@ -79,17 +80,17 @@ impl Batch {
     fn apply_steps(
         &mut self,
         turn: &mut WriteGuard<'_>,
-        applying: &mut Applying,
-        done: &mut Done,
-        mut left: Left<'_>,
-    ) -> Result<(), Unapplied> {
+        applying: &mut EntryApplier,
+        done: &mut BatchProgress,
+        mut left: RemainingBytes<'_>,
+    ) -> Result<(), ApplyError> {
         for step in &self.steps[..done.steps] {
             left.take(step);
         }
-        self.hand_over(turn, applying, done)?;
+        self.apply_deliveries(turn, applying, done)?;
         while done.steps < self.steps.len() {
-            let steps = &self.steps[done.steps..self.steps.len().min(done.steps + WINDOW)];
-            let (mut located, count) = ([Located::Raw(&[]); WINDOW], steps.len());
+            let steps = &self.steps[done.steps..self.steps.len().min(done.steps + PREFETCH_WINDOW)];
+            let (mut located, count) = ([Located::Raw(&[]); PREFETCH_WINDOW], steps.len());
             let mut keys = Prefetch::default();
             for (step, at) in steps.iter().zip(&mut located) {
                 let (engine, bytes) = (turn.engine(), left.take(step));
@@ -109,7 +110,7 @@ impl Batch {
                 let (step, start) = (self.steps[done.steps], self.replies.len());
                 match located {
                     _ if step.source == Source::Rehearsed => {
-                        self.apply_rehearsed(turn, applying, done, (step, located))?;
+                        self.apply_dry_run_step(turn, applying, done, (step, located))?;
                     }
                     Located::Raw(reply) => self.replies.extend_from_slice(reply),
                     Located::Operation(op, _)
@@ -119,14 +120,14 @@ impl Batch {
                     }
                     Located::Operation(op, key) => {
                         self.apply_command(turn.engine(), applying, done, (step, op, *key))?;
-                        turn.ran(op.command.spec(), step.len as usize);
+                        turn.after_operation(op.command.spec(), step.len as usize);
                     }
                 }
                 if step.silent {
                     self.replies.truncate(start);
                 }
                 done.steps += 1;
-                self.hand_over(turn, applying, done)?;
+                self.apply_deliveries(turn, applying, done)?;
             }
         }
         Ok(())
@@ -134,12 +135,12 @@ impl Batch {
 
     /// Executes the delivery attempts that follow the completed steps.
     #[inline]
-    fn hand_over(
+    fn apply_deliveries(
         &mut self,
         turn: &mut WriteGuard<'_>,
-        applying: &mut Applying,
-        done: &mut Done,
-    ) -> Result<(), Unapplied> {
+        applying: &mut EntryApplier,
+        done: &mut BatchProgress,
+    ) -> Result<(), ApplyError> {
         let (given, ops) = &mut done.hand_overs;
         while let Some(next) = self.hand_overs.get(*given).filter(|next| next.behind == done.steps)
         {
@@ -153,12 +154,12 @@ impl Batch {
     fn apply_command(
         &mut self,
         engine: &mut Engine,
-        applying: &mut Applying,
-        done: &mut Done,
+        applying: &mut EntryApplier,
+        done: &mut BatchProgress,
         (step, op, key): (Step, &OpRef<'_>, Option<Key<'_>>),
-    ) -> Result<(), Unapplied> {
+    ) -> Result<(), ApplyError> {
         let (start, at) = (self.replies.len(), applying.at());
-        let at = At { seed: seed_of_read(at.seed, done.steps + 1), ..at };
+        let at = OpEnv { seed: seed_of_read(at.seed, done.steps + 1), ..at };
         let mut writer = Writer::new(&mut self.replies, self.proto);
         let effects = match step.source {
             Source::Read if start >= REPLY_BYTES && !lacks(engine, op) => {
@@ -190,10 +191,10 @@ impl Batch {
     fn apply_transaction(
         &mut self,
         engine: &mut Engine,
-        applying: &mut Applying,
-        done: &mut Done,
+        applying: &mut EntryApplier,
+        done: &mut BatchProgress,
         op: &OpRef<'_>,
-    ) -> Result<(), Unapplied> {
+    ) -> Result<(), ApplyError> {
         let Batch { replies, split, failed, commands, .. } = self;
         let (is_array, failed_before, mut count) = (split.is_none(), failed.len(), 0);
         let mut answered = |reply: &[u8], end: usize| {
@@ -205,7 +206,7 @@ impl Batch {
             split.iter_mut().for_each(|ends| ends.push(end));
             count += 1;
         };
-        let parts = Some(Parts { is_array, answered: &mut answered });
+        let parts = Some(ReplyParts { is_array, answered: &mut answered });
         let applied =
             applying.next_in_parts(engine, op, None, &mut Writer::new(replies, self.proto), parts);
         let effects = applied.inspect_err(|_| {
@@ -224,29 +225,29 @@ impl Batch {
     }
 
     /// Applies the writes of a script's dry run, and emits the recorded reply.
-    fn apply_rehearsed(
+    fn apply_dry_run_step(
         &mut self,
         turn: &mut WriteGuard<'_>,
-        applying: &mut Applying,
-        done: &mut Done,
+        applying: &mut EntryApplier,
+        done: &mut BatchProgress,
         (step, located): (Step, &Located<'_>),
-    ) -> Result<(), Unapplied> {
-        let mut refusal = applying.spoiled(turn.engine());
+    ) -> Result<(), ApplyError> {
+        let mut refusal = applying.cascading_abort_error(turn.engine());
         match located {
             Located::Operation(op, _) => {
-                refusal = applying.voided(turn.engine(), op);
+                refusal = applying.abort_error(turn.engine(), op);
                 let effects = applying.next(turn.engine(), op, None, &mut Writer::suppressed())?;
-                turn.ran(op.command.spec(), step.len as usize);
+                turn.after_operation(op.command.spec(), step.len as usize);
                 // Its keys may have migrated since the dry run.
                 refusal = refusal.or((effects.elsewhere > 0).then_some(WireError::Elsewhere));
             }
             Located::Raw([]) => {}
-            Located::Raw(_) => applying.next_is_kept(),
+            Located::Raw(_) => applying.skip_kept(),
         }
         let (start, answer) = (self.replies.len(), self.told.answer(done.answers));
         let mut commands = self.commands.get(done.commands..).unwrap_or_default().iter();
         let told =
-            answer.give(&mut self.replies, self.split.as_mut(), &mut commands, &mut self.failed);
+            answer.emit(&mut self.replies, self.split.as_mut(), &mut commands, &mut self.failed);
         (done.commands, done.answers) = (self.commands.len() - commands.len(), done.answers + 1);
         self.effects += told;
         if told.elsewhere > 0 || refusal.as_ref().is_some_and(WireError::is_elsewhere) {
@@ -263,7 +264,7 @@ impl Batch {
 
 /// Whether another shard has keys of an operation.
 pub(super) fn lacks(engine: &Engine, op: &OpRef<'_>) -> bool {
-    engine.lacks(op.command.spec(), Db(op.db), op.argv())
+    engine.is_misrouted(op.command.spec(), Db(op.db), op.argv())
 }
 
 /// Answers a read inline, or defers it.
@@ -272,7 +273,7 @@ pub(super) fn read(
     op: &OpRef<'_>,
     key: Option<Key<'_>>,
     touch: Touch,
-    at: &At,
+    at: &OpEnv,
     w: &mut Writer<'_>,
 ) -> Result<Effects, Fatal> {
     if is_long(op.command.spec()) && !lacks(engine, op) {

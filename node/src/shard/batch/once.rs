@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{Kept, Touch, encode_recall};
+use cairn_engine::{SavedOutcome, Touch, encode_recall};
 use cairn_protocol::command::{AnsweredBy, CommandId};
-use cairn_protocol::once::{ONCE_BYTES, Once, SenderKind};
-use cairn_protocol::op::{OpRef, once_of, set_once};
+use cairn_protocol::once::{DEDUP_ID_BYTES, DedupId, SenderKind};
+use cairn_protocol::op::{OpRef, dedup_id_of, set_dedup_id};
 use cairn_protocol::resp::Writer;
 use cairn_protocol::slot_map::Unit;
 use parking_lot::Mutex;
 
-use super::replies::Sent;
+use super::replies::SentCommand;
 use super::{Batch, Source, Step, split_off};
 
 /// A sender whose last timestamp is this far ahead predates a clock reset, and is discarded.
@@ -52,30 +52,30 @@ impl Drop for Sender {
 impl Batch {
     /// Sets the client's dedup id on the last write.
     #[inline]
-    pub fn name_last(&mut self, once: Option<Once>) {
+    pub fn set_last_dedup_id(&mut self, once: Option<DedupId>) {
         let (Some(once), Some(step)) = (once, self.steps.last_mut()) else { return };
         let start = self.writes.len() - step.len as usize;
-        set_once(&mut self.writes, start, Some(once));
-        step.len += ONCE_BYTES as u32;
+        set_dedup_id(&mut self.writes, start, Some(once));
+        step.len += DEDUP_ID_BYTES as u32;
         self.logs_reads |=
             self.commands.last().is_some_and(|it| it.answered_by == AnsweredBy::Read);
     }
 
     /// Adds the [recall operation](encode_recall) that replaces a client's command.
-    pub fn push_recall(&mut self, once: Once, instead: Kept<'_>, unit: Unit) {
+    pub fn push_recall(&mut self, once: DedupId, instead: SavedOutcome<'_>, unit: Unit) {
         let encode = |out: &mut Vec<u8>| encode_recall(out, once, instead, Some(unit));
         self.push_encoded(CommandId::InternalRecall.spec(), encode);
     }
 
-    /// Whether [`Batch::name`] would make it safe to retry. Staged operations can no longer be
+    /// Whether [`Batch::assign_dedup_ids`] would make it safe to retry. Staged operations can no longer be
     /// changed.
-    pub(crate) fn lacks_names(&self) -> bool {
+    pub(crate) fn lacks_dedup_ids(&self) -> bool {
         let is_open = self.sender.is_none() && self.staged.is_none();
         is_open && self.write_count > 0 && self.steps.len() < u16::MAX.into()
     }
 
     /// Whether it is safe to retry.
-    pub(crate) fn is_named(&self) -> bool {
+    pub(crate) fn has_dedup_ids(&self) -> bool {
         self.sender.is_some()
     }
 
@@ -86,9 +86,10 @@ impl Batch {
 
     /// Assigns dedup ids to operations without one from their client. Reads before the last write
     /// are logged too, since a retry would otherwise see that write.
-    pub(crate) fn name(&mut self, sender: Sender, is_binding: bool) {
+    pub(crate) fn assign_dedup_ids(&mut self, sender: Sender, is_binding: bool) {
         let (time_us, proto, peeks) = (sender.time_us, self.proto, self.touch == Touch::Peek);
-        let own = Once { sender: sender.id, time_us, proto, is_binding, peeks, ..Once::default() };
+        let own =
+            DedupId { sender: sender.id, time_us, proto, is_binding, peeks, ..DedupId::default() };
         self.sender = Some(sender);
         let count =
             self.steps.iter().rposition(|it| it.source == Source::Write).map_or(0, |at| at + 1);
@@ -109,8 +110,8 @@ impl Batch {
                 }
                 Source::Raw | Source::Rehearsed => continue,
             }
-            if once_of(&self.writes[start..]).is_none_or(|once| once.kind == SenderKind::Node) {
-                set_once(&mut self.writes, start, Some(Once { part, ..own }));
+            if dedup_id_of(&self.writes[start..]).is_none_or(|once| once.kind == SenderKind::Node) {
+                set_dedup_id(&mut self.writes, start, Some(DedupId { part, ..own }));
             }
             (step.source, step.len) = (Source::Write, (self.writes.len() - start) as u32);
         }
@@ -119,14 +120,14 @@ impl Batch {
     }
 
     /// Makes it ready for another attempt.
-    pub(crate) fn begin_again(&mut self) {
-        self.unrehearse();
-        self.unanswer();
+    pub(crate) fn reset_for_retry(&mut self) {
+        self.undo_dry_run();
+        self.discard_replies();
         self.failed.clear();
         self.split.iter_mut().for_each(Vec::clear);
         self.is_unlogged = false;
         if let Some(sender) = self.sender.take() {
-            self.name(sender, true);
+            self.assign_dedup_ids(sender, true);
         }
     }
 
@@ -137,7 +138,7 @@ impl Batch {
 
     /// Builds a recall batch, which fetches the replies of an earlier attempt or else fences all
     /// attempts.
-    pub(crate) fn recalling(&mut self) -> Batch {
+    pub(crate) fn recall_batch(&mut self) -> Batch {
         let instead = [NOT_EXECUTED, GIVEN_UP].map(|text| {
             let mut reply = Vec::new();
             let mut w = Writer::new(&mut reply, self.proto);
@@ -156,12 +157,12 @@ impl Batch {
         let mut writes = &self.writes[..];
         for mut step in self.steps.iter().copied() {
             if let Step { source: Source::Write, len, .. } = &mut step {
-                let once = once_of(split_off(&mut writes, *len)).expect("the batch is named");
+                let once = dedup_id_of(split_off(&mut writes, *len)).expect("the batch is named");
                 let start = recall.writes.len();
                 encode_recall(
                     &mut recall.writes,
                     once,
-                    Kept::Reply(proto, &instead[once.kind as usize]),
+                    SavedOutcome::Reply(proto, &instead[once.kind as usize]),
                     None,
                 );
                 *len = (recall.writes.len() - start) as u32;
@@ -173,18 +174,18 @@ impl Batch {
 
     /// Takes the replies of a recall batch.
     pub(crate) fn take_recalled(&mut self, recall: Batch) {
-        self.begin_again();
+        self.reset_for_retry();
         (self.replies, self.split, self.deferred) = (recall.replies, recall.split, recall.deferred);
         (self.rest, self.elsewhere) = (recall.rest, recall.elsewhere);
     }
 }
 
-impl Sent {
+impl SentCommand {
     /// Restores a logged step to the client's form. A node's dedup id is valid for one shard only.
-    pub(super) fn of_logged(op: &[u8]) -> Sent {
-        let mut sent = Sent { op: op.to_vec(), writes: true };
-        if once_of(op).is_some_and(|once| once.kind == SenderKind::Node) {
-            set_once(&mut sent.op, 0, None);
+    pub(super) fn of_logged(op: &[u8]) -> SentCommand {
+        let mut sent = SentCommand { op: op.to_vec(), writes: true };
+        if dedup_id_of(op).is_some_and(|once| once.kind == SenderKind::Node) {
+            set_dedup_id(&mut sent.op, 0, None);
             sent.writes = !is_read(&sent.operation());
         }
         sent

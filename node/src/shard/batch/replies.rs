@@ -6,14 +6,14 @@ use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::resp::Argv;
 use cairn_protocol::resp::frame::reply_end;
 
-use super::{Batch, Elsewhere, Source, split_off};
+use super::{Batch, Misrouted, Source, split_off};
 use crate::shard::pinned_read::PinnedRead;
 
-impl Elsewhere {
+impl Misrouted {
     /// Returns whether each step was misrouted. `ends` holds the end offsets in `replies`.
     pub fn marks(&self, replies: &[u8], ends: &[usize]) -> Vec<bool> {
         match self {
-            Elsewhere::Steps(steps) => {
+            Misrouted::Steps(steps) => {
                 let mut marked = vec![false; ends.len()];
                 for step in steps {
                     if let Some(marked) = marked.get_mut(*step as usize) {
@@ -22,27 +22,30 @@ impl Elsewhere {
                 }
                 marked
             }
-            Elsewhere::ByReply => {
+            Misrouted::ByReply => {
                 let starts = std::iter::once(&0).chain(ends);
-                starts.zip(ends).map(|(from, to)| &replies[*from..*to] == OLDER).collect()
+                starts
+                    .zip(ends)
+                    .map(|(from, to)| &replies[*from..*to] == LEGACY_ELSEWHERE_REPLY)
+                    .collect()
             }
         }
     }
 }
 
 /// The reply by which older builds mark a misrouted command.
-const OLDER: &[u8] = b"-ELSEWHERE another shard has this key\r\n";
+const LEGACY_ELSEWHERE_REPLY: &[u8] = b"-ELSEWHERE another shard has this key\r\n";
 
 /// A command extracted from a batch, for resending to another shard.
 #[derive(Clone, Debug)]
-pub struct Sent {
+pub struct SentCommand {
     /// Its encoded operation.
     pub op: Vec<u8>,
     /// Whether it goes through the log.
     pub writes: bool,
 }
 
-impl Sent {
+impl SentCommand {
     /// The operation.
     pub fn operation(&self) -> OpRef<'_> {
         OpRef::decode(&self.op).expect("encode_op and OpRef::decode agree")
@@ -51,7 +54,7 @@ impl Sent {
 
 /// A command that was executed.
 #[derive(Clone, Copy, Debug)]
-pub struct Ran<'a> {
+pub struct ExecutedCommand<'a> {
     /// Its command table entry.
     pub spec: &'static Spec,
     /// Its arguments.
@@ -60,9 +63,9 @@ pub struct Ran<'a> {
     pub reply_bytes: usize,
 }
 
-impl<'a> From<OpRef<'a>> for Ran<'a> {
-    fn from(op: OpRef<'a>) -> Ran<'a> {
-        Ran { spec: op.command.spec(), argv: op.argv(), reply_bytes: 0 }
+impl<'a> From<OpRef<'a>> for ExecutedCommand<'a> {
+    fn from(op: OpRef<'a>) -> ExecutedCommand<'a> {
+        ExecutedCommand { spec: op.command.spec(), argv: op.argv(), reply_bytes: 0 }
     }
 }
 
@@ -97,7 +100,7 @@ impl Batch {
 
     /// Returns the executed commands, with transactions flattened. Omits commands with staged
     /// arguments and deferred reads. Meant for the few batches that are observed.
-    pub fn ran(&self) -> Vec<Ran<'_>> {
+    pub fn executed_commands(&self) -> Vec<ExecutedCommand<'_>> {
         let (steps, mut writes) = self.as_sent();
         let (mut reads, mut replies) = (&self.reads[..], Replies(&self.replies));
         let mut put_off = self.deferred.iter().peekable();
@@ -134,7 +137,8 @@ impl Batch {
             replies.take(!is_one_error);
         }
         let whole = ran.into_iter().filter(|(op, _)| !op.has_staged());
-        let ran = whole.map(|(op, reply_bytes)| Ran { reply_bytes, ..Ran::from(op) });
+        let ran = whole
+            .map(|(op, reply_bytes)| ExecutedCommand { reply_bytes, ..ExecutedCommand::from(op) });
         ran.collect()
     }
 
@@ -144,13 +148,13 @@ impl Batch {
     }
 
     /// Whether some commands were not executed because another shard owns their keys.
-    pub fn is_elsewhere(&self) -> bool {
-        self.elsewhere != Elsewhere::default()
+    pub fn is_misrouted(&self) -> bool {
+        self.elsewhere != Misrouted::default()
     }
 
     /// Takes the misrouted steps, if any.
-    pub fn take_elsewhere(&mut self) -> Option<Elsewhere> {
-        self.is_elsewhere().then(|| std::mem::take(&mut self.elsewhere))
+    pub fn take_misrouted(&mut self) -> Option<Misrouted> {
+        self.is_misrouted().then(|| std::mem::take(&mut self.elsewhere))
     }
 
     /// Returns, for each step, whether its reply is suppressed.
@@ -159,17 +163,18 @@ impl Batch {
     }
 
     /// Returns the client's command for each step; `None` for a precomputed reply.
-    pub fn sent(&self) -> Vec<Option<Sent>> {
+    pub fn sent(&self) -> Vec<Option<SentCommand>> {
         let (steps, mut writes) = self.as_sent();
         let (mut reads, mut sent) = (&self.reads[..], Vec::with_capacity(steps.len()));
         for step in steps {
             sent.push(match step.source {
                 Source::Raw => None,
-                Source::Read => {
-                    Some(Sent { op: split_off(&mut reads, step.len).to_vec(), writes: false })
-                }
+                Source::Read => Some(SentCommand {
+                    op: split_off(&mut reads, step.len).to_vec(),
+                    writes: false,
+                }),
                 Source::Write | Source::Rehearsed => {
-                    Some(Sent::of_logged(split_off(&mut writes, step.len)))
+                    Some(SentCommand::of_logged(split_off(&mut writes, step.len)))
                 }
             });
         }
@@ -177,7 +182,7 @@ impl Batch {
     }
 
     /// Adds a command that was first sent to another shard.
-    pub fn push_again(&mut self, sent: &Sent) {
+    pub fn push_again(&mut self, sent: &SentCommand) {
         // Decode it like a forwarded step, which derives the batch's flags.
         let len = u32::try_from(sent.op.len()).expect("a step is bounded");
         let unpacked = self.unpack_step(u8::from(!sent.writes), len, &sent.op);
@@ -230,7 +235,11 @@ mod tests {
         batch.push_exec(&body, &[spec; 2], false);
         push(&mut batch, "GET b", false);
         let bytes = |batch: &Batch| {
-            batch.ran().iter().map(|ran| (ran.spec.name, ran.reply_bytes)).collect::<Vec<_>>()
+            batch
+                .executed_commands()
+                .iter()
+                .map(|ran| (ran.spec.name, ran.reply_bytes))
+                .collect::<Vec<_>>()
         };
         batch.replies = b"+OK\r\n+PONG\r\n$1\r\n1\r\n*2\r\n:2\r\n:10\r\n$-1\r\n".to_vec();
         let mut wanted =

@@ -3,16 +3,16 @@
 
 use std::borrow::Cow;
 
-use cairn_engine::{Estimate, LONG_OPERATIONS, Staged, encode_long, staged_by};
-use cairn_protocol::cluster::forward::Commands;
+use cairn_engine::{ENGINE_VERSION_LARGE_OPS, Estimate, StagedOps, encode_staged_ref, staged_by};
+use cairn_protocol::cluster::forward::ForwardedCommands;
 use cairn_protocol::once::SenderKind;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::slot::slot_of;
 use cairn_store::Demand;
 
 use super::Batch;
-use super::codec::{HEAD, push_head};
-use crate::shard::room;
+use super::codec::{STEP_HEADER_BYTES, push_head};
+use crate::shard::capacity;
 
 impl Batch {
     /// Returns its estimate, if that was precomputed because it is slow.
@@ -25,24 +25,24 @@ impl Batch {
     }
 
     /// Returns the stage that holds its operations, if any.
-    pub(crate) fn staged(&self) -> Option<Staged> {
+    pub(crate) fn staged(&self) -> Option<StagedOps> {
         self.staged
     }
 
     /// Returns the pool space that staging needs, if any.
     pub(crate) fn demand_of_stage(&self) -> Demand {
-        room::demand_of_stage(self.write_bytes(), self.staged.is_some())
+        capacity::demand_of_stage(self.write_bytes(), self.staged.is_some())
     }
 
     /// Records the stage that holds its operations.
     pub(crate) fn set_staged(&mut self, id: u64) {
-        self.staged = Some(Staged { id, len_bytes: self.writes.len() as u64 });
+        self.staged = Some(StagedOps { id, len_bytes: self.writes.len() as u64 });
         self.wide = true;
-        self.engine_version = self.engine_version.max(LONG_OPERATIONS);
+        self.engine_version = self.engine_version.max(ENGINE_VERSION_LARGE_OPS);
     }
 
     /// Whether it had a dry run, so that only this node knows its operations.
-    pub(crate) fn is_rehearsed(&self) -> bool {
+    pub(crate) fn has_dry_run(&self) -> bool {
         self.sent.is_some()
     }
 
@@ -55,14 +55,14 @@ impl Batch {
     pub(crate) fn proposed(&self) -> Cow<'_, [u8]> {
         let Some(staged) = self.staged else { return self.logged() };
         let mut name = Vec::new();
-        encode_long(&mut name, staged);
+        encode_staged_ref(&mut name, staged);
         Cow::Owned(name)
     }
 
     /// Encodes its single step for forwarding, as a reference to the stage.
-    pub(super) fn pack_staged(&self, staged: Staged) -> Vec<u8> {
+    pub(super) fn pack_staged(&self, staged: StagedOps) -> Vec<u8> {
         let mut name = Vec::new();
-        encode_long(&mut name, staged);
+        encode_staged_ref(&mut name, staged);
         let mut packed = Vec::new();
         push_head(&mut packed, 0, self.steps[0].silent, name.len() as u32);
         packed.extend_from_slice(&name);
@@ -71,19 +71,19 @@ impl Batch {
 }
 
 /// Returns the stage that forwarded commands reference, if any.
-pub fn staged_in(commands: &Commands) -> Option<Staged> {
+pub fn staged_in(commands: &ForwardedCommands) -> Option<StagedOps> {
     // A reference is always shorter than this.
-    let op = commands.steps.get(HEAD..).filter(|op| op.len() < 64)?;
+    let op = commands.steps.get(STEP_HEADER_BYTES..).filter(|op| op.len() < 64)?;
     staged_by(&OpRef::decode(op).ok()?)
 }
 
 /// Returns `commands` with the stage reference replaced by `ops`.
-pub fn with_staged(commands: &Commands, ops: &[u8]) -> Commands {
-    let mut steps = Vec::with_capacity(HEAD + ops.len());
+pub fn with_staged(commands: &ForwardedCommands, ops: &[u8]) -> ForwardedCommands {
+    let mut steps = Vec::with_capacity(STEP_HEADER_BYTES + ops.len());
     steps.push(commands.steps[0]);
     steps.extend_from_slice(&(ops.len() as u32).to_le_bytes());
     steps.extend_from_slice(ops);
-    Commands { steps: steps.into(), ..commands.clone() }
+    ForwardedCommands { steps: steps.into(), ..commands.clone() }
 }
 
 /// Returns a random stage id, which avoids collisions with other nodes and earlier runs.
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_stage_lies_in_a_slot_of_receipts() {
+    fn stages_avoid_the_slots_of_dedup_records() {
         let among =
             |kind: SenderKind| (0..u64::MAX).find(|id| slot_of(&id.to_le_bytes()) == kind.slot());
         let mut drawn = SenderKind::ALL.into_iter().filter_map(among).chain([u64::MAX]);

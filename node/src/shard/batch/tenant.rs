@@ -6,34 +6,34 @@
 
 use std::time::Duration;
 
-use cairn_engine::{Allowance, Engine, FOURTH_ENGINE, Risk, can_be_tried};
+use cairn_engine::{CommandLimits, ENGINE_V4, Engine, Risk, can_speculate};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::command::spec::Space;
-use cairn_protocol::fuel::{self, Bound, CutOff};
+use cairn_protocol::fuel::{self, FuelLimits, LimitExceeded};
 use cairn_protocol::op::{OpRef, operations};
 use cairn_protocol::{WireError, database};
 
 use super::{Batch, Source, Step};
 use crate::ops::clock;
-use crate::shard::room::{leaves, may_add};
+use crate::shard::capacity::{leaf_operations, may_add};
 
 /// Maximum commands per turn.
 const TURN_STEPS: usize = 256;
 /// Maximum bytes of writes per turn.
 const TURN_BYTES: usize = 64 << 10;
 /// Indexing this many bytes of documents takes tens of milliseconds.
-const LONG_UPKEEP_BYTES: u64 = 256 << 10;
+const SLOW_INDEXING_BYTES: u64 = 256 << 10;
 /// Compiling this much Lua takes about a millisecond.
 const LONG_SOURCE_BYTES: u32 = 32 << 10;
 /// Fuel steps between two clock reads.
-pub(crate) const STEPS: isize = 2048;
+pub(crate) const STEPS_PER_CLOCK_READ: isize = 2048;
 
-const DEFIES_TRIAL: WireError = WireError::Static(
+const CANNOT_SPECULATE: WireError = WireError::Static(
     "TIMELIMIT a tenant's transaction cannot contain long commands and continue after ROLLBACK, \
      BRANCH or ADOPT: send that command by itself",
 );
 
-const SHUT_OUT: WireError = WireError::Static(
+const TENANT_SUSPENDED: WireError = WireError::Static(
     "NOPERM the tenant is suspended or deleted, so its waiting commands are not executed",
 );
 
@@ -42,7 +42,7 @@ const ABOVE_SHARE: WireError = WireError::Static(
 );
 
 #[derive(Debug, Default)]
-pub(super) struct OfTenant {
+pub(super) struct TenantState {
     family: u64,
     /// The summed risk of its writes.
     risk: Risk,
@@ -59,7 +59,7 @@ pub(super) struct OfTenant {
     /// Its tenant may add no data.
     is_above_share: bool,
     /// The limits of its speculative execution.
-    allowance: Option<Allowance>,
+    allowance: Option<CommandLimits>,
 }
 
 impl Batch {
@@ -71,45 +71,46 @@ impl Batch {
 
     /// To be called with the database of the step that was added last.
     #[inline]
-    pub(super) fn note_database(&mut self, db: u64) {
+    pub(super) fn track_database(&mut self, db: u64) {
         if let Some(family) = database::tenant(db) {
-            self.note_tenant(family);
+            self.track_tenant(family);
         }
     }
 
-    /// Like [`Self::note_database`], for a transaction.
+    /// Like [`Self::track_database`], for a transaction.
     #[inline]
-    pub(super) fn note_transaction(&mut self, body: &[u8]) {
-        if (self.engine_version >= FOURTH_ENGINE || self.scripts)
+    pub(super) fn track_transaction(&mut self, body: &[u8]) {
+        if (self.engine_version >= ENGINE_V4 || self.scripts)
             && let Some(family) = tenant_in(body)
         {
-            self.note_tenant(family);
+            self.track_tenant(family);
         }
     }
 
-    fn note_tenant(&mut self, family: u64) {
+    fn track_tenant(&mut self, family: u64) {
         let last = self.steps.last().filter(|step| step.source == Source::Write);
         let bytes = last.map(|Step { len, .. }| &self.writes[self.writes.len() - *len as usize..]);
         let op = bytes.and_then(|bytes| OpRef::decode(bytes).ok());
         if op.is_some_and(|op| tenant_of(&op).is_none()) {
             return;
         }
-        let tenant = self.tenant.get_or_insert_with(|| OfTenant { family, ..OfTenant::default() });
+        let tenant =
+            self.tenant.get_or_insert_with(|| TenantState { family, ..TenantState::default() });
         let Some(op) = op else { return };
         let risk = Risk::of(&op);
         tenant.risk.0 += risk.0;
         tenant.has_long |= risk >= Risk::LONG;
         tenant.is_large |=
             risk >= Risk::LONG && last.is_some_and(|step| step.len > LONG_SOURCE_BYTES);
-        if risk >= Risk::LONG && !self.scripts && Risk::defies_trial(&op) {
-            self.trial.cut_off(self.steps.len() - 1, DEFIES_TRIAL);
+        if risk >= Risk::LONG && !self.scripts && Risk::is_unmeasurable(&op) {
+            self.trial.cut_off(self.steps.len() - 1, CANNOT_SPECULATE);
         }
     }
 
     /// Whether further commands of its tenant have to wait for the next batch.
     #[inline]
     pub fn fills_turn(&self) -> bool {
-        let is_full = |it: &OfTenant| {
+        let is_full = |it: &TenantState| {
             it.has_long
                 || it.risk >= Risk::TURN
                 || self.steps.len() >= TURN_STEPS
@@ -121,16 +122,20 @@ impl Batch {
 
     /// Times all its writes if index maintenance for them may be expensive, including for indexes
     /// that it creates.
-    pub(crate) fn note_upkeep(&mut self, engine: &Engine) {
+    pub(crate) fn assess_index_cost(&mut self, engine: &Engine) {
         let has_indexes = engine.has_derived();
         let Some(tenant) = self.tenant.as_mut().filter(|it| has_indexes || it.risk >= Risk::LONG)
         else {
             return;
         };
         let mut sum = 0;
-        tenant.has_upkeep = leaves(operations(&self.writes)).any(|op| {
-            sum += if has_indexes { engine.index_upkeep(&op, LONG_UPKEEP_BYTES) } else { 0 };
-            sum >= LONG_UPKEEP_BYTES || matches!(op.command.spec().space, Space::Index)
+        tenant.has_upkeep = leaf_operations(operations(&self.writes)).any(|op| {
+            sum += if has_indexes {
+                engine.index_maintenance_cost(&op, SLOW_INDEXING_BYTES)
+            } else {
+                0
+            };
+            sum >= SLOW_INDEXING_BYTES || matches!(op.command.spec().space, Space::Index)
         });
         if tenant.has_upkeep {
             tenant.risk = tenant.risk.max(Risk::LONG);
@@ -142,21 +147,21 @@ impl Batch {
         self.tenant.as_ref().is_some_and(|tenant| tenant.risk >= Risk::LONG)
     }
 
-    pub(super) fn may_need_trial(&self) -> bool {
+    pub(super) fn may_need_speculation(&self) -> bool {
         self.scripts || self.is_risky()
     }
 
     /// Requires speculative execution within these limits.
-    pub(crate) fn limit_to(&mut self, allowance: Allowance) {
-        self.trial.is_asked_for |= self.scripts || can_be_tried(operations(&self.writes));
+    pub(crate) fn limit_to(&mut self, allowance: CommandLimits) {
+        self.trial.is_asked_for |= self.scripts || can_speculate(operations(&self.writes));
         if let Some(tenant) = &mut self.tenant {
             tenant.allowance = Some(allowance);
         }
     }
 
     /// Rejects all its writes.
-    pub(crate) fn shut_out(&mut self) {
-        self.refuse_writes(&SHUT_OUT, |_| true);
+    pub(crate) fn reject_suspended(&mut self) {
+        self.refuse_writes(&TENANT_SUSPENDED, |_| true);
     }
 
     /// Rejects its writes that may add data. Scripts check that as they run.
@@ -180,14 +185,14 @@ impl Batch {
     }
 
     /// Returns the time spent on speculative execution so far.
-    pub(crate) fn trial_time(&self) -> Duration {
+    pub(crate) fn speculation_time(&self) -> Duration {
         Duration::from_nanos(self.rehearsal_nanos)
     }
 
     /// Marks it as requeued, if it belongs to `family` and still awaits a timed run.
-    pub(crate) fn send_back(&mut self, family: u64) -> bool {
-        let is_untried = self.needs_trial() && !self.has_hand_overs();
-        let is_timed = |it: &&mut OfTenant| it.family == family && it.allowance.is_some();
+    pub(crate) fn mark_requeued(&mut self, family: u64) -> bool {
+        let is_untried = self.needs_speculation() && !self.has_deliveries();
+        let is_timed = |it: &&mut TenantState| it.family == family && it.allowance.is_some();
         let Some(tenant) = self.tenant.as_mut().filter(|it| is_untried && is_timed(it)) else {
             return false;
         };
@@ -196,17 +201,17 @@ impl Batch {
     }
 
     /// Clears and returns the requeued flag.
-    pub(crate) fn take_sent_back(&mut self) -> bool {
+    pub(crate) fn take_requeued(&mut self) -> bool {
         self.tenant.as_mut().is_some_and(|it| std::mem::take(&mut it.is_sent_back))
     }
 
     /// Whether an inline run would be futile.
-    pub(crate) fn needs_long_trial(&self) -> bool {
+    pub(crate) fn needs_long_speculation(&self) -> bool {
         self.may_exceed() || self.tenant.as_ref().is_some_and(|it| it.is_late || it.is_large)
     }
 
     /// Records that it needs a long run. Returns its tenant if other batches should go first.
-    pub(crate) fn note_late(&mut self) -> Option<u64> {
+    pub(crate) fn toggle_late(&mut self) -> Option<u64> {
         let tenant = self.tenant.as_mut()?;
         tenant.is_late = !tenant.is_late;
         self.late_tenant()
@@ -230,7 +235,7 @@ impl Batch {
         }
     }
 
-    pub(super) fn allowance(&self) -> Option<&Allowance> {
+    pub(super) fn allowance(&self) -> Option<&CommandLimits> {
         self.tenant.as_ref()?.allowance.as_ref()
     }
 }
@@ -267,13 +272,21 @@ impl Meter {
 
     /// Runs a step, within the remaining budget if it `counts`.
     #[inline]
-    pub(super) fn run<T>(&mut self, counts: bool, step: impl FnOnce() -> T) -> Result<T, CutOff> {
+    pub(super) fn run<T>(
+        &mut self,
+        counts: bool,
+        step: impl FnOnce() -> T,
+    ) -> Result<T, LimitExceeded> {
         if !counts {
             return Ok(step());
         }
         let deadline = clock::boot_nanos().saturating_add(self.left_nanos);
-        let bound =
-            Bound { steps: STEPS, now: clock::boot_nanos, deadline, bytes: self.left_bytes };
+        let bound = FuelLimits {
+            steps: STEPS_PER_CLOCK_READ,
+            now: clock::boot_nanos,
+            deadline,
+            bytes: self.left_bytes,
+        };
         fuel::within(bound, || {
             let done = step();
             (self.left_nanos, self.left_bytes) = (fuel::time_left(), fuel::bytes_left());

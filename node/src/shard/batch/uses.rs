@@ -1,6 +1,6 @@
 //! The databases that a batch may use without writing to them.
 
-use cairn_engine::{At, Touch, Transaction, may_use_by_reading};
+use cairn_engine::{OpEnv, Touch, Transaction, may_access_without_write};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, operations};
 use cairn_store::Db;
@@ -16,14 +16,16 @@ impl Batch {
         }
         let mut note = |op: &OpRef<'_>| {
             let is_new = op.db != 0 && op.db != Db::STAGE.0 && read.last() != Some(&Db(op.db));
-            read.extend((is_new && may_use_by_reading(op.command.spec())).then_some(Db(op.db)));
+            read.extend(
+                (is_new && may_access_without_write(op.command.spec())).then_some(Db(op.db)),
+            );
         };
         let may_read = self.scripts || self.inner_count > 0 || self.logs_reads;
         let writes = if may_read { &self.writes[..] } else { &[] };
         for op in operations(&self.reads).chain(operations(writes)).flatten() {
             if op.command != CommandId::InternalExec {
                 note(&op);
-            } else if let Ok(parts) = Transaction::new(&op, &At { now_ms: 0, seed: 0 }) {
+            } else if let Ok(parts) = Transaction::new(&op, &OpEnv { now_ms: 0, seed: 0 }) {
                 parts.for_each(|(op, _)| note(&op));
             }
         }

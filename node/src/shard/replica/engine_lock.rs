@@ -13,7 +13,7 @@ use cairn_store::Pin;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Poll interval while the engine is inconsistent.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A read guard on the engine or its read snapshot.
 pub type DataGuard<'g> = MappedRwLockReadGuard<'g, Engine>;
@@ -38,7 +38,7 @@ impl EngineLock {
 
     #[inline]
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Engine> {
-        self.whole(|| self.lock.read())
+        self.lock_consistent(|| self.lock.read())
     }
 
     /// Locks the engine for reading, or returns the read snapshot.
@@ -49,14 +49,14 @@ impl EngineLock {
             None => {
                 // Queue fairly, so that a stream of readers cannot block the snapshot's withdrawal.
                 drop(self.stand_in.read());
-                self.await_data(&|| self.lock.try_read_for(LOOK_AGAIN))
+                self.await_data(&|| self.lock.try_read_for(POLL_INTERVAL))
             }
         }
     }
 
     /// Like [`Self::read_data`], for a caller that may already hold a read guard.
     pub(super) fn read_recursive(&self) -> DataGuard<'_> {
-        self.await_data(&|| self.lock.try_read_recursive_for(LOOK_AGAIN))
+        self.await_data(&|| self.lock.try_read_recursive_for(POLL_INTERVAL))
     }
 
     /// Polls, because the blocking writer may publish a read snapshot at any time.
@@ -65,16 +65,16 @@ impl EngineLock {
         wait: &dyn Fn() -> Option<RwLockReadGuard<'g, Engine>>,
     ) -> DataGuard<'g> {
         loop {
-            if let Some(stand_in) = self.stand_in() {
+            if let Some(stand_in) = self.read_snapshot() {
                 return stand_in;
             }
-            if let Some(engine) = self.whole(wait) {
+            if let Some(engine) = self.lock_consistent(wait) {
                 return RwLockReadGuard::map(engine, |engine| engine);
             }
         }
     }
 
-    pub(super) fn stand_in(&self) -> Option<DataGuard<'_>> {
+    pub(super) fn read_snapshot(&self) -> Option<DataGuard<'_>> {
         let stand_in = self.stand_in.read_recursive();
         RwLockReadGuard::try_map(stand_in, |it| it.as_ref().map(|it| &it.0)).ok()
     }
@@ -82,26 +82,26 @@ impl EngineLock {
     /// Calls `pin` on the read snapshot, or else on the engine.
     pub(super) fn pin<T>(&self, pin: impl FnOnce(&mut Engine) -> T) -> T {
         // Readers get in after each timeout, so the wait must grow to outlast them.
-        let mut wait = LOOK_AGAIN;
+        let mut wait = POLL_INTERVAL;
         loop {
             if let Some(stand_in) = &mut *self.stand_in.write() {
                 return pin(&mut stand_in.0);
             }
-            if let Some(mut engine) = self.whole(|| self.lock.try_write_for(wait)) {
+            if let Some(mut engine) = self.lock_consistent(|| self.lock.try_write_for(wait)) {
                 return pin(&mut engine);
             }
-            wait += LOOK_AGAIN;
+            wait += POLL_INTERVAL;
         }
     }
 
     /// Publishes a read snapshot of the engine. Not allowed during speculative execution.
-    pub(super) fn put_up_stand_in(&self, engine: &mut Engine) {
-        let stand_in = Box::new(engine.stand_in());
+    pub(super) fn publish_read_snapshot(&self, engine: &mut Engine) {
+        let stand_in = Box::new(engine.read_snapshot());
         *self.stand_in.write() = Some(stand_in);
     }
 
     /// Withdraws the read snapshot once its readers are done. The caller holds the write lock.
-    pub(super) fn withdraw_stand_in(&self) {
+    pub(super) fn withdraw_read_snapshot(&self) {
         *self.stand_in.write() = None;
     }
 
@@ -117,7 +117,7 @@ impl EngineLock {
             self.lock.try_read_recursive().filter(|_| !self.is_torn.load(Ordering::Relaxed));
         engine
             .map(|engine| RwLockReadGuard::map(engine, |engine| engine))
-            .or_else(|| self.stand_in())
+            .or_else(|| self.read_snapshot())
     }
 
     /// Whether a read lock can be acquired within `time`.
@@ -127,28 +127,28 @@ impl EngineLock {
 
     #[inline]
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Engine> {
-        self.whole(|| self.lock.write())
+        self.lock_consistent(|| self.lock.write())
     }
 
     #[inline]
-    fn whole<G>(&self, take: impl Fn() -> G) -> G {
+    fn lock_consistent<G>(&self, take: impl Fn() -> G) -> G {
         loop {
             let guard = take();
             if !self.is_torn.load(Ordering::Relaxed) {
                 return guard;
             }
             drop(guard);
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Blocks all access until [`mend`](Self::mend) has run. The caller holds the write lock.
-    pub(super) fn tear(&self) {
+    /// Blocks all access until [`repair`](Self::repair) has run. The caller holds the write lock.
+    pub(super) fn mark_torn(&self) {
         self.is_torn.store(true, Ordering::Relaxed);
     }
 
     /// Restores the engine's consistency and unblocks access.
-    pub(super) fn mend(&self, mend: impl FnOnce(&mut Engine)) {
+    pub(super) fn repair(&self, mend: impl FnOnce(&mut Engine)) {
         let mut engine = self.lock.write();
         mend(&mut engine);
         self.is_torn.store(false, Ordering::Relaxed);

@@ -42,11 +42,11 @@ pub(super) struct EpochPace {
     is_paused: AtomicBool,
     /// Start of the pause, for statistics only.
     paused_at: Mutex<Option<Instant>>,
-    epoch: OnceLock<Epoch>,
+    epoch: OnceLock<EpochLimits>,
 }
 
 /// An epoch's limits, and the callback that requests a checkpoint.
-struct Epoch {
+struct EpochLimits {
     size: Mutex<EpochSize>,
     hurry: Box<dyn Fn() + Send + Sync>,
 }
@@ -55,7 +55,7 @@ impl EpochPace {
     /// Calls `hurry` from now on when an epoch has reached `size`. To be called once, before the first write.
     pub(super) fn begin(&self, size: EpochSize, hurry: Box<dyn Fn() + Send + Sync>) {
         // A second call would be a wiring bug; the first value stays.
-        let _ = self.epoch.set(Epoch { size: size.into(), hurry });
+        let _ = self.epoch.set(EpochLimits { size: size.into(), hurry });
     }
 
     /// Whether a checkpointer is attached.
@@ -71,7 +71,7 @@ impl EpochPace {
     }
 
     /// Requests an immediate checkpoint.
-    pub(super) fn hurry(&self) {
+    pub(super) fn request_checkpoint(&self) {
         if let Some(epoch) = self.epoch.get() {
             (epoch.hurry)();
         }
@@ -107,7 +107,7 @@ impl EpochPace {
     }
 
     /// Records that an epoch was sealed and its checkpoint has started.
-    pub(super) fn note_sealed(&self) {
+    pub(super) fn on_sealed(&self) {
         self.is_committing.store(true, Ordering::SeqCst);
         for (sealed, applied) in self.sealed.iter().zip(&self.applied) {
             sealed.store(applied.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -115,14 +115,14 @@ impl EpochPace {
     }
 
     /// Records the end of the checkpoint.
-    pub(super) fn note_committed(&self) {
+    pub(super) fn on_checkpoint(&self) {
         self.is_committing.store(false, Ordering::SeqCst);
     }
 
     /// Counts applied work, and requests a checkpoint when the epoch is full or space is `tight`.
     /// Pauses writers if they are a whole epoch ahead, or if space is tight, since a checkpoint
     /// frees dead blocks.
-    pub(super) fn note_applied(&self, more: EpochSize, tight: bool) {
+    pub(super) fn on_applied(&self, more: EpochSize, tight: bool) {
         let mut holds = [0; 4];
         for (at, more) in more.each().into_iter().enumerate() {
             // Only the applying thread writes these, so no read-modify-write is needed.
@@ -164,11 +164,11 @@ mod tests {
         let counted = Arc::clone(&hurried);
         pace.begin(size, Box::new(move || _ = counted.fetch_add(1, Ordering::Relaxed)));
         let apply = || {
-            pace.note_applied(EpochSize { ops: 1, work_nanos: 50, ..EpochSize::default() }, false);
+            pace.on_applied(EpochSize { ops: 1, work_nanos: 50, ..EpochSize::default() }, false);
             (hurried.load(Ordering::Relaxed), pace.is_paused())
         };
         assert_eq!([apply(), apply()], [(0, false), (1, false)]);
-        pace.note_sealed();
+        pace.on_sealed();
         assert_eq!(
             [apply(), apply()],
             [(1, false), (1, true)],

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_engine::{Engine, EventClasses, Events, Happened, Happening, Noted};
-use cairn_protocol::cluster::feed::{Item, What, encode_head};
+use cairn_engine::{Engine, EventBatch, EventClasses, EventPayload, EventRecord, Events};
+use cairn_protocol::cluster::feed::{FeedItem, FeedItemKind, encode_head};
 use cairn_protocol::ids::{LogIndex, NodeId};
 use cairn_store::Db;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use super::Replica;
 use crate::raft::runtime::Instant;
 
 /// Buffer limit. Beyond it the oldest events are dropped.
-const KEPT_BYTES_MAX: usize = 16 << 20;
+const BUFFER_BYTES_MAX: usize = 16 << 20;
 /// Target page size. A page always ends with a complete entry.
 const PAGE_BYTES: usize = 1 << 20;
 /// A reader is dropped after this much silence.
@@ -40,7 +40,7 @@ struct State {
     readers: BTreeMap<NodeId, Reader>,
     /// For each event class, by bit: the entry after which the buffer is complete.
     since: [LogIndex; 32],
-    kept: VecDeque<Noted>,
+    kept: VecDeque<EventRecord>,
     bytes: usize,
     /// The last entry whose events are all buffered.
     whole: LogIndex,
@@ -48,7 +48,7 @@ struct State {
 
 /// How a poll relates to the reader's previous subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum ReaderStatus {
     /// The same event classes.
     Same,
     /// Different event classes.
@@ -86,7 +86,7 @@ impl State {
     }
 
     /// Records a gap in the events up to `upto`.
-    fn note_lost(&mut self, upto: LogIndex) {
+    fn record_gap(&mut self, upto: LogIndex) {
         self.since.iter_mut().for_each(|since| *since = upto.max(*since));
     }
 
@@ -97,10 +97,10 @@ impl State {
         while let Some(first) = self.kept.front() {
             let (index, len_bytes) = (first.index, first.len_bytes());
             if index > read {
-                if self.bytes <= KEPT_BYTES_MAX {
+                if self.bytes <= BUFFER_BYTES_MAX {
                     break;
                 }
-                self.note_lost(index);
+                self.record_gap(index);
             }
             self.bytes -= len_bytes;
             self.kept.pop_front();
@@ -130,42 +130,46 @@ fn bits(classes: EventClasses) -> impl Iterator<Item = usize> {
     (0..32).filter(move |bit| classes.bits() & 1 << bit != 0)
 }
 
-fn encode(noted: &Noted, out: &mut Vec<u8>) {
+fn encode(noted: &EventRecord, out: &mut Vec<u8>) {
     let db_bytes;
     let (what, name, rest) = match &noted.what {
-        Happening::Event { name, db, key } => (What::Event(db.0), name.as_bytes(), &**key),
-        Happening::Changed { db, key, origin } => {
-            db_bytes = db.map(|db| db.0.to_le_bytes());
-            (What::Changed(*origin), &**key, db_bytes.as_slice().as_flattened())
+        EventPayload::Event { name, db, key } => {
+            (FeedItemKind::Event(db.0), name.as_bytes(), &**key)
         }
-        Happening::AllChanged(db) => (What::AllChanged(db.map(|db| db.0)), &[][..], &[][..]),
-        Happening::Published { tenant, is_sharded, channel, payload } => {
-            (What::Published(*is_sharded, *tenant), &**channel, &**payload)
+        EventPayload::Changed { db, key, origin } => {
+            db_bytes = db.map(|db| db.0.to_le_bytes());
+            (FeedItemKind::Changed(*origin), &**key, db_bytes.as_slice().as_flattened())
+        }
+        EventPayload::AllChanged(db) => {
+            (FeedItemKind::AllChanged(db.map(|db| db.0)), &[][..], &[][..])
+        }
+        EventPayload::Published { tenant, is_sharded, channel, payload } => {
+            (FeedItemKind::Published(*is_sharded, *tenant), &**channel, &**payload)
         }
     };
-    Item { what, class: noted.class.bits(), index: noted.index, name, rest }.encode(out);
+    FeedItem { what, class: noted.class.bits(), index: noted.index, name, rest }.encode(out);
 }
 
 /// Decodes an event from another node's feed.
-pub fn decode(item: &Item<'_>) -> Noted {
+pub fn decode(item: &FeedItem<'_>) -> EventRecord {
     let what = match item.what {
-        What::Event(db) => {
+        FeedItemKind::Event(db) => {
             let name = String::from_utf8_lossy(item.name).into_owned().into();
-            Happening::Event { name, db: Db(db), key: item.rest.into() }
+            EventPayload::Event { name, db: Db(db), key: item.rest.into() }
         }
-        What::Changed(origin) => {
+        FeedItemKind::Changed(origin) => {
             let db = item.rest.first_chunk().map(|bytes| Db(u64::from_le_bytes(*bytes)));
-            Happening::Changed { db, key: item.name.into(), origin }
+            EventPayload::Changed { db, key: item.name.into(), origin }
         }
-        What::AllChanged(db) => Happening::AllChanged(db.map(Db)),
-        What::Published(is_sharded, tenant) => Happening::Published {
+        FeedItemKind::AllChanged(db) => EventPayload::AllChanged(db.map(Db)),
+        FeedItemKind::Published(is_sharded, tenant) => EventPayload::Published {
             tenant,
             is_sharded,
             channel: item.name.into(),
             payload: item.rest.into(),
         },
     };
-    Noted { index: item.index, class: EventClasses::from_bits(item.class), what }
+    EventRecord { index: item.index, class: EventClasses::from_bits(item.class), what }
 }
 
 impl Replica {
@@ -183,35 +187,35 @@ impl Replica {
     }
 
     /// Returns the last entry whose events a new subscription would partly miss.
-    fn half_noted(&self, engine: &Engine) -> LogIndex {
+    fn last_incomplete_entry(&self, engine: &Engine) -> LogIndex {
         let (_, applied) = engine.store().applied();
         if self.progress.is_halfway.load(Ordering::Relaxed) { applied.next() } else { applied }
     }
 
     /// Registers or refreshes a reader that has received all events up to `upto`.
-    pub(crate) fn note_reader(
+    pub(crate) fn register_feed_reader(
         &self,
         node: NodeId,
         classes: EventClasses,
         upto: Option<LogIndex>,
-    ) -> Reading {
+    ) -> ReaderStatus {
         let heard = self.executor.now();
         let reads_this = |reader: &&mut Reader| reader.classes == classes;
         if let Some(reader) = self.feed.state.lock().readers.get_mut(&node).filter(reads_this) {
             reader.heard = heard;
             reader.upto = upto.unwrap_or_default().max(reader.upto);
-            return Reading::Same;
+            return ReaderStatus::Same;
         }
         let engine = self.read();
         let mut state = self.feed.state.lock();
-        let (begin, before) = (self.half_noted(&engine), state.read_classes());
+        let (begin, before) = (self.last_incomplete_entry(&engine), state.read_classes());
         let reader = Reader { classes, upto: upto.unwrap_or_default(), heard };
         let is_new = state.readers.insert(node, reader).is_none();
         for bit in bits(classes.without(before)) {
             state.since[bit] = begin;
         }
         state.listen(&engine);
-        if is_new { Reading::New } else { Reading::Other }
+        if is_new { ReaderStatus::New } else { ReaderStatus::Other }
     }
 
     /// Returns the page after `upto`; `None` starts from now.
@@ -221,7 +225,7 @@ impl Replica {
     }
 
     /// Whether there are events of `classes` after `upto`.
-    pub(crate) fn has_news(&self, classes: EventClasses, upto: LogIndex) -> bool {
+    pub(crate) fn has_feed_events(&self, classes: EventClasses, upto: LogIndex) -> bool {
         let state = self.feed.state.lock();
         let first = state.kept.partition_point(|noted| noted.index <= upto);
         let mut news = state.kept.range(first..).take_while(|noted| noted.index <= state.whole);
@@ -229,12 +233,12 @@ impl Replica {
     }
 
     /// Completes when new events are buffered.
-    pub(crate) fn news(&self) -> Notified<'_> {
+    pub(crate) fn feed_changed(&self) -> Notified<'_> {
         self.feed.news.notified()
     }
 
     /// Drains this replica's `events` for local clients, and buffers them for other nodes.
-    pub fn take_happened(&self, events: &Events) -> Happened {
+    pub fn take_events(&self, events: &Events) -> EventBatch {
         let is_read = !self.feed.state.lock().readers.is_empty();
         // All events of these entries have been emitted.
         let whole = if is_read { self.read().store().applied().1 } else { self.applied() };
@@ -250,7 +254,7 @@ impl Replica {
             state.kept.push_back(noted.clone());
         }
         if happened.lost > 0 {
-            state.note_lost(happened.lost_upto);
+            state.record_gap(happened.lost_upto);
         }
         state.whole = whole.max(state.whole);
         state.trim();
@@ -283,53 +287,57 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use cairn_protocol::cluster::feed::Page;
+    use cairn_protocol::cluster::feed::FeedPage;
 
     use super::*;
 
     const CLASSES: EventClasses = EventClasses::CHANGES;
 
-    fn changed(index: u64, key: &[u8]) -> Noted {
-        let what = Happening::Changed { db: Some(Db(3)), key: key.into(), origin: 0 };
-        Noted { index: LogIndex(index), class: CLASSES, what }
+    fn changed(index: u64, key: &[u8]) -> EventRecord {
+        let what = EventPayload::Changed { db: Some(Db(3)), key: key.into(), origin: 0 };
+        EventRecord { index: LogIndex(index), class: CLASSES, what }
     }
 
-    fn with(noted: impl IntoIterator<Item = Noted>, whole: u64, read: u64) -> State {
+    fn with(noted: impl IntoIterator<Item = EventRecord>, whole: u64, read: u64) -> State {
         let mut state = State { whole: LogIndex(whole), ..State::default() };
         let reader =
             Reader { classes: CLASSES, upto: LogIndex(read), heard: Instant::from_nanos(0) };
         state.readers.insert(NodeId(2), reader);
         state.kept.extend(noted);
-        state.bytes = state.kept.iter().map(Noted::len_bytes).sum();
+        state.bytes = state.kept.iter().map(EventRecord::len_bytes).sum();
         state
     }
 
     /// Returns the entry indexes in a page, and the last entry that it covers.
-    fn told(state: &State, classes: EventClasses, upto: u64) -> (Vec<u64>, u64) {
+    fn page_indexes(state: &State, classes: EventClasses, upto: u64) -> (Vec<u64>, u64) {
         let page = state.page(classes, LogIndex(upto));
-        let page = Page::decode(&page).expect("well-formed");
+        let page = FeedPage::decode(&page).expect("well-formed");
         (page.items.iter().map(|item| item.index.0).collect(), page.upto.0)
     }
 
     #[test]
-    fn whole_entries_are_told_behind_the_last_that_was_heard() {
+    fn pages_hold_complete_entries_after_the_cursor() {
         let state = with([3, 3, 5, 8].map(|index| changed(index, b"key")), 7, 0);
-        assert_eq!(told(&state, CLASSES, 0), (vec![3, 3, 5], 7), "the eighth is half applied");
-        assert_eq!(told(&state, CLASSES, 3), (vec![5], 7));
-        assert_eq!(told(&state, EventClasses::STRING, 0), (vec![], 7));
-        assert_eq!(told(&state, CLASSES, 9), (vec![], 9), "another leader was further");
+        assert_eq!(
+            page_indexes(&state, CLASSES, 0),
+            (vec![3, 3, 5], 7),
+            "the eighth is half applied"
+        );
+        assert_eq!(page_indexes(&state, CLASSES, 3), (vec![5], 7));
+        assert_eq!(page_indexes(&state, EventClasses::STRING, 0), (vec![], 7));
+        assert_eq!(page_indexes(&state, CLASSES, 9), (vec![], 9), "another leader was further");
         let long = vec![b'k'; PAGE_BYTES / 2 + 1];
         let state = with([1, 1, 1, 2, 3].map(|index| changed(index, &long)), 3, 0);
-        assert_eq!(told(&state, CLASSES, 0), (vec![1, 1, 1], 1));
-        assert_eq!(told(&state, CLASSES, 1), (vec![2, 3], 3));
+        assert_eq!(page_indexes(&state, CLASSES, 0), (vec![1, 1, 1], 1));
+        assert_eq!(page_indexes(&state, CLASSES, 1), (vec![2, 3], 3));
     }
 
     #[test]
-    fn what_was_heard_is_dropped_and_what_was_not_shows_when_it_is() {
+    fn trimming_unread_events_records_a_gap() {
         let mut state = with((1..=4).map(|index| changed(index, b"key")), 4, 2);
         state.trim();
         assert_eq!((state.kept.len(), state.since(CLASSES)), (2, LogIndex(0)));
-        let long = vec![b'k'; KEPT_BYTES_MAX / 4];
+        let long = vec![b'k'; BUFFER_BYTES_MAX / 4];
         let mut state = with((1..=5).map(|index| changed(index, &long)), 5, 0);
         state.trim();
         assert_eq!((state.kept.len(), state.since(CLASSES)), (3, LogIndex(2)));

@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use cairn_engine::{ENGINE_VERSION_USUAL, Staged};
-use cairn_protocol::checksum::Summed;
+use cairn_engine::{ENGINE_VERSION_BASE, StagedOps};
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::EntryHeader;
 use cairn_store::Demand;
 
-use crate::shard::batch::{Outcome, Submission};
-use crate::shard::eviction::Foreseen;
+use crate::shard::batch::{Submission, SubmissionOutcome};
+use crate::shard::eviction::ProjectedUsage;
 use crate::shard::replica::Replica;
 
 /// An entry that was proposed here and is not applied yet.
@@ -26,11 +26,11 @@ pub(super) struct InFlight {
     pub(super) seed: u64,
     /// The submissions that it contains, in order.
     pub(super) submissions: Vec<Arc<Submission>>,
-    pub(super) foreseen: Foreseen,
+    pub(super) foreseen: ProjectedUsage,
     /// It has potentially slow operations, or many.
     pub(super) may_take_long: bool,
     /// The stage that holds its last submission's operations, if any.
-    pub(super) staged: Option<Staged>,
+    pub(super) staged: Option<StagedOps>,
     /// Eviction makes up for its writes afterwards, so the shard's limit rejects none of them.
     pub(super) evicts_behind: bool,
     pub(super) long_values: Option<Box<LongValues>>,
@@ -39,7 +39,7 @@ pub(super) struct InFlight {
 /// The bytes of an entry with long values. Its batches are applied from there, where the checksums are known.
 #[derive(Debug)]
 pub(super) struct LongValues {
-    pub(super) payload: Summed,
+    pub(super) payload: ChecksummedBytes,
     /// The byte range of each submission's writes, unless they are staged or interleaved with
     /// deliveries.
     pub(super) writes: Vec<Option<Range<usize>>>,
@@ -55,8 +55,8 @@ impl InFlight {
     /// Creates an entry of these submissions, with defaults for the rest.
     pub(super) fn new(now_ms: u64, seed: u64, submissions: Vec<Arc<Submission>>) -> InFlight {
         let needed = submissions.iter().map(|submission| submission.batch().engine_version());
-        let engine_version = needed.fold(ENGINE_VERSION_USUAL, u16::max);
-        let foreseen = Foreseen::default();
+        let engine_version = needed.fold(ENGINE_VERSION_BASE, u16::max);
+        let foreseen = ProjectedUsage::default();
         let (may_take_long, staged, evicts_behind) = (false, None, false);
         InFlight {
             term: Term(0),
@@ -95,32 +95,38 @@ impl Replica {
 
     fn take_from(&self, in_flight: &mut VecDeque<InFlight>, seed: u64) -> Option<InFlight> {
         let at = in_flight.iter().position(|entry| entry.seed == seed)?;
-        self.pool_room.set_promised(false);
+        self.pool_room.set_reserved(false);
         in_flight.remove(at)
     }
 
     /// Returns the batches proposed before `term` for retry, once an entry of that term is applied.
     /// No log can hold them after it, so they never execute.
-    pub(super) fn give_back_older(&self, term: Term) {
-        let is_older = |entry: &mut InFlight| entry.term < term && !self.is_alone();
+    pub(super) fn reject_older_terms(&self, term: Term) {
+        let is_older = |entry: &mut InFlight| entry.term < term && !self.is_standalone();
         let next = || self.in_flight.lock().pop_front_if(is_older);
         for entry in std::iter::from_fn(next) {
-            self.pool_room.set_promised(false);
-            entry.submissions.iter().for_each(|submission| submission.end(Outcome::NotLeader));
+            self.pool_room.set_reserved(false);
+            entry
+                .submissions
+                .iter()
+                .for_each(|submission| submission.end(SubmissionOutcome::NotLeader));
         }
     }
 
     /// Returns the queued batches, so that they search for the leader again.
-    pub(super) fn give_back_queued(&self) {
+    pub(super) fn reject_queued(&self) {
         let queued = std::mem::take(&mut *self.queue.lock());
-        queued.iter().for_each(|submission| submission.end(Outcome::NotLeader));
+        queued.iter().for_each(|submission| submission.end(SubmissionOutcome::NotLeader));
     }
 
     /// Ends all entries in flight, when this replica will not learn their outcome.
-    pub(super) fn leave_in_flight(&self) {
+    pub(super) fn abandon_in_flight(&self) {
         let in_flight = std::mem::take(&mut *self.in_flight.lock());
-        self.pool_room.set_promised(false);
-        in_flight.iter().flat_map(|entry| &entry.submissions).for_each(|left| self.leave(left));
+        self.pool_room.set_reserved(false);
+        in_flight
+            .iter()
+            .flat_map(|entry| &entry.submissions)
+            .for_each(|left| self.abandon_submission(left));
     }
 
     /// Returns the pool space reserved for this node's unapplied entries.

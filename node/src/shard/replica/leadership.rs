@@ -9,18 +9,18 @@ use cairn_protocol::ids::NodeId;
 use cairn_store::StoreError;
 use parking_lot::Mutex;
 
-use crate::raft::consensus::{self, Look, until_next_beat};
+use crate::raft::consensus::{self, RaftStatus, until_next_beat};
 use crate::raft::lease::Lease;
 use crate::raft::runtime;
 use crate::raft::runtime::Instant;
-use crate::raft::state_machine::stand_by;
+use crate::raft::state_machine::wait_for_engine;
 use crate::shard::replica::Replica;
 
 /// How long a stopped member trusts a leader's last message.
-const HEARD: Duration = Duration::from_secs(1);
+const LEADER_HINT_TTL: Duration = Duration::from_secs(1);
 
 /// Minimum interval between leadership transfers caused by an unsendable pool.
-const GIVE_WAY_AGAIN: Duration = Duration::from_secs(60);
+const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// This node's role in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Default for Role {
 }
 
 /// Logs the loss or recovery of this leader's quorum.
-fn tell_of_majority(is_missed: bool) {
+fn log_quorum_change(is_missed: bool) {
     match is_missed {
         true => tracing::warn!(
             "this node is the leader, but no majority of the members answers it: reads and writes \
@@ -66,19 +66,19 @@ impl Replica {
     pub fn role(&self) -> Role {
         match self.view.leads() {
             true => Role::Leader,
-            false if self.stopped.load(Ordering::Acquire) => Role::Follower(self.heard_leader()),
+            false if self.stopped.load(Ordering::Acquire) => Role::Follower(self.leader_hint()),
             false => Role::Follower(self.view.leader()),
         }
     }
 
     /// Returns the leader that a stopped member heard recently.
-    fn heard_leader(&self) -> Option<NodeId> {
+    fn leader_hint(&self) -> Option<NodeId> {
         let (leader, at) = (*self.leadership.claimed.lock())?;
-        (self.executor.now() - at < self.timeouts.allow(HEARD, 2)).then_some(leader)
+        (self.executor.now() - at < self.timeouts.scale(LEADER_HINT_TTL, 2)).then_some(leader)
     }
 
     /// Records the leader from a request to a stopped member.
-    pub(super) fn hear_leader(&self, request: &Request) {
+    pub(super) fn record_leader_hint(&self, request: &Request) {
         let vote = match request {
             Request::Append(append) => Some(append.vote),
             Request::Heartbeat(heartbeat) => {
@@ -111,19 +111,19 @@ impl Replica {
     }
 
     /// Pauses append batching, because a client waits for more than a majority.
-    pub(crate) fn hurry_followers(&self) {
-        self.pacing.hurry(self.executor.now());
+    pub(crate) fn pause_append_batching(&self) {
+        self.pacing.pause_batching(self.executor.now());
     }
 
     /// Whether this node leads but has lost its quorum.
-    pub(crate) fn is_missed(&self) -> bool {
-        self.quorum.is_missed(self.executor.now())
+    pub(crate) fn has_lost_quorum(&self) -> bool {
+        self.quorum.has_lost_quorum(self.executor.now())
     }
 
     /// Whether the group has a leader with a quorum, as far as this node can tell.
-    fn is_led(&self, now: Instant) -> bool {
+    fn has_live_leader(&self, now: Instant) -> bool {
         if self.leads() {
-            return !self.quorum.is_missed(now);
+            return !self.quorum.has_lost_quorum(now);
         }
         // A stopped member records no heartbeats, but may still know a leader.
         self.stopped.load(Ordering::Relaxed)
@@ -131,7 +131,7 @@ impl Replica {
     }
 
     /// Spawns the task that sends heartbeats while this node leads.
-    pub(super) fn keep_beating(self: &Arc<Self>) {
+    pub(super) fn spawn_heartbeats(self: &Arc<Self>) {
         let (Some(consensus), weak) = (self.consensus.get().cloned(), Arc::downgrade(self)) else {
             return;
         };
@@ -139,13 +139,13 @@ impl Replica {
             let mut was_missed = false;
             while let Some(replica) = weak.upgrade() {
                 let (leads, now) = (replica.leads(), replica.executor.now());
-                let is_missed = replica.quorum.is_missed(now);
-                replica.view.note_led(replica.is_led(now), now);
+                let is_missed = replica.quorum.has_lost_quorum(now);
+                replica.view.set_has_leader(replica.has_live_leader(now), now);
                 drop(replica);
                 if is_missed != std::mem::replace(&mut was_missed, is_missed) {
-                    tell_of_majority(is_missed);
+                    log_quorum_change(is_missed);
                 }
-                if leads && !consensus.beat().await {
+                if leads && !consensus.heartbeat().await {
                     return;
                 }
                 runtime::sleep(until_next_beat(runtime::now())).await;
@@ -156,16 +156,16 @@ impl Replica {
     /// Suspends voting and campaigning while a lease from before the restart may be valid, since
     /// openraft does not persist leases. A sole voter campaigns immediately.
     pub(super) fn abstain(&self, votes_alone: bool) {
-        let bound = if votes_alone { Duration::ZERO } else { consensus::ABSTAIN };
+        let bound = if votes_alone { Duration::ZERO } else { consensus::STARTUP_VOTE_DELAY };
         let _ = self.leadership.votes_from.set(self.executor.now() + bound);
         if let Some(consensus) = self.consensus.get() {
-            consensus.may_campaign(false);
+            consensus.enable_elections(false);
             let (consensus, replica) = (consensus.clone(), Weak::clone(&self.itself));
             self.executor.spawn(async move {
                 runtime::sleep(bound).await;
                 let Some(replica) = replica.upgrade() else { return };
                 // A replica that cannot apply yet cannot lead.
-                stand_by(&*replica).await;
+                wait_for_engine(&*replica).await;
                 replica.may_campaign_again();
                 drop(replica);
                 if votes_alone {
@@ -180,7 +180,7 @@ impl Replica {
         let from = self.leadership.votes_from.get();
         let abstains = from.is_some_and(|from| self.executor.now() < *from);
         if let Some(consensus) = self.consensus.get() {
-            consensus.may_campaign(!abstains && !self.filling.is_on());
+            consensus.enable_elections(!abstains && !self.filling.is_on());
         }
     }
 
@@ -193,10 +193,10 @@ impl Replica {
 
     /// Handles corruption that prevents sending a snapshot: logs it, and transfers leadership to a
     /// caught-up voter, if any.
-    pub(super) fn give_way(&self, damage: &StoreError) {
+    pub(super) fn step_down_for_corruption(&self, damage: &StoreError) {
         let now = self.executor.now();
         let mut tried = self.leadership.unsendable.lock();
-        if tried.is_some_and(|before| now - before < GIVE_WAY_AGAIN) {
+        if tried.is_some_and(|before| now - before < STEP_DOWN_INTERVAL) {
             return;
         }
         *tried = Some(now);
@@ -204,38 +204,42 @@ impl Replica {
         let next =
             self.successor(None).filter(|best| self.leads() && best.matched >= Some(applied));
         let then = match &next {
-            Some(next) => format!("transferring leadership to node {}, which will send its own", next.node),
+            Some(next) => {
+                format!("transferring leadership to node {}, which will send its own", next.node)
+            }
             None => "no other voter could take over, so the member cannot be synced".to_owned(),
         };
         tracing::error!("this node's pool cannot be sent to a member: {damage}; {then}");
         if let Some(next) = next {
-            self.hand_to(next.node);
+            self.start_leadership_transfer(next.node);
         }
     }
 
     /// Starts a leadership transfer to `next`. Call within the executor.
-    pub(super) fn hand_to(&self, next: NodeId) {
+    pub(super) fn start_leadership_transfer(&self, next: NodeId) {
         let Some(consensus) = self.consensus.get().cloned() else { return };
         // Give up the lease first: the other node may lead at any moment.
-        self.view.hand_over();
-        self.executor.spawn(async move { consensus.hand_to(next).await });
+        self.view.revoke_lease();
+        self.executor.spawn(async move { consensus.transfer_leadership(next).await });
     }
 
     /// Updates the cached view from Raft's status. Requires the driver lock.
-    pub(super) fn look(&self) {
-        let (Some(consensus), false) = (self.consensus.get(), self.view.is_alone()) else { return };
+    pub(super) fn refresh_view(&self) {
+        let (Some(consensus), false) = (self.consensus.get(), self.view.is_standalone()) else {
+            return;
+        };
         if !self.stopped.load(Ordering::Acquire) {
-            self.note_view(&consensus.look());
+            self.update_view(&consensus.status());
         }
         // Checked again, since the replica may be stopped concurrently.
         if self.stopped.load(Ordering::Acquire) {
             // This member's data becomes stale from now on.
-            self.quorum.note(false, None, || self.executor.now());
-            self.view.note(false, None, 0, None);
+            self.quorum.update(false, None, || self.executor.now());
+            self.view.update(false, None, 0, None);
         }
     }
 
-    fn note_view(&self, look: &Look<'_>) {
+    fn update_view(&self, look: &RaftStatus<'_>) {
         let own = self.transport.get().map(|transport| transport.node());
         // A joining node learns its leader before the members' addresses.
         let membership = look.members_from();
@@ -249,41 +253,41 @@ impl Replica {
             let others = look.members().filter(|(node, _)| Some(*node) != own);
             others.for_each(|(node, address)| transport.set_peer(node, address));
             self.pacing.set_voters(look.voters());
-            self.note_membership(look);
+            self.detect_removal(look);
         }
-        self.note_agreed(look);
+        self.cache_committed_voters(look);
         let (leads, term) = (look.leads(), look.term());
         // Only a commit in this term proves that all earlier entries are applied.
         let is_armed = leads && term == self.term();
         // openraft records only other members' acknowledgements.
-        let acked = match look.votes_alone() {
+        let acked = match look.is_sole_voter() {
             true => Some(self.executor.now()),
             false => look.acked(),
         };
-        self.quorum.note(leads, acked, || self.executor.now());
-        self.view.note_leading(leads, || self.executor.now());
+        self.quorum.update(leads, acked, || self.executor.now());
+        self.view.set_leading(leads, || self.executor.now());
         if is_armed {
-            self.view.note_caught_up();
+            self.view.mark_caught_up();
         }
         let until = acked.filter(|_| is_armed).map(|at| at + consensus::LEASE);
         // A deposed leader must not forward to itself.
         let leader = look.leader().filter(|leader| leads || Some(*leader) != own);
         if leader.is_some() && (leader, term) != (self.view.leader(), self.view.term()) {
             let who = if leads { "this node" } else { "node" };
-            let what = self.among_shards();
+            let what = self.shard_suffix();
             tracing::info!("{who} {} leads{what} in term {term}", leader.unwrap_or_default());
-            self.failures.note_leader(term, leader.unwrap_or_default());
+            self.failures.record_leader(term, leader.unwrap_or_default());
         }
-        self.view.note(leads, leader, term.0, until);
+        self.view.update(leads, leader, term.0, until);
     }
 
     /// Stops the replica if openraft has stopped, which would otherwise go unnoticed.
-    pub(super) fn look_after_consensus(&self) {
+    pub(super) fn check_consensus(&self) {
         let Some(consensus) = self.consensus.get() else { return };
         if self.stopped.load(Ordering::Acquire) {
             return;
         }
-        if let Some(why) = consensus.end() {
+        if let Some(why) = consensus.stop_reason() {
             self.stop(format!("raft has stopped: {why}; restart the node"));
         }
     }

@@ -9,12 +9,12 @@ use cairn_store::Export;
 use cairn_store::log::{Log, LogError, LogId};
 use parking_lot::Mutex;
 
-use crate::raft::positions::Positions;
+use crate::raft::positions::FollowerPositions;
 use crate::raft::runtime::Executor;
-use crate::raft::snapshot::offer::{Offer, Offers, kept_bytes_max};
+use crate::raft::snapshot::offer::{Offer, Offers, max_retained_bytes};
 
 /// Granularity at which entries from earlier runs are purged.
-const PIECE_BYTES: u64 = 1 << 20;
+const PURGE_STEP_BYTES: u64 = 1 << 20;
 
 /// Decides how far the log may be purged.
 pub(super) struct LogRetention {
@@ -30,7 +30,7 @@ pub(super) struct LogRetention {
     keep_bytes: AtomicU64,
     /// The offered snapshot, and the retention that it requires.
     pub(super) offers: Offers,
-    pub(super) positions: Arc<Positions>,
+    pub(super) positions: Arc<FollowerPositions>,
 }
 
 impl LogRetention {
@@ -51,13 +51,13 @@ impl LogRetention {
     ///
     /// # Errors
     /// The log cannot be read.
-    pub(super) fn keep(
+    pub(super) fn set_retention(
         &self,
         bytes: u64,
         (log, shard): (&Log, ShardId),
         applied: LogIndex,
     ) -> Result<(), LogError> {
-        let mut held = log.milestones(shard, PIECE_BYTES.max(bytes / 16))?;
+        let mut held = log.milestones(shard, PURGE_STEP_BYTES.max(bytes / 16))?;
         self.keep_bytes.store(bytes, Ordering::Relaxed);
         self.held_bytes.store(held.last().map_or(0, |(_, upto)| *upto), Ordering::Relaxed);
         held.retain(|(mark, _)| mark.index <= applied);
@@ -71,7 +71,7 @@ impl LogRetention {
     }
 
     /// Forces the purge point after a snapshot was installed.
-    pub(super) fn begin_behind(&self, upto: LogId) {
+    pub(super) fn reset_to(&self, upto: LogId) {
         *self.purge_upto.lock() = Some(upto);
     }
 
@@ -81,7 +81,7 @@ impl LogRetention {
     }
 
     /// Records that the pool no longer needs the entries up to `upto`.
-    pub(super) fn note_committed(&self, upto: LogId, applied_bytes: u64) {
+    pub(super) fn on_checkpoint(&self, upto: LogId, applied_bytes: u64) {
         self.marks
             .lock()
             .push_back((upto, self.held_bytes.load(Ordering::Relaxed) + applied_bytes));
@@ -100,10 +100,10 @@ impl LogRetention {
         let keep_bytes = self.keep_bytes.load(Ordering::Relaxed);
         let (for_absent_bytes, for_slow_bytes) = match is_full {
             true => (0, keep_bytes),
-            false => (keep_bytes, kept_bytes_max(pool_bytes, keep_bytes)),
+            false => (keep_bytes, max_retained_bytes(pool_bytes, keep_bytes)),
         };
         let come_bytes = self.held_bytes.load(Ordering::Relaxed) + applied_bytes;
-        let (needed, slowest) = (self.offers.behind(applied_bytes), self.positions.slowest());
+        let (needed, slowest) = (self.offers.retain_after(applied_bytes), self.positions.slowest());
         let may_go = |(mark, at): &(LogId, u64)| {
             let is_lacked = slowest.is_some_and(|slowest| slowest < mark.index);
             at.saturating_add(if is_lacked { for_slow_bytes } else { for_absent_bytes })
@@ -114,7 +114,7 @@ impl LogRetention {
         let mut marks = self.marks.lock();
         let (upto, _) = std::iter::from_fn(|| marks.pop_front_if(|mark| may_go(mark))).last()?;
         *self.purge_upto.lock() = Some(upto);
-        self.positions.note_purged(upto.index);
+        self.positions.set_purged(upto.index);
         Some(upto)
     }
 }
@@ -136,7 +136,9 @@ mod tests {
             LogOptions { segment_bytes: 1 << 20, ..LogOptions::new(dir, LogKind::Memory) };
         let (log, _) = Log::open(&options).expect("opens");
         let retention = LogRetention::new(&Executor::new());
-        retention.keep(KEEP_BYTES, (&log, SHARD), LogIndex(last)).expect("the log can be read");
+        retention
+            .set_retention(KEEP_BYTES, (&log, SHARD), LogIndex(last))
+            .expect("the log can be read");
         let payload = vec![7; 100_000];
         for (number, index) in (1..).zip(last + 1..=last + count) {
             let id = LogId::new(Term(1), LogIndex(index));
@@ -150,7 +152,7 @@ mod tests {
             };
             log.append_now(&[entry]).expect("there is room");
             let applied_bytes = number * payload.len() as u64;
-            retention.note_committed(id, applied_bytes);
+            retention.on_checkpoint(id, applied_bytes);
             if let Some(upto) = retention.advance(applied_bytes, 0, false) {
                 log.purge(SHARD, upto).expect("purges");
             }
@@ -159,12 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_kept_however_often_a_node_is_started() {
+    fn restarts_do_not_increase_retention() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut last, mut held_bytes) = (0, 0);
         for count in [3, 100, 10, 10, 10, 10, 1, 1, 10, 10, 10, 10, 10, 10] {
             (last, held_bytes) = run(dir.path(), last, count);
-            assert!(held_bytes <= KEEP_BYTES + 2 * PIECE_BYTES, "{held_bytes} after entry {last}");
+            assert!(
+                held_bytes <= KEEP_BYTES + 2 * PURGE_STEP_BYTES,
+                "{held_bytes} after entry {last}"
+            );
         }
         assert!(held_bytes > KEEP_BYTES, "what nodes need that were away is there");
     }

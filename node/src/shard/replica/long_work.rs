@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use cairn_engine::{Allowance, Engine, Risk};
+use cairn_engine::{CommandLimits, Engine, Risk};
 use cairn_protocol::command::CommandId;
 use cairn_protocol::database;
 use cairn_protocol::ids::ShardId;
@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 
 use super::Replica;
 use crate::ops::clock;
+use crate::shard::capacity::leaf_operations;
 use crate::shard::message_throttle::MessageThrottle;
-use crate::shard::room::leaves;
 
 /// Duration from which work is reported to the operator.
-const NOTABLE: Duration = Duration::from_millis(100);
+const REPORT_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// A script or write that runs on its own thread.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ impl LongWork {
 
     /// Whether it has run long enough to report.
     pub fn is_notable(&self) -> bool {
-        self.since.elapsed() >= NOTABLE
+        self.since.elapsed() >= REPORT_THRESHOLD
     }
 }
 
@@ -59,7 +59,7 @@ impl fmt::Display for LongWork {
 
 /// Holds the slow work that is running.
 #[derive(Debug, Default)]
-pub(super) struct Board {
+pub(super) struct LongWorkTracker {
     now: Mutex<Option<LongWork>>,
     said: MessageThrottle,
 }
@@ -81,12 +81,14 @@ impl Replica {
     /// Records the first client operation that looks slow, or else the first one.
     pub(super) fn begin_long_work(&self, engine: &Engine, ops: Ops<'_>) {
         let all = || {
-            leaves(ops.clone()).map(with_user).filter(|(op, _)| !op.command.spec().is_internal())
+            leaf_operations(ops.clone())
+                .map(with_user)
+                .filter(|(op, _)| !op.command.spec().is_internal())
         };
         let named = all().find(|(op, _)| Risk::of(op) >= Risk::LONG).or_else(|| all().next());
         *self.progress.long_work.now.lock() = named.map(|(op, user)| {
             let tenant = database::tenant(op.db)
-                .map(|db| Allowance::of(&engine.store().view(), Db(db)).name);
+                .map(|db| CommandLimits::of(&engine.store().view(), Db(db)).name);
             let user = tenant.as_deref().or(user).unwrap_or_default().escape_ascii().to_string();
             LongWork {
                 shard: self.shard,
@@ -104,7 +106,7 @@ impl Replica {
             self.progress
                 .long_work
                 .said
-                .is_news(self.executor.now(), &database::family(work.db).to_string())
+                .should_log(self.executor.now(), &database::family(work.db).to_string())
         };
         if let Some(work) = self.long_work().filter(|work| work.is_notable() && is_news(work)) {
             tracing::info!("{work}");

@@ -12,28 +12,28 @@ use futures_util::future::{Either, select};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::change::Changing;
+use super::membership_change::MembershipChange;
 use crate::ops::config::PEER_PORT_OFFSET;
-use crate::raft::consensus::{Consensus, Look};
+use crate::raft::consensus::{Consensus, RaftStatus};
 use crate::raft::runtime;
 use crate::shard::message_throttle::MessageThrottle;
 use crate::shard::replica::Replica;
 
 /// Timeout of a leadership transfer.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a confirmation round, excluding slow applies. A leader that cannot commit would never
 /// finish one.
-const ROUND: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Entries by which a transfer target may lag. This many can be in flight on a high-latency link.
-const UNDER_WAY: u64 = 256;
+const MAX_TRANSFER_LAG: u64 = 256;
 
 /// After this long without a leader, none is expected soon.
-const UNLED: Duration = Duration::from_secs(2);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member that has not answered its leader for this long counts as unreachable.
-const IS_THERE: Duration = Duration::from_secs(1);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 /// A member that has not answered for this long counts as gone. Covers a restart or reboot.
-const IS_GONE: Duration = Duration::from_secs(600);
+const GONE_AFTER: Duration = Duration::from_secs(600);
 
 /// A member of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub struct GroupMember {
 
 impl GroupMember {
     /// Returns the member of a standalone group.
-    fn alone(node: NodeId) -> GroupMember {
+    fn standalone(node: NodeId) -> GroupMember {
         GroupMember {
             node,
             address: String::new(),
@@ -68,13 +68,13 @@ impl GroupMember {
             matched: None,
             seen_ms: Some(0),
             missing_ms: Some(0),
-            missed_ms: IS_THERE.as_millis() as u64,
+            missed_ms: UNREACHABLE_AFTER.as_millis() as u64,
         }
     }
 
     /// Returns the client host and port: as advertised, or else the peer address with the port
     /// minus 10000.
-    pub fn for_clients(&self) -> (String, u16) {
+    pub fn client_host_port(&self) -> (String, u16) {
         let address = self.client_address.as_ref().unwrap_or(&self.address);
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let port = port.parse::<u16>().unwrap_or_default();
@@ -83,13 +83,13 @@ impl GroupMember {
     }
 
     /// Whether it is the leader or has replied recently. Valid only on the leader.
-    pub fn is_there(&self) -> bool {
+    pub fn is_reachable(&self) -> bool {
         self.seen_ms.is_some_and(|ms| ms < self.missed_ms)
     }
 
     /// Whether it has been silent so long that it may not return. Valid only on the leader.
     pub fn is_gone(&self) -> bool {
-        self.missing_ms.is_some_and(|ms| ms >= IS_GONE.as_millis() as u64)
+        self.missing_ms.is_some_and(|ms| ms >= GONE_AFTER.as_millis() as u64)
     }
 }
 
@@ -126,7 +126,7 @@ impl GroupStatus {
 
 /// The voters of the last applied membership.
 #[derive(Debug, Default)]
-struct Agreed {
+struct CommittedVoters {
     /// The log index after that membership's; 0 for none.
     from: AtomicU64,
     voters: Mutex<BTreeSet<NodeId>>,
@@ -135,8 +135,8 @@ struct Agreed {
 /// A replica's membership state.
 #[derive(Default)]
 pub(super) struct Membership {
-    pub(super) changing: Changing,
-    pub(super) confirming: Mutex<Confirming>,
+    pub(super) changing: MembershipChange,
+    pub(super) confirming: Mutex<Confirmations>,
     /// Throttles log messages about failed admissions.
     pub(super) not_admitted: MessageThrottle,
     /// This node has been a voter.
@@ -148,18 +148,18 @@ pub(super) struct Membership {
     /// Log index, plus one, of the membership whose addresses the transport has.
     pub(super) named_for: AtomicU64,
     /// The committed voters, cached so that readers do not wait for a slow apply.
-    agreed: Agreed,
+    agreed: CommittedVoters,
 }
 
 /// Callers waiting for a leadership confirmation. A round is valid only for requests made before
 /// it, so later ones share the next round.
 #[derive(Debug, Default)]
-pub(super) struct Confirming {
+pub(super) struct Confirmations {
     is_under_way: bool,
     waiting: Vec<oneshot::Sender<bool>>,
 }
 
-impl Confirming {
+impl Confirmations {
     /// Queues `answer` for the next round. Returns true if the caller must start it.
     fn wait(&mut self, answer: oneshot::Sender<bool>) -> bool {
         self.waiting.push(answer);
@@ -184,7 +184,7 @@ async fn confirm_all(replica: Weak<Replica>, consensus: Consensus) {
         if waiting.is_empty() {
             return;
         }
-        let proof = pin!(consensus.proves_to_lead());
+        let proof = pin!(consensus.confirm_leadership());
         let leads = match select(proof, pin!(takes_too_long(&replica))).await {
             Either::Left((leads, _)) => leads,
             Either::Right(_) => false,
@@ -201,7 +201,9 @@ async fn takes_too_long(replica: &Weak<Replica>) {
     let is_applying = || {
         replica.upgrade().is_some_and(|replica| replica.progress.is_aside.load(Ordering::SeqCst))
     };
-    let round = replica.upgrade().map_or(ROUND, |replica| replica.timeouts.allow(ROUND, 2));
+    let round = replica
+        .upgrade()
+        .map_or(CONFIRM_TIMEOUT, |replica| replica.timeouts.scale(CONFIRM_TIMEOUT, 2));
     runtime::sleep(round).await;
     while is_applying() {
         runtime::sleep(round).await;
@@ -212,14 +214,14 @@ impl Replica {
     /// Returns the group's members, as known to this node.
     pub fn members(&self) -> Vec<GroupMember> {
         if let Some(alone) = self.alone.get() {
-            return vec![GroupMember::alone(alone.node())];
+            return vec![GroupMember::standalone(alone.node())];
         }
         let Some(consensus) = self.consensus.get() else { return Vec::new() };
-        let (look, now) = (consensus.look(), self.executor.now());
+        let (look, now) = (consensus.status(), self.executor.now());
         let (voters, leads) = (look.voters(), look.leads());
         let seen_ms = |node| look.acked_by(node).map(|acked| (now - acked).as_millis() as u64);
         let clients = |node| self.transport()?.client_address(node);
-        let missed_ms = self.timeouts.allow(IS_THERE, 3).as_millis() as u64;
+        let missed_ms = self.timeouts.scale(UNREACHABLE_AFTER, 3).as_millis() as u64;
         let led_ms = self.view.led_for(now).map(|led| led.as_millis() as u64);
         let member = |(node, address): (NodeId, &str)| {
             let seen_ms = if leads && node == look.node() { Some(0) } else { seen_ms(node) };
@@ -239,8 +241,8 @@ impl Replica {
 
     /// Returns the voters of the applied membership; during joint consensus, those in both
     /// configurations. Never waits for an apply.
-    pub fn agreed_voters(&self) -> BTreeSet<NodeId> {
-        match self.is_alone() {
+    pub fn committed_voters(&self) -> BTreeSet<NodeId> {
+        match self.is_standalone() {
             true => self.members().into_iter().map(|member| member.node).collect(),
             false => self.membership.agreed.voters.lock().clone(),
         }
@@ -248,17 +250,17 @@ impl Replica {
 
     /// The voters that the newest membership in this node's log leads to.
     pub(crate) fn newest_voters(&self) -> Vec<NodeId> {
-        match self.consensus.get().filter(|_| !self.is_alone()) {
-            Some(consensus) => consensus.look().final_voters(),
-            None => Vec::from_iter(self.agreed_voters()),
+        match self.consensus.get().filter(|_| !self.is_standalone()) {
+            Some(consensus) => consensus.status().final_voters(),
+            None => Vec::from_iter(self.committed_voters()),
         }
     }
 
     /// Whether the effective membership is committed. Until then, a departing member still votes on
     /// it.
-    pub fn are_members_agreed(&self) -> bool {
+    pub fn is_membership_committed(&self) -> bool {
         self.consensus.get().is_none_or(|consensus| {
-            let look = consensus.look();
+            let look = consensus.status();
             look.members_from() <= look.applied().map_or(0, |index| index.0 + 1)
         })
     }
@@ -279,11 +281,13 @@ impl Replica {
             };
         }
         let Some(consensus) = self.consensus.get() else { return GroupStatus::default() };
-        let (look, now) = (consensus.look(), self.executor.now());
+        let (look, now) = (consensus.status(), self.executor.now());
         let applied = look.applied().unwrap_or_default().0;
         let (heard, fresh) = match self.view.leads() {
             // Without a quorum, another node may have been elected.
-            true => (Some(Duration::ZERO), Some(self.quorum.missed_for(now).unwrap_or_default())),
+            true => {
+                (Some(Duration::ZERO), Some(self.quorum.quorum_lost_for(now).unwrap_or_default()))
+            }
             false => self.view.silence(now, applied),
         };
         let ms = |silence: Duration| silence.as_millis() as u64;
@@ -302,7 +306,7 @@ impl Replica {
 
     /// Returns how many other members have all acknowledged writes: counted on the leader, inferred
     /// from the quorum size elsewhere.
-    pub fn replicas_in_step(&self) -> usize {
+    pub fn replicas_in_sync(&self) -> usize {
         match self.leads() {
             true => self.replicas_with(self.acknowledged()),
             false => self.members().iter().filter(|member| member.is_voter).count() / 2,
@@ -317,55 +321,55 @@ impl Replica {
 
     /// Whether this node is a voter in the applied membership.
     pub fn is_voter(&self) -> bool {
-        self.agreed_voters().contains(&self.status().node)
+        self.committed_voters().contains(&self.status().node)
     }
 
     /// Whether this node is a member, as far as it knows.
     pub fn is_member(&self) -> bool {
-        if self.is_taken_out() {
+        if self.is_removed() {
             return false;
         }
         let Some(consensus) = self.consensus.get() else { return true };
-        let look = consensus.look();
+        let look = consensus.status();
         look.has_member(look.node())
     }
 
     /// Whether `node` is a member, as far as this node knows.
     pub(crate) fn has_member(&self, node: NodeId) -> bool {
-        self.consensus.get().is_none_or(|consensus| consensus.look().has_member(node))
+        self.consensus.get().is_none_or(|consensus| consensus.status().has_member(node))
     }
 
     /// Whether this node has applied all entries committed before its start.
     pub fn has_caught_up(&self) -> bool {
-        self.is_alone() || self.view.has_caught_up()
+        self.is_standalone() || self.view.has_caught_up()
     }
 
     /// Whether this node lacks committed entries, after a restart or a partition. It may still need
     /// a snapshot, and must not be relied on.
     pub(super) fn is_behind(&self) -> bool {
-        let follows = !self.is_alone() && !self.leads();
-        let is_in_step = || self.view.is_in_step(self.executor.now(), self.known_applied());
+        let follows = !self.is_standalone() && !self.leads();
+        let is_in_step = || self.view.is_in_sync(self.executor.now(), self.known_applied());
         !self.has_caught_up() || follows && !is_in_step()
     }
 
     /// Whether this replica may serve stale reads. One that never voted is in its initial sync. A
     /// restarted one may have served newer data before, so it must catch up first unless there is
     /// no leader.
-    pub fn is_filled(&self) -> bool {
-        self.is_alone()
+    pub fn is_populated(&self) -> bool {
+        self.is_standalone()
             || self.membership.has_voted.load(Ordering::Relaxed)
-                && (self.view.has_caught_up() || self.has_nobody_to_ask())
+                && (self.view.has_caught_up() || self.cannot_catch_up())
     }
 
     /// Whether this node is a member and has caught up at some point since its start.
-    pub fn is_in_touch(&self) -> bool {
-        self.is_alone() || self.is_member() && self.view.has_caught_up()
+    pub fn is_caught_up_member(&self) -> bool {
+        self.is_standalone() || self.is_member() && self.view.has_caught_up()
     }
 
     #[cold]
-    fn has_nobody_to_ask(&self) -> bool {
-        let unled = self.view.unled_for(self.executor.now());
-        self.stopped.load(Ordering::Relaxed) || unled >= self.timeouts.allow(UNLED, 8)
+    fn cannot_catch_up(&self) -> bool {
+        let unled = self.view.leaderless_for(self.executor.now());
+        self.stopped.load(Ordering::Relaxed) || unled >= self.timeouts.scale(LEADERLESS_TIMEOUT, 8)
     }
 
     /// Marks it as a past voter, for tests.
@@ -375,23 +379,23 @@ impl Replica {
     }
 
     /// Whether this node was removed from the group, as far as it knows.
-    pub fn is_taken_out(&self) -> bool {
+    pub fn is_removed(&self) -> bool {
         self.membership.taken_out.load(Ordering::Relaxed)
     }
 
     /// Caches the voters once their membership is applied.
-    pub(super) fn note_agreed(&self, look: &Look<'_>) {
+    pub(super) fn cache_committed_voters(&self, look: &RaftStatus<'_>) {
         let (from, applied) = (look.members_from(), look.applied().map_or(0, |index| index.0 + 1));
         if from <= applied && from != self.membership.agreed.from.load(Ordering::Relaxed) {
             *self.membership.agreed.voters.lock() = look.lasting_voters();
             self.membership.agreed.from.store(from, Ordering::Relaxed);
-            self.note_membership(look);
+            self.detect_removal(look);
         }
     }
 
     /// Detects removal: a past voter that does not vote in the newest membership. (It stays a
     /// learner until it has seen that.)
-    pub(super) fn note_membership(&self, look: &Look<'_>) {
+    pub(super) fn detect_removal(&self, look: &RaftStatus<'_>) {
         let (votes, from) = (look.will_vote(look.node()), look.members_from());
         // A new leader may truncate a joining node's promotion, which is not a removal.
         let is_sure =
@@ -413,7 +417,7 @@ impl Replica {
     /// restarts its snapshot.
     pub(super) fn successor(&self, wanted: Option<NodeId>) -> Option<GroupMember> {
         let (status, members) = (self.status(), self.members().into_iter());
-        let reach = |index: LogIndex| LogIndex(index.0 + UNDER_WAY);
+        let reach = |index: LogIndex| LogIndex(index.0 + MAX_TRANSFER_LAG);
         let is_in_step = |member: &GroupMember| {
             member.matched >= status.purged && member.matched.map(reach) >= status.last
         };
@@ -422,23 +426,27 @@ impl Replica {
         };
         let others = members.filter(|member| member.is_voter && member.node != status.node);
         let others = others.filter(may_lead);
-        others.filter(GroupMember::is_there).max_by_key(|member| member.matched)
+        others.filter(GroupMember::is_reachable).max_by_key(|member| member.matched)
     }
 
     /// Transfers leadership to `to`, or else to the most up-to-date reachable voter, and waits
     /// briefly. Returns false if this node still leads, did not lead, or is standalone.
-    pub async fn hand_over(self: &Arc<Self>, to: Option<NodeId>) -> bool {
-        if self.is_alone() || !self.leads() {
+    pub async fn transfer_leadership(self: &Arc<Self>, to: Option<NodeId>) -> bool {
+        if self.is_standalone() || !self.leads() {
             return false;
         }
         let Some(best) = self.successor(to) else { return false };
         // Give up the lease first: the other node may lead at any moment.
-        self.view.hand_over();
-        let asked = self.ask(move |consensus| async move { consensus.hand_to(best.node).await });
+        self.view.revoke_lease();
+        let asked = self.with_consensus(move |consensus| async move {
+            consensus.transfer_leadership(best.node).await
+        });
         if asked.await.unwrap_or(false) {
             let start = self.executor.now();
-            while self.leads() && self.executor.now() - start < self.timeouts.allow(HAND_OVER, 4) {
-                self.executor.rest(Duration::from_millis(2)).await;
+            while self.leads()
+                && self.executor.now() - start < self.timeouts.scale(TRANSFER_TIMEOUT, 4)
+            {
+                self.executor.sleep(Duration::from_millis(2)).await;
             }
         }
         !self.leads()
@@ -446,12 +454,12 @@ impl Replica {
 
     /// Confirms leadership with a quorum and waits until earlier commits are applied, so that a
     /// following read is linearizable. Yields false if this node does not lead or has no quorum.
-    pub fn confirm(self: &Arc<Self>) -> impl Future<Output = bool> + Send + 'static {
-        let is_alone = self.is_alone();
+    pub fn confirm_leadership(self: &Arc<Self>) -> impl Future<Output = bool> + Send + 'static {
+        let is_alone = self.is_standalone();
         let (answer, confirmed) = oneshot::channel();
         if !is_alone && self.membership.confirming.lock().wait(answer) {
             let weak = Arc::downgrade(self);
-            drop(self.ask(move |consensus| confirm_all(weak, consensus)));
+            drop(self.with_consensus(move |consensus| confirm_all(weak, consensus)));
         }
         async move { is_alone || confirmed.await.unwrap_or(false) }
     }

@@ -21,7 +21,7 @@ const REVERTED: &str = "entries that this node had acknowledged to its leader ar
                         joins again as a new member";
 
 /// Returns a request's commit index, or 0, and whether it is in the leader's own term.
-fn agreed_by(request: &Request) -> (u64, bool) {
+fn leader_commit(request: &Request) -> (u64, bool) {
     let said = match request {
         Request::Append(append) => append.commit.map(|commit| (commit, append.vote)),
         Request::Heartbeat(heartbeat) => {
@@ -58,7 +58,7 @@ impl Replica {
             Box::pin(std::future::ready(Err(refused))) as BoxFuture<_>
         };
         if let Some(stopped) = self.stop_reason() {
-            self.hear_leader(&request);
+            self.record_leader_hint(&request);
             return unavailable(&stopped.reason);
         }
         let is_refused = match request {
@@ -76,7 +76,7 @@ impl Replica {
         }
         if let Request::Append(append) = &request
             && !append.entries.is_empty()
-            && let Some(refusal) = self.log.refusal()
+            && let Some(refusal) = self.log.disk_full_error()
         {
             // The remaining log space is reserved for votes.
             return unavailable(&refusal.to_string());
@@ -90,17 +90,17 @@ impl Replica {
         if let Request::SnapshotBegin(_) | Request::SnapshotChunk(_) | Request::SnapshotEnd(_) =
             request
         {
-            return Box::pin(Arc::clone(self).receive(request));
+            return Box::pin(Arc::clone(self).receive_snapshot(request));
         }
         let shard = self.shard;
         let is_promise = matches!(request, Request::Append(_) | Request::Vote(_));
-        let (agreed, is_whole) = agreed_by(&request);
+        let (agreed, is_whole) = leader_commit(&request);
         let request = self.hold_back_commit(request);
         if let Request::Append(append) = &request
-            && self.log.has_taken_over()
+            && self.log.is_inherited_durable()
             && consensus.accept(&self.executor, append)
         {
-            self.note_followed(agreed, is_whole);
+            self.on_leader_contact(agreed, is_whole);
             self.drive();
             return Box::pin(std::future::ready(Ok(Reply::Append(AppendReply::Success))));
         }
@@ -114,11 +114,11 @@ impl Replica {
             let reply = answer.await.unwrap_or_else(|_| {
                 Err(transport::refused(RefusedCode::Failed, "internal error; see the node's log"))
             });
-            if is_promise && !replica.log.has_taken_over() {
-                replica.take_over_log().await?;
+            if is_promise && !replica.log.is_inherited_durable() {
+                replica.sync_recovered_log().await?;
             }
             if reply.as_ref().is_ok_and(is_followed) {
-                replica.note_followed(agreed, is_whole);
+                replica.on_leader_contact(agreed, is_whole);
             }
             if reply.as_ref().is_ok_and(has_lost) {
                 replica.stop(REVERTED.to_owned());
@@ -127,14 +127,14 @@ impl Replica {
         })
     }
 
-    fn note_followed(&self, agreed: u64, is_whole: bool) {
-        self.note_filled(agreed, is_whole);
-        self.view.hear(self.executor.now(), agreed, is_whole, self.known_applied());
+    fn on_leader_contact(&self, agreed: u64, is_whole: bool) {
+        self.advance_initial_sync(agreed, is_whole);
+        self.view.on_leader_message(self.executor.now(), agreed, is_whole, self.known_applied());
     }
 
     /// Waits until the log read at startup is durable. openraft assumes that it is, and would
     /// acknowledge entries and votes that a power loss could still undo.
-    async fn take_over_log(&self) -> Result<(), Refused> {
+    async fn sync_recovered_log(&self) -> Result<(), Refused> {
         let (sender, receiver) = oneshot::channel();
         self.log.append(&[], Box::new(move |outcome| drop(sender.send(outcome))));
         match receiver.await {
@@ -150,23 +150,25 @@ impl Replica {
 
     /// Returns openraft's applied index.
     pub(super) fn known_applied(&self) -> u64 {
-        let applied = self.consensus.get().and_then(|consensus| consensus.look().applied());
+        let applied = self.consensus.get().and_then(|consensus| consensus.status().applied());
         applied.map_or(0, |index| index.0)
     }
 
     /// Installs a received snapshot through openraft, and returns the resulting vote.
-    pub(crate) fn take_over(
+    pub(crate) fn install_through_raft(
         self: &Arc<Self>,
         imported: Imported,
         vote: Vote,
     ) -> impl Future<Output = Result<Vote, String>> + Send + 'static {
         let asked =
-            self.ask(move |consensus| async move { consensus.install(imported, vote).await });
+            self.with_consensus(
+                move |consensus| async move { consensus.install(imported, vote).await },
+            );
         async move { asked.await.unwrap_or_else(|| Err("the Raft group has stopped".to_owned())) }
     }
 
     /// Runs `ask` on the executor with the group's consensus, and awaits its result.
-    pub(super) fn ask<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    pub(super) fn with_consensus<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         self: &Arc<Self>,
         ask: impl FnOnce(Consensus) -> F,
     ) -> impl Future<Output = Option<T>> + Send + 'static {
@@ -181,20 +183,20 @@ impl Replica {
     /// Stops only openraft, for tests.
     #[cfg(test)]
     pub(crate) async fn end_consensus(self: &Arc<Self>) {
-        self.ask(|consensus| async move { consensus.stop().await }).await;
+        self.with_consensus(|consensus| async move { consensus.stop().await }).await;
     }
 
     /// Whether any submission is queued or in flight.
-    pub(crate) fn owes_answers(&self) -> bool {
+    pub(crate) fn has_pending_submissions(&self) -> bool {
         !self.queue.lock().is_empty() || !self.in_flight.lock().is_empty()
     }
 
     /// Shuts the replica down gracefully, releasing its log handles. Does not report a failure to
     /// the node.
-    pub(crate) fn end(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
+    pub(crate) fn shut_down(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         self.has_left.store(true, Ordering::Release);
         self.refuse_writes("this node has no replica of the shard any more: try again".to_owned());
-        let ended = self.ask(|consensus| async move { consensus.stop().await });
+        let ended = self.with_consensus(|consensus| async move { consensus.stop().await });
         async move {
             ended.await;
         }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Replica;
-use super::scripting::HOLD;
+use super::scripting::MAX_LOCK_HOLD;
 
 /// The last applied entry, and the one being applied.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct Progress {
     /// The pool space reserved for the entry being applied.
     pub(super) demand: Mutex<Demand>,
     /// The long script or write that other writes wait for.
-    pub(super) long_work: super::long_work::Board,
+    pub(super) long_work: super::long_work::LongWorkTracker,
 }
 
 impl Progress {
@@ -50,27 +50,27 @@ impl Progress {
 
 impl Replica {
     /// Whether an entry is being applied that takes long, or none may be applied yet.
-    pub(crate) fn is_aside(&self) -> bool {
+    pub(crate) fn is_apply_offloaded(&self) -> bool {
         self.progress.is_aside.load(Ordering::SeqCst)
     }
 
     /// Whether something waits for the next entry to be applied. It never waits for the engine.
     pub(crate) fn has_waiting(&self) -> bool {
-        self.is_aside() || self.owes_answers()
+        self.is_apply_offloaded() || self.has_pending_submissions()
     }
 
     /// Publishes the last applied entry.
-    pub(crate) fn note_applied(&self, term: Term, index: LogIndex) {
+    pub(crate) fn publish_applied(&self, term: Term, index: LogIndex) {
         let before = self.progress.term.swap(term.0, Ordering::AcqRel);
         // A thread that sees an entry applied also sees its deliveries.
-        let has_found = self.waiters.note_applied(index);
+        let has_found = self.waiters.on_applied(index);
         self.progress.index.store(index.0, Ordering::Release);
         self.progress.risen.notify_waiters();
         if has_found {
-            self.waiters.tell();
+            self.waiters.publish_deliveries();
         }
         if before != term.0 {
-            self.give_back_older(term);
+            self.reject_older_terms(term);
             self.waiters.begin_term(term);
         }
     }
@@ -94,18 +94,19 @@ impl Replica {
         tokio::select! {
             biased;
             () = applied => true,
-            () = self.executor.rest(patience) => false,
+            () = self.executor.sleep(patience) => false,
         }
     }
 
     /// Whether a reader would block for long: an apply is offloaded, or a dry run is in a slow
     /// command.
-    pub(crate) fn is_engine_taken(&self) -> bool {
-        self.is_aside() || self.scripting.is_running() && !self.engine.is_free_within(4 * HOLD)
+    pub(crate) fn is_engine_busy(&self) -> bool {
+        self.is_apply_offloaded()
+            || self.scripting.is_running() && !self.engine.is_free_within(4 * MAX_LOCK_HOLD)
     }
 
     /// Kills the running slow script, if any, like SCRIPT KILL.
-    pub fn end_script(&self) {
+    pub fn kill_script(&self) {
         self.read_data().running().kill(Db(0));
     }
 }

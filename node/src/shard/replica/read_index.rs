@@ -21,9 +21,9 @@ use crate::raft::runtime;
 
 /// How long a leader waits for the entry being applied. This also delays the reply for other
 /// shards.
-const ENDS_WITHIN: Duration = Duration::from_millis(2);
+const APPLY_WAIT: Duration = Duration::from_millis(2);
 /// A commit is deferred this long, at most twice that, unless a read index covers it sooner.
-const HELD_FOR: Duration = Duration::from_millis(5);
+const COMMIT_DEFERRAL: Duration = Duration::from_millis(5);
 /// After a miss, reads are forwarded for this multiple of its cost, doubling with each consecutive
 /// miss.
 const PAUSE_FACTOR: u32 = 16;
@@ -57,12 +57,12 @@ struct Commits {
 
 /// A guard for a pending read index request. The replica defers commits while it lives.
 #[derive(Debug)]
-pub(crate) struct Asking(Arc<Replica>);
+pub(crate) struct ReadIndexGuard(Arc<Replica>);
 
-impl Asking {
-    pub(crate) fn begin(replica: Arc<Replica>) -> Asking {
+impl ReadIndexGuard {
+    pub(crate) fn begin(replica: Arc<Replica>) -> ReadIndexGuard {
         replica.follower_reads.asking.fetch_add(1, Ordering::Relaxed);
-        Asking(replica)
+        ReadIndexGuard(replica)
     }
 
     pub(crate) fn replica(&self) -> &Arc<Replica> {
@@ -70,7 +70,7 @@ impl Asking {
     }
 }
 
-impl Drop for Asking {
+impl Drop for ReadIndexGuard {
     fn drop(&mut self) {
         self.0.follower_reads.asking.fetch_sub(1, Ordering::Relaxed);
     }
@@ -80,13 +80,13 @@ impl Replica {
     /// On the leader: returns a read index that covers all earlier replies, or `None` if that is
     /// not possible promptly.
     pub(crate) async fn read_index(self: &Arc<Self>) -> Option<ReadIndex> {
-        self.hurry_followers();
+        self.pause_append_batching();
         let (term, lease) = (self.term(), self.lease());
-        let may_lead = || self.leads() && self.is_in_term() && !self.is_missed();
-        if lease.is_none() && !(may_lead() && self.confirm().await) {
+        let may_lead = || self.leads() && self.is_in_term() && !self.has_lost_quorum();
+        if lease.is_none() && !(may_lead() && self.confirm_leadership().await) {
             return None;
         }
-        if !self.applies_within(self.visible(), ENDS_WITHIN).await {
+        if !self.applies_within(self.visible(), APPLY_WAIT).await {
             return None;
         }
         let (index, now_ms) = (self.applied(), self.wall_ms());
@@ -101,7 +101,7 @@ impl Replica {
         let is_fit = !self.leads()
             && self.view.has_caught_up()
             && self.is_sound()
-            && !self.is_aside()
+            && !self.is_apply_offloaded()
             && !self.paging.is_on();
         self.view.leader().filter(|_| is_fit && !self.are_reads_paused())
     }
@@ -116,7 +116,7 @@ impl Replica {
     }
 
     /// Forwards reads for a while, after a local attempt wasted the time `lost`.
-    pub(crate) fn note_read_missed(&self, lost: Duration) {
+    pub(crate) fn record_read_miss(&self, lost: Duration) {
         if self.are_reads_paused() {
             return;
         }
@@ -127,7 +127,7 @@ impl Replica {
     }
 
     /// Resets the count of consecutive misses.
-    pub(crate) fn note_read_in_time(&self) {
+    pub(crate) fn record_read_hit(&self) {
         let reads = &self.follower_reads;
         if reads.misses_in_a_row.load(Ordering::Relaxed) > 0 && !self.are_reads_paused() {
             reads.misses_in_a_row.store(0, Ordering::Relaxed);
@@ -152,7 +152,7 @@ impl Replica {
             commits.answered = Some(commit);
         }
         drop(commits);
-        if let Some(told) = self.tell_commit(commit) {
+        if let Some(told) = self.inject_commit(commit) {
             drop(self.executor.within(|| self.executor.spawn(told)));
             self.drive();
         }
@@ -160,9 +160,9 @@ impl Replica {
 
     /// Feeds openraft the empty append that the leader would send for this commit. No effect if the
     /// entry has not arrived.
-    fn tell_commit(&self, (vote, id): Commit) -> Option<impl Future<Output = ()> + Send + use<>> {
+    fn inject_commit(&self, (vote, id): Commit) -> Option<impl Future<Output = ()> + Send + use<>> {
         let consensus = self.consensus.get().filter(|_| self.applied() < id.index)?;
-        let look = consensus.look();
+        let look = consensus.status();
         let is_news = (look.term(), look.leader()) == (vote.term, vote.node)
             && look.committed() < Some(id.index);
         drop(look);
@@ -207,9 +207,9 @@ impl Replica {
     async fn release_commits(weak: Weak<Replica>, first: Commit) {
         let mut next = Some(first);
         while let Some(due) = next {
-            runtime::sleep(HELD_FOR).await;
+            runtime::sleep(COMMIT_DEFERRAL).await;
             let Some(replica) = weak.upgrade() else { return };
-            drop(replica.tell_commit(due).map(|told| replica.executor.spawn(told)));
+            drop(replica.inject_commit(due).map(|told| replica.executor.spawn(told)));
             let mut commits = replica.follower_reads.commits.lock();
             commits.held.take_if(|held| *held == due);
             next = commits.held;

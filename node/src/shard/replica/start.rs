@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use cairn_engine::{ENGINE_VERSION_USUAL, Engine};
+use cairn_engine::{ENGINE_VERSION_BASE, Engine};
 use cairn_protocol::ids::{NodeId, ShardId};
 use cairn_store::log::{Log, LogError};
 use parking_lot::Mutex;
@@ -14,13 +14,12 @@ use super::epoch_pace::EpochPace;
 use super::leadership::Leadership;
 use super::log_retention::LogRetention;
 use super::members::Membership;
-use super::pool_room::PoolRoom;
+use super::pool_space::PoolSpace;
 use super::progress::Progress;
 use super::proposing::Proposer;
 use super::scripting::Scripting;
 use crate::ops::config::Reads;
-use crate::ops::metrics::Shard as Stats;
-use crate::raft::alone::Alone;
+use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::consensus::Consensus;
 use crate::raft::lease::LeaderView;
 use crate::raft::log_store::LogStore;
@@ -28,6 +27,7 @@ use crate::raft::network::Network;
 use crate::raft::pacing::Pacing;
 use crate::raft::quorum_check::QuorumCheck;
 use crate::raft::runtime::Executor;
+use crate::raft::standalone::StandaloneLeader;
 use crate::raft::state_machine::GroupError;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::timeouts::Timeouts;
@@ -37,7 +37,7 @@ use crate::shard::message_throttle::MessageThrottle;
 use crate::shard::pool_file::PoolLocation;
 use crate::shard::replay::Entries;
 use crate::shard::replica::Replica;
-use crate::shard::replica::filling::Filling;
+use crate::shard::replica::initial_sync::InitialSync;
 use crate::shard::waiters::Waiters;
 use crate::transport::SharedTransport;
 
@@ -119,7 +119,7 @@ impl Replica {
         let has_voted = vote.is_some();
         let timeouts = config.timeouts();
         let replica = Replica::new(parts, timeouts, stats, on_stop);
-        replica.hear_the_bell();
+        replica.install_wake_hook();
         let weak = Arc::downgrade(&replica);
         let on_error = Arc::new(move |what: &str, error: &LogError| {
             if let Some(replica) = weak.upgrade() {
@@ -140,8 +140,8 @@ impl Replica {
             let (transport, first) = match config {
                 ReplicaConfig::Alone => {
                     // Only set here.
-                    let _ = replica.alone.set(Alone::lead(log, node, weak).await?);
-                    replica.view.lead_for_ever();
+                    let _ = replica.alone.set(StandaloneLeader::lead(log, node, weak).await?);
+                    replica.view.set_standalone();
                     return Ok(());
                 }
                 ReplicaConfig::Member {
@@ -150,7 +150,8 @@ impl Replica {
                     is_gone = has_voted && is_new;
                     replica.membership.has_voted.store(has_voted, Ordering::Relaxed);
                     let (_, applied) = replica.read().store().applied();
-                    let kept = replica.retention.keep(keep_bytes, (&kept_in, shard), applied);
+                    let kept =
+                        replica.retention.set_retention(keep_bytes, (&kept_in, shard), applied);
                     kept.map_err(|error| error.to_string())?;
                     replica.view.allow_lease(reads == Reads::Lease);
                     (transport, first)
@@ -165,12 +166,12 @@ impl Replica {
                 Network::new(shard, transport, quorum, pacing, positions, log.steady(), timeouts);
             let machine = StateMachine::new(weak);
             let consensus = Consensus::start(node, timeouts, network, log, machine).await?;
-            let [votes_alone, is_only] = consensus.is_by_itself(node).await;
+            let [votes_alone, is_only] = consensus.sole_voter_and_member(node).await;
             // No peer depends on the unsynced log tail of a sole member.
-            vote::check_kept(is_gone, kept, boot_id, is_lazy && !is_only && !has_all)?;
-            vote::cast_again(&kept_in, shard, boot_id)?;
+            vote::check_no_data_loss(is_gone, kept, boot_id, is_lazy && !is_only && !has_all)?;
+            vote::update_boot_id(&kept_in, shard, boot_id)?;
             if let Some(first) = first.filter(|_| is_unborn && !replica.filling.is_on()) {
-                consensus.begin(first).await?;
+                consensus.initialize(first).await?;
             }
             // Only set here.
             let _ = replica.consensus.set(consensus);
@@ -179,10 +180,10 @@ impl Replica {
             } else if replica.filling.is_on() {
                 replica.may_campaign_again();
             }
-            replica.keep_beating();
+            replica.spawn_heartbeats();
             Ok::<(), String>(())
         })?;
-        replica.look();
+        replica.refresh_view();
         drop(driver);
         Ok(replica)
     }
@@ -195,7 +196,7 @@ impl Replica {
         reason: String,
     ) -> Arc<Replica> {
         let replica = Replica::new(parts, Timeouts::default(), stats, on_stop);
-        replica.view.lead_for_ever();
+        replica.view.set_standalone();
         replica.halt(reason);
         replica
     }
@@ -216,13 +217,13 @@ impl Replica {
             follower_reads: Default::default(),
             engine: EngineLock::new(engine),
             failures: Failures::new(Entries { log: &log, shard }.end()),
-            filling: Filling::new(location.is_filling()),
+            filling: InitialSync::new(location.is_in_initial_sync()),
             pacing: Arc::new(Pacing::new(!log.is_immediate())),
             location,
             log,
             queue: Mutex::default(),
             driver: Mutex::new(Proposer::new(&executor)),
-            common_version: AtomicU16::new(ENGINE_VERSION_USUAL),
+            common_version: AtomicU16::new(ENGINE_VERSION_BASE),
             in_flight: Mutex::default(),
             senders: Default::default(),
             retention: LogRetention::new(&executor),
@@ -238,7 +239,7 @@ impl Replica {
             membership: Membership::default(),
             leadership: Leadership::default(),
             pace: EpochPace::default(),
-            pool_room: PoolRoom::default(),
+            pool_room: PoolSpace::default(),
             arriving: Mutex::default(),
             refused_pool: MessageThrottle::default(),
             stopped: AtomicBool::new(false),
@@ -260,9 +261,9 @@ impl Replica {
 
     /// Ensures that the replica is driven when a task is woken externally: by a connection waiting
     /// for a reply, or else by the driver thread.
-    fn hear_the_bell(self: &Arc<Self>) {
+    fn install_wake_hook(self: &Arc<Self>) {
         let (weak, executor) = (Arc::downgrade(self), Arc::downgrade(&self.executor));
-        self.executor.set_bell(Box::new(move || {
+        self.executor.set_wake_hook(Box::new(move || {
             // During an offloaded apply, the waiting connection may be blocked on the engine lock.
             let replica =
                 weak.upgrade().filter(|replica| !replica.progress.is_aside.load(Ordering::SeqCst));
@@ -275,9 +276,9 @@ impl Replica {
             });
             let Some(executor) = executor.upgrade() else { return };
             match waiting {
-                None => executor.nudge(),
+                None => executor.wake_timer_thread_lazily(),
                 Some(waiting) if waiting.wake() => {}
-                Some(_) => executor.hurry(),
+                Some(_) => executor.wake_timer_thread(),
             }
         }));
     }

@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use cairn_engine::{ENGINE_VERSION, Eviction, EvictionPolicy, Piece};
-use cairn_protocol::checksum::Summed;
+use cairn_engine::{ENGINE_VERSION, Eviction, EvictionPolicy, StageChunk};
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{EntryHeader, encode_entry_header, encode_op};
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -16,22 +16,22 @@ use cairn_store::{Db, Demand};
 use super::*;
 use crate::ops::config::Durability;
 use crate::ops::metrics::Metrics;
-use crate::raft::state_machine::{Agreed, Applier};
-use crate::shard::commits::Commits;
-use crate::shard::eviction::Foreseen;
+use crate::raft::state_machine::{Applier, CommittedEntry};
+use crate::shard::checkpoints::Checkpoints;
+use crate::shard::eviction::ProjectedUsage;
 use crate::shard::recovery;
 use crate::shard::recovery::Options;
 use crate::shard::start;
 use crate::shard::threads::driver::DriverThread;
-use crate::shard::waiters::hand_over::Addressee;
+use crate::shard::waiters::delivery_attempt::Recipient;
 use crate::shard::write_guard::WriteGuard;
 
 fn group(dir: &std::path::Path) -> Arc<Replica> {
-    group_and_committer(dir).0
+    group_and_checkpointer(dir).0
 }
 
 /// Returns the encoded header of an entry with `count` operations.
-pub(crate) fn begun_entry(count: u32, now_ms: u64) -> Vec<u8> {
+pub(crate) fn entry_with_header(count: u32, now_ms: u64) -> Vec<u8> {
     let mut entry = Vec::new();
     let header = EntryHeader {
         engine_version: ENGINE_VERSION,
@@ -58,7 +58,7 @@ fn reply_to(submission: &Submission) -> Vec<u8> {
     reply
 }
 
-fn group_and_committer(dir: &std::path::Path) -> (Arc<Replica>, Committer) {
+fn group_and_checkpointer(dir: &std::path::Path) -> (Arc<Replica>, Checkpointer) {
     let capacity_bytes = 64 << 20;
     let options = Options {
         dir,
@@ -69,7 +69,7 @@ fn group_and_committer(dir: &std::path::Path) -> (Arc<Replica>, Committer) {
     };
     let recovery = recovery::recover(options).expect("recovers");
     let metrics = Metrics::new(0);
-    let stats = [metrics.shard(), metrics.shard()];
+    let stats = [metrics.register_thread(), metrics.register_thread()];
     let (executor, on_stop) = (Executor::new(), Box::new(|_: &_| ()));
     let alone = ReplicaConfig::Alone;
     let started = start::start(recovery, executor, alone, capacity_bytes, stats, on_stop);
@@ -91,7 +91,7 @@ fn no_epoch_ends_inside_an_entry() {
         });
         for _ in 0..20 {
             turn.lap();
-            turn.give_way();
+            turn.yield_if_due();
             std::thread::sleep(Duration::from_millis(2));
             assert_eq!(sealed.load(Ordering::SeqCst), 0);
         }
@@ -103,7 +103,7 @@ fn no_epoch_ends_inside_an_entry() {
 
 /// Applied submissions get their replies and the rest are rejected.
 #[test]
-fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
+fn a_partially_applied_entry_completes_all_submissions() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
     let set = |key: &[u8]| {
@@ -119,8 +119,8 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
     let entry = InFlight { engine_version: ENGINE_VERSION, term: Term(1), ..entry };
     let id = LogId::new(Term(1), LogIndex(group.applied().0 + 1));
     let applying = applying::begin_entry(&group, id, &entry.header(3)).expect("of this build");
-    let mut run = applying::Run::new(applying, applying::Source::own(entry));
-    run.apply_or_go_back(&group, group.engine.write()).expect_err("what it holds cannot be read");
+    let mut run = applying::EntryRun::new(applying, applying::EntrySource::own(entry));
+    run.apply_or_roll_back(&group, group.engine.write()).expect_err("what it holds cannot be read");
     let reply = |submission: &Arc<Submission>| {
         assert!(submission.is_done(), "its client waits for ever");
         reply_to(submission)
@@ -134,9 +134,9 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
 /// because dead blocks are not reclaimed.
 #[test]
 #[ignore = "slow"]
-fn no_more_is_evicted_at_once_than_the_pool_has_room_for() {
+fn eviction_batches_are_limited_by_free_pool_space() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (group, committer) = group_and_committer(dir.path());
+    let (group, committer) = group_and_checkpointer(dir.path());
     let driver_thread = DriverThread::start([Arc::clone(&group)]).expect("a thread");
     let run = |command: CommandId, names: std::ops::Range<u32>, value: &[&[u8]]| {
         let submission = Submission::new();
@@ -160,9 +160,9 @@ fn no_more_is_evicted_at_once_than_the_pool_has_room_for() {
     const MORE: u32 = 1 << 20;
     let value = vec![b'x'; 500_000];
     assert!((LARGE..).map(|name| set(name..name + 1, &value)).any(|is_set| !is_set));
-    let mut commits = Commits::new(Arc::clone(&group), committer);
+    let mut commits = Checkpoints::new(Arc::clone(&group), committer);
     for _ in 0..2 {
-        commits.commit().expect("commits");
+        commits.checkpoint().expect("commits");
         group.resume();
     }
     let replaces = |name| {
@@ -181,11 +181,12 @@ fn no_more_is_evicted_at_once_than_the_pool_has_room_for() {
 }
 
 #[test]
-fn what_others_may_take_on_their_way_is_waited_for_and_denies_nothing() {
+fn in_flight_demand_delays_a_write_without_rejecting_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
     const SEED: u64 = 77;
-    let foreseen = Foreseen { demand: Demand::of_any_size(1 << 40), ..Foreseen::default() };
+    let foreseen =
+        ProjectedUsage { demand: Demand::of_any_size(1 << 40), ..ProjectedUsage::default() };
     let ahead = InFlight { foreseen, term: Term(1), ..InFlight::new(0, SEED, Vec::new()) };
     group.in_flight.lock().push_back(ahead);
     let submission = set(b"key", b"value");
@@ -200,12 +201,12 @@ fn what_others_may_take_on_their_way_is_waited_for_and_denies_nothing() {
 }
 
 #[test]
-fn what_comes_late_to_a_stopped_group_is_refused_and_waits_for_nothing() {
+fn a_submission_racing_with_stop_is_rejected_immediately() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
     group.stop("the medium is gone".to_owned());
     // Both the wait for space and the new submission checked the state before the stop.
-    group.pool_room.set_promised(true);
+    group.pool_room.set_reserved(true);
     group.pace.pause();
     let submission = set(b"key", b"value");
     submission.start();
@@ -218,9 +219,9 @@ fn what_comes_late_to_a_stopped_group_is_refused_and_waits_for_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn that_there_is_little_room_is_known_after_a_restart_too() {
+fn low_space_is_detected_after_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (group, committer) = group_and_committer(dir.path());
+    let (group, committer) = group_and_checkpointer(dir.path());
     let value = vec![b'x'; 500_000];
     let mut names = (0..).map(|name: u32| name.to_string());
     let mut fill = || {
@@ -230,18 +231,18 @@ fn that_there_is_little_room_is_known_after_a_restart_too() {
         start::block_on(submission.wait(&group));
         reply_to(&submission).starts_with(b"+")
     };
-    assert!(fill() && !group.is_room_scarce());
+    assert!(fill() && !group.is_space_low());
     while fill() {}
-    assert!(group.is_room_scarce());
+    assert!(group.is_space_low());
     drop((group, committer));
-    let (group, _committer) = group_and_committer(dir.path());
+    let (group, _committer) = group_and_checkpointer(dir.path());
     let size = EpochSize { ops: 1000, bytes: 1 << 20, dead_bytes: u64::MAX, work_nanos: u64::MAX };
     group.set_pace(size, Box::new(|| ()));
-    assert!(group.is_room_scarce());
+    assert!(group.is_space_low());
 }
 
 #[test]
-fn nothing_is_sealed_of_an_entry_that_failed_half_way() {
+fn a_partially_applied_entry_is_never_sealed() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
     drop(WriteGuard::begin(group.engine.write(), &group.progress.is_halfway, &group.stats));
@@ -256,7 +257,7 @@ fn nothing_is_sealed_of_an_entry_that_failed_half_way() {
 fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     const HOUR_MS: u64 = 3_600_000;
     let dir = tempfile::tempdir().expect("a directory");
-    let (before, mut committer) = group_and_committer(dir.path());
+    let (before, mut committer) = group_and_checkpointer(dir.path());
     let ahead_ms = before.wall_ms() + HOUR_MS;
     // Without a new entry there would be nothing to checkpoint.
     let first = set(b"first", b"v");
@@ -264,7 +265,7 @@ fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     start::block_on(first.wait(&before));
     let (term, index) = before.read().store().applied();
     before.engine.write().finish_entry(term, index, ahead_ms);
-    let published = committer.commit(before.seal().expect("it has changed")).expect("commits");
+    let published = committer.checkpoint(before.seal().expect("it has changed")).expect("commits");
     before.release(published);
     before.resume();
     let submission = Submission::new();
@@ -275,22 +276,22 @@ fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     let is_right =
         |group: &Replica| group.read().store().clock_ms().abs_diff(group.wall_ms()) < 30_000;
     assert!(is_right(&before));
-    start::block_on(before.end());
+    start::block_on(before.shut_down());
     before.log.close().expect("closed");
     drop((before, committer));
     assert!(is_right(&group(dir.path())));
 }
 
 #[test]
-fn a_client_that_is_gone_before_its_first_try_takes_nothing() {
+fn a_client_that_disconnects_before_its_first_attempt_pops_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
     let mut tried = Vec::new();
     let words: [&[u8]; 4] = [b"LMPOP", b"1", b"l", b"LEFT"];
     encode_op(&mut tried, CommandId::LMPop, 0, Argv::from(&words));
-    let who = Addressee { node: group.waiters.node, wait: 1 };
+    let who = Recipient { node: group.waiters.node, wait: 1 };
     let waiter = group.waiters.add(who, tried, Proto::Resp2);
-    let first = group.waiters.first(&waiter);
+    let first = group.waiters.first_attempt(&waiter);
     group.submit(&first);
     group.waiters.forget(&waiter);
     start::block_on(first.wait(&group));
@@ -299,17 +300,17 @@ fn a_client_that_is_gone_before_its_first_try_takes_nothing() {
     push.batch().push_write(CommandId::RPush.spec(), 0, Argv::from(&words), false);
     group.submit(&push);
     start::block_on(push.wait(&group));
-    assert!(group.read().holds(Db(0), b"l", 0).is_some(), "the element is gone with its client");
+    assert!(group.read().key_type(Db(0), b"l", 0).is_some(), "the element is gone with its client");
 }
 
 #[test]
-fn pieces_that_are_staged_at_once_are_in_the_log_as_any_others() {
+fn directly_staged_chunks_are_logged_normally() {
     let dirs = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").expect("a directory"));
     let (own, other) = (group(dirs[0].path()), group(dirs[1].path()));
     let value: Vec<u8> = (0..500_003u32).map(|at| (at % 251) as u8).collect();
     let stage = |offset: usize, bytes: &[u8]| {
-        let (piece, mut reply) = (Piece { id: 7, offset: offset as u64, bytes }, Vec::new());
-        own.stage_at_once(piece, &mut Writer::new(&mut reply, Proto::Resp2)).then_some(reply)
+        let (piece, mut reply) = (StageChunk { id: 7, offset: offset as u64, bytes }, Vec::new());
+        own.try_stage_directly(piece, &mut Writer::new(&mut reply, Proto::Resp2)).then_some(reply)
     };
     let first = LogIndex(own.applied().0 + 1);
     assert_eq!(stage(0, &value[..300_001]).expect("there is room"), b":300001\r\n");
@@ -322,7 +323,9 @@ fn pieces_that_are_staged_at_once_are_in_the_log_as_any_others() {
     assert_eq!(entries.len(), 3);
     for entry in entries {
         let (id, payload) = (LogId::new(entry.term, entry.index), entry.payload.to_vec());
-        let applied = other.apply(id, Agreed::Operations(Summed::new(payload))).expect("applies");
+        let applied = other
+            .apply(id, CommittedEntry::Operations(ChecksummedBytes::new(payload)))
+            .expect("applies");
         assert!(applied.is_none(), "nothing is left to do aside");
     }
     for replica in [own, other] {
@@ -340,8 +343,8 @@ fn poll_once(submission: &Submission, group: &Arc<Replica>, waker: &Waker) -> bo
 /// Otherwise one thread's clients would starve while another thread keeps writing.
 #[test]
 fn a_connection_leaves_later_batches_to_their_owners() {
-    struct Meanwhile(Arc<Submission>, Arc<Replica>);
-    impl Wake for Meanwhile {
+    struct SubmitOnWake(Arc<Submission>, Arc<Replica>);
+    impl Wake for SubmitOnWake {
         fn wake(self: Arc<Self>) {
             self.1.submit(&self.0);
             assert!(!poll_once(&self.0, &self.1, Waker::noop()), "the first one drives");
@@ -349,7 +352,7 @@ fn a_connection_leaves_later_batches_to_their_owners() {
     }
     let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");
     let (group, first, later) = (group(dir.path()), set(b"a", b"v"), set(b"b", b"v"));
-    let meanwhile = Arc::new(Meanwhile(Arc::clone(&later), Arc::clone(&group)));
+    let meanwhile = Arc::new(SubmitOnWake(Arc::clone(&later), Arc::clone(&group)));
     group.submit(&first);
     assert!(poll_once(&first, &group, &meanwhile.into()));
     assert!(!later.is_done() && !later.wake(), "its owner has been woken, and no more");

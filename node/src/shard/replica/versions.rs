@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use cairn_engine::{ENGINE_VERSION, ENGINE_VERSION_USUAL, Engine, FOURTH_ENGINE};
+use cairn_engine::{ENGINE_V4, ENGINE_VERSION, ENGINE_VERSION_BASE, Engine};
 use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_3, ENGINE_4};
 use cairn_protocol::ids::ShardId;
 
@@ -11,7 +11,7 @@ use crate::shard::replica::Replica;
 impl Replica {
     /// Returns the highest engine version that all members are known to support.
     pub(crate) fn engine_version(&self) -> u16 {
-        match self.is_alone() {
+        match self.is_standalone() {
             true => ENGINE_VERSION,
             false => self.common_version.load(Ordering::Relaxed),
         }
@@ -19,47 +19,48 @@ impl Replica {
 
     /// Returns whether this node may accept a command that needs `engine_version`. An older member
     /// would halt on it. Followers leave the check to the leader.
-    pub fn takes_version(&self, engine_version: u16) -> bool {
-        !self.leads() || self.have_all(engine_version)
+    pub fn accepts_version(&self, engine_version: u16) -> bool {
+        !self.leads() || self.all_support_version(engine_version)
     }
 
     /// Final version check before logging. A node accepts a new command while it follows the first
     /// shard, but may lead the command's shard, now or after an election. All builds with sharding
     /// support engine version 2.
     pub(super) fn may_log(&self, engine_version: u16) -> bool {
-        engine_version <= self.cluster_version().max(2) || self.have_all(engine_version)
+        engine_version <= self.cluster_version().max(2) || self.all_support_version(engine_version)
     }
 
     /// Returns whether all members are known to support `engine_version`.
-    pub(super) fn have_all(&self, engine_version: u16) -> bool {
-        engine_version <= self.engine_version() || engine_version <= self.note_upgraded()
+    pub(super) fn all_support_version(&self, engine_version: u16) -> bool {
+        engine_version <= self.engine_version() || engine_version <= self.refresh_common_version()
     }
 
     /// Recomputes and returns the common engine version. The pool records versions that all members
     /// once supported, so a member that is down need not announce its version again.
-    pub(super) fn note_upgraded(&self) -> u16 {
+    pub(super) fn refresh_common_version(&self) -> u16 {
         // The caller may already hold the read lock.
         let engine = self.engine.read_recursive();
         let store = engine.store();
         let (switched, had_third, is_filled) =
-            (engine.switched_version(), store.needs_third_engine(), store.fills_limit());
+            (engine.upgraded_version(), store.needs_engine_v3(), store.uses_full_limit());
         drop(engine);
         // Versions 4 and later take effect only with their switch entry.
         let found = if let Some(version) = switched {
             version
-        } else if had_third || self.is_cluster_upgraded() || self.others_know(ENGINE_3, || false) {
+        } else if had_third || self.is_cluster_upgraded() || self.peers_support(ENGINE_3, || false)
+        {
             3
-        } else if is_filled || self.others_know(ENGINE_2, || false) {
+        } else if is_filled || self.peers_support(ENGINE_2, || false) {
             2
         } else {
-            ENGINE_VERSION_USUAL
+            ENGINE_VERSION_BASE
         };
         self.common_version.fetch_max(found, Ordering::Relaxed).max(found)
     }
 
     /// Records a version switch that was just applied. For callers that hold the engine lock.
-    pub(super) fn note_switch(&self, engine: &Engine) {
-        if let Some(version) = engine.switched_version().filter(|it| *it > self.engine_version()) {
+    pub(super) fn record_version_switch(&self, engine: &Engine) {
+        if let Some(version) = engine.upgraded_version().filter(|it| *it > self.engine_version()) {
             self.common_version.fetch_max(version, Ordering::Relaxed);
         }
     }
@@ -67,31 +68,31 @@ impl Replica {
     /// Returns the engine version of the last applied switch. Never blocks on the engine lock.
     pub(crate) fn switched_version(&self) -> Option<u16> {
         let known = self.common_version.load(Ordering::Relaxed);
-        let known = (known >= FOURTH_ENGINE).then_some(known);
+        let known = (known >= ENGINE_V4).then_some(known);
         if known == Some(ENGINE_VERSION) {
             return known;
         }
-        known.max(self.engine.try_read_recursive().and_then(|engine| engine.switched_version()))
+        known.max(self.engine.try_read_recursive().and_then(|engine| engine.upgraded_version()))
     }
 
     /// Returns true if no switch has been applied yet and no member is known to be too old for one.
     pub(crate) fn expects_switch(&self) -> bool {
-        self.switched_version().is_none() && self.others_know(ENGINE_4, || true)
+        self.switched_version().is_none() && self.peers_support(ENGINE_4, || true)
     }
 
     /// Returns whether all cluster nodes support engine version 4, which adds dedup records and
     /// named databases.
-    pub(crate) fn all_have_fourth_engine(&self) -> bool {
-        let is_known = self.engine_version() >= FOURTH_ENGINE || self.is_cluster_upgraded();
+    pub(crate) fn all_support_engine_v4(&self) -> bool {
+        let is_known = self.engine_version() >= ENGINE_V4 || self.is_cluster_upgraded();
         // Block on a busy engine: a false negative would reject a database name, or send a batch
         // that cannot be retried.
-        let has_switched = || self.engine.read_recursive().store().has_fourth_engine();
-        is_known || has_switched() && self.note_upgraded() >= FOURTH_ENGINE
+        let has_switched = || self.engine.read_recursive().store().has_engine_v4();
+        is_known || has_switched() && self.refresh_common_version() >= ENGINE_V4
     }
 
     /// Records that the first shard has switched to `version`. All cluster nodes support it,
     /// including those that are down, and older nodes cannot join.
-    pub(crate) fn note_cluster_version(&self, version: u16) {
+    pub(crate) fn record_cluster_version(&self, version: u16) {
         self.membership.cluster_version.fetch_max(version, Ordering::Relaxed);
     }
 
@@ -101,13 +102,13 @@ impl Replica {
     }
 
     fn is_cluster_upgraded(&self) -> bool {
-        self.cluster_version() >= FOURTH_ENGINE
+        self.cluster_version() >= ENGINE_V4
     }
 
     /// Returns whether all other members support `feature`. `unheard` decides for members that have
     /// not sent a hello.
-    pub(super) fn others_know(&self, feature: u64, unheard: impl Fn() -> bool) -> bool {
-        let Some(transport) = self.transport.get().filter(|_| !self.is_alone()) else {
+    pub(super) fn peers_support(&self, feature: u64, unheard: impl Fn() -> bool) -> bool {
+        let Some(transport) = self.transport.get().filter(|_| !self.is_standalone()) else {
             return true;
         };
         let (peers, own) = (transport.peers(), transport.node());

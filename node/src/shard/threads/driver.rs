@@ -13,14 +13,14 @@ use crate::raft::runtime::Executor;
 use crate::shard::replica::Replica;
 
 /// Maximum sleep, which bounds the delay from a lost wakeup.
-const LONGEST: Duration = Duration::from_millis(100);
+const MAX_SLEEP: Duration = Duration::from_millis(100);
 
 /// The replicas to drive. The list is replaced as a whole.
-type Attended = Mutex<Arc<[Arc<Replica>]>>;
+type ReplicaList = Mutex<Arc<[Arc<Replica>]>>;
 
 /// One thread for any number of replicas.
 pub struct DriverThread {
-    attended: Arc<Attended>,
+    attended: Arc<ReplicaList>,
     stop: Arc<AtomicBool>,
     handle: JoinHandle<()>,
 }
@@ -38,11 +38,11 @@ impl DriverThread {
         let handle = thread.spawn(move || {
             while !asked.load(Ordering::Acquire) {
                 let replicas = Arc::clone(&known.lock());
-                Executor::wait_for_timers(replicas.iter().map(|one| one.executor()), LONGEST);
-                replicas.iter().for_each(Replica::attend);
+                Executor::wait_for_timers(replicas.iter().map(|one| one.executor()), MAX_SLEEP);
+                replicas.iter().for_each(Replica::run_due_work);
             }
             // Finish the work that arrived before the stop request.
-            known.lock().iter().for_each(Replica::attend);
+            known.lock().iter().for_each(Replica::run_due_work);
         })?;
         Ok(DriverThread { attended, stop, handle })
     }
@@ -52,7 +52,7 @@ impl DriverThread {
         let mut attended = self.attended.lock();
         *attended = attended.iter().cloned().chain([Arc::clone(&replica)]).collect();
         drop(attended);
-        replica.hurry();
+        replica.wake_driver_thread();
     }
 
     /// Stops driving a shard's replica.
@@ -65,7 +65,7 @@ impl DriverThread {
     pub fn stop(self) {
         self.stop.store(true, Ordering::Release);
         if let Some(any) = self.attended.lock().first() {
-            any.hurry();
+            any.wake_driver_thread();
         }
         // The thread panics only if a task's cleanup does, which leaves nothing to stop.
         let _ = self.handle.join();

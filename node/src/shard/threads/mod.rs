@@ -1,5 +1,5 @@
 //! Background threads of a node's replicas.
 
-pub mod committer;
+pub mod checkpointer;
 pub mod driver;
 pub mod scrubber;

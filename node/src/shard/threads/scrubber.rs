@@ -14,19 +14,19 @@ use std::time::Duration;
 use cairn_engine::Engine;
 use cairn_protocol::ids::ShardId;
 use cairn_store::Store;
-use cairn_store::check::Scrubbed;
+use cairn_store::check::ScrubResult;
 use cairn_store::layout::pool::{RECORDS_PER_EXTENT_BYTES, extent_at, records_at};
 use cairn_store::persist::Mem;
 use parking_lot::{Condvar, Mutex, RwLockReadGuard};
 
 use crate::shard::replica::Replica;
 
-const SLABS: u64 = 32;
+const SLABS_PER_EXTENT: u64 = 32;
 const EXTENT_BYTES: u64 = 2 << 20;
 /// Slowdown factor of passes after the first.
-const SLOWER: u32 = 20;
+const SLOWDOWN: u32 = 20;
 /// Poll interval while idle.
-const IDLE: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Scrub progress, for INFO.
 #[derive(Debug, Default)]
@@ -74,21 +74,21 @@ impl ScrubStats {
 
 /// Pending requests to the thread.
 #[derive(Default)]
-struct Asked {
+struct Requests {
     stop: bool,
     joining: Vec<Arc<Replica>>,
     leaving: Vec<ShardId>,
 }
 
 #[derive(Default)]
-struct Bell {
-    asked: Mutex<Asked>,
+struct Mailbox {
+    asked: Mutex<Requests>,
     ring: Condvar,
 }
 
 /// The thread that scrubs the pools of all replicas of the node, one after the other.
 pub struct Scrubber {
-    bell: Arc<Bell>,
+    bell: Arc<Mailbox>,
     stats: Arc<ScrubStats>,
     handle: JoinHandle<()>,
 }
@@ -99,7 +99,7 @@ impl Scrubber {
     /// # Errors
     /// The thread cannot be spawned.
     pub fn start(replica: Arc<Replica>, rate: u64) -> std::io::Result<Scrubber> {
-        let (bell, stats) = (Arc::<Bell>::default(), Arc::<ScrubStats>::default());
+        let (bell, stats) = (Arc::<Mailbox>::default(), Arc::<ScrubStats>::default());
         let (asked, told) = (Arc::clone(&bell), Arc::clone(&stats));
         let thread = crate::ops::threads::named("cairn-scrub");
         let handle = thread.spawn(move || run_all(replica, rate, &asked, &told))?;
@@ -136,7 +136,7 @@ impl Scrubber {
 }
 
 /// Scrubs the pools repeatedly until asked to stop.
-fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Bell>, stats: &Arc<ScrubStats>) {
+fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Mailbox>, stats: &Arc<ScrubStats>) {
     let worker = |replica| Worker {
         replica,
         rate,
@@ -155,7 +155,7 @@ fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Bell>, stats: &Arc<ScrubSt
         stats.trusted.store(are_trusted && asked.joining.is_empty(), Ordering::Relaxed);
         drop(asked);
         stats.pools.lock().values_mut().for_each(|pool| pool.extents_done = 0);
-        if !workers.iter_mut().all(Worker::look) {
+        if !workers.iter_mut().all(Worker::scrub) {
             return;
         }
         if workers.iter().all(|worker| worker.is_through) && stats.total().extents > 0 {
@@ -163,7 +163,7 @@ fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Bell>, stats: &Arc<ScrubSt
         }
         let mut asked = bell.asked.lock();
         if !asked.stop && asked.joining.is_empty() {
-            bell.ring.wait_for(&mut asked, IDLE);
+            bell.ring.wait_for(&mut asked, IDLE_INTERVAL);
         }
         if asked.stop {
             return;
@@ -179,7 +179,7 @@ fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Bell>, stats: &Arc<ScrubSt
 struct Worker {
     replica: Arc<Replica>,
     rate: u64,
-    bell: Arc<Bell>,
+    bell: Arc<Mailbox>,
     stats: Arc<ScrubStats>,
     /// UUID of the pool scrubbed last.
     pool: [u8; 16],
@@ -191,24 +191,24 @@ struct Worker {
 
 impl Worker {
     /// Runs a pass, unless there is nothing to scrub. Returns false if asked to stop.
-    fn look(&mut self) -> bool {
+    fn scrub(&mut self) -> bool {
         let uuid = self.replica.read().store().uuid();
         if self.pool != uuid {
             // This pool has not been scrubbed yet.
             (self.slower, self.pool) = (1, uuid);
-            self.note(|pool| *pool = PoolScrub::default());
+            self.update_stats(|pool| *pool = PoolScrub::default());
         }
         self.is_through = self.rate == 0 || self.replica.read().store().extents() == 0;
         if self.is_through {
             return true;
         }
         let goes_on = self.pass(self.slower);
-        self.slower = SLOWER;
+        self.slower = SLOWDOWN;
         goes_on
     }
 
     /// Updates this pool's statistics.
-    fn note(&self, change: impl FnOnce(&mut PoolScrub)) {
+    fn update_stats(&self, change: impl FnOnce(&mut PoolScrub)) {
         change(self.stats.pools.lock().entry(self.replica.shard()).or_default());
     }
 
@@ -220,18 +220,18 @@ impl Worker {
             (engine.store().mem_arc(), engine.store().extents())
         };
         let pause = Duration::from_secs_f64(EXTENT_BYTES as f64 / self.rate as f64) * slower;
-        self.note(|pool| pool.extents = extents);
+        self.update_stats(|pool| pool.extents = extents);
         let mut damaged = 0;
         for extent in 0..extents {
             let borrowed = self.borrow_pages(&mem, extent);
             Store::warm_extent(&mem, extent);
             if slower > 1 {
                 // Not right after startup, when clients are waiting for cold pages.
-                Store::enlarge_pages(&mem, extent);
+                Store::request_huge_pages(&mem, extent);
             }
-            let Some(found) = self.extent(&mem, extent) else { return true };
+            let Some(found) = self.scrub_extent(&mem, extent) else { return true };
             if let Some(cache) = mem.media().page_cache() {
-                borrowed.iter().for_each(|pages| cache.give_up(pages));
+                borrowed.iter().for_each(|pages| cache.evict(pages));
             }
             damaged += found.damaged;
             if let Some(at) = found.first {
@@ -243,8 +243,8 @@ impl Worker {
                     engine.store().trust_below(Some(extent + 1));
                 }
             }
-            self.note(|pool| pool.extents_done = extent + 1);
-            if self.rests(pause) {
+            self.update_stats(|pool| pool.extents_done = extent + 1);
+            if self.sleep_or_stop(pause) {
                 return false;
             }
             if slower > 1 && !self.bell.asked.lock().joining.is_empty() {
@@ -256,7 +256,7 @@ impl Worker {
             let Some(engine) = self.engine(&mem) else { return true };
             engine.store().trust_below(None);
         }
-        self.note(|pool| {
+        self.update_stats(|pool| {
             pool.damaged = damaged;
             pool.first_damaged_at = if damaged == 0 { 0 } else { pool.first_damaged_at };
         });
@@ -283,9 +283,9 @@ impl Worker {
     }
 
     /// Scrubs one extent. Returns `None` if the pool in `mem` was replaced.
-    fn extent(&self, mem: &Arc<Mem>, extent: u64) -> Option<Scrubbed> {
-        let mut sum = Scrubbed::default();
-        for slab in 0..SLABS {
+    fn scrub_extent(&self, mem: &Arc<Mem>, extent: u64) -> Option<ScrubResult> {
+        let mut sum = ScrubResult::default();
+        for slab in 0..SLABS_PER_EXTENT {
             // One slab per lock hold: a few microseconds.
             let found = self.engine(mem)?.store().scrub(extent, slab);
             sum.sound += found.sound;
@@ -298,10 +298,10 @@ impl Worker {
     fn report(&self, at: u64, damaged: u64, is_first: bool) {
         let engine = self.replica.read();
         if engine.store().is_trusted() {
-            engine.store().distrust();
+            engine.store().verify_on_access();
         }
         self.stats.trusted.store(false, Ordering::Relaxed);
-        self.note(|pool| {
+        self.update_stats(|pool| {
             pool.damaged = pool.damaged.max(damaged);
             pool.first_damaged_at = if is_first { at } else { pool.first_damaged_at };
         });
@@ -315,7 +315,7 @@ impl Worker {
     }
 
     /// Waits; true when it is to stop.
-    fn rests(&self, pause: Duration) -> bool {
+    fn sleep_or_stop(&self, pause: Duration) -> bool {
         let mut asked = self.bell.asked.lock();
         if !asked.stop {
             self.bell.ring.wait_for(&mut asked, pause);

@@ -10,62 +10,66 @@ use cairn_engine::KeyId;
 use cairn_store::Db;
 
 /// A waiter's sequence number, in arrival order.
-pub type Number = u64;
+pub type WaiterSeq = u64;
 
 /// The queues of all keys.
 #[derive(Debug, Default)]
 pub struct Queues {
-    waiters: BTreeMap<Number, Vec<KeyId>>,
+    waiters: BTreeMap<WaiterSeq, Vec<KeyId>>,
     /// The unscheduled waiters of each key.
-    keys: BTreeMap<KeyId, BTreeSet<Number>>,
+    keys: BTreeMap<KeyId, BTreeSet<WaiterSeq>>,
     /// The scheduled waiters, each with its key.
-    called: BTreeMap<Number, KeyId>,
+    called: BTreeMap<WaiterSeq, KeyId>,
 }
 
 impl Queues {
     /// Adds a waiter to the queues of its keys. Duplicate keys count once.
-    pub fn add(&mut self, number: Number, mut places: Vec<KeyId>) {
+    pub fn add(&mut self, number: WaiterSeq, mut places: Vec<KeyId>) {
         places.sort_unstable();
         places.dedup();
-        self.stand(number, &places);
+        self.enqueue(number, &places);
         self.waiters.insert(number, places);
     }
 
     /// Removes a waiter, scheduled or not, and returns its keys.
-    pub fn remove(&mut self, number: Number) -> Vec<KeyId> {
+    pub fn remove(&mut self, number: WaiterSeq) -> Vec<KeyId> {
         let places = self.waiters.remove(&number).unwrap_or_default();
-        self.leave(number, &places);
+        self.dequeue(number, &places);
         self.called.remove(&number);
         places
     }
 
     /// Schedules the first waiter of a key that `fits`. Returns `None` while an earlier waiter is
     /// scheduled for another key: if that attempt fails, it has priority here.
-    pub fn call(&mut self, place: KeyId, fits: impl Fn(Number) -> bool) -> Option<Number> {
+    pub fn schedule(
+        &mut self,
+        place: KeyId,
+        fits: impl Fn(WaiterSeq) -> bool,
+    ) -> Option<WaiterSeq> {
         let number = self.waiting(place).find(|number| fits(*number))?;
-        let is_theirs = |(called, elsewhere): (&Number, &KeyId)| {
-            *elsewhere != place && fits(*called) && self.places(*called).contains(&place)
+        let is_theirs = |(called, elsewhere): (&WaiterSeq, &KeyId)| {
+            *elsewhere != place && fits(*called) && self.keys_of(*called).contains(&place)
         };
         if self.called.range(..number).any(is_theirs) {
             return None;
         }
         let places = self.waiters.remove(&number)?;
-        self.leave(number, &places);
+        self.dequeue(number, &places);
         self.waiters.insert(number, places);
         self.called.insert(number, place);
         Some(number)
     }
 
     /// Returns the key for which a waiter is scheduled.
-    pub fn called_for(&self, number: Number) -> Option<KeyId> {
+    pub fn scheduled_key(&self, number: WaiterSeq) -> Option<KeyId> {
         self.called.get(&number).copied()
     }
 
     /// Requeues a waiter whose attempt found nothing.
-    pub fn recall(&mut self, number: Number) {
+    pub fn requeue(&mut self, number: WaiterSeq) {
         self.called.remove(&number);
         if let Some(places) = self.waiters.remove(&number) {
-            self.stand(number, &places);
+            self.enqueue(number, &places);
             self.waiters.insert(number, places);
         }
     }
@@ -81,28 +85,28 @@ impl Queues {
     }
 
     /// Returns a waiter's keys.
-    pub fn places(&self, number: Number) -> &[KeyId] {
+    pub fn keys_of(&self, number: WaiterSeq) -> &[KeyId] {
         self.waiters.get(&number).map_or(&[], Vec::as_slice)
     }
 
     /// Returns whether a key has any waiter, scheduled or not.
     pub fn is_awaited(&self, place: KeyId) -> bool {
-        let is_called = |number: &Number| self.places(*number).contains(&place);
+        let is_called = |number: &WaiterSeq| self.keys_of(*number).contains(&place);
         self.keys.contains_key(&place) || self.called.keys().any(is_called)
     }
 
     /// Returns a key's unscheduled waiters, in order.
-    pub fn waiting(&self, place: KeyId) -> impl Iterator<Item = Number> {
+    pub fn waiting(&self, place: KeyId) -> impl Iterator<Item = WaiterSeq> {
         self.keys.get(&place).into_iter().flatten().copied()
     }
 
-    fn stand(&mut self, number: Number, places: &[KeyId]) {
+    fn enqueue(&mut self, number: WaiterSeq, places: &[KeyId]) {
         for place in places {
             self.keys.entry(*place).or_default().insert(number);
         }
     }
 
-    fn leave(&mut self, number: Number, places: &[KeyId]) {
+    fn dequeue(&mut self, number: WaiterSeq, places: &[KeyId]) {
         for place in places {
             let Some(queue) = self.keys.get_mut(place) else { continue };
             queue.remove(&number);
@@ -118,57 +122,57 @@ mod tests {
     use super::*;
     use crate::ops::entropy::Seeds;
 
-    fn place(key: u64) -> KeyId {
+    fn key_id(key: u64) -> KeyId {
         (Db(0), key)
     }
 
     #[test]
     fn first_come_first_served_in_every_queue() {
         let mut queues = Queues::default();
-        queues.add(1, vec![place(1), place(2), place(1)]);
-        queues.add(2, vec![place(2)]);
-        queues.add(3, vec![place(1), place(2)]);
+        queues.add(1, vec![key_id(1), key_id(2), key_id(1)]);
+        queues.add(2, vec![key_id(2)]);
+        queues.add(3, vec![key_id(1), key_id(2)]);
         let any = |_| true;
-        assert_eq!(queues.call(place(2), any), Some(1));
-        assert_eq!(queues.call(place(2), any), Some(2), "the first is called already");
-        assert_eq!(queues.call(place(1), any), None, "it may yet be for the first");
-        queues.recall(2);
-        queues.recall(1);
+        assert_eq!(queues.schedule(key_id(2), any), Some(1));
+        assert_eq!(queues.schedule(key_id(2), any), Some(2), "the first is called already");
+        assert_eq!(queues.schedule(key_id(1), any), None, "it may yet be for the first");
+        queues.requeue(2);
+        queues.requeue(1);
         assert_eq!(
-            queues.waiting(place(2)).collect::<Vec<_>>(),
+            queues.waiting(key_id(2)).collect::<Vec<_>>(),
             [1, 2, 3],
             "they stand where they stood"
         );
-        assert_eq!(queues.call(place(2), |number| number != 1), Some(2));
-        assert_eq!(queues.call(place(1), any), Some(1));
-        assert_eq!(queues.remove(1), [place(1), place(2)]);
+        assert_eq!(queues.schedule(key_id(2), |number| number != 1), Some(2));
+        assert_eq!(queues.schedule(key_id(1), any), Some(1));
+        assert_eq!(queues.remove(1), [key_id(1), key_id(2)]);
         assert_eq!(queues.remove(1), []);
-        queues.recall(1);
+        queues.requeue(1);
         [2, 3].into_iter().for_each(|number| drop(queues.remove(number)));
         assert!(queues.keys.is_empty() && queues.waiters.is_empty());
     }
 
     /// Compares against a model: a plain list of waiters with their scheduling state.
     #[test]
-    fn queues_are_a_list_that_is_searched_from_the_front() {
+    fn queues_match_a_linear_list_model() {
         for seed in 0..50 {
             let mut seeds = Seeds::from_seed(seed);
             let mut below = |most: u64| seeds.next_seed() % most;
             let (mut queues, mut list) =
-                (Queues::default(), Vec::<(Number, Vec<KeyId>, Option<KeyId>)>::new());
+                (Queues::default(), Vec::<(WaiterSeq, Vec<KeyId>, Option<KeyId>)>::new());
             for step in 0..400 {
-                let some = |list: &[(Number, Vec<KeyId>, Option<KeyId>)], at: u64| {
+                let some = |list: &[(WaiterSeq, Vec<KeyId>, Option<KeyId>)], at: u64| {
                     list.get(at as usize % list.len().max(1)).map(|waiter| waiter.0)
                 };
                 match below(5) {
                     0 | 1 => {
                         let places: Vec<KeyId> =
-                            (0..1 + below(3)).map(|_| place(below(4))).collect();
+                            (0..1 + below(3)).map(|_| key_id(below(4))).collect();
                         queues.add(step, places.clone());
                         list.push((step, places, None));
                     }
                     2 => {
-                        let key = place(below(4));
+                        let key = key_id(below(4));
                         // A waiter scheduled for another key blocks later waiters on this one.
                         let first = list
                             .iter_mut()
@@ -177,11 +181,15 @@ mod tests {
                             waiter.2 = Some(key);
                             waiter.0
                         });
-                        assert_eq!(queues.call(key, |_| true), wanted, "seed {seed}, step {step}");
+                        assert_eq!(
+                            queues.schedule(key, |_| true),
+                            wanted,
+                            "seed {seed}, step {step}"
+                        );
                     }
                     3 => {
                         if let Some(number) = some(&list, below(100)) {
-                            queues.recall(number);
+                            queues.requeue(number);
                             list.iter_mut().filter(|w| w.0 == number).for_each(|w| w.2 = None);
                         }
                     }

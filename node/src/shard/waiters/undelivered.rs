@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use cairn_protocol::cluster::deliveries::{Found, Received};
+use cairn_protocol::cluster::deliveries::{DeliveryAck, DeliveryResult};
 use cairn_protocol::ids::{LogIndex, NodeId};
 
-use super::LIFE_SHIFT;
-use super::hand_over::Addressee;
+use super::INCARNATION_SHIFT;
+use super::delivery_attempt::Recipient;
 
 /// Limit on unacknowledged results. Beyond it the oldest are dropped.
-const KEPT_BYTES_MAX: usize = 64 << 20;
+const MAX_RETAINED_BYTES: usize = 64 << 20;
 /// Overhead per delivery, excluding the result.
 const DELIVERY_BYTES: usize = 64;
 /// Soft size limit of a page of deliveries.
@@ -22,8 +22,8 @@ const PAGE_BYTES: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub struct Deliveries {
     /// Results of the entry being applied.
-    begun: Vec<Begun>,
-    nodes: BTreeMap<NodeId, ToNode>,
+    begun: Vec<PendingDelivery>,
+    nodes: BTreeMap<NodeId, NodeDeliveries>,
     bytes: usize,
     /// Results of entries up to this index are unknown here.
     since: LogIndex,
@@ -31,17 +31,17 @@ pub struct Deliveries {
 
 /// The results retained for one node.
 #[derive(Debug, Default)]
-struct ToNode {
+struct NodeDeliveries {
     kept: VecDeque<Delivery>,
-    received: Received,
+    received: DeliveryAck,
     /// The last entry from which an unacknowledged result was dropped.
     dropped: LogIndex,
 }
 
 #[derive(Debug)]
-struct Begun {
-    to: Addressee,
-    found: Found,
+struct PendingDelivery {
+    to: Recipient,
+    found: DeliveryResult,
     is_answered: bool,
 }
 
@@ -49,7 +49,7 @@ struct Begun {
 struct Delivery {
     wait: u64,
     index: LogIndex,
-    found: Found,
+    found: DeliveryResult,
     /// The result was sent as a direct reply. The node asks for it if the reply is lost.
     is_answered: bool,
 }
@@ -62,31 +62,35 @@ impl Delivery {
 
 impl Deliveries {
     /// Creates an empty set that covers the entries after `since`.
-    pub fn behind(since: LogIndex) -> Deliveries {
+    pub fn starting_after(since: LogIndex) -> Deliveries {
         Deliveries { since, ..Deliveries::default() }
     }
 
     /// Adds a result of the entry being applied.
-    pub fn add(&mut self, to: Addressee, found: Found) {
-        self.begun.push(Begun { to, found, is_answered: false });
+    pub fn add(&mut self, to: Recipient, found: DeliveryResult) {
+        self.begun.push(PendingDelivery { to, found, is_answered: false });
     }
 
     /// Publishes the results of entry `index`, which has been applied.
-    pub fn file(&mut self, index: LogIndex) {
+    pub fn publish(&mut self, index: LogIndex) {
         let begun = std::mem::take(&mut self.begun);
-        for Begun { to, found, is_answered } in begun {
-            self.begin_life(to.node, to.wait);
+        for PendingDelivery { to, found, is_answered } in begun {
+            self.drop_stale_incarnation(to.node, to.wait);
             let delivery = Delivery { wait: to.wait, index, found, is_answered };
             self.bytes += delivery.len_bytes();
             self.nodes.entry(to.node).or_default().kept.push_back(delivery);
         }
-        while self.bytes > KEPT_BYTES_MAX && self.drop_oldest() {}
+        while self.bytes > MAX_RETAINED_BYTES && self.drop_oldest() {}
     }
 
     /// Drops a node's results if they belong to a different incarnation than `wait`.
-    fn begin_life(&mut self, node: NodeId, wait: u64) {
+    fn drop_stale_incarnation(&mut self, node: NodeId, wait: u64) {
         let Some(known) = self.nodes.get(&node) else { return };
-        if known.kept.front().is_some_and(|first| first.wait >> LIFE_SHIFT != wait >> LIFE_SHIFT) {
+        if known
+            .kept
+            .front()
+            .is_some_and(|first| first.wait >> INCARNATION_SHIFT != wait >> INCARNATION_SHIFT)
+        {
             self.bytes -= known.kept.iter().map(Delivery::len_bytes).sum::<usize>();
             self.nodes.remove(&node);
         }
@@ -94,7 +98,7 @@ impl Deliveries {
 
     /// Drops the oldest result. Returns false if it is its node's only one.
     fn drop_oldest(&mut self) -> bool {
-        let first = |node: &ToNode| node.kept.front().map(|first| first.index);
+        let first = |node: &NodeDeliveries| node.kept.front().map(|first| first.index);
         let oldest = self
             .nodes
             .values_mut()
@@ -108,8 +112,8 @@ impl Deliveries {
     }
 
     /// Records a node's acknowledgement. `wait` identifies its incarnation.
-    pub fn note_received(&mut self, node: NodeId, wait: u64, received: Received) {
-        self.begin_life(node, wait);
+    pub fn acknowledge(&mut self, node: NodeId, wait: u64, received: DeliveryAck) {
+        self.drop_stale_incarnation(node, wait);
         let Some(known) = self.nodes.get_mut(&node) else { return };
         known.received = received;
         while let Some(first) =
@@ -121,12 +125,12 @@ impl Deliveries {
     }
 
     /// Returns a node's latest acknowledgement.
-    pub fn received(&self, node: NodeId) -> Received {
-        self.nodes.get(&node).map_or(Received::default(), |known| known.received)
+    pub fn received(&self, node: NodeId) -> DeliveryAck {
+        self.nodes.get(&node).map_or(DeliveryAck::default(), |known| known.received)
     }
 
     /// Marks a client's result as sent in a direct reply.
-    pub fn note_answered(&mut self, to: Addressee) {
+    pub fn mark_answered(&mut self, to: Recipient) {
         let known = self.nodes.get_mut(&to.node);
         let own = known.into_iter().flat_map(|known| &mut known.kept);
         own.filter(|delivery| delivery.wait == to.wait).for_each(|own| own.is_answered = true);
@@ -135,7 +139,7 @@ impl Deliveries {
     }
 
     /// Returns a client's latest result.
-    pub fn of(&self, to: Addressee) -> Option<Found> {
+    pub fn latest_for(&self, to: Recipient) -> Option<DeliveryResult> {
         if let Some(begun) = self.begun.iter().rev().find(|begun| begun.to == to) {
             return Some(begun.found.clone());
         }
@@ -156,7 +160,7 @@ impl Deliveries {
         node: NodeId,
         upto: LogIndex,
         applied: LogIndex,
-    ) -> (Vec<(u64, Found)>, LogIndex) {
+    ) -> (Vec<(u64, DeliveryResult)>, LogIndex) {
         let upto = upto.min(applied);
         let (mut page, mut bytes, mut told) = (Vec::new(), 0, upto);
         let kept = self.nodes.get(&node).into_iter().flat_map(|known| &known.kept);
@@ -179,58 +183,69 @@ mod tests {
     use super::*;
 
     const ONE: NodeId = NodeId(1);
-    const LIFE: u64 = 7 << LIFE_SHIFT;
+    const INCARNATION: u64 = 7 << INCARNATION_SHIFT;
 
     fn file(kept: &mut Deliveries, index: u64, waits: &[u64], len: usize) {
         for wait in waits {
-            kept.add(Addressee { node: ONE, wait: *wait }, Found::Reply(vec![b'x'; len].into()));
+            kept.add(
+                Recipient { node: ONE, wait: *wait },
+                DeliveryResult::Reply(vec![b'x'; len].into()),
+            );
         }
-        kept.file(LogIndex(index));
+        kept.publish(LogIndex(index));
     }
 
-    fn told(kept: &Deliveries, upto: u64, applied: u64) -> (Vec<u64>, u64) {
+    fn page_of(kept: &Deliveries, upto: u64, applied: u64) -> (Vec<u64>, u64) {
         let (page, upto) = kept.page(ONE, LogIndex(upto), LogIndex(applied));
         (page.into_iter().map(|(wait, _)| wait & 0xff).collect(), upto.0)
     }
 
     #[test]
-    fn each_is_kept_until_its_node_has_it() {
-        let mut kept = Deliveries::behind(LogIndex(3));
-        file(&mut kept, 5, &[LIFE + 1, LIFE + 2], 1);
-        file(&mut kept, 7, &[LIFE + 3], 1);
-        assert_eq!(told(&kept, 0, 9), (vec![1, 2, 3], 9));
-        assert_eq!(told(&kept, 5, 6), (vec![], 6), "the seventh has yet to be applied");
-        assert_eq!(told(&kept, 12, 9), (vec![], 9), "another leader was further");
-        kept.note_answered(Addressee { node: ONE, wait: LIFE + 1 });
-        assert_eq!(told(&kept, 0, 9), (vec![2, 3], 9));
-        kept.note_received(ONE, LIFE + 9, Received { upto: LogIndex(7), below: LIFE + 1 });
+    fn results_are_retained_until_acknowledged() {
+        let mut kept = Deliveries::starting_after(LogIndex(3));
+        file(&mut kept, 5, &[INCARNATION + 1, INCARNATION + 2], 1);
+        file(&mut kept, 7, &[INCARNATION + 3], 1);
+        assert_eq!(page_of(&kept, 0, 9), (vec![1, 2, 3], 9));
+        assert_eq!(page_of(&kept, 5, 6), (vec![], 6), "the seventh has yet to be applied");
+        assert_eq!(page_of(&kept, 12, 9), (vec![], 9), "another leader was further");
+        kept.mark_answered(Recipient { node: ONE, wait: INCARNATION + 1 });
+        assert_eq!(page_of(&kept, 0, 9), (vec![2, 3], 9));
+        kept.acknowledge(
+            ONE,
+            INCARNATION + 9,
+            DeliveryAck { upto: LogIndex(7), below: INCARNATION + 1 },
+        );
         assert!(
-            kept.of(Addressee { node: ONE, wait: LIFE + 1 }).is_some(),
+            kept.latest_for(Recipient { node: ONE, wait: INCARNATION + 1 }).is_some(),
             "its answer is on its way"
         );
-        kept.note_received(ONE, LIFE + 9, Received { upto: LogIndex(5), below: LIFE + 9 });
-        assert_eq!(told(&kept, 0, 9), (vec![3], 9));
+        kept.acknowledge(
+            ONE,
+            INCARNATION + 9,
+            DeliveryAck { upto: LogIndex(5), below: INCARNATION + 9 },
+        );
+        assert_eq!(page_of(&kept, 0, 9), (vec![3], 9));
         assert_eq!(kept.since(ONE), LogIndex(3));
         // The node has restarted, so no client is waiting for the earlier results.
-        file(&mut kept, 8, &[(8 << LIFE_SHIFT) + 4], 1);
-        assert_eq!(told(&kept, 0, 9), (vec![4], 9));
-        kept.note_received(ONE, 8 << LIFE_SHIFT, Received::ALL);
+        file(&mut kept, 8, &[(8 << INCARNATION_SHIFT) + 4], 1);
+        assert_eq!(page_of(&kept, 0, 9), (vec![4], 9));
+        kept.acknowledge(ONE, 8 << INCARNATION_SHIFT, DeliveryAck::ALL);
         assert_eq!(kept.bytes, 0);
     }
 
     #[test]
-    fn what_nobody_takes_is_dropped_and_that_shows() {
+    fn unacknowledged_results_are_dropped_and_the_gap_is_reported() {
         let mut kept = Deliveries::default();
         for index in 1..=5 {
-            file(&mut kept, index, &[LIFE + index], KEPT_BYTES_MAX / 4);
+            file(&mut kept, index, &[INCARNATION + index], MAX_RETAINED_BYTES / 4);
         }
         assert_eq!((kept.since(ONE), kept.since(NodeId(2))), (LogIndex(2), LogIndex(0)));
-        assert_eq!(told(&kept, 0, 5), (vec![3], 3), "a page is bounded");
-        assert_eq!(told(&kept, 3, 5), (vec![4], 4));
-        file(&mut kept, 6, &[LIFE + 6], 2 * KEPT_BYTES_MAX);
+        assert_eq!(page_of(&kept, 0, 5), (vec![3], 3), "a page is bounded");
+        assert_eq!(page_of(&kept, 3, 5), (vec![4], 4));
+        file(&mut kept, 6, &[INCARNATION + 6], 2 * MAX_RETAINED_BYTES);
         assert_eq!((kept.nodes[&ONE].kept.len(), kept.since(ONE)), (1, LogIndex(5)));
         assert!(
-            kept.of(Addressee { node: ONE, wait: LIFE + 6 }).is_some(),
+            kept.latest_for(Recipient { node: ONE, wait: INCARNATION + 6 }).is_some(),
             "the last always stays"
         );
     }

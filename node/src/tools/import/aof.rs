@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_cut_anywhere_gives_only_whole_commands_and_transactions() {
+    fn a_truncated_file_yields_only_complete_commands_and_transactions() {
         let command = "*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n";
         let whole = format!(
             "{command}*1\r\n$5\r\nMULTI\r\n{command}#TS:1\r\n{command}*1\r\n$4\r\nexec\r\n"

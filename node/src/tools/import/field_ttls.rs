@@ -1,14 +1,14 @@
 //! The TTLs of hash fields while an AOF is replayed.
 //!
 //! A later command may extend or remove a TTL that has already passed. So all expiry times are
-//! postponed during the replay and restored afterwards, as [`deadlines`](super::deadlines) does for
+//! postponed during the replay and restored afterwards, as [`key_ttls`](super::key_ttls) does for
 //! keys. Fields need a smaller offset.
 
-use cairn_engine::rdb::{Part, Refused, fields, newer, payload, read_value, write};
+use cairn_engine::rdb::{Part, RdbError, fields, newer, payload, read_value, write};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
 
-use super::deadlines::{ask_all, scan_keys};
+use super::key_ttls::{request_all, scan_keys};
 use crate::ops::config::HealthArgs;
 use crate::tools::peer::Peer;
 
@@ -16,7 +16,7 @@ use crate::tools::peer::Peer;
 const OFFSET_MS: u64 = 1 << 45;
 
 /// Times after the year 3084 are clamped.
-fn later(expiry_ms: u64) -> u64 {
+fn postponed_ms(expiry_ms: u64) -> u64 {
     expiry_ms.min(OFFSET_MS - 1) + OFFSET_MS
 }
 
@@ -28,7 +28,7 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, Vec<u8>)> {
     // Redis and Valkey log these times as Unix milliseconds, whatever the client sent.
     let at = match () {
         () if is(0, "RESTORE") => {
-            let known = newer::in_known_form(write.get(3)?);
+            let known = newer::downgrade_payload(write.get(3)?);
             return Some((3, postpone_in_payload(known.as_deref().or(write.get(3))?)?));
         }
         () if is(0, "HPEXPIREAT") => 2,
@@ -43,7 +43,7 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, Vec<u8>)> {
         }
         () => return None,
     };
-    Some((at, later(parse_u64(write.get(at)?)?).to_string().into_bytes()))
+    Some((at, postponed_ms(parse_u64(write.get(at)?)?).to_string().into_bytes()))
 }
 
 /// Postpones the field expiry times in a RESTORE payload. Returns `None` unless it is a valid hash
@@ -55,10 +55,12 @@ pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
     let read = read_value(*kind, &mut value, &mut |part| {
         let (field, value, expiry_ms) = match part {
             Part::Field(field, value) => (field, value, None),
-            Part::Expiring(field, value, expiry_ms) => (field, value, Some(later(expiry_ms))),
-            _ => return Err(Refused::Malformed),
+            Part::Expiring(field, value, expiry_ms) => {
+                (field, value, Some(postponed_ms(expiry_ms)))
+            }
+            _ => return Err(RdbError::Malformed),
         };
-        entries.extend_from_slice(fields::time(expiry_ms, OFFSET_MS).as_bytes());
+        entries.extend_from_slice(fields::encode_expiry(expiry_ms, OFFSET_MS).as_bytes());
         write::push_string(&mut entries, field);
         write::push_string(&mut entries, value);
         count += 1;
@@ -76,7 +78,7 @@ pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
 /// The target does not reply, or returns an error.
 pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
     scan_keys(target, &[b"TYPE", b"hash"], |target, keys| {
-        let names = ask_all(target, keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;
+        let names = request_all(target, keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;
         let hashes = keys.iter().zip(&names);
         let fields = hashes.flat_map(|(key, names)| {
             let names = if let Value::Array(names) = names { &names[..] } else { &[] };
@@ -92,7 +94,7 @@ pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
 fn restore_fields(target: &mut Peer, fields: &[(&[u8], &[u8])]) -> Result<(), String> {
     let requests =
         fields.iter().map(|&(key, name)| vec![b"HPEXPIRETIME", key, b"FIELDS", b"1", name]);
-    let times = ask_all(target, requests)?;
+    let times = request_all(target, requests)?;
     let real_time = |reply: &Value| match reply {
         Value::Array(times) => match times[..] {
             [Value::Int(ms)] => {
@@ -110,7 +112,7 @@ fn restore_fields(target: &mut Peer, fields: &[(&[u8], &[u8])]) -> Result<(), St
     let requests = expiring.iter().map(|((key, name), time)| {
         vec![b"HPEXPIREAT", *key, time.as_bytes(), b"FIELDS", b"1", *name]
     });
-    ask_all(target, requests).map(drop)
+    request_all(target, requests).map(drop)
 }
 
 #[cfg(test)]
@@ -118,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_expiry_time_is_found_wherever_it_stands() {
+    fn the_expiry_time_is_found_at_any_position() {
         for (write, wanted) in [
             ("HPEXPIREAT h 5 NX FIELDS 1 a", Some(2)),
             ("hsetex h FNX PXAT 5 FIELDS 1 a 1", Some(4)),

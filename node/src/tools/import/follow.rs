@@ -11,28 +11,28 @@ use cairn_engine::rdb::{FileReader, Source};
 use cairn_protocol::resp::{Frames, Limits, RequestDecoder, Value};
 
 use super::link::{self, Link, MARK_BYTES, Progress};
-use super::report::Report;
-use super::spool::{Spool, SpoolReader, Waited};
+use super::report::ProgressReporter;
+use super::spool::{Spool, SpoolReader, WaitOutcome};
 use super::stream::Stream;
-use super::target::refusal;
+use super::target::rejection_message;
 use super::translate::{Databases, ScriptBodies, Translator};
 use super::writer::Writer;
-use super::{Load, Postponed, counted, deadlines, indexes};
+use super::{Load, Postponed, indexes, key_ttls, pluralize};
 use crate::ops::clock;
 use crate::ops::config::{ImportArgs, SourceServer};
 use crate::ops::signals::Signals;
 use crate::ops::units::human_bytes;
+use crate::tools::eprint_line;
 use crate::tools::peer::Peer;
-use crate::tools::remark;
 
 /// Intervals for polling the spool, and for querying the source's offset.
-const LOOK: Duration = Duration::from_millis(100);
-const ASK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const OFFSET_INTERVAL: Duration = Duration::from_millis(250);
 /// The query interval for a busy source, and the query timeout.
-const ASK_BUSY: Duration = Duration::from_secs(2);
-const OFFSET: Duration = Duration::from_secs(1);
+const BUSY_OFFSET_INTERVAL: Duration = Duration::from_secs(2);
+const OFFSET_TIMEOUT: Duration = Duration::from_secs(1);
 /// The source counts as idle after this long without a write.
-const QUIET: Duration = Duration::from_secs(1);
+const IDLE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Limits of a pipelined batch, in requests and bytes.
 const BATCH_REQUESTS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
@@ -43,15 +43,15 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The message says what is missing from the target, and how to recover.
 pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), String> {
     let progress: Arc<Progress> = Arc::default();
-    hear_end(&progress);
+    stop_on_signal(&progress);
     let mut load = Load::begin(args, Postponed::Keys)?;
     let spool = Spool::create(&args.temp)?;
-    let mut report = Report::new(args.quiet, None);
-    report.say(|| format!("{}:{} is preparing its snapshot", source.host, source.port));
+    let mut report = ProgressReporter::new(args.quiet, None);
+    report.set_status(|| format!("{}:{} is preparing its snapshot", source.host, source.port));
     let (link, snapshot) = Link::begin(source, &progress)?;
     if let Some(len) = snapshot.len {
         report.finish();
-        report = Report::new(args.quiet, Some(len));
+        report = ProgressReporter::new(args.quiet, Some(len));
     }
     let receiver = {
         let spool = Arc::clone(&spool);
@@ -74,7 +74,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         }
         report.finish();
         if !args.quiet {
-            done.tell(false, report.elapsed());
+            done.print_summary(false, report.elapsed());
         }
         let mut from = file.into_source();
         if snapshot.len.is_none() {
@@ -86,7 +86,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
     progress.is_ended.store(true, Ordering::Relaxed);
     // The receiver polls the flag several times a second.
     let _ = receiver.join();
-    let is_right = deadlines::put_right(&args.node).map_err(|why| {
+    let is_right = key_ttls::restore(&args.node).map_err(|why| {
         format!("{why}. Keys that should expire are kept in the target: start over with --replace")
     });
     match (moved, is_right) {
@@ -96,17 +96,17 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
 }
 
 /// The first Ctrl-C stops the import gracefully, a second exits immediately.
-fn hear_end(progress: &Arc<Progress>) {
+fn stop_on_signal(progress: &Arc<Progress>) {
     let progress = Arc::clone(progress);
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         // Without handlers, a signal terminates the process as usual.
         let Ok(runtime) = runtime else { return };
         runtime.block_on(async {
-            let Ok(mut signals) = Signals::hear() else { return };
-            signals.asked().await;
+            let Ok(mut signals) = Signals::install() else { return };
+            signals.recv().await;
             progress.is_ended.store(true, Ordering::Relaxed);
-            signals.asked().await;
+            signals.recv().await;
             std::process::exit(1);
         });
     });
@@ -122,7 +122,7 @@ struct Follower<'a> {
     translator: Translator,
     /// Connection for querying the source's replication offset.
     asker: Option<Peer>,
-    report: Report,
+    report: ProgressReporter,
     decoder: RequestDecoder,
     writes: u64,
     /// When the last write came.
@@ -147,14 +147,14 @@ impl<'a> Follower<'a> {
         let target = Writer::connect(&node)?;
         let translator = Translator::new(Databases::of(&node), scripts, args.skip_unsupported);
         let (decoder, written) = (RequestDecoder::new(Limits::AUTHENTICATED), clock::now());
-        let report = Report::new(args.quiet, None);
+        let report = ProgressReporter::new(args.quiet, None);
         if !args.quiet {
-            remark(&format!(
+            eprint_line(&format!(
                 "Now following writes to {}:{}. Stop the writers there, or run CLIENT PAUSE 60000 \
                  WRITE;\nwait for 0 bytes behind, and point the clients to {}. Ctrl-C ends this.",
                 source.host,
                 source.port,
-                target.place()
+                target.address()
             ));
         }
         Ok(Follower {
@@ -180,42 +180,45 @@ impl<'a> Follower<'a> {
         let (mut asked, mut pause) = (clock::now(), Duration::ZERO);
         let ended = loop {
             if let Some(why) =
-                self.target.keep(self.translator.target_db, &self.progress.is_ended)?
+                self.target.keep_alive(self.translator.target_db, &self.progress.is_ended)?
             {
                 self.report.announce(&format!("{why}. Reconnected"));
             }
-            let taken = self.hand_on(&held)?;
+            let taken = self.forward(&held)?;
             held.drain(..taken);
             for news in self.progress.news.lock().drain(..) {
                 self.report.announce(&news);
             }
             if asked.elapsed() >= pause {
-                self.look(held.len() as u64);
-                (asked, pause) = (clock::now(), if self.behind.is_some() { ASK } else { ASK_BUSY });
-                if self.is_over() {
+                self.update_lag(held.len() as u64);
+                (asked, pause) = (
+                    clock::now(),
+                    if self.behind.is_some() { OFFSET_INTERVAL } else { BUSY_OFFSET_INTERVAL },
+                );
+                if self.is_done() {
                     break Ok(());
                 }
             }
             if self.progress.is_ended.load(Ordering::Relaxed) {
-                self.look(held.len() as u64);
+                self.update_lag(held.len() as u64);
                 break Ok(());
             }
             if taken > 0 {
                 continue;
             }
-            match self.spool.wait(LOOK) {
-                Waited::Ready => {
+            match self.spool.wait(POLL_INTERVAL) {
+                WaitOutcome::Ready => {
                     let start = held.len();
                     held.resize(start + BATCH_BYTES, 0);
                     let read = from.read(&mut held[start..]).map_err(|error| error.to_string())?;
                     held.truncate(start + read);
                 }
-                Waited::Nothing => {}
-                Waited::Ended(why) => break why,
+                WaitOutcome::Nothing => {}
+                WaitOutcome::Ended(why) => break why,
             }
         };
         self.report.finish();
-        let writes = counted(self.writes, "write", "writes");
+        let writes = pluralize(self.writes, "write", "writes");
         ended.map_err(|why| format!("{why}. {writes} were followed until then"))?;
         let source = format!("{}:{}", self.source.host, self.source.port);
         let ahead = match self.behind {
@@ -227,24 +230,24 @@ impl<'a> Follower<'a> {
             return Err(format!(
                 "the import was stopped while {source} {ahead}: the last writes there may not be \
                  in {}",
-                self.target.place()
+                self.target.address()
             ));
         }
         for (db, writes) in &self.translator.left_out {
-            let writes = counted(*writes, "write", "writes");
-            remark(&format!("left out: {writes} to database {db}, which the target lacks"));
+            let writes = pluralize(*writes, "write", "writes");
+            eprint_line(&format!("left out: {writes} to database {db}, which the target lacks"));
         }
         if !self.args.quiet {
-            remark(&format!(
+            eprint_line(&format!(
                 "0 bytes behind after {writes}: point the clients to {}",
-                self.target.place()
+                self.target.address()
             ));
         }
         Ok(())
     }
 
     /// Forwards a batch of complete requests and waits for the replies. Returns the bytes consumed.
-    fn hand_on(&mut self, held: &[u8]) -> Result<usize, String> {
+    fn forward(&mut self, held: &[u8]) -> Result<usize, String> {
         let (mut frames, mut taken, mut requests) = (Frames::new(), 0, Vec::new());
         let mut sent = Vec::new();
         while sent.len() < BATCH_REQUESTS && requests.len() < BATCH_BYTES {
@@ -267,7 +270,8 @@ impl<'a> Follower<'a> {
                 self.progress.is_asked.store(true, Ordering::Relaxed);
             } else if !is("PING") {
                 let count = self.translator.push(argv, &mut requests)?;
-                let may_fail = indexes::Change::of(argv).is_some_and(|change| !change.deletes_keys);
+                let may_fail =
+                    indexes::IndexChange::of(argv).is_some_and(|change| !change.deletes_keys);
                 sent.extend(std::iter::repeat_n((taken - used..taken, may_fail), count));
                 if !is("SELECT") {
                     (self.writes, self.written) = (self.writes + 1, clock::now());
@@ -279,7 +283,7 @@ impl<'a> Follower<'a> {
         }
         for (request, may_fail) in sent {
             let Value::Error(text) = &self.target.receive()? else { continue };
-            let what = shown(&held[request]);
+            let what = describe_request(&held[request]);
             let news = if may_fail {
                 format!("left out: {what}, which changes no key. The target says: {text}")
             } else if self.args.skip_unsupported && text.starts_with("ERR unknown command") {
@@ -287,7 +291,7 @@ impl<'a> Follower<'a> {
                 let command = what.split(' ').next().unwrap_or_default().trim_matches('\'');
                 format!("left out: all that {command} writes")
             } else {
-                return Err(refusal(self.target.place(), &what, text));
+                return Err(rejection_message(self.target.address(), &what, text));
             };
             if !self.announced.contains(&news) {
                 self.report.announce(&news);
@@ -299,15 +303,15 @@ impl<'a> Follower<'a> {
     }
 
     /// Queries the source's offset and reports the lag.
-    fn look(&mut self, held: u64) {
+    fn update_lag(&mut self, held: u64) {
         let applied = self.progress.applied.load(Ordering::Relaxed);
         if self.asker.is_none() {
-            self.asker = link::connect(self.source, OFFSET).ok();
+            self.asker = link::connect(self.source, OFFSET_TIMEOUT).ok();
         }
         self.behind = match self.asker.as_mut().map(offset_of) {
             Some(Offset::At(offset)) => Some(offset.saturating_sub(applied)),
             // Only the local backlog is known.
-            Some(Offset::Refused) => Some(held + self.spool.waiting()),
+            Some(Offset::Refused) => Some(held + self.spool.unread_bytes()),
             Some(Offset::Unknown) | None => {
                 self.asker = None;
                 None
@@ -318,17 +322,19 @@ impl<'a> Follower<'a> {
             None => "the source does not report its replication offset".to_owned(),
         };
         let text =
-            format!("{behind}, {}", counted(self.writes, "write followed", "writes followed"));
+            format!("{behind}, {}", pluralize(self.writes, "write followed", "writes followed"));
         if self.behind == Some(0) && !self.was_told && !self.args.quiet {
             self.was_told = true;
             self.report.announce(&text);
         }
-        self.report.say(|| text);
+        self.report.set_status(|| text);
     }
 
     /// Whether `--until-caught-up` is satisfied: the source is idle and the lag is zero.
-    fn is_over(&self) -> bool {
-        self.args.until_caught_up && self.behind == Some(0) && self.written.elapsed() >= QUIET
+    fn is_done(&self) -> bool {
+        self.args.until_caught_up
+            && self.behind == Some(0)
+            && self.written.elapsed() >= IDLE_THRESHOLD
     }
 }
 
@@ -354,7 +360,7 @@ fn offset_of(server: &mut Peer) -> Offset {
 }
 
 /// Formats a request's command name and first argument for messages.
-fn shown(request: &[u8]) -> String {
+fn describe_request(request: &[u8]) -> String {
     let mut frames = Frames::new();
     let decoded = RequestDecoder::new(Limits::AUTHENTICATED).decode(request, &mut frames, 1);
     if decoded.is_err() || frames.is_empty() {

@@ -28,14 +28,14 @@ const DROP: &str = "FT.DROPINDEX";
 const OLD_DROP: &str = "FT.DROP";
 
 /// An index command, translated for the target.
-pub(super) struct Change<'a> {
+pub(super) struct IndexChange<'a> {
     pub(super) words: Vec<&'a [u8]>,
     pub(super) deletes_keys: bool,
 }
 
-impl<'a> Change<'a> {
+impl<'a> IndexChange<'a> {
     /// Translates a replicated write. Returns `None` if it is not an index command.
-    pub(super) fn of(write: Argv<'a>) -> Option<Change<'a>> {
+    pub(super) fn of(write: Argv<'a>) -> Option<IndexChange<'a>> {
         let is = |word: &[u8], other: &str| word.eq_ignore_ascii_case(other.as_bytes());
         let name = write.get(0)?;
         let (prefix, name) = name.strip_prefix(b"_").unwrap_or(name).split_at_checked(3)?;
@@ -59,7 +59,7 @@ impl<'a> Change<'a> {
             }
             _ => {}
         }
-        Some(Change { words, deletes_keys })
+        Some(IndexChange { words, deletes_keys })
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
             ("SET FT.CREATE 1", None),
         ] {
             let words: Vec<&[u8]> = write.split(' ').map(str::as_bytes).collect();
-            let change = Change::of(Argv::from(&words[..]));
+            let change = IndexChange::of(Argv::from(&words[..]));
             let change = change.map(|change| (change.words.join(&b' '), change.deletes_keys));
             assert_eq!(change, wanted.map(|text| (text.into(), text.ends_with("DD"))), "{write}");
         }

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use cairn_protocol::resp::inline_split;
 
 use crate::ops::config::RedisFiles;
-use crate::ops::redis_files::{HEAD_BYTES, MANIFEST_SUFFIX, Present, Source, aux_field, is_rdb};
+use crate::ops::redis_files::{
+    DetectedFiles, HEAD_BYTES, MANIFEST_SUFFIX, Source, aux_field, is_rdb,
+};
 
 /// No manifest that Redis writes comes near this size.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
@@ -84,7 +86,7 @@ impl Input {
         }
         match &manifests_in(path)?[..] {
             [manifest] => open_parts(manifest),
-            [] => match Present::find(path, &RedisFiles::default()).choose(None)? {
+            [] => match DetectedFiles::find(path, &RedisFiles::default()).choose(None)? {
                 Some(source) if source.path.is_dir() => Input::open(&source.path),
                 Some(source) => Input::of_source(&source, &RedisFiles::default()),
                 None => Err(format!(

@@ -25,14 +25,14 @@ use crate::tools::dial::Wire;
 use crate::tools::peer::Peer;
 
 /// Reply timeout. A source that is preparing its snapshot sends a keepalive every second.
-const ANSWER: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Read timeout, after which the stop flag and the ACK timer are checked.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between `REPLCONF ACK`s.
-const ACK: Duration = Duration::from_secs(1);
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// Total time to retry an unreachable source, and the delay between attempts.
-const AWAY: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(500);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum length of a reply line.
 const LINE_BYTES_MAX: usize = 1024;
 /// Length of the EOF mark that ends a snapshot of unknown size.
@@ -106,7 +106,7 @@ impl Link {
         source: &SourceServer,
         progress: &Arc<Progress>,
     ) -> Result<(Link, Snapshot), String> {
-        let (wire, held) = introduce(source)?.into_wire();
+        let (wire, held) = handshake(source)?.into_wire();
         let mut link = Link {
             source: source.clone(),
             wire,
@@ -117,12 +117,12 @@ impl Link {
             acked: clock::now(),
             progress: Arc::clone(progress),
         };
-        let answer = link.ask_for("?", "-1")?;
+        let answer = link.psync("?", "-1")?;
         let mut words = answer.split(' ');
         let (word, id, offset) = (words.next(), words.next(), words.next());
         let offset = offset.and_then(|offset| offset.parse().ok());
         let (Some("+FULLRESYNC"), Some(id), Some(offset)) = (word, id, offset) else {
-            return Err(link.odd(&answer));
+            return Err(link.unexpected_reply(&answer));
         };
         (link.id, link.received) = (id.to_owned(), offset);
         progress.applied.store(offset, Ordering::Relaxed);
@@ -130,26 +130,27 @@ impl Link {
         let (phase, len) = match head.strip_prefix('$') {
             Some(text) => match text.strip_prefix("EOF:") {
                 Some(mark) => {
-                    let mark = mark.as_bytes().try_into().map_err(|_| link.odd(&head))?;
+                    let mark =
+                        mark.as_bytes().try_into().map_err(|_| link.unexpected_reply(&head))?;
                     (Phase::Marked(mark, Vec::new()), None)
                 }
                 None => {
-                    let len = text.parse().map_err(|_| link.odd(&head))?;
+                    let len = text.parse().map_err(|_| link.unexpected_reply(&head))?;
                     (Phase::Counted(len), Some(len))
                 }
             },
-            None => return Err(link.odd(&head)),
+            None => return Err(link.unexpected_reply(&head)),
         };
         link.phase = phase;
         Ok((link, Snapshot { len }))
     }
 
-    fn place(&self) -> String {
+    fn address(&self) -> String {
         format!("{}:{}", self.source.host, self.source.port)
     }
 
-    fn odd(&self, answer: &str) -> String {
-        let place = self.place();
+    fn unexpected_reply(&self, answer: &str) -> String {
+        let place = self.address();
         match answer.strip_prefix('-') {
             Some(error) => format!(
                 "{place} refused the replication request: {}",
@@ -160,18 +161,18 @@ impl Link {
     }
 
     /// Sends PSYNC and returns the reply.
-    fn ask_for(&mut self, id: &str, offset: &str) -> Result<String, String> {
+    fn psync(&mut self, id: &str, offset: &str) -> Result<String, String> {
         let mut request = Vec::new();
         push_request(&mut request, [&b"PSYNC"[..], id.as_bytes(), offset.as_bytes()].into_iter());
-        self.wire.write_all(&request).map_err(|error| format!("{}: {error}", self.place()))?;
+        self.wire.write_all(&request).map_err(|error| format!("{}: {error}", self.address()))?;
         self.line()
     }
 
     /// Reads the next non-empty line.
     fn line(&mut self) -> Result<String, String> {
         let mut heard = clock::now();
-        let set = self.wire.set_patience(LOOK);
-        set.map_err(|error| format!("{}: {error}", self.place()))?;
+        let set = self.wire.set_read_timeout(POLL_INTERVAL);
+        set.map_err(|error| format!("{}: {error}", self.address()))?;
         loop {
             while let Some(end) = self.held.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.held.drain(..=end).collect();
@@ -182,28 +183,28 @@ impl Link {
             }
             let mut bytes = [0; LINE_BYTES_MAX];
             match self.wire.read(&mut bytes) {
-                Ok(0) => return Err(format!("{} closed the connection", self.place())),
+                Ok(0) => return Err(format!("{} closed the connection", self.address())),
                 Ok(len) => {
                     self.held.extend_from_slice(&bytes[..len]);
                     heard = clock::now();
                 }
-                Err(error) if !is_pause(&error) => {
-                    return Err(format!("{}: {error}", self.place()));
+                Err(error) if !is_retryable(&error) => {
+                    return Err(format!("{}: {error}", self.address()));
                 }
                 Err(_) if self.progress.is_ended.load(Ordering::Relaxed) => {
                     return Err("it was stopped".to_owned());
                 }
-                Err(_) if heard.elapsed() > ANSWER => {
+                Err(_) if heard.elapsed() > REPLY_TIMEOUT => {
                     return Err(format!(
                         "{}: no answer within {} s",
-                        self.place(),
-                        ANSWER.as_secs()
+                        self.address(),
+                        REPLY_TIMEOUT.as_secs()
                     ));
                 }
                 Err(_) => {}
             }
             if self.held.len() > LINE_BYTES_MAX && !self.held.contains(&b'\n') {
-                return Err(format!("{} answers PSYNC with an unterminated line", self.place()));
+                return Err(format!("{} answers PSYNC with an unterminated line", self.address()));
             }
         }
     }
@@ -217,7 +218,7 @@ impl Link {
                 match self.wire.read(&mut buffer) {
                     Ok(len @ 1..) => self.accept(&buffer[..len], spool)?,
                     Ok(_) => self.resume("it closed the connection", spool)?,
-                    Err(error) if is_pause(&error) => {}
+                    Err(error) if is_retryable(&error) => {}
                     Err(error) => self.resume(&error.to_string(), spool)?,
                 }
                 if let Err(error) = self.acknowledge() {
@@ -235,7 +236,10 @@ impl Link {
         }
         let pushed = spool.push(bytes);
         pushed.map_err(|error| {
-            format!("cannot buffer the data from {}: {error}; choose another --temp", self.place())
+            format!(
+                "cannot buffer the data from {}: {error}; choose another --temp",
+                self.address()
+            )
         })?;
         match &mut self.phase {
             Phase::Writes => self.received += bytes.len() as u64,
@@ -262,7 +266,8 @@ impl Link {
     /// Sends `REPLCONF ACK` if it is due or was requested.
     fn acknowledge(&mut self) -> std::io::Result<()> {
         let is_asked = self.progress.is_asked.swap(false, Ordering::Relaxed);
-        if !matches!(self.phase, Phase::Writes) || !is_asked && self.acked.elapsed() < ACK {
+        if !matches!(self.phase, Phase::Writes) || !is_asked && self.acked.elapsed() < ACK_INTERVAL
+        {
             return Ok(());
         }
         self.acked = clock::now();
@@ -274,7 +279,7 @@ impl Link {
 
     /// Reconnects and requests a partial resync.
     fn resume(&mut self, why: &str, spool: &Spool) -> Result<(), String> {
-        let place = self.place();
+        let place = self.address();
         if !matches!(self.phase, Phase::Writes) {
             return Err(format!(
                 "the connection to {place} broke before all of its data had arrived: {why}. Start \
@@ -282,19 +287,19 @@ impl Link {
             ));
         }
         let start = clock::now();
-        let mut peer = introduce(&self.source);
+        let mut peer = handshake(&self.source);
         // A source that is running a slow script or loading is still reachable.
         let is_away = |why: &String| !["BUSY ", "LOADING "].iter().any(|code| why.contains(code));
-        while peer.as_ref().is_err_and(|why| start.elapsed() < AWAY || !is_away(why))
+        while peer.as_ref().is_err_and(|why| start.elapsed() < RECONNECT_TIMEOUT || !is_away(why))
             && !self.progress.is_ended.load(Ordering::Relaxed)
         {
-            std::thread::sleep(PAUSE);
-            peer = introduce(&self.source);
+            std::thread::sleep(RETRY_DELAY);
+            peer = handshake(&self.source);
         }
         (self.wire, self.held) =
             peer.map_err(|error| format!("{why}, and then {error}"))?.into_wire();
         let (id, offset) = (self.id.clone(), (self.received + 1).to_string());
-        let answer = self.ask_for(&id, &offset)?;
+        let answer = self.psync(&id, &offset)?;
         let Some(rest) = answer.strip_prefix("+CONTINUE") else {
             return Err(format!(
                 "the connection to {place} broke ({why}), and its backlog no longer has the \
@@ -314,16 +319,16 @@ impl Link {
 }
 
 /// Connects to the source and announces this tool's capabilities.
-fn introduce(source: &SourceServer) -> Result<Peer, String> {
-    let mut peer = connect(source, ANSWER)?;
+fn handshake(source: &SourceServer) -> Result<Peer, String> {
+    let mut peer = connect(source, REPLY_TIMEOUT)?;
     // Redis rejects this option, which is harmless.
-    let _ = peer.ask(&[b"REPLCONF", b"version", VALKEY_VERSION]);
-    peer.ask(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
+    let _ = peer.request(&[b"REPLCONF", b"version", VALKEY_VERSION]);
+    peer.request(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
     Ok(peer)
 }
 
 /// Whether a read only timed out or was interrupted.
-fn is_pause(error: &std::io::Error) -> bool {
+fn is_retryable(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }
 
@@ -335,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_is_told_for_which_version_it_writes() {
+    fn the_handshake_announces_a_version() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let port = listener.local_addr().expect("it has an address").port();
         let redis = thread::spawn(move || {
@@ -353,7 +358,7 @@ mod tests {
         });
         let (user, password) = (String::new(), String::new());
         let source = SourceServer { host: "127.0.0.1".to_owned(), port, user, password, tls: None };
-        introduce(&source).map(drop).expect("Redis is content without");
+        handshake(&source).map(drop).expect("Redis is content without");
         let asked = redis.join().expect("it ends");
         assert!(asked.contains("\r\nversion\r\n$5\r\n9.0.0\r\n"), "{asked}");
         assert!(asked.contains("psync2"), "{asked}");

@@ -2,11 +2,11 @@
 //! node loads Redis's files with the same code ([`staged`]).
 
 mod aof;
-mod deadlines;
 mod field_ttls;
 mod follow;
 mod indexes;
 mod input;
+mod key_ttls;
 mod link;
 mod private_node;
 mod replay;
@@ -29,18 +29,18 @@ use cairn_engine::rdb::{FileKey, FileReader, FileValue, Item, Source};
 use cairn_protocol::resp::Value;
 
 use self::input::{Input, Part, begins_commands, manifest_listing};
-use self::report::Report;
+use self::report::ProgressReporter;
 use self::stream::Stream;
-use self::target::{Manner, Tally, Target, databases_with_keys};
-use self::translate::{Databases, ScriptBodies, lacking};
+use self::target::{ImportCounters, Target, WriteOptions, databases_with_keys};
+use self::translate::{Databases, ScriptBodies, missing_database_message};
+use super::eprint_line;
 use super::peer::Peer;
-use super::remark;
 use crate::ops::clock;
 use crate::ops::config::{HealthArgs, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::units::human_bytes;
 
 /// Reply timeout for requests other than batches.
-const ANSWER: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Imports a file, or follows a running server.
 ///
@@ -55,7 +55,7 @@ pub fn import(args: &ImportArgs) -> Result<(), String> {
         ImportFrom::File(Some(path)) => {
             if let Some(manifest) = manifest_listing(path) {
                 let (path, manifest) = (path.display(), manifest.display());
-                remark(&format!(
+                eprint_line(&format!(
                     "{path} is only one part of an AOF: import {manifest} for all of it"
                 ));
             }
@@ -83,14 +83,14 @@ fn import_rdb(args: &ImportArgs, part: Part) -> Result<(), String> {
         return Err(format!("{why}. In the target: {}", done.keys()));
     }
     if !args.quiet {
-        done.tell(args.check, start.elapsed());
+        done.print_summary(args.check, start.elapsed());
     }
     Ok(())
 }
 
 /// Sends the keys of an RDB file. Returns the load's outcome and the result of reading the file.
 fn load_rdb(args: &ImportArgs, part: Part) -> Result<(Loaded, Result<(), String>), String> {
-    let (name, mut report) = (part.name, Report::new(args.quiet, part.len_bytes));
+    let (name, mut report) = (part.name, ProgressReporter::new(args.quiet, part.len_bytes));
     let file = FileReader::open(Stream::new(part.bytes));
     let mut file = file.map_err(|error| format!("{name}: {error}"))?;
     let mut load = Load::begin(args, Postponed::Nothing)?;
@@ -98,7 +98,7 @@ fn load_rdb(args: &ImportArgs, part: Part) -> Result<(Loaded, Result<(), String>
     let done = load.finish();
     report.finish();
     let read = match &file.source().failed {
-        Some(why) => Err(format!("{why}, at byte {}", file.at())),
+        Some(why) => Err(format!("{why}, at byte {}", file.offset())),
         None => read,
     };
     let read = read.and_then(|()| match file.into_source().take(1).is_some_and(begins_commands) {
@@ -121,7 +121,7 @@ enum Postponed {
 struct Load {
     /// `None` to only verify the file.
     target: Option<Target>,
-    tally: Arc<Tally>,
+    tally: Arc<ImportCounters>,
     databases: Databases,
     libraries: Libraries,
     scripts: ScriptBodies,
@@ -136,7 +136,7 @@ struct Load {
 
 /// The outcome of a load.
 struct Loaded {
-    tally: Arc<Tally>,
+    tally: Arc<ImportCounters>,
     failed: Option<String>,
     read: u64,
     expired: u64,
@@ -149,18 +149,18 @@ impl Load {
     /// Connects to the target and checks that it may receive keys.
     fn begin(args: &ImportArgs, postponed: Postponed) -> Result<Load, String> {
         let node = Arc::new(args.node.clone());
-        let manner = Manner { existing: args.existing, skips: args.skip_unsupported };
+        let manner = WriteOptions { existing: args.existing, skips: args.skip_unsupported };
         let mut libraries = Libraries { node: None, existing: args.existing, count: 0 };
         let target = match args.check {
             true => None,
             false => {
-                let mut peer = Peer::connect(&node, ANSWER)?;
+                let mut peer = Peer::connect(&node, REPLY_TIMEOUT)?;
                 check_empty(&mut peer, args.existing)?;
                 libraries.node = Some(Arc::clone(&node));
                 Some(Target::connect(&node, manner)?)
             }
         };
-        let tally = target.as_ref().map_or_else(Arc::default, |to| Arc::clone(to.tally()));
+        let tally = target.as_ref().map_or_else(Arc::default, |to| Arc::clone(to.counters()));
         Ok(Load {
             target,
             tally,
@@ -180,7 +180,7 @@ impl Load {
     fn read_all<S: Source>(
         &mut self,
         file: &mut FileReader<S>,
-        report: &mut Report,
+        report: &mut ProgressReporter,
         is_ended: &dyn Fn() -> bool,
     ) -> Result<(), String> {
         while let Some(item) = file.next_item().map_err(|error| error.to_string())? {
@@ -204,7 +204,7 @@ impl Load {
                     key.db = self.databases.at_target(key.db);
                     self.keys += 1;
                     self.send(&key)?;
-                    report.progress(self.keys, file.at());
+                    report.progress(self.keys, file.offset());
                     if self.keys.is_multiple_of(1024) {
                         self.now_ms = clock::wall_ms();
                         if is_ended() {
@@ -225,20 +225,20 @@ impl Load {
             return Ok(());
         }
         let deadline_ms = match puts_off {
-            true => deadline_ms.map(deadlines::later),
+            true => deadline_ms.map(key_ttls::postponed_ms),
             false => *deadline_ms,
         };
         let named = || format!("the key '{}' of database {db}", name.escape_ascii());
         let Some(target) = &mut self.target else {
             return match value {
                 FileValue::Module(_) | FileValue::Array | FileValue::TooLong(_) => {
-                    self.send_none(value, &named())
+                    self.skip_unsupported_value(value, &named())
                 }
                 _ => Ok(()),
             };
         };
         if !self.databases.has(*db)? {
-            return self.leave_out(format!("{}: {}", named(), lacking(*db)));
+            return self.leave_out(format!("{}: {}", named(), missing_database_message(*db)));
         }
         match value {
             FileValue::String(value) => target.set(*db, name, value, deadline_ms),
@@ -248,12 +248,12 @@ impl Load {
                 self.has_field_ttls |= later.is_some();
                 target.restore(*db, name, later.as_ref().unwrap_or(payload), deadline_ms)
             }
-            value => self.send_none(value, &named()),
+            value => self.skip_unsupported_value(value, &named()),
         }
     }
 
     /// Handles a value that cannot be imported.
-    fn send_none(&mut self, value: &FileValue, key: &str) -> Result<(), String> {
+    fn skip_unsupported_value(&mut self, value: &FileValue, key: &str) -> Result<(), String> {
         let why = match value {
             FileValue::Module(module) => format!("has the module type {module}"),
             FileValue::Array => "is an array".to_owned(),
@@ -284,7 +284,7 @@ impl Load {
 
 impl Loaded {
     fn keys(&self) -> String {
-        let keys = counted(self.tally.imported.load(Ordering::Relaxed), "key", "keys");
+        let keys = pluralize(self.tally.imported.load(Ordering::Relaxed), "key", "keys");
         // Only whole batches are counted.
         keys + if self.failed.is_some() {
             ", and perhaps some of the batch that failed"
@@ -293,27 +293,27 @@ impl Loaded {
         }
     }
 
-    fn tell_left_out(&self) {
+    fn print_skipped(&self) {
         let (named, skipped) =
             (self.tally.named.lock(), self.tally.skipped.load(Ordering::Relaxed));
-        named.iter().for_each(|what| remark(&format!("left out: {what}")));
+        named.iter().for_each(|what| eprint_line(&format!("left out: {what}")));
         if skipped > named.len() as u64 {
-            remark(&format!("left out: {} more", skipped - named.len() as u64));
+            eprint_line(&format!("left out: {} more", skipped - named.len() as u64));
         }
     }
 
     /// Prints a summary.
-    fn tell(&self, is_check: bool, took: Duration) {
+    fn print_summary(&self, is_check: bool, took: Duration) {
         let load = |number: &std::sync::atomic::AtomicU64| number.load(Ordering::Relaxed);
-        self.tell_left_out();
+        self.print_skipped();
         let mut said = match is_check {
-            true => format!("whole: {}", counted(self.read, "key", "keys")),
+            true => format!("whole: {}", pluralize(self.read, "key", "keys")),
             false => format!("{} imported", self.keys()),
         };
         if self.libraries > 0 {
             said += &format!(
                 ", {}",
-                counted(self.libraries, "function library", "function libraries")
+                pluralize(self.libraries, "function library", "function libraries")
             );
         }
         said += &format!(", in {:.1} s", took.as_secs_f64());
@@ -326,11 +326,11 @@ impl Loaded {
                 said += &format!("; {count} {what}");
             }
         }
-        remark(&said);
+        eprint_line(&said);
     }
 }
 
-fn counted(count: u64, one: &str, many: &str) -> String {
+fn pluralize(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
@@ -349,9 +349,9 @@ impl Libraries {
         let Some(node) = &self.node else { return Ok(()) };
         // Connect each time: the source may take long to prepare, and an idle connection would be
         // closed.
-        let mut peer = Peer::connect(node, ANSWER)?;
+        let mut peer = Peer::connect(node, REPLY_TIMEOUT)?;
         if let Some(db) = db {
-            peer.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+            peer.request(&[b"SELECT", db.to_string().as_bytes()])?;
         }
         let replaces = self.existing != ImportExisting::Keep;
         let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::ANSWER;
+use super::REPLY_TIMEOUT;
 use super::target::MEMORY_IS_FULL;
 use crate::ops::config::{DEV_VARIABLE, HealthArgs, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::entropy;
@@ -64,7 +64,7 @@ impl PrivateNode {
         let mut words = ready.split_whitespace().map(|word| word.trim_end_matches(':'));
         match words.find_map(|word| word.parse::<SocketAddr>().ok()) {
             Some(address) => private.node.port = address.port(),
-            None => return Err(private.last_words()),
+            None => return Err(private.exit_message()),
         }
         Ok(private)
     }
@@ -87,7 +87,7 @@ impl PrivateNode {
     /// out-of-memory error.
     pub(super) fn explain(&mut self, why: &str, if_full: &str) -> String {
         match self.child.try_wait() {
-            Ok(Some(_)) => self.last_words(),
+            Ok(Some(_)) => self.exit_message(),
             _ if why.contains(MEMORY_IS_FULL) => if_full.to_owned(),
             _ => why.replace(&format!("{}:{}: ", self.node.host, self.node.port), ""),
         }
@@ -95,21 +95,20 @@ impl PrivateNode {
 
     /// Waits for lazy freeing, then shuts the node down gracefully. Its pool then holds all data.
     pub(super) fn stop(mut self) -> Result<(), String> {
-        let mut peer = Peer::connect(&self.node, ANSWER)?;
+        let mut peer = Peer::connect(&self.node, REPLY_TIMEOUT)?;
         while peer.info("memory")?.contains("lazyfree_pending_objects:1") {
             std::thread::sleep(Duration::from_millis(10));
         }
         drop(peer);
         let signalled = kill_process(Pid::from_child(&self.child), Signal::TERM);
-        signalled
-            .map_err(|error| format!("cannot stop the loader process: {error}"))?;
+        signalled.map_err(|error| format!("cannot stop the loader process: {error}"))?;
         match self.child.wait() {
             Ok(status) if status.success() => Ok(()),
-            _ => Err(self.last_words()),
+            _ => Err(self.exit_message()),
         }
     }
 
-    fn last_words(&mut self) -> String {
+    fn exit_message(&mut self) -> String {
         let status = self.child.wait().map_or_else(|error| error.to_string(), |it| it.to_string());
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let last = log.lines().next_back().unwrap_or("it logged nothing; memory may have run out");

@@ -8,14 +8,14 @@ use cairn_protocol::resp::{Argv, Value};
 
 use super::aof::{AofError, AofReader, Command};
 use super::input::Part;
-use super::report::Report;
+use super::report::ProgressReporter;
 use super::stream::Stream;
-use super::target::refusal;
+use super::target::rejection_message;
 use super::translate::{Databases, Translator};
-use super::{Load, Postponed, counted, deadlines, field_ttls, indexes};
+use super::{Load, Postponed, field_ttls, indexes, key_ttls, pluralize};
 use crate::ops::config::ImportArgs;
+use crate::tools::eprint_line;
 use crate::tools::peer::Peer;
-use crate::tools::remark;
 
 /// Limits of a pipelined batch, in commands and bytes.
 const BATCH_COMMANDS: usize = 1000;
@@ -35,7 +35,7 @@ pub(super) fn replay(
     let databases = Databases::of(&Arc::new(args.node.clone()));
     let mut replay = Replay {
         args,
-        target: Peer::connect(&args.node, super::ANSWER)?,
+        target: Peer::connect(&args.node, super::REPLY_TIMEOUT)?,
         translator: Translator::new(databases, Default::default(), args.skip_unsupported),
         requests: Vec::new(),
         sent: Vec::new(),
@@ -44,7 +44,8 @@ pub(super) fn replay(
     };
     let count = parts.len();
     for (number, part) in (1..).zip(parts) {
-        let (name, mut report) = (part.name.clone(), Report::new(args.quiet, part.len_bytes));
+        let (name, mut report) =
+            (part.name.clone(), ProgressReporter::new(args.quiet, part.len_bytes));
         let applied = replay.apply(part, &mut report);
         report.finish();
         let Some(valid_bytes) = applied.map_err(|why| format!("{name}: {why}"))? else { continue };
@@ -57,18 +58,18 @@ pub(super) fn replay(
             }
             (true, false) => return Err(format!("{what}, which `aof-load-truncated no` forbids")),
             (true, true) => {
-                remark(&format!("{what}: that one is left out, as Redis leaves it out"))
+                eprint_line(&format!("{what}: that one is left out, as Redis leaves it out"))
             }
         }
     }
     let left_out = replay.refused + replay.translator.left_out.values().sum::<u64>();
     if left_out > 0 {
-        remark(&format!("left out: {}", counted(left_out, "command", "commands")));
+        eprint_line(&format!("left out: {}", pluralize(left_out, "command", "commands")));
     }
     if replay.has_field_ttls {
         field_ttls::restore(&args.node)?;
     }
-    deadlines::put_right(&args.node)
+    key_ttls::restore(&args.node)
 }
 
 struct Replay<'a> {
@@ -85,7 +86,7 @@ struct Replay<'a> {
 
 impl Replay<'_> {
     /// Applies one file. If it is truncated, returns the length of its valid part.
-    fn apply(&mut self, part: Part, report: &mut Report) -> Result<Option<u64>, String> {
+    fn apply(&mut self, part: Part, report: &mut ProgressReporter) -> Result<Option<u64>, String> {
         let (rest, offset) = match part.has_rdb {
             true => self.load_preamble(part.bytes, report)?,
             false => (part.bytes, 0),
@@ -115,7 +116,7 @@ impl Replay<'_> {
     fn load_preamble(
         &mut self,
         from: Box<dyn Read>,
-        report: &mut Report,
+        report: &mut ProgressReporter,
     ) -> Result<(Box<dyn Read>, u64), String> {
         let mut file = FileReader::open(Stream::new(from)).map_err(|error| error.to_string())?;
         let mut load = Load::begin(self.args, Postponed::KeysAndFields)?;
@@ -125,9 +126,9 @@ impl Replay<'_> {
         if let Some(why) = done.failed.take().or(file.source().failed.clone()).or(read.err()) {
             return Err(why);
         }
-        done.tell_left_out();
+        done.print_skipped();
         self.translator.scripts = done.scripts;
-        let offset = file.at();
+        let offset = file.offset();
         let (held, from) = file.into_source().into_parts();
         Ok((Box::new(Cursor::new(held).chain(from)), offset))
     }
@@ -140,7 +141,7 @@ impl Replay<'_> {
         }
         let write = Argv::from(&words[..]);
         let count = self.translator.push(write, &mut self.requests)?;
-        let may_fail = indexes::Change::of(write).is_some_and(|change| !change.deletes_keys);
+        let may_fail = indexes::IndexChange::of(write).is_some_and(|change| !change.deletes_keys);
         let head =
             words.iter().take(2).map(|word| word[..word.len().min(100)].escape_ascii().to_string());
         self.sent
@@ -159,7 +160,7 @@ impl Replay<'_> {
             let Value::Error(text) = self.target.receive()? else { continue };
             let (what, is_full) = (format!("the command '{what}'"), text.contains("OOM "));
             if is_full {
-                return Err(refusal(&self.target.place, &what, "OOM"));
+                return Err(rejection_message(&self.target.place, &what, "OOM"));
             }
             if !may_fail && !self.args.skip_unsupported {
                 return Err(format!(
@@ -168,7 +169,7 @@ impl Replay<'_> {
             }
             self.refused += 1;
             if self.refused <= NAMED_MAX {
-                remark(&format!("left out: {what}: {text}"));
+                eprint_line(&format!("left out: {what}: {text}"));
             }
         }
         Ok(())

@@ -15,7 +15,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::retry_on_intr;
 
 /// Consumed data is freed by punching holes of at least this size.
-const GIVEN_BACK_BYTES: u64 = 64 << 20;
+const PUNCH_HOLE_BYTES: u64 = 64 << 20;
 
 /// The file, with its read and write offsets.
 pub(super) struct Spool {
@@ -35,7 +35,7 @@ struct State {
 
 /// The result of waiting for data.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Waited {
+pub(super) enum WaitOutcome {
     /// Data is available.
     Ready,
     /// No data yet.
@@ -53,7 +53,7 @@ impl Spool {
         let failed = |error: io::Error| {
             format!("cannot create a file in {}: {error}; choose another --temp", dir.display())
         };
-        let file = unnamed(dir).map_err(failed)?;
+        let file = create_unnamed_file(dir).map_err(failed)?;
         Ok(Arc::new(Spool { file, state: Mutex::default(), arrived: Condvar::new() }))
     }
 
@@ -81,27 +81,27 @@ impl Spool {
     }
 
     /// Returns the number of unread bytes.
-    pub(super) fn waiting(&self) -> u64 {
+    pub(super) fn unread_bytes(&self) -> u64 {
         let state = self.state.lock();
         state.written - state.read
     }
 
     /// Waits for data, for at most `patience`.
-    pub(super) fn wait(&self, patience: Duration) -> Waited {
+    pub(super) fn wait(&self, patience: Duration) -> WaitOutcome {
         let mut state = self.state.lock();
         if state.read == state.written && state.ended.is_none() {
             self.arrived.wait_for(&mut state, patience);
         }
         match &state.ended {
-            _ if state.read < state.written => Waited::Ready,
-            Some(why) => Waited::Ended(why.clone()),
-            None => Waited::Nothing,
+            _ if state.read < state.written => WaitOutcome::Ready,
+            Some(why) => WaitOutcome::Ended(why.clone()),
+            None => WaitOutcome::Nothing,
         }
     }
 }
 
 /// Creates a file that is deleted on close.
-fn unnamed(dir: &Path) -> io::Result<File> {
+fn create_unnamed_file(dir: &Path) -> io::Result<File> {
     use rustix::fs::{CWD, Mode, OFlags, openat};
     let flags = OFlags::RDWR | OFlags::CLOEXEC;
     let open = |at: &Path, flags| retry_on_intr(|| openat(CWD, at, flags, Mode::RUSR | Mode::WUSR));
@@ -127,10 +127,10 @@ impl Read for SpoolReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.0.wait(Duration::from_secs(60)) {
-                Waited::Ready => break,
-                Waited::Nothing => {}
-                Waited::Ended(Ok(())) => return Ok(0),
-                Waited::Ended(Err(why)) => return Err(io::Error::other(why)),
+                WaitOutcome::Ready => break,
+                WaitOutcome::Nothing => {}
+                WaitOutcome::Ended(Ok(())) => return Ok(0),
+                WaitOutcome::Ended(Err(why)) => return Err(io::Error::other(why)),
             }
         }
         let spool = &*self.0;
@@ -143,7 +143,7 @@ impl Read for SpoolReader {
         let read = spool.file.read_at(&mut into[..len], at)?;
         let mut state = spool.state.lock();
         state.read += read as u64;
-        if state.read - state.given_back >= GIVEN_BACK_BYTES {
+        if state.read - state.given_back >= PUNCH_HOLE_BYTES {
             let (from, len) = (state.given_back, state.read - state.given_back);
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             // Without hole punching, the space is freed at the end.
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_put_in_comes_out_and_the_end_is_told() {
+    fn the_reader_gets_all_bytes_and_then_the_error() {
         let dir = tempfile::tempdir().expect("a directory");
         let spool = Spool::create(dir.path()).expect("a file");
         let writer = Arc::clone(&spool);

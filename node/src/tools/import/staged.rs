@@ -11,14 +11,14 @@ use cairn_protocol::resp::Value;
 use super::input::{Input, Part};
 use super::private_node::PrivateNode;
 use super::replay::replay;
-use super::{ANSWER, check_empty, import_rdb, load_rdb};
-use crate::ops::config::{ImportArgs, MEMORY_MIN, Settings};
+use super::{REPLY_TIMEOUT, check_empty, import_rdb, load_rdb};
+use crate::ops::config::{ImportArgs, MIN_MEMORY_BYTES, Settings};
 use crate::ops::redis_files::Source;
 use crate::ops::temp_dir::TempDir;
 use crate::ops::units::human_bytes;
 use crate::ops::{entropy, host};
 use crate::tools::peer::Peer;
-use crate::tools::{remark, snapshot};
+use crate::tools::{eprint_line, snapshot};
 
 /// A replay may need this multiple of the memory that its result takes: no key expires until it ends.
 const HEADROOM: u64 = 2;
@@ -28,14 +28,14 @@ const HEADROOM: u64 = 2;
 /// # Errors
 /// Loading fails. The pool is then incomplete.
 pub fn load_redis_files(settings: &Settings, source: &Source, dir: &Path) -> Result<(), String> {
-    let (files, limit_bytes) = (&settings.redis_files, settings.memory.unwrap_or(MEMORY_MIN));
+    let (files, limit_bytes) = (&settings.redis_files, settings.memory.unwrap_or(MIN_MEMORY_BYTES));
     let input = Input::of_source(source, files)?;
     let mut private =
         PrivateNode::start(dir, limit_bytes.saturating_mul(HEADROOM), settings.databases)?;
     let args = private.import_args(files.skips_unsupported, false);
     let loaded = match input {
         Input::Rdb(part) => load_rdb(&args, part).and_then(|(done, read)| {
-            done.tell_left_out();
+            done.print_skipped();
             done.failed.map_or(read, Err)
         }),
         Input::Aof(parts) => replay(parts, &args, files.aof_load_truncated),
@@ -54,9 +54,9 @@ pub fn load_redis_files(settings: &Settings, source: &Source, dir: &Path) -> Res
 
 /// `cairn import` of an AOF.
 pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), String> {
-    let mut memory_bytes = (host::memory_bytes().unwrap_or(0) / 2).max(MEMORY_MIN);
+    let mut memory_bytes = (host::memory_bytes().unwrap_or(0) / 2).max(MIN_MEMORY_BYTES);
     if !args.check {
-        let mut target = Peer::connect(&args.node, ANSWER)?;
+        let mut target = Peer::connect(&args.node, REPLY_TIMEOUT)?;
         check_empty(&mut target, args.existing)?;
         let about = target.info("memory")?;
         let limit = about.lines().find_map(|line| line.strip_prefix("maxmemory:")?.parse().ok());
@@ -68,8 +68,8 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
     let mut private = PrivateNode::start(dir.path(), memory_bytes, CLASSIC)?;
     let own = private.import_args(args.skip_unsupported, args.quiet);
     let result = replay(parts, &own, true).and_then(|()| {
-        let mut peer = Peer::connect(&own.node, ANSWER)?;
-        name_indexes(&mut peer)?;
+        let mut peer = Peer::connect(&own.node, REPLY_TIMEOUT)?;
+        warn_about_indexes(&mut peer)?;
         snapshot::fetch(peer)
     });
     let (bytes, len_bytes) = result.map_err(|why| {
@@ -83,14 +83,16 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
     import_rdb(args, Part::new("the result of the replay".to_owned(), bytes, Some(len_bytes))?)
 }
 
-fn name_indexes(private: &mut Peer) -> Result<(), String> {
-    if let Value::Array(names) = private.ask(&[b"FT._LIST"])? {
+fn warn_about_indexes(private: &mut Peer) -> Result<(), String> {
+    if let Value::Array(names) = private.request(&[b"FT._LIST"])? {
         for name in &names {
             let name = match name {
                 Value::Simple(name) => name.clone(),
                 other => other.as_bytes().unwrap_or_default().escape_ascii().to_string(),
             };
-            remark(&format!("the index '{name}' is not copied: define it again with FT.CREATE"));
+            eprint_line(&format!(
+                "the index '{name}' is not copied: define it again with FT.CREATE"
+            ));
         }
     }
     Ok(())

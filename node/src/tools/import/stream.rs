@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read};
 use cairn_engine::rdb::Source;
 
 /// Read-ahead size.
-const AHEAD_BYTES: usize = 1 << 20;
+const READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// Buffers a file or connection. The buffer grows with the bytes received, never with a declared
 /// length.
@@ -36,12 +36,14 @@ impl<R: Read> Stream<R> {
             self.buffer.drain(..self.taken);
             self.taken = 0;
         }
-        if self.buffer.capacity() > 8 * AHEAD_BYTES && self.buffer.len().max(len) < AHEAD_BYTES {
-            self.buffer.shrink_to(AHEAD_BYTES);
+        if self.buffer.capacity() > 8 * READ_AHEAD_BYTES
+            && self.buffer.len().max(len) < READ_AHEAD_BYTES
+        {
+            self.buffer.shrink_to(READ_AHEAD_BYTES);
         }
         while self.buffer.len() < len {
             let held = self.buffer.len();
-            self.buffer.resize(held + AHEAD_BYTES, 0);
+            self.buffer.resize(held + READ_AHEAD_BYTES, 0);
             let read = self.from.read(&mut self.buffer[held..]);
             self.buffer.truncate(held + read.as_ref().copied().unwrap_or(0));
             match read {
@@ -87,7 +89,7 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn bytes_come_in_order_and_a_claim_takes_no_room() {
+    fn bytes_arrive_in_order_and_a_declared_length_allocates_nothing() {
         let mut stream = Stream::new(Slow(0, 5_000_000));
         let mut at = 0u64;
         for len in [0, 1, 7, 3_000_000, 100].into_iter().cycle().take(8) {
@@ -100,7 +102,7 @@ mod tests {
         }
         let mut stream = Stream::new(Slow(0, 10));
         assert!(stream.take(u64::MAX / 2).is_none());
-        assert!(stream.buffer.capacity() <= 4 * AHEAD_BYTES);
+        assert!(stream.buffer.capacity() <= 4 * READ_AHEAD_BYTES);
         assert_eq!(stream.take(10).map(<[u8]>::len), Some(10), "what has come is still there");
     }
 }

@@ -24,15 +24,15 @@ const CONNECTIONS: usize = 4;
 const BATCH_REQUESTS: u32 = 1000;
 const BATCH_BYTES: usize = 256 << 10;
 /// Small strings combined into one MSET, to amortize the per-request cost.
-const TOGETHER: usize = 20;
+const MSET_KEYS_MAX: usize = 20;
 /// Maximum size of key plus value for an MSET.
-const SHORT_BYTES: usize = 4 << 10;
+const SMALL_STRING_BYTES_MAX: usize = 4 << 10;
 /// Maximum total size of in-flight batches. A single batch may exceed it.
-const WAITING_BYTES: usize = 64 << 20;
-const ANSWER: Duration = Duration::from_secs(60);
+const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Total time to retry an unavailable target.
-const AWAY: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Maximum number of skipped keys to list. The rest are only counted.
 const NAMED_MAX: usize = 100;
 
@@ -42,7 +42,7 @@ pub(super) const MEMORY_IS_FULL: &str = "its memory is full";
 const MSET: &[u8] = b"MSET";
 
 /// Codes of transient errors, such as during an election or startup.
-const PASSING: [&str; 6] =
+const TRANSIENT_ERRORS: [&str; 6] =
     ["LOADING", "CLUSTERDOWN", "TRYAGAIN", "NOTLEADER", "MASTERDOWN", "BUSY "];
 
 /// A pipelined batch of requests.
@@ -98,7 +98,7 @@ impl Batch {
 
 /// Import counters, shared by the workers.
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct ImportCounters {
     /// Keys written to the target.
     pub(super) imported: AtomicU64,
     /// Keys that already existed and were left unchanged.
@@ -112,7 +112,7 @@ pub(super) struct Tally {
     answered: Condvar,
 }
 
-impl Tally {
+impl ImportCounters {
     /// Records a skipped item.
     pub(super) fn skip(&self, what: String) {
         self.skipped.fetch_add(1, Ordering::Relaxed);
@@ -124,13 +124,13 @@ impl Tally {
 
     fn reserve(&self, bytes: usize) {
         let mut waiting = self.waiting.lock();
-        while *waiting > 0 && *waiting + bytes > WAITING_BYTES {
+        while *waiting > 0 && *waiting + bytes > IN_FLIGHT_BYTES_MAX {
             self.answered.wait(&mut waiting);
         }
         *waiting += bytes;
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         *self.waiting.lock() -= bytes;
         self.answered.notify_one();
     }
@@ -138,7 +138,7 @@ impl Tally {
 
 /// How keys are written.
 #[derive(Clone, Copy)]
-pub(super) struct Manner {
+pub(super) struct WriteOptions {
     /// How to handle existing keys.
     pub(super) existing: ImportExisting,
     /// Skip values that the target does not support.
@@ -148,11 +148,11 @@ pub(super) struct Manner {
 /// The node being imported into.
 pub(super) struct Target {
     batch: Batch,
-    manner: Manner,
+    manner: WriteOptions,
     lanes: Vec<SyncSender<Batch>>,
     next: usize,
     workers: Vec<JoinHandle<()>>,
-    tally: Arc<Tally>,
+    tally: Arc<ImportCounters>,
 }
 
 impl Target {
@@ -160,12 +160,12 @@ impl Target {
     ///
     /// # Errors
     /// A connection fails.
-    pub(super) fn connect(args: &Arc<HealthArgs>, manner: Manner) -> Result<Target, String> {
-        let tally: Arc<Tally> = Arc::default();
+    pub(super) fn connect(args: &Arc<HealthArgs>, manner: WriteOptions) -> Result<Target, String> {
+        let tally: Arc<ImportCounters> = Arc::default();
         let (mut lanes, mut workers) = (Vec::new(), Vec::new());
         for _ in 0..CONNECTIONS {
             let (lane, batches) = sync_channel(1);
-            let peer = Some(Peer::connect(args, ANSWER)?);
+            let peer = Some(Peer::connect(args, REPLY_TIMEOUT)?);
             let (args, tally) = (Arc::clone(args), Arc::clone(&tally));
             let mut worker = Worker { args, tally, manner, peer };
             workers.push(std::thread::spawn(move || worker.serve(&batches)));
@@ -175,7 +175,7 @@ impl Target {
     }
 
     /// Returns the import counters.
-    pub(super) fn tally(&self) -> &Arc<Tally> {
+    pub(super) fn counters(&self) -> &Arc<ImportCounters> {
         &self.tally
     }
 
@@ -190,14 +190,14 @@ impl Target {
         value: &[u8],
         deadline_ms: Option<u64>,
     ) -> Result<(), String> {
-        let is_short = key.len() + value.len() <= SHORT_BYTES;
+        let is_short = key.len() + value.len() <= SMALL_STRING_BYTES_MAX;
         if is_short && deadline_ms.is_none() && self.manner.existing != ImportExisting::Keep {
             self.batch.select(db);
             let mut w = Writer::new(&mut self.batch.strings, Proto::Resp2);
             w.bulk(key);
             w.bulk(value);
             self.batch.string_count += 1;
-            if self.batch.string_count >= TOGETHER {
+            if self.batch.string_count >= MSET_KEYS_MAX {
                 self.batch.flush();
             }
             return if self.batch.is_full() { self.send() } else { Ok(()) };
@@ -283,14 +283,14 @@ impl Target {
 /// The worker for one connection.
 struct Worker {
     args: Arc<HealthArgs>,
-    tally: Arc<Tally>,
-    manner: Manner,
+    tally: Arc<ImportCounters>,
+    manner: WriteOptions,
     /// `None` after a disconnect.
     peer: Option<Peer>,
 }
 
 /// Why a batch failed.
-enum Trouble {
+enum BatchError {
     /// Transient: the batch is retried.
     Passing(String),
     /// Permanent.
@@ -306,7 +306,7 @@ impl Worker {
             {
                 self.tally.failed.lock().get_or_insert(why);
             }
-            self.tally.give_back(batch.requests.len());
+            self.tally.release(batch.requests.len());
         }
     }
 
@@ -315,25 +315,25 @@ impl Worker {
         loop {
             match self.attempt(batch) {
                 Ok(()) => return Ok(()),
-                Err(Trouble::Passing(_)) if start.elapsed() < AWAY => {
+                Err(BatchError::Passing(_)) if start.elapsed() < RETRY_TIMEOUT => {
                     self.peer = None;
-                    std::thread::sleep(PAUSE);
+                    std::thread::sleep(RETRY_DELAY);
                 }
-                Err(Trouble::Passing(why) | Trouble::Lasting(why)) => return Err(why),
+                Err(BatchError::Passing(why) | BatchError::Lasting(why)) => return Err(why),
             }
         }
     }
 
-    fn attempt(&mut self, batch: &Batch) -> Result<(), Trouble> {
+    fn attempt(&mut self, batch: &Batch) -> Result<(), BatchError> {
         let mut peer = match self.peer.take() {
             Some(peer) => peer,
-            None => Peer::connect(&self.args, ANSWER).map_err(Trouble::Passing)?,
+            None => Peer::connect(&self.args, REPLY_TIMEOUT).map_err(BatchError::Passing)?,
         };
-        peer.write(&batch.requests).map_err(Trouble::Passing)?;
+        peer.write(&batch.requests).map_err(BatchError::Passing)?;
         // Update the counters only after the last reply, because a retry resends the whole batch.
         let (mut imported, mut kept, mut odd) = (0u64, 0, Vec::new());
         for number in 0..batch.count {
-            match peer.receive().map_err(Trouble::Passing)? {
+            match peer.receive().map_err(BatchError::Passing)? {
                 Value::Simple(_) => imported += 1,
                 Value::Null => kept += 1,
                 Value::Error(text) if text.starts_with("BUSYKEY") => kept += 1,
@@ -341,18 +341,18 @@ impl Worker {
                 other => odd.push((number as usize, format!("it answers {other:?}"))),
             }
         }
-        if let Some((_, text)) = odd.iter().find(|(_, text)| is_passing(text)) {
-            return Err(Trouble::Passing(peer.refused(text)));
+        if let Some((_, text)) = odd.iter().find(|(_, text)| is_transient(text)) {
+            return Err(BatchError::Passing(peer.refused(text)));
         }
         for (number, text) in &odd {
-            let requests = Requests::of(batch).map_err(Trouble::Lasting)?;
-            let what = requests.shown(*number);
+            let requests = Requests::of(batch).map_err(BatchError::Lasting)?;
+            let what = requests.describe(*number);
             let text = text.strip_prefix("ERR ").unwrap_or(text);
             if self.manner.skips && requests.is_refused_for_its_value(*number, text) {
                 self.tally.skip(format!("{what}: {text}"));
                 continue;
             }
-            return Err(Trouble::Lasting(refusal(&peer.place, &what, text)));
+            return Err(BatchError::Lasting(rejection_message(&peer.place, &what, text)));
         }
         imported = imported + batch.more_keys - u64::from(batch.selections);
         self.tally.imported.fetch_add(imported, Ordering::Relaxed);
@@ -362,12 +362,12 @@ impl Worker {
     }
 }
 
-fn is_passing(text: &str) -> bool {
-    PASSING.iter().any(|code| text.starts_with(code))
+fn is_transient(text: &str) -> bool {
+    TRANSIENT_ERRORS.iter().any(|code| text.starts_with(code))
 }
 
 /// Formats the error message for a request that the target rejected.
-pub(super) fn refusal(place: &str, what: &str, text: &str) -> String {
+pub(super) fn rejection_message(place: &str, what: &str, text: &str) -> String {
     if text.starts_with("OOM") {
         return format!(
             "{place}: {what}: {MEMORY_IS_FULL}. Give it more (CONFIG SET maxmemory, or --memory \
@@ -379,9 +379,7 @@ pub(super) fn refusal(place: &str, what: &str, text: &str) -> String {
         return format!("{place}: {what}: it has fewer databases than that");
     }
     if text.starts_with("Bad data format") || text.ends_with("cannot be restored yet") {
-        return format!(
-            "{place}: {what}: {text}. Skip unsupported data with --skip-unsupported"
-        );
+        return format!("{place}: {what}: {text}. Skip unsupported data with --skip-unsupported");
     }
     format!("{place}: {what}: {text}")
 }
@@ -408,7 +406,7 @@ impl Requests<'_> {
     }
 
     /// Describes a request's key and database.
-    fn shown(&self, number: usize) -> String {
+    fn describe(&self, number: usize) -> String {
         let db = (0..=number).rev().map(|at| self.head(at)).find(|(word, _)| *word == b"SELECT");
         let db = db.map_or(&b"0"[..], |(_, db)| db).escape_ascii().to_string();
         match self.head(number) {

@@ -8,20 +8,20 @@
 //! | `XADD` with a producer | The entry without the producer, or dropped if the source found it to be a duplicate. |
 //! | `XIDMPRECORD`, in a rewritten AOF | Dropped: producer records are skipped, as in an RDB file. |
 //! | RediSearch's replication commands | The client commands, see [`indexes`](super::indexes). |
-//! | expiry times | Postponed, see [`deadlines`](super::deadlines). |
+//! | expiry times | Postponed, see [`key_ttls`](super::key_ttls). |
 //! | writes to a database that the target lacks | Dropped, with `--skip-unsupported`. |
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use cairn_engine::script::Sha;
-use cairn_protocol::command::newer::Add;
+use cairn_protocol::command::newer::XAddNewerOptions;
 use cairn_protocol::database;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Value};
 
-use super::{deadlines, indexes};
+use super::{indexes, key_ttls};
 use crate::ops::config::HealthArgs;
 use crate::tools::peer::Peer;
 
@@ -48,9 +48,9 @@ impl Databases {
     /// The target rejects the name.
     pub(super) fn enter_named(&mut self, name: &[u8]) -> Result<(), String> {
         let of_name = |why: String| format!("the database '{}': {why}", name.escape_ascii());
-        let mut peer = Peer::connect(&self.node, super::ANSWER)?;
-        peer.ask(&[b"SELECT", name]).map_err(of_name)?;
-        if let Value::Array(fields) = peer.ask(&[b"CAIRN.DB", b"INFO"]).map_err(of_name)?
+        let mut peer = Peer::connect(&self.node, super::REPLY_TIMEOUT)?;
+        peer.request(&[b"SELECT", name]).map_err(of_name)?;
+        if let Value::Array(fields) = peer.request(&[b"CAIRN.DB", b"INFO"]).map_err(of_name)?
             && let [_, Value::Int(db), ..] = fields[..]
         {
             self.named = Some(db.cast_unsigned());
@@ -75,8 +75,8 @@ impl Databases {
             return Ok(*has);
         }
         // Use a new connection, since an idle one may have been closed.
-        let mut peer = Peer::connect(&self.node, super::ANSWER)?;
-        let has = match peer.ask(&[b"SELECT", db.to_string().as_bytes()]) {
+        let mut peer = Peer::connect(&self.node, super::REPLY_TIMEOUT)?;
+        let has = match peer.request(&[b"SELECT", db.to_string().as_bytes()]) {
             Ok(_) => true,
             Err(why) if why.contains("out of range") => false,
             Err(why) => return Err(why),
@@ -87,7 +87,7 @@ impl Databases {
 }
 
 /// Returns the error message for a database that the target lacks.
-pub(super) fn lacking(db: u64) -> String {
+pub(super) fn missing_database_message(db: u64) -> String {
     format!("the target has no database {db}")
 }
 
@@ -102,7 +102,7 @@ impl ScriptBodies {
     }
 
     fn named(&self, digest: &[u8]) -> Option<&Arc<[u8]>> {
-        self.0.get(&Sha::named(digest)?)
+        self.0.get(&Sha::parse(digest)?)
     }
 }
 
@@ -149,7 +149,7 @@ impl Translator {
         } else if !self.databases.has(self.db)?
             && !is(0, &["FLUSHALL", "FUNCTION", "SCRIPT", "PUBLISH", "SPUBLISH"])
         {
-            return self.leave_out(self.db);
+            return self.skip_write(self.db);
         }
         if is(0, &["EVAL"]) {
             self.scripts.add(write.get(1).unwrap_or_default());
@@ -162,12 +162,13 @@ impl Translator {
             push_request(out, words.collect::<Vec<_>>().into_iter());
             return Ok(1);
         }
-        if let Some(change) = indexes::Change::of(write) {
+        if let Some(change) = indexes::IndexChange::of(write) {
             push_request(out, change.words.into_iter());
             return Ok(1);
         }
         if is(0, &["XADD"])
-            && let Add { producer: Some((from, to)), id, .. } = Add::of(write)
+            && let XAddNewerOptions { producer: Some((from, to)), id, .. } =
+                XAddNewerOptions::of(write)
         {
             if write.get(id) == Some(b"*") {
                 return Ok(0);
@@ -176,10 +177,10 @@ impl Translator {
             push_request(out, words.map(|(_, word)| word).collect::<Vec<_>>().into_iter());
             return Ok(1);
         }
-        if let Some((head, width)) = parts(write).filter(|_| write.len() > ARGS_MAX) {
-            return Ok(push_in_pieces(write, head, width, out));
+        if let Some((head, width)) = chunk_layout(write).filter(|_| write.len() > ARGS_MAX) {
+            return Ok(push_in_chunks(write, head, width, out));
         }
-        match deadlines::put_off(write) {
+        match key_ttls::postpone(write) {
             Some((at, later)) => {
                 let words = write.iter().enumerate();
                 let put = |(i, word)| if i == at { later.as_bytes() } else { word };
@@ -191,11 +192,11 @@ impl Translator {
     }
 
     /// Skips a write to a database that the target lacks, if allowed.
-    fn leave_out(&mut self, db: u64) -> Result<usize, String> {
+    fn skip_write(&mut self, db: u64) -> Result<usize, String> {
         if !self.skips {
             return Err(format!(
                 "{}, and the source writes to it: leave that out with --skip-unsupported",
-                lacking(db)
+                missing_database_message(db)
             ));
         }
         *self.left_out.entry(db).or_default() += 1;
@@ -222,9 +223,9 @@ impl Translator {
         let (Some(from), Some(to)) = (from, to) else { return Ok(None) };
         match (self.databases.has(from)?, self.databases.has(to)?) {
             (true, true) => Ok(None),
-            (false, false) => self.leave_out(from).map(Some),
+            (false, false) => self.skip_write(from).map(Some),
             (true, false) if !word(0).eq_ignore_ascii_case(b"SWAPDB") => {
-                self.leave_out(to)?;
+                self.skip_write(to)?;
                 if word(0).eq_ignore_ascii_case(b"COPY") {
                     return Ok(Some(0));
                 }
@@ -235,7 +236,7 @@ impl Translator {
             (has, _) => Err(format!(
                 "{}, and the source has transferred keys from it with {}: start over with \
                  --replace",
-                lacking(if has { to } else { from }),
+                missing_database_message(if has { to } else { from }),
                 word(0).escape_ascii()
             )),
         }
@@ -244,7 +245,7 @@ impl Translator {
 
 /// For a command that can be split, returns the number of leading arguments to repeat in each
 /// chunk, and the number of arguments per element.
-fn parts(write: Argv<'_>) -> Option<(usize, usize)> {
+fn chunk_layout(write: Argv<'_>) -> Option<(usize, usize)> {
     let is = |at: usize, words: &[&str]| {
         let word = write.get(at).unwrap_or_default();
         words.iter().any(|other| word.eq_ignore_ascii_case(other.as_bytes()))
@@ -264,7 +265,7 @@ fn parts(write: Argv<'_>) -> Option<(usize, usize)> {
     }
 }
 
-fn push_in_pieces(write: Argv<'_>, head: usize, width: usize, out: &mut Vec<u8>) -> usize {
+fn push_in_chunks(write: Argv<'_>, head: usize, width: usize, out: &mut Vec<u8>) -> usize {
     let rest: Vec<&[u8]> = write.iter().skip(head).collect();
     let pieces = rest.chunks(ARGS_MAX / width * width);
     pieces
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_come_apart() {
+    fn multi_and_exec_are_dropped() {
         let writes = ["MULTI", "SELECT 1", "SET a 1", "INCR b", "exec", "SET k v PXAT 5"];
         let wanted = ["SELECT 1", "SET a 1", "INCR b", "SET k v PXAT 100000000000005"];
         let wanted = wanted.map(str::to_owned).to_vec();
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_producers_come_once() {
+    fn duplicate_producer_entries_are_dropped() {
         let writes = [
             "XADD s IDMP p i 5-0 a 1",
             "XADD s IDMP p i * a 1",
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn scripts_are_sent_whole() {
+    fn evalsha_becomes_eval() {
         let mut translator = translator(false);
         translator.scripts.add(b"return 1");
         let digest = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
@@ -355,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_to_databases_that_the_target_lacks_is_left_out_if_it_may_be() {
+    fn writes_to_missing_databases_are_skipped_if_allowed() {
         let refused = all(&mut translator(false), &["SET a 1", "SELECT 20", "SET b 2"]);
         let refused = refused.expect_err("there is none");
         assert!(refused.contains("no database 20") && refused.contains("--skip-unsupported"));
@@ -384,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_without_an_end_are_sent_in_pieces() {
+    fn large_variadic_commands_are_split() {
         let numbers: Vec<String> = (0..20_001).map(|n| n.to_string()).collect();
         let numbers: Vec<&[u8]> = numbers.iter().map(|number| number.as_bytes()).collect();
         for (head, count, pieces) in [

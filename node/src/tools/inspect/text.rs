@@ -6,8 +6,8 @@ use cairn_store::TableSums;
 use cairn_store::check::Report;
 use cairn_store::check::shape::{Shape, kind_name};
 use cairn_store::layout::pool::EXTENT;
-use cairn_store::log::{Recovered, SegmentLook};
-use cairn_store::pool::{Copy, CopyLook, Superblock};
+use cairn_store::log::{Recovered, SegmentInfo};
+use cairn_store::pool::{Superblock, SuperblockCopy, SuperblockInfo};
 
 use super::{Findings, PoolFindings, hex};
 use crate::ops::units::human_bytes;
@@ -105,13 +105,13 @@ fn superblocks(out: &mut Page, found: &PoolFindings) {
         let used = if is_used { ", active" } else { "" };
         out.title(&format!("superblock {number} at byte {}{used}", copy.offset));
         match &copy.content {
-            Copy::Bad(why) => out.line("damaged", why),
-            Copy::Good(superblock) => fields(out, copy, superblock, is_used),
+            SuperblockCopy::Bad(why) => out.line("damaged", why),
+            SuperblockCopy::Good(superblock) => fields(out, copy, superblock, is_used),
         }
     }
 }
 
-fn fields(out: &mut Page, copy: &CopyLook, s: &Superblock, is_used: bool) {
+fn fields(out: &mut Page, copy: &SuperblockInfo, s: &Superblock, is_used: bool) {
     let [compat, incompat, ro_compat] = copy.features;
     out.line("checksum", "fits");
     out.line("format", &format!(
@@ -134,10 +134,10 @@ fn fields(out: &mut Page, copy: &CopyLook, s: &Superblock, is_used: bool) {
     out.line("live", &human_bytes(s.live_bytes));
     out.line("limit", &human_bytes(s.limit_bytes));
     out.line("membership", &format!("{} bytes", s.membership.len()));
-    out.line("void epochs", &voids(&s.voids));
+    out.line("void epochs", &format_aborted_epochs(&s.voids));
 }
 
-fn voids(voids: &[(u64, u64)]) -> String {
+fn format_aborted_epochs(voids: &[(u64, u64)]) -> String {
     if voids.is_empty() {
         return "none: no crash cleanup is pending".to_owned();
     }
@@ -146,7 +146,7 @@ fn voids(voids: &[(u64, u64)]) -> String {
     ranges.join(", ")
 }
 
-fn log(out: &mut Page, recovered: &Recovered, segments: &[SegmentLook]) {
+fn log(out: &mut Page, recovered: &Recovered, segments: &[SegmentInfo]) {
     out.title("log");
     out.line("uuid", &hex(&recovered.uuid));
     out.line("records", &format!("{} in needed segments", human_bytes(recovered.scanned_bytes)));
@@ -171,7 +171,7 @@ fn log(out: &mut Page, recovered: &Recovered, segments: &[SegmentLook]) {
     out.table(&["segment", "generation", "bytes", "needed"], &rows);
 }
 
-fn segment(segment: &SegmentLook) -> Vec<String> {
+fn segment(segment: &SegmentInfo) -> Vec<String> {
     let needed = if segment.is_needed { "yes" } else { "spare" };
     let name = segment.file.rsplit('/').next().unwrap_or_default();
     [name, &segment.generation.to_string(), &segment.len_bytes.to_string(), needed]

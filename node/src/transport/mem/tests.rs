@@ -1,5 +1,5 @@
 use super::*;
-use cairn_protocol::checksum::Summed;
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::cluster::message::{
     AppendEntries, AppendReply, Entry, EntryKind, Introduce, LogId, Member, ReadIndex,
     ReadIndexRequest, Vote,
@@ -11,20 +11,20 @@ const DEADLINE: Duration = Duration::from_millis(500);
 
 /// Follows a list of delivery decisions and repeats the last. Uses tokio's clock, which the tests
 /// pause.
-struct Script(Mutex<Vec<Fate>>);
+struct ScriptedScheduler(Mutex<Vec<Fate>>);
 
-impl Scheduler for Script {
-    fn fate(&self, _: &Flight) -> Fate {
+impl Scheduler for ScriptedScheduler {
+    fn fate(&self, _: &MessageInfo) -> Fate {
         let mut script = self.0.lock();
         if script.len() > 1 { script.remove(0) } else { script[0] }
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        Prompt.sleep(duration)
+        ImmediateScheduler.sleep(duration)
     }
 
     fn spawn(&self, task: BoxFuture<()>) {
-        Prompt.spawn(task);
+        ImmediateScheduler.spawn(task);
     }
 }
 
@@ -47,7 +47,7 @@ fn log_id(index: u64) -> LogId {
 }
 
 fn pair(script: Vec<Fate>) -> (MemNetwork, MemTransport, MemTransport, Arc<AtomicU64>) {
-    let network = MemNetwork::new(Arc::new(Script(Mutex::new(script))));
+    let network = MemNetwork::new(Arc::new(ScriptedScheduler(Mutex::new(script))));
     let seen = Arc::new(AtomicU64::new(0));
     let a = network.join(NodeId(1), "a:1", CLUSTER);
     let b = network.join(NodeId(2), "b:1", CLUSTER);
@@ -56,7 +56,7 @@ fn pair(script: Vec<Fate>) -> (MemNetwork, MemTransport, MemTransport, Arc<Atomi
     (network, a, b, seen)
 }
 
-fn ask() -> Call {
+fn read_index_call() -> Call {
     let request = Request::ReadIndex(ReadIndexRequest);
     Call {
         to: NodeId(2),
@@ -78,7 +78,7 @@ async fn entries_arrive_as_they_were_sent() {
         .map(|(i, len)| Entry {
             id: log_id(i as u64 + 1),
             kind: EntryKind::Operations,
-            payload: Summed::new(vec![i as u8; *len]),
+            payload: ChecksummedBytes::new(vec![i as u8; *len]),
         })
         .collect();
     let append = AppendEntries { vote: Vote::default(), prev: None, commit: None, entries };
@@ -88,7 +88,7 @@ async fn entries_arrive_as_they_were_sent() {
         assert_eq!(incoming.request, wanted);
         Box::pin(async { Ok(Reply::Append(AppendReply::Success)) })
     }));
-    let reply = a.call(Call { request: Request::Append(append), ..ask() }).await;
+    let reply = a.call(Call { request: Request::Append(append), ..read_index_call() }).await;
     assert_eq!(reply, Ok(Reply::Append(AppendReply::Success)));
     let link = &a.peers()[0].links[Class::Replication.index()];
     assert_eq!((link.calls, link.failed_calls, link.waiting_calls), (1, 0, 0));
@@ -96,22 +96,25 @@ async fn entries_arrive_as_they_were_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_lost_ends_with_its_deadline() {
+async fn a_lost_message_times_out() {
     let (_network, a, _b, seen) = pair(vec![Fate::Lost, AT_ONCE]);
     let timeout = CallError::Timeout { to: NodeId(2), after: DEADLINE };
-    assert_eq!(a.call(ask()).await, Err(timeout.clone()));
+    assert_eq!(a.call(read_index_call()).await, Err(timeout.clone()));
     assert_eq!(seen.load(Ordering::Relaxed), 0);
     let (_network, a, _b, seen) = pair(vec![AT_ONCE, Fate::Lost, AT_ONCE]);
-    assert_eq!(a.call(ask()).await, Err(timeout));
+    assert_eq!(a.call(read_index_call()).await, Err(timeout));
     assert_eq!(seen.load(Ordering::Relaxed), 1, "only the reply was lost");
-    assert!(a.call(ask()).await.is_ok());
+    assert!(a.call(read_index_call()).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_delivered_twice_is_executed_twice_and_answered_once() {
+async fn a_duplicate_is_executed_twice_and_answered_once() {
     let later = Duration::from_millis(50);
     let (_network, a, _b, seen) = pair(vec![Fate::Twice(Duration::ZERO, later), AT_ONCE]);
-    assert_eq!(a.call(ask()).await, Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(1))))));
+    assert_eq!(
+        a.call(read_index_call()).await,
+        Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(1)))))
+    );
     tokio::time::sleep(later * 2).await;
     assert_eq!(seen.load(Ordering::Relaxed), 2);
 }
@@ -120,7 +123,7 @@ async fn what_is_delivered_twice_is_executed_twice_and_answered_once() {
 async fn delays_let_one_message_overtake_another() {
     let slow = Fate::Deliver(Duration::from_millis(20));
     let (_network, a, _b, _) = pair(vec![slow, AT_ONCE]);
-    let (first, second) = tokio::join!(a.call(ask()), a.call(ask()));
+    let (first, second) = tokio::join!(a.call(read_index_call()), a.call(read_index_call()));
     assert_eq!(first, Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(2))))));
     assert_eq!(second, Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(1))))));
 }
@@ -128,8 +131,8 @@ async fn delays_let_one_message_overtake_another() {
 #[tokio::test(start_paused = true)]
 async fn a_cut_is_unreachable_before_and_broken_after() {
     let (_network, a, _b, _) = pair(vec![Fate::Cut, AT_ONCE, Fate::Cut]);
-    assert!(matches!(a.call(ask()).await, Err(CallError::Unreachable { .. })));
-    let error = a.call(ask()).await.expect_err("the reply is cut");
+    assert!(matches!(a.call(read_index_call()).await, Err(CallError::Unreachable { .. })));
+    let error = a.call(read_index_call()).await.expect_err("the reply is cut");
     assert!(matches!(error, CallError::Broken { .. }) && error.may_be_executed());
 }
 
@@ -137,19 +140,19 @@ async fn a_cut_is_unreachable_before_and_broken_after() {
 async fn a_message_does_not_outlive_its_receivers_restart() {
     let slow = Fate::Deliver(Duration::from_millis(20));
     let (network, a, _b, seen) = pair(vec![slow]);
-    let call = tokio::spawn(a.call(ask()));
+    let call = tokio::spawn(a.call(read_index_call()));
     tokio::time::sleep(Duration::from_millis(5)).await;
     network.leave(NodeId(2));
-    assert!(matches!(a.call(ask()).await, Err(CallError::Unreachable { .. })));
+    assert!(matches!(a.call(read_index_call()).await, Err(CallError::Unreachable { .. })));
     let again = network.join(NodeId(2), "b:1", CLUSTER);
     again.serve(counting(seen.clone()));
     assert!(matches!(call.await, Ok(Err(CallError::Timeout { .. }))));
     assert_eq!(seen.load(Ordering::Relaxed), 0);
-    assert!(a.call(ask()).await.is_ok());
+    assert!(a.call(read_index_call()).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn strangers_and_those_who_serve_nothing_are_refused() {
+async fn calls_from_other_clusters_or_without_a_handler_are_refused() {
     let (network, a, b, _) = pair(vec![AT_ONCE]);
     let other = network.join(NodeId(3), "c:1", ClusterId([9; 16]));
     other.set_peer(NodeId(2), "b:1");
@@ -157,12 +160,12 @@ async fn strangers_and_those_who_serve_nothing_are_refused() {
         Err(CallError::Refused { refused, .. }) => refused.code,
         other => panic!("{other:?}"),
     };
-    assert_eq!(code(other.call(ask()).await), RefusedCode::Cluster);
+    assert_eq!(code(other.call(read_index_call()).await), RefusedCode::Cluster);
     assert_eq!(b.refused().clusters, 1);
     b.set_peer(NodeId(1), "a:1");
-    let back = Call { to: NodeId(1), ..ask() };
+    let back = Call { to: NodeId(1), ..read_index_call() };
     assert_eq!(code(b.call(back).await), RefusedCode::Unavailable);
-    let unknown = Call { to: NodeId(9), ..ask() };
+    let unknown = Call { to: NodeId(9), ..read_index_call() };
     assert!(matches!(a.call(unknown).await, Err(CallError::Unreachable { .. })));
 }
 
@@ -178,11 +181,11 @@ async fn a_node_of_no_cluster_may_introduce_itself_and_no_more() {
         met: Vec::new(),
     };
     let asked = Request::Introduce(introduce.clone());
-    let answer = newcomer.ask_address("b:1", asked, DEADLINE).await;
+    let answer = newcomer.call_address("b:1", asked, DEADLINE).await;
     assert_eq!(answer, Ok((NodeId(2), Reply::Introduce(introduce))));
     newcomer.set_peer(NodeId(2), "b:1");
-    assert!(newcomer.call(ask()).await.is_err());
+    assert!(newcomer.call(read_index_call()).await.is_err());
     assert_eq!(b.refused().clusters, 1);
     newcomer.set_cluster(CLUSTER);
-    assert!(newcomer.call(ask()).await.is_ok());
+    assert!(newcomer.call(read_index_call()).await.is_ok());
 }

@@ -13,7 +13,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use quinn::{Connection, ConnectionError, Endpoint};
 use tokio::time::{self, Instant};
 
-use super::{CallError, Class, Net, Question, Reply, Request, close_code, refused, tls};
+use super::{CallError, Class, EncodedRequest, Net, Reply, Request, close_code, refused, tls};
 
 /// QUIC error codes of the TLS certificate alerts (RFC 8446, section 6.2): 256 plus the alert
 /// number.
@@ -34,7 +34,7 @@ pub(super) enum DialError {
 
 impl DialError {
     /// Returns a human-readable reason.
-    pub fn why(self) -> String {
+    pub fn into_reason(self) -> String {
         match self {
             DialError::Refused(refused) => format!("it refused the connection: {}", refused.text),
             DialError::Failed(why) => why,
@@ -57,7 +57,7 @@ pub(super) async fn dial(
     places: &[String],
     class: Option<Class>,
 ) -> Result<(Connection, Hello), DialError> {
-    let endpoint = class.map_or(&net.main, |class| net.lane(class)).endpoint();
+    let endpoint = class.map_or(&net.main, |class| net.runtime_for(class)).endpoint();
     dial_from(net, endpoint, to, places, class).await
 }
 
@@ -69,7 +69,8 @@ pub(super) async fn dial_from(
     places: &[String],
     class: Option<Class>,
 ) -> Result<(Connection, Hello), DialError> {
-    let endpoint = endpoint.ok_or_else(|| DialError::Failed("this node is shutting down".to_owned()))?;
+    let endpoint =
+        endpoint.ok_or_else(|| DialError::Failed("this node is shutting down".to_owned()))?;
     let mut failure = DialError::Failed("there is no address that this node can reach".to_owned());
     let mut found: FuturesUnordered<_> = places.iter().map(|place| resolve(net, place)).collect();
     let (mut waiting, mut tried) = (VecDeque::new(), Vec::new());
@@ -142,9 +143,9 @@ async fn connect(
 ) -> Result<Connection, DialError> {
     if to.is_some() {
         // The peer may also connect from this address.
-        net.gate.expect(socket.ip());
+        net.gate.add_known(socket.ip());
     }
-    let name = to.map_or_else(|| tls::NAME_OF_ANY.to_owned(), tls::name_of);
+    let name = to.map_or_else(|| tls::ANY_NODE_NAME.to_owned(), tls::name_of);
     let client = net.client.lock().clone();
     let connecting = endpoint
         .connect_with(client, socket, &name)
@@ -153,7 +154,7 @@ async fn connect(
 }
 
 fn failed(net: &Net, error: &ConnectionError) -> DialError {
-    if is_about_certificates(error) {
+    if is_certificate_error(error) {
         net.count(|refused| refused.certificates += 1);
     }
     DialError::Failed(why(error))
@@ -170,7 +171,7 @@ async fn greet_or_close(
         Err(error) => {
             let error = match connection.close_reason() {
                 // The peer's rejection of this node's certificate arrives after the handshake.
-                Some(reason) if is_about_certificates(&reason) => failed(net, &reason),
+                Some(reason) if is_certificate_error(&reason) => failed(net, &reason),
                 _ => error,
             };
             connection.close(close_code::REFUSED, b"");
@@ -185,7 +186,7 @@ async fn greet(
     connection: &Connection,
     class: Option<Class>,
 ) -> Result<Hello, DialError> {
-    let node = proven(connection)
+    let node = authenticated_node(connection)
         .ok_or_else(|| DialError::Failed("its certificate names no node".to_owned()))?;
     let known =
         net.peer(node).and_then(|peer| peer.hello.lock().as_ref().map(|hello| hello.features));
@@ -198,10 +199,10 @@ async fn greet(
         | CallError::BadReply { why, .. } => DialError::Failed(why),
         error => DialError::Failed(error.to_string()),
     };
-    let question = Question::new(net.stamp(node, ShardId::NONE), &hello).map_err(failed)?;
-    match net.ask(connection, node, question).await.map_err(failed)? {
+    let question = EncodedRequest::new(net.stamp(node, ShardId::NONE), &hello).map_err(failed)?;
+    match net.send_request(connection, node, question).await.map_err(failed)? {
         (Reply::Hello(hello), _) => {
-            judge(&hello, node).map_err(DialError::Refused)?;
+            validate_hello(&hello, node).map_err(DialError::Refused)?;
             Ok(hello)
         }
         _ => Err(DialError::Failed("its reply was not Hello".to_owned())),
@@ -209,7 +210,7 @@ async fn greet(
 }
 
 /// Checks a Hello against the authenticated `node` and this build's protocol version.
-pub(super) fn judge(hello: &Hello, node: NodeId) -> Result<(), Refused> {
+pub(super) fn validate_hello(hello: &Hello, node: NodeId) -> Result<(), Refused> {
     if hello.node != node {
         let text = format!("Hello of node {}, but its certificate names {node}", hello.node);
         return Err(refused(RefusedCode::Identity, text));
@@ -227,14 +228,14 @@ pub(super) fn judge(hello: &Hello, node: NodeId) -> Result<(), Refused> {
 }
 
 /// Returns the node named by the peer's certificate.
-pub(super) fn proven(connection: &Connection) -> Option<NodeId> {
+pub(super) fn authenticated_node(connection: &Connection) -> Option<NodeId> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<rustls::pki_types::CertificateDer<'static>>>().ok()?;
     tls::node_of(chain.first()?)
 }
 
 /// Returns whether either side rejected the other's certificate.
-pub(super) fn is_about_certificates(error: &ConnectionError) -> bool {
+pub(super) fn is_certificate_error(error: &ConnectionError) -> bool {
     alert(error).is_some_and(|code| CERTIFICATE_ALERTS.contains(&code))
 }
 
@@ -248,7 +249,7 @@ fn alert(error: &ConnectionError) -> Option<u64> {
 }
 
 /// Returns whether a certificate was rejected as expired or not yet valid.
-fn is_about_time(error: &ConnectionError) -> bool {
+fn is_validity_error(error: &ConnectionError) -> bool {
     alert(error) == Some(CERTIFICATE_EXPIRED)
 }
 
@@ -260,11 +261,11 @@ pub(super) fn why(error: &ConnectionError) -> String {
             "certificate not accepted ({error}): the node at the address is not the expected one, \
              for example because a disk was replaced"
         ),
-        error if is_about_time(error) => format!(
+        error if is_validity_error(error) => format!(
             "certificate not accepted ({error}): by the verifying node's clock, it is not yet \
              valid or has expired; compare the clocks of both machines, or issue new certificates"
         ),
-        error if is_about_certificates(error) => format!(
+        error if is_certificate_error(error) => format!(
             "certificate not accepted ({error}): give both nodes the same CAIRN_CLUSTER_SECRET, \
              or certificates from one CA that name them; check that the address is not another \
              node's"

@@ -16,7 +16,7 @@ const KNOWN_MAX: usize = 1024;
 
 /// Tracks pending handshakes.
 #[derive(Debug, Default)]
-pub(super) struct Gate(Mutex<State>);
+pub(super) struct HandshakeGate(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -27,8 +27,8 @@ struct State {
 
 /// The decision on an incoming handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Entry {
-    /// Admitted. It holds a slot until [`Gate::leave`].
+pub(super) enum GateDecision {
+    /// Admitted. It holds a slot until [`HandshakeGate::leave`].
     Welcome,
     /// Address validation is required first.
     Prove,
@@ -36,9 +36,9 @@ pub(super) enum Entry {
     Full,
 }
 
-impl Gate {
+impl HandshakeGate {
     /// Registers a known peer address.
-    pub(super) fn expect(&self, address: IpAddr) {
+    pub(super) fn add_known(&self, address: IpAddr) {
         let mut state = self.0.lock();
         if state.known.len() < KNOWN_MAX {
             state.known.insert(source(address));
@@ -46,10 +46,10 @@ impl Gate {
     }
 
     /// Requests a handshake slot. `is_proven` means that the address has been validated.
-    pub(super) fn enter(&self, address: IpAddr, is_proven: bool, limits: &Limits) -> Entry {
+    pub(super) fn enter(&self, address: IpAddr, is_proven: bool, limits: &Limits) -> GateDecision {
         let mut state = self.0.lock();
-        let entry = state.judge(source(address), is_proven, limits);
-        if entry == Entry::Welcome {
+        let entry = state.decide(source(address), is_proven, limits);
+        if entry == GateDecision::Welcome {
             state.waiting += 1;
             *state.from.entry(source(address)).or_default() += 1;
         }
@@ -77,18 +77,18 @@ impl Gate {
 }
 
 impl State {
-    fn judge(&self, address: IpAddr, is_proven: bool, limits: &Limits) -> Entry {
+    fn decide(&self, address: IpAddr, is_proven: bool, limits: &Limits) -> GateDecision {
         let is_known = self.known.contains(&address);
         let is_trusted = is_known || limits.trusts_loopback && address.is_loopback();
         let own = self.from.get(&address).copied().unwrap_or_default();
         let reserved = if is_known { 0 } else { limits.handshakes_max / 4 };
         let is_crowded = !is_trusted && own >= limits.handshakes_each;
         if !is_proven && (is_crowded || self.waiting >= limits.handshakes_trusted) {
-            Entry::Prove
+            GateDecision::Prove
         } else if is_crowded || self.waiting >= limits.handshakes_max - reserved {
-            Entry::Full
+            GateDecision::Full
         } else {
-            Entry::Welcome
+            GateDecision::Welcome
         }
     }
 }
@@ -122,47 +122,47 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_a_few_places_and_strangers_leave_some_to_peers() {
-        let (gate, limits) = (Gate::default(), limits());
+    fn slots_are_limited_per_address_and_reserved_for_peers() {
+        let (gate, limits) = (HandshakeGate::default(), limits());
         let enter = |address: &str, proven| gate.enter(ip(address), proven, &limits);
-        gate.expect(ip("10.0.0.1"));
+        gate.add_known(ip("10.0.0.1"));
         for _ in 0..3 {
-            assert_eq!(enter("10.0.0.9", false), Entry::Welcome);
+            assert_eq!(enter("10.0.0.9", false), GateDecision::Welcome);
         }
-        assert_eq!(enter("10.0.0.9", false), Entry::Prove, "perhaps it is not there at all");
-        assert_eq!(enter("10.0.0.9", true), Entry::Full);
+        assert_eq!(enter("10.0.0.9", false), GateDecision::Prove, "perhaps it is not there at all");
+        assert_eq!(enter("10.0.0.9", true), GateDecision::Full);
         for last in 0..9 {
-            assert_eq!(enter(&format!("10.0.1.{last}"), true), Entry::Welcome);
+            assert_eq!(enter(&format!("10.0.1.{last}"), true), GateDecision::Welcome);
         }
-        assert_eq!(enter("10.0.2.1", false), Entry::Prove);
-        assert_eq!(enter("10.0.2.1", true), Entry::Full, "a quarter is not for strangers");
-        assert_eq!(enter("10.0.0.1", false), Entry::Prove);
+        assert_eq!(enter("10.0.2.1", false), GateDecision::Prove);
+        assert_eq!(enter("10.0.2.1", true), GateDecision::Full, "a quarter is not for strangers");
+        assert_eq!(enter("10.0.0.1", false), GateDecision::Prove);
         for _ in 0..4 {
-            assert_eq!(enter("10.0.0.1", true), Entry::Welcome);
+            assert_eq!(enter("10.0.0.1", true), GateDecision::Welcome);
         }
-        assert_eq!(enter("10.0.0.1", true), Entry::Full);
+        assert_eq!(enter("10.0.0.1", true), GateDecision::Full);
         assert_eq!(gate.waiting(), 16);
         (0..4).for_each(|_| gate.leave(ip("10.0.0.1")));
         gate.leave(ip("10.0.0.9"));
-        assert_eq!(enter("10.0.0.9", true), Entry::Welcome);
-        assert_eq!(enter("10.0.0.9", true), Entry::Full);
+        assert_eq!(enter("10.0.0.9", true), GateDecision::Welcome);
+        assert_eq!(enter("10.0.0.9", true), GateDecision::Full);
     }
 
     #[test]
-    fn what_is_one_machines_counts_as_one_address() {
-        let (gate, limits) = (Gate::default(), limits());
+    fn addresses_of_one_machine_share_a_limit() {
+        let (gate, limits) = (HandshakeGate::default(), limits());
         let enter = |address: &str| gate.enter(ip(address), true, &limits);
         for address in ["2001:db8:0:1::1", "2001:db8:0:1:2::3", "2001:db8:0:1:f:f:f:f"] {
-            assert_eq!(enter(address), Entry::Welcome);
+            assert_eq!(enter(address), GateDecision::Welcome);
         }
-        assert_eq!(enter("2001:db8:0:1::4"), Entry::Full);
-        assert_eq!(enter("2001:db8:0:2::4"), Entry::Welcome);
+        assert_eq!(enter("2001:db8:0:1::4"), GateDecision::Full);
+        assert_eq!(enter("2001:db8:0:2::4"), GateDecision::Welcome);
         for _ in 0..3 {
-            assert_eq!(enter("::ffff:10.0.0.9"), Entry::Welcome);
+            assert_eq!(enter("::ffff:10.0.0.9"), GateDecision::Welcome);
         }
-        assert_eq!(enter("10.0.0.9"), Entry::Full);
+        assert_eq!(enter("10.0.0.9"), GateDecision::Full);
         for _ in 0..5 {
-            assert_eq!(enter("127.0.0.1"), Entry::Welcome, "nodes of one machine");
+            assert_eq!(enter("127.0.0.1"), GateDecision::Welcome, "nodes of one machine");
         }
     }
 }

@@ -15,18 +15,18 @@ use quinn::Connection;
 use tokio::sync::watch;
 use tokio::time::{self, Instant};
 
-use super::{CallError, Class, Limits, Net, Outbox, close_code, dial, serve, unreachable};
+use super::{CallError, Class, Limits, MessageWriter, Net, close_code, dial, serve, unreachable};
 use crate::transport::{LinkState, LinkStatus};
 
 /// A live peer acknowledges a probe within this time, or within three round trips.
-const ANSWERS_WITHIN: Duration = Duration::from_millis(300);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A connection is probed after this much silence while a reply is pending.
-pub(super) const SPEAKS_AFTER: Duration = Duration::from_millis(100);
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection is closed after this many silent intervals, plus three round trips, in which the
 /// peer replied on other connections.
-const DOUBTS_MAX: u32 = 5;
+const MAX_SILENT_INTERVALS: u32 = 5;
 
 /// Result of a connection attempt. `None` while it is in progress.
 type Attempt = Option<Result<Connection, String>>;
@@ -60,7 +60,7 @@ pub(super) struct Link {
 }
 
 /// What to do for a call that needs a connection.
-enum Step {
+enum ConnectStep {
     Use(Connection),
     Wait(watch::Receiver<Attempt>),
     /// No attempt is in progress, so this caller starts one.
@@ -74,10 +74,10 @@ enum Step {
 /// [`CallError::Unreachable`].
 pub(super) async fn connection(net: &Arc<Net>, link: &Arc<Link>) -> Result<Connection, CallError> {
     let mut attempt = match link.step() {
-        Step::Use(connection) => return Ok(connection),
-        Step::Fail(why) => return Err(unreachable(link.node, why)),
-        Step::Wait(attempt) => attempt,
-        Step::Start(attempt) => {
+        ConnectStep::Use(connection) => return Ok(connection),
+        ConnectStep::Fail(why) => return Err(unreachable(link.node, why)),
+        ConnectStep::Wait(attempt) => attempt,
+        ConnectStep::Start(attempt) => {
             tokio::spawn(attempt_once(net.clone(), link.clone()));
             attempt
         }
@@ -92,42 +92,42 @@ pub(super) async fn connection(net: &Arc<Net>, link: &Arc<Link>) -> Result<Conne
 /// Dials once, on the class's I/O runtime, and notifies the waiting callers.
 async fn attempt_once(net: Arc<Net>, link: Arc<Link>) {
     let peer = net.peer(link.node);
-    let places = peer.as_ref().map(|peer| peer.places()).unwrap_or_default();
+    let places = peer.as_ref().map(|peer| peer.addresses()).unwrap_or_default();
     let address = places.join(" and ");
     let limit = net.limits.connect_timeout;
     let dialled = dial::dial(&net, Some(link.node), &places, Some(link.class));
     let outcome = match time::timeout(limit, dialled).await {
         Ok(Ok((connection, hello))) => {
             if let Some(peer) = peer {
-                peer.heard(hello);
+                peer.record_hello(hello);
             }
             Ok(connection)
         }
-        Ok(Err(error)) => Err(format!("{address}: {}", error.why())),
+        Ok(Err(error)) => Err(format!("{address}: {}", error.into_reason())),
         Err(_) => Err(format!("{address} does not answer within {} ms", limit.as_millis())),
     };
-    if let Some(connection) = link.settle(outcome, &net.limits) {
+    if let Some(connection) = link.finish_attempt(outcome, &net.limits) {
         serve::serve(net, link.node, Some(link.class), connection).await;
     }
 }
 
 /// Awaits `answer` while monitoring `connection` for silence. Returns `None` at the deadline `due`.
-pub(super) async fn by<T>(
+pub(super) async fn await_reply<T>(
     due: Instant,
     connection: &Connection,
     answers: &AtomicU64,
     answer: impl Future<Output = T>,
 ) -> Option<T> {
-    let (mut answer, mut silence) = (pin!(answer), Silence::default());
+    let (mut answer, mut silence) = (pin!(answer), SilenceMonitor::default());
     loop {
-        let next = Instant::now() + SPEAKS_AFTER;
+        let next = Instant::now() + PROBE_INTERVAL;
         if let Ok(answer) = time::timeout_at(next.min(due), &mut answer).await {
             return Some(answer);
         }
         if next >= due {
             return None;
         }
-        silence.look(connection, answers);
+        silence.check(connection, answers);
     }
 }
 
@@ -137,34 +137,34 @@ pub(super) async fn by<T>(
 /// seconds it notices recovery seconds late. New data is sent immediately, unless the congestion
 /// window is full. In that case reconnecting is faster, and is done once the peer responds again.
 #[derive(Default)]
-pub(super) struct Silence {
+pub(super) struct SilenceMonitor {
     /// At the last check: datagrams received on this connection, and the peer's replies on all
     /// connections.
     before: Option<(u64, u64)>,
     doubts: u32,
 }
 
-impl Silence {
-    /// To be called every [`SPEAKS_AFTER`].
-    pub fn look(&mut self, connection: &Connection, answers: &AtomicU64) {
+impl SilenceMonitor {
+    /// To be called every [`PROBE_INTERVAL`].
+    pub fn check(&mut self, connection: &Connection, answers: &AtomicU64) {
         let now = (connection.stats().udp_rx.datagrams, answers.load(Ordering::Relaxed));
         let before = self.before.replace(now).unwrap_or(now);
         let is_silent = before.0 == now.0;
         self.doubts = if is_silent { self.doubts + u32::from(before.1 != now.1) } else { 0 };
-        let far = (connection.rtt() * 3).div_duration_f32(SPEAKS_AFTER) as u32;
-        if self.doubts >= DOUBTS_MAX + far {
+        let far = (connection.rtt() * 3).div_duration_f32(PROBE_INTERVAL) as u32;
+        if self.doubts >= MAX_SILENT_INTERVALS + far {
             connection.close(close_code::REPLACED, b"the peer answers on others");
         } else if is_silent {
-            speak(connection);
+            send_probe(connection);
         }
     }
 }
 
 /// Sends an ack-eliciting packet by opening and resetting a stream, which costs the peer nothing.
 /// If the stream limit is reached, there is enough traffic anyway.
-fn speak(connection: &Connection) {
+fn send_probe(connection: &Connection) {
     if let Some(Ok((send, _))) = connection.open_bi().now_or_never() {
-        drop(Outbox::new(send));
+        drop(MessageWriter::new(send));
     }
 }
 
@@ -172,19 +172,19 @@ fn speak(connection: &Connection) {
 pub(super) async fn close_if_dead(connection: Connection) {
     let received = connection.stats().udp_rx.datagrams;
     let answer = async {
-        speak(&connection);
+        send_probe(&connection);
         while connection.stats().udp_rx.datagrams == received {
-            time::sleep(ANSWERS_WITHIN / 20).await;
+            time::sleep(PROBE_TIMEOUT / 20).await;
         }
     };
-    let patience = ANSWERS_WITHIN.max(connection.rtt() * 3);
+    let patience = PROBE_TIMEOUT.max(connection.rtt() * 3);
     if time::timeout(patience, answer).await.is_err() {
         connection.close(close_code::REPLACED, b"the peer has come from another address");
     }
 }
 
 /// Returns the backoff after `failures` consecutive failures.
-fn pause(failures: u32, limits: &Limits) -> Duration {
+fn backoff(failures: u32, limits: &Limits) -> Duration {
     let doubled = 1u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
     limits.pause_min.saturating_mul(doubled).min(limits.pause_max)
 }
@@ -202,41 +202,45 @@ impl Link {
         (self.node, self.class)
     }
 
-    fn step(&self) -> Step {
+    fn step(&self) -> ConnectStep {
         let mut inner = self.inner.lock();
         match &inner.state {
             State::Up(connection) if connection.close_reason().is_none() => {
-                return Step::Use(connection.clone());
+                return ConnectStep::Use(connection.clone());
             }
-            State::Connecting(attempt) => return Step::Wait(attempt.subscribe()),
+            State::Connecting(attempt) => return ConnectStep::Wait(attempt.subscribe()),
             State::Down(until) if Instant::now() < *until => {
-                return Step::Fail(inner.status.last_error.clone());
+                return ConnectStep::Fail(inner.status.last_error.clone());
             }
-            State::Forgotten => return Step::Fail("it was removed".to_owned()),
+            State::Forgotten => return ConnectStep::Fail("it was removed".to_owned()),
             State::Idle | State::Up(_) | State::Down(_) => {}
         }
         let (attempt, outcome) = watch::channel(None);
         inner.state = State::Connecting(attempt);
-        Step::Start(outcome)
+        ConnectStep::Start(outcome)
     }
 
     /// Records an attempt's outcome. Returns the connection if it should be served.
-    fn settle(&self, outcome: Result<Connection, String>, limits: &Limits) -> Option<Connection> {
+    fn finish_attempt(
+        &self,
+        outcome: Result<Connection, String>,
+        limits: &Limits,
+    ) -> Option<Connection> {
         let mut inner = self.inner.lock();
         match (&inner.state, &outcome) {
             (State::Forgotten, Ok(connection)) => {
-                connection.close(close_code::FORGOTTEN, b"the peer was removed");
+                connection.close(close_code::PEER_REMOVED, b"the peer was removed");
                 None
             }
             (State::Forgotten, Err(_)) => None,
             (_, Ok(connection)) => {
                 let connection = connection.clone();
-                self.tell_up(inner.failures);
+                self.log_recovery(inner.failures);
                 inner.up(connection.clone());
                 Some(connection)
             }
             (_, Err(why)) => {
-                self.tell_failed(inner.failures, why);
+                self.log_failure(inner.failures, why);
                 inner.failed(why.clone(), limits);
                 None
             }
@@ -244,13 +248,13 @@ impl Link {
     }
 
     /// Logs only the first failure, and only for one class, because openraft retries continuously.
-    fn tell_failed(&self, failures: u32, why: &str) {
+    fn log_failure(&self, failures: u32, why: &str) {
         if self.class == Class::Replication && failures == 0 {
             tracing::warn!("node {} cannot be reached, retrying: {why}", self.node);
         }
     }
 
-    fn tell_up(&self, failures: u32) {
+    fn log_recovery(&self, failures: u32) {
         if self.class == Class::Replication && failures > 0 {
             tracing::info!("node {} is reachable again", self.node);
         }
@@ -258,14 +262,14 @@ impl Link {
 
     /// Adopts an incoming connection from the peer, ending any backoff. Heartbeats still use an
     /// outgoing connection, because incoming ones are driven by the thread that carries bulk data.
-    pub fn peer_came(&self, guest: &Connection) {
+    pub fn adopt_inbound(&self, guest: &Connection) {
         let mut inner = self.inner.lock();
         match &inner.state {
             State::Down(_) if self.class == Class::Heartbeat => inner.state = State::Idle,
             State::Idle | State::Down(_) | State::Connecting(_)
                 if self.class != Class::Heartbeat =>
             {
-                self.tell_up(inner.failures);
+                self.log_recovery(inner.failures);
                 inner.up(guest.clone());
             }
             _ => {}
@@ -280,7 +284,7 @@ impl Link {
     }
 
     /// Returns the current connection if its remote address differs from `from`.
-    pub fn elsewhere(&self, from: IpAddr) -> Option<Connection> {
+    pub fn connection_to_other_address(&self, from: IpAddr) -> Option<Connection> {
         match &self.inner.lock().state {
             State::Up(connection) => Some(connection.clone())
                 .filter(|up| up.remote_address().ip().to_canonical() != from.to_canonical()),
@@ -300,7 +304,7 @@ impl Link {
     }
 
     /// Resets the backoff, including that of an attempt in progress.
-    pub fn end_pause(&self) {
+    pub fn reset_backoff(&self) {
         let mut inner = self.inner.lock();
         inner.pauses = 0;
         if let State::Down(_) = inner.state {
@@ -309,10 +313,10 @@ impl Link {
     }
 
     /// Closes the link permanently.
-    pub fn forget(&self) {
+    pub fn close(&self) {
         let mut inner = self.inner.lock();
         if let State::Up(connection) = &inner.state {
-            connection.close(close_code::FORGOTTEN, b"the peer was removed");
+            connection.close(close_code::PEER_REMOVED, b"the peer was removed");
         }
         inner.state = State::Forgotten;
     }
@@ -334,7 +338,7 @@ impl Link {
     }
 
     /// Admits a call, unless the in-flight limits are reached.
-    pub fn enter(self: &Arc<Self>, limits: &Limits, len_bytes: usize) -> Option<Ticket> {
+    pub fn admit(self: &Arc<Self>, limits: &Limits, len_bytes: usize) -> Option<CallPermit> {
         let mut inner = self.inner.lock();
         let is_full = inner.status.waiting_calls >= u64::from(limits.calls_max)
             // One request is let through whatever its length.
@@ -347,7 +351,7 @@ impl Link {
         inner.status.calls += 1;
         inner.status.waiting_calls += 1;
         inner.waiting_bytes += len_bytes;
-        Some(Ticket { link: self.clone(), len_bytes, received_bytes: None })
+        Some(CallPermit { link: self.clone(), len_bytes, received_bytes: None })
     }
 }
 
@@ -371,19 +375,19 @@ impl Inner {
             attempt.send_replace(Some(Err(why)));
             self.failures = self.failures.saturating_add(1);
             self.pauses = self.pauses.saturating_add(1);
-            self.state = State::Down(Instant::now() + pause(self.pauses, limits));
+            self.state = State::Down(Instant::now() + backoff(self.pauses, limits));
         }
     }
 }
 
-/// An in-flight call. Dropping it without [`Ticket::finish`] counts as a failure.
-pub(super) struct Ticket {
+/// An in-flight call. Dropping it without [`CallPermit::finish`] counts as a failure.
+pub(super) struct CallPermit {
     link: Arc<Link>,
     len_bytes: usize,
     received_bytes: Option<usize>,
 }
 
-impl Ticket {
+impl CallPermit {
     /// Records the call's outcome.
     pub fn finish(mut self, outcome: &Result<(Reply, usize), CallError>) {
         match outcome {
@@ -397,7 +401,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for CallPermit {
     fn drop(&mut self) {
         let mut inner = self.link.inner.lock();
         inner.waiting_bytes -= self.len_bytes;
@@ -415,14 +419,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_that_is_closed_says_so_once_however_often_it_is_tried() {
+    fn repeated_failures_do_not_nest_the_error_text() {
         let (link, limits) =
             (Arc::new(Link::new(NodeId(7), Class::Replication)), Limits::default());
-        assert!(matches!(link.step(), Step::Start(_)));
-        link.settle(Err("host:1: nobody is there".to_owned()), &limits);
+        assert!(matches!(link.step(), ConnectStep::Start(_)));
+        link.finish_attempt(Err("host:1: nobody is there".to_owned()), &limits);
         for _ in 0..3 {
-            let ticket = link.enter(&limits, 10).expect("there is room");
-            let Step::Fail(why) = link.step() else { panic!("it is tried again at once") };
+            let ticket = link.admit(&limits, 10).expect("there is room");
+            let ConnectStep::Fail(why) = link.step() else { panic!("it is tried again at once") };
             let error = unreachable(link.node, why);
             assert_eq!(error.to_string(), "node 7 cannot be reached: host:1: nobody is there");
             ticket.finish(&Err(error));
@@ -431,9 +435,9 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_the_longest() {
+    fn backoff_doubles_up_to_the_maximum() {
         let limits = Limits::default();
-        let millis = [1, 2, 3, 6, 7, 40, u32::MAX].map(|n| pause(n, &limits).as_millis());
+        let millis = [1, 2, 3, 6, 7, 40, u32::MAX].map(|n| backoff(n, &limits).as_millis());
         assert_eq!(millis, [50, 100, 200, 1600, 2000, 2000, 2000]);
     }
 }

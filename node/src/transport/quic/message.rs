@@ -12,7 +12,7 @@ const GROWTH: usize = 128;
 /// Maximum size of one stream read.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// Error code of a cancelled stream.
-const GIVEN_UP: VarInt = VarInt::from_u32(1);
+const CANCELLED: VarInt = VarInt::from_u32(1);
 
 /// Why no message was read.
 #[derive(Debug)]
@@ -42,15 +42,15 @@ impl From<ReadError> for ReadMessageError {
 }
 
 /// The receiving end of a stream.
-pub(super) struct Inbox {
+pub(super) struct MessageReader {
     stream: RecvStream,
     /// Bytes received but not yet consumed.
     arrived: Bytes,
 }
 
-impl Inbox {
-    pub fn new(stream: RecvStream) -> Inbox {
-        Inbox { stream, arrived: Bytes::new() }
+impl MessageReader {
+    pub fn new(stream: RecvStream) -> MessageReader {
+        MessageReader { stream, arrived: Bytes::new() }
     }
 
     /// Reads and validates the envelope.
@@ -111,20 +111,20 @@ impl Inbox {
     /// Tells the sender to stop sending.
     pub fn stop(&mut self) {
         // Fails only if the stream has already ended.
-        let _ = self.stream.stop(GIVEN_UP);
+        let _ = self.stream.stop(CANCELLED);
     }
 }
 
 /// The sending end of a stream. If dropped mid-message, it resets the stream. quinn alone would
 /// finish it as if it were complete.
-pub(super) struct Outbox {
+pub(super) struct MessageWriter {
     stream: SendStream,
     is_complete: bool,
 }
 
-impl Outbox {
-    pub fn new(stream: SendStream) -> Outbox {
-        Outbox { stream, is_complete: false }
+impl MessageWriter {
+    pub fn new(stream: SendStream) -> MessageWriter {
+        MessageWriter { stream, is_complete: false }
     }
 
     /// Sends the chunks and finishes the stream.
@@ -142,10 +142,10 @@ impl Outbox {
     }
 }
 
-impl Drop for Outbox {
+impl Drop for MessageWriter {
     fn drop(&mut self) {
         if !self.is_complete {
-            let _ = self.stream.reset(GIVEN_UP);
+            let _ = self.stream.reset(CANCELLED);
         }
     }
 }

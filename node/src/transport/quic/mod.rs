@@ -20,15 +20,15 @@
 //! - `fast_path`: small calls sent directly from the thread that serves clients
 //! - `heartbeats`: one heartbeat for all groups
 
-mod beats;
 mod dial;
+mod fast_path;
 mod gate;
+mod heartbeats;
 mod link;
 mod message;
+mod mux;
 mod serve;
-mod shortcut;
 mod socket;
-mod trunk;
 mod udp;
 
 use std::collections::{BTreeMap, HashMap};
@@ -42,7 +42,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_protocol::cluster::message::{Hello, Refused, RefusedCode};
-use cairn_protocol::cluster::wire::{self, Stamp, WireError};
+use cairn_protocol::cluster::wire::{self, Addressing, WireError};
 use cairn_protocol::cluster::{Envelope, Kind, Reply, Request, envelope};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
@@ -52,15 +52,15 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{self, Instant};
 
-use self::beats::Beats;
 use self::dial::DialError;
-use self::gate::Gate;
+pub use self::fast_path::enable_fast_path;
+use self::fast_path::{FastPath, FastPathEndpoint};
+use self::gate::HandshakeGate;
+use self::heartbeats::HeartbeatQueue;
 use self::link::Link;
-use self::message::{Inbox, Outbox, ReadMessageError};
-pub use self::shortcut::take_shortcuts;
-use self::shortcut::{Shortcut, Shortcuts};
-use self::socket::Setup;
-use self::trunk::Trunk;
+use self::message::{MessageReader, MessageWriter, ReadMessageError};
+use self::mux::MuxStream;
+use self::socket::EndpointSetup;
 use super::tls::{self, Identity, IdentityError};
 use super::{
     BoxFuture, CLASSES, Call, CallError, Class, Handler, Incoming, PeerStatus, RefusedCounts,
@@ -70,14 +70,14 @@ use super::{
 /// How long closing waits for peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Poll interval while waiting for in-progress requests to finish.
-const ANSWER_PAUSE: Duration = Duration::from_millis(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Minimum interval between logged refusals. The longer one applies if source and reason are
 /// unchanged. All refusals are counted.
-const WARN_PAUSE: Duration = Duration::from_secs(1);
-const WARN_SAME_PAUSE: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(1);
+const REPEATED_WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a stopping node keeps transmitting replies it has already written.
-const LINGERS: Duration = Duration::from_millis(50);
+const LINGER: Duration = Duration::from_millis(50);
 
 /// Application close codes, sent along with a reason text.
 mod close_code {
@@ -89,7 +89,7 @@ mod close_code {
     /// The peer has opened a newer connection.
     pub const REPLACED: VarInt = VarInt::from_u32(2);
     /// The peer was removed.
-    pub const FORGOTTEN: VarInt = VarInt::from_u32(3);
+    pub const PEER_REMOVED: VarInt = VarInt::from_u32(3);
     /// The connection is no longer needed.
     pub const DONE: VarInt = VarInt::from_u32(4);
 }
@@ -173,7 +173,7 @@ impl Default for Limits {
 impl Limits {
     /// Returns the limits for a round-trip time that is longer by `more`. Connecting takes a
     /// handshake, possibly address validation, and a Hello, and a packet may be lost.
-    pub fn farther(self, more: Duration) -> Limits {
+    pub fn with_extra_rtt(self, more: Duration) -> Limits {
         Limits {
             connect_timeout: self.connect_timeout + more * 5,
             idle_timeout: self.idle_timeout + more * 3,
@@ -244,7 +244,7 @@ impl From<IdentityError> for NetError {
 /// notifies the peers.
 pub struct QuicTransport {
     net: Arc<Net>,
-    threads: Vec<LaneThread>,
+    threads: Vec<IoThread>,
 }
 
 /// A peer and its links, in the order of [`Class::ALL`].
@@ -255,12 +255,12 @@ struct Peer {
     links: [Arc<Link>; CLASSES],
     /// How many calls it has answered.
     answers: AtomicU64,
-    beats: Beats,
-    shortcut: Mutex<Shortcut>,
+    beats: HeartbeatQueue,
+    shortcut: Mutex<FastPath>,
 }
 
 /// An incoming connection, from a node that may not be a registered peer yet.
-struct Guest {
+struct InboundConnection {
     connection: Connection,
     hello: Hello,
 }
@@ -271,13 +271,13 @@ impl Peer {
     }
 
     /// Permanently closes all links to the peer.
-    fn forget(&self) {
-        self.links.iter().for_each(|link| link.forget());
+    fn disconnect(&self) {
+        self.links.iter().for_each(|link| link.close());
         self.shortcut.lock().close();
     }
 
     /// Returns the addresses to dial: the advertised one, then the configured one.
-    fn places(&self) -> Vec<String> {
+    fn addresses(&self) -> Vec<String> {
         let named = self.address.lock().clone();
         let told = self.hello.lock().as_ref().map(|hello| hello.peer_address().to_owned());
         let told = told.filter(|told| !told.is_empty() && *told != named);
@@ -286,7 +286,7 @@ impl Peer {
 
     /// Records the peer's Hello and ends the backoff on all its links. Logs when its features
     /// differ from this node's or change, which indicates a rolling upgrade.
-    fn heard(&self, hello: Hello) {
+    fn record_hello(&self, hello: Hello) {
         let mut known = self.hello.lock();
         let before = known.as_ref().map_or(envelope::FEATURES, |before| before.features);
         if hello.features != before {
@@ -309,22 +309,22 @@ impl Peer {
             now.address = format!("{} {clients}", now.address);
         }
         drop(known);
-        self.links.iter().for_each(|link| link.end_pause());
+        self.links.iter().for_each(|link| link.reset_backoff());
     }
 }
 
 /// A refusal that was logged.
-struct Warned {
+struct LastWarning {
     at: Instant,
     from: IpAddr,
     why: String,
 }
 
-impl Warned {
+impl LastWarning {
     /// Returns whether another refusal should be logged now.
-    fn is_over(&self, now: Instant, from: IpAddr, why: &str) -> bool {
+    fn should_log(&self, now: Instant, from: IpAddr, why: &str) -> bool {
         let is_same = self.from == from && self.why == why;
-        let pause = if is_same { WARN_SAME_PAUSE } else { WARN_PAUSE };
+        let pause = if is_same { REPEATED_WARN_INTERVAL } else { WARN_INTERVAL };
         now.duration_since(self.at) >= pause
     }
 }
@@ -345,29 +345,29 @@ struct Net {
     /// Cached DNS results for peers' HOST:PORT names.
     names: Mutex<HashMap<String, Vec<SocketAddr>>>,
     /// The newest connection of each class that each peer has made to this node.
-    guests: Mutex<HashMap<(NodeId, Class), Guest>>,
+    guests: Mutex<HashMap<(NodeId, Class), InboundConnection>>,
     /// Multiplexed streams, by connection id.
-    trunks: Mutex<BTreeMap<usize, Arc<Trunk>>>,
+    trunks: Mutex<BTreeMap<usize, Arc<MuxStream>>>,
     refused: Mutex<RefusedCounts>,
     /// The refusal that was logged last.
-    warned: Mutex<Option<Warned>>,
+    warned: Mutex<Option<LastWarning>>,
     request_ids: AtomicU64,
     /// Number of incoming connections. `gate` tracks the unauthenticated ones.
     connections: AtomicUsize,
-    gate: Gate,
+    gate: HandshakeGate,
     /// Requests that are being read, handled or answered.
     answering: AtomicUsize,
     is_closed: AtomicBool,
     client: Mutex<quinn::ClientConfig>,
     /// Days until this node's certificate expires, if it does.
     certificate_days: Mutex<Option<u64>>,
-    main: Lane,
-    beat: Lane,
-    shortcuts: Shortcuts,
+    main: IoRuntime,
+    beat: IoRuntime,
+    shortcuts: FastPathEndpoint,
 }
 
 /// A runtime and the endpoint it drives.
-struct Lane {
+struct IoRuntime {
     runtime: Handle,
     /// None once it is closed.
     endpoint: Mutex<Option<Endpoint>>,
@@ -377,19 +377,19 @@ struct Lane {
 }
 
 /// Joins an I/O runtime's thread on drop.
-struct LaneThread {
+struct IoThread {
     name: &'static str,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Lane {
+impl IoRuntime {
     /// Starts the thread `name`, which drives an endpoint at `address`.
     fn start(
         name: &'static str,
         address: SocketAddr,
-        setup: &Setup,
+        setup: &EndpointSetup,
         listens: bool,
-    ) -> Result<(Lane, LaneThread), NetError> {
+    ) -> Result<(IoRuntime, IoThread), NetError> {
         let failed = |source| NetError::Thread { name, source };
         let socket = socket::bind(address)?;
         let runtime =
@@ -410,8 +410,8 @@ impl Lane {
             })
             .map_err(failed)?;
         let (endpoint, stop) = (Mutex::new(Some(endpoint)), Mutex::new(Some(stop)));
-        let lane = Lane { runtime: handle, endpoint, ended, stop };
-        Ok((lane, LaneThread { name, thread: Some(thread) }))
+        let lane = IoRuntime { runtime: handle, endpoint, ended, stop };
+        Ok((lane, IoThread { name, thread: Some(thread) }))
     }
 
     fn local_address(&self) -> io::Result<SocketAddr> {
@@ -445,7 +445,7 @@ impl Lane {
     }
 }
 
-impl Drop for LaneThread {
+impl Drop for IoThread {
     fn drop(&mut self) {
         let Some(thread) = self.thread.take() else { return };
         // A handler may hold the last reference: a thread cannot wait for itself.
@@ -465,10 +465,10 @@ impl QuicTransport {
         let Options { identity, listen, advertise, client_advertise, cluster, boot_id, mut limits } =
             options;
         limits.tries_jumbo_frames &= socket::has_jumbo_frames(listen);
-        let setup = Setup::new(&identity, &limits)?;
-        let (main, main_thread) = Lane::start("cairn-net", listen, &setup, true)?;
+        let setup = EndpointSetup::new(&identity, &limits)?;
+        let (main, main_thread) = IoRuntime::start("cairn-net", listen, &setup, true)?;
         let any_port = SocketAddr::new(listen.ip(), 0);
-        let (beat, beat_thread) = Lane::start("cairn-beat", any_port, &setup, false)?;
+        let (beat, beat_thread) = IoRuntime::start("cairn-beat", any_port, &setup, false)?;
         let address =
             main.local_address().map_err(|source| NetError::Bind { address: listen, source })?;
         let net = Arc::new(Net {
@@ -488,14 +488,14 @@ impl QuicTransport {
             warned: Mutex::default(),
             request_ids: AtomicU64::new(0),
             connections: AtomicUsize::new(0),
-            gate: Gate::default(),
+            gate: HandshakeGate::default(),
             answering: AtomicUsize::new(0),
             is_closed: AtomicBool::new(false),
             client: Mutex::new(setup.client.clone()),
             certificate_days: Mutex::default(),
             main,
             beat,
-            shortcuts: Shortcuts::new(setup),
+            shortcuts: FastPathEndpoint::new(setup),
         });
         net.main.runtime.spawn(serve::accept(net.clone()));
         Ok(QuicTransport { net, threads: vec![main_thread, beat_thread] })
@@ -506,7 +506,7 @@ impl QuicTransport {
     /// # Errors
     /// [`NetError`]: keys and certificates are inconsistent. Nothing has changed.
     pub fn renew(&self, identity: &Identity) -> Result<(), NetError> {
-        let setup = Setup::new(identity, &self.net.limits)?;
+        let setup = EndpointSetup::new(identity, &self.net.limits)?;
         if let Some(endpoint) = self.net.main.endpoint() {
             endpoint.set_server_config(Some(setup.server));
         }
@@ -536,7 +536,7 @@ impl Drop for QuicTransport {
         self.net.main.stop();
         self.net.beat.stop();
         self.threads.clear();
-        self.net.let_go();
+        self.net.drop_connections();
     }
 }
 
@@ -560,7 +560,7 @@ fn unreachable(to: NodeId, why: impl Into<String>) -> CallError {
 }
 
 impl Net {
-    fn lane(&self, class: Class) -> &Lane {
+    fn runtime_for(&self, class: Class) -> &IoRuntime {
         match class {
             Class::Heartbeat => &self.beat,
             Class::Replication | Class::Snapshot | Class::Messages => &self.main,
@@ -568,19 +568,19 @@ impl Net {
     }
 
     /// Waits until all requests are answered, or [`CLOSE_TIMEOUT`] is over.
-    async fn finish_answers(&self) {
+    async fn drain_requests(&self) {
         let answered = async {
             while self.answering.load(Ordering::Relaxed) > 0 {
-                time::sleep(ANSWER_PAUSE).await;
+                time::sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
         let _ = time::timeout(CLOSE_TIMEOUT, answered).await;
     }
 
     /// Drops all connections, which keep the sockets open.
-    fn let_go(&self) {
+    fn drop_connections(&self) {
         self.guests.lock().clear();
-        self.peers.lock().values().for_each(|peer| peer.forget());
+        self.peers.lock().values().for_each(|peer| peer.disconnect());
         self.shortcuts.close();
     }
 
@@ -596,15 +596,15 @@ impl Net {
         self.peers.lock().get(&node).cloned()
     }
 
-    fn trunk(&self, connection_id: usize) -> Option<Arc<Trunk>> {
+    fn mux_stream(&self, connection_id: usize) -> Option<Arc<MuxStream>> {
         self.trunks.lock().get(&connection_id).cloned()
     }
 
     /// Returns the multiplexed stream for this thread's small calls of `class`, if any.
-    fn trunk_to(self: &Arc<Self>, peer: &Arc<Peer>, class: Class) -> Option<Arc<Trunk>> {
+    fn mux_stream_to(self: &Arc<Self>, peer: &Arc<Peer>, class: Class) -> Option<Arc<MuxStream>> {
         let (connection_id, generation) = peer.links[class.index()].in_use()?;
-        let of_link = self.trunk(connection_id)?;
-        shortcut::to(self, peer, generation)
+        let of_link = self.mux_stream(connection_id)?;
+        fast_path::stream_to(self, peer, generation)
             .or_else(|| of_link.connection.close_reason().is_none().then_some(of_link))
     }
 
@@ -616,8 +616,8 @@ impl Net {
     fn warn(&self, from: SocketAddr, why: &str) {
         let now = Instant::now();
         let mut warned = self.warned.lock();
-        if warned.as_ref().is_none_or(|before| before.is_over(now, from.ip(), why)) {
-            *warned = Some(Warned { at: now, from: from.ip(), why: why.to_owned() });
+        if warned.as_ref().is_none_or(|before| before.should_log(now, from.ip(), why)) {
+            *warned = Some(LastWarning { at: now, from: from.ip(), why: why.to_owned() });
             tracing::warn!("refused a connection from {from}: {why}");
         }
     }
@@ -627,16 +627,16 @@ impl Net {
         refused(code, error.to_string())
     }
 
-    fn stamp(&self, to: NodeId, shard: ShardId) -> Stamp {
+    fn stamp(&self, to: NodeId, shard: ShardId) -> Addressing {
         let request_id = self.request_ids.fetch_add(1, Ordering::Relaxed) + 1;
-        Stamp { cluster: self.cluster(), from: self.node, to, request_id, shard }
+        Addressing { cluster: self.cluster(), from: self.node, to, request_id, shard }
     }
 
     /// Builds this node's Hello for a connection of `class`, to a peer known to have `features`.
     fn hello(&self, class: u8, features: u64) -> Hello {
         let mut address = self.advertise.lock().clone();
         let is_told = !address.is_empty() && !self.client_advertise.is_empty();
-        if features & envelope::TELLS_CLIENT_ADDRESS != 0 && is_told {
+        if features & envelope::FEATURE_CLIENT_ADDRESS != 0 && is_told {
             address = format!("{address} {}", self.client_advertise);
         }
         Hello {
@@ -659,7 +659,7 @@ impl Net {
         let peer = self.peer(to).ok_or_else(|| unreachable(to, "it is not a peer of this node"))?;
         match call {
             Call { request: Request::Heartbeat(heartbeat), shard, deadline, .. } => {
-                beats::beat(self, peer, shard, heartbeat, deadline).await
+                heartbeats::send_heartbeat(self, peer, shard, heartbeat, deadline).await
             }
             call => self.call_peer(&peer, call).await,
         }
@@ -670,15 +670,15 @@ impl Net {
         let Call { to, class, shard, request, deadline } = call;
         let link = &peer.links[class.index()];
         let stamp = self.stamp(to, shard);
-        let question = Question::new(stamp, &request)?;
-        let ticket = link.enter(&self.limits, question.len_bytes).ok_or(CallError::Full { to })?;
-        let is_short = question.len_bytes <= trunk::MESSAGE_BYTES;
-        let outcome = match is_short.then(|| self.trunk_to(peer, class)).flatten() {
+        let question = EncodedRequest::new(stamp, &request)?;
+        let ticket = link.admit(&self.limits, question.len_bytes).ok_or(CallError::Full { to })?;
+        let is_short = question.len_bytes <= mux::MAX_MESSAGE_BYTES;
+        let outcome = match is_short.then(|| self.mux_stream_to(peer, class)).flatten() {
             Some(trunk) => {
-                let reply = trunk.ask(&question, deadline).await;
+                let reply = trunk.call(&question, deadline).await;
                 reply.and_then(|(envelope, body)| self.decode(&question, &envelope, body))
             }
-            None => self.ask_by_lane(peer, class, question, deadline).await,
+            None => self.call_on_new_stream(peer, class, question, deadline).await,
         };
         ticket.finish(&outcome);
         if outcome.is_ok() {
@@ -688,11 +688,11 @@ impl Net {
     }
 
     /// Connects if needed and sends the request on a new stream, using the class's I/O runtime.
-    async fn ask_by_lane(
+    async fn call_on_new_stream(
         self: &Arc<Self>,
         peer: &Arc<Peer>,
         class: Class,
-        question: Question,
+        question: EncodedRequest,
         deadline: Duration,
     ) -> Result<(Reply, usize), CallError> {
         let (to, due) = (peer.node(), Instant::now() + deadline);
@@ -704,27 +704,28 @@ impl Net {
                 let why = format!("no connection within {} ms", deadline.as_millis());
                 Err(unreachable(to, why))
             })?;
-            let answer = net.ask(&connection, to, question);
+            let answer = net.send_request(&connection, to, question);
             let late = CallError::Timeout { to, after: deadline };
-            link::by(due, &connection, &asked.answers, answer).await.unwrap_or(Err(late))
+            link::await_reply(due, &connection, &asked.answers, answer).await.unwrap_or(Err(late))
         };
-        let task = self.lane(class).runtime.spawn(asking);
+        let task = self.runtime_for(class).runtime.spawn(asking);
         let _guard = AbortOnDrop(task.abort_handle());
-        let stopped = |_| Err(CallError::Broken { to, why: "this node is shutting down".to_owned() });
+        let stopped =
+            |_| Err(CallError::Broken { to, why: "this node is shutting down".to_owned() });
         task.await.unwrap_or_else(stopped)
     }
 
     /// Sends a request over an authenticated connection. Returns the reply and its size in bytes.
-    async fn ask(
+    async fn send_request(
         &self,
         connection: &Connection,
         to: NodeId,
-        mut question: Question,
+        mut question: EncodedRequest,
     ) -> Result<(Reply, usize), CallError> {
         let (send, receive) =
             connection.open_bi().await.map_err(|error| unreachable(to, dial::why(&error)))?;
         let pieces = std::mem::take(&mut question.pieces);
-        let (mut outbox, mut inbox) = (Outbox::new(send), Inbox::new(receive));
+        let (mut outbox, mut inbox) = (MessageWriter::new(send), MessageReader::new(receive));
         if let Err(quinn::WriteError::ConnectionLost(error)) = outbox.send(pieces).await {
             return Err(CallError::Broken { to, why: dial::why(&error) });
         }
@@ -744,13 +745,14 @@ impl Net {
     /// Decodes and validates a reply. Returns it with its size in bytes.
     fn decode(
         &self,
-        question: &Question,
+        question: &EncodedRequest,
         envelope: &Envelope,
         body: Bytes,
     ) -> Result<(Reply, usize), CallError> {
         let (stamp, kind, to) = (question.stamp, question.kind, question.stamp.to);
         let len_bytes = envelope::BYTES + body.len();
-        let checked = envelope.check_way(self.cluster(), to, self.node).map_err(WireError::from);
+        let checked =
+            envelope.check_addressing(self.cluster(), to, self.node).map_err(WireError::from);
         let reply = checked.and_then(|()| wire::decode_reply(envelope, kind, body));
         match reply {
             Ok(Reply::Refused(refused)) => Err(CallError::Refused { to, refused }),
@@ -764,7 +766,7 @@ impl Net {
     }
 
     /// Connects, sends one request, and disconnects.
-    async fn ask_address(
+    async fn call_address(
         self: Arc<Self>,
         address: String,
         request: Request,
@@ -793,10 +795,10 @@ impl Net {
             };
             let to = hello.node;
             if let Some(peer) = net.peer(to) {
-                peer.heard(hello);
+                peer.record_hello(hello);
             }
-            let question = Question::new(net.stamp(to, ShardId::NONE), &request)?;
-            let answer = time::timeout_at(due, net.ask(&connection, to, question)).await;
+            let question = EncodedRequest::new(net.stamp(to, ShardId::NONE), &request)?;
+            let answer = time::timeout_at(due, net.send_request(&connection, to, question)).await;
             connection.close(close_code::DONE, b"");
             let (reply, _) = answer.unwrap_or(Err(CallError::Timeout { to, after: deadline }))?;
             Ok((to, reply))
@@ -808,19 +810,19 @@ impl Net {
 }
 
 /// A request, ready to be sent.
-struct Question {
-    stamp: Stamp,
+struct EncodedRequest {
+    stamp: Addressing,
     kind: Kind,
     pieces: Vec<Bytes>,
     len_bytes: usize,
 }
 
-impl Question {
-    fn new(stamp: Stamp, request: &Request) -> Result<Question, CallError> {
+impl EncodedRequest {
+    fn new(stamp: Addressing, request: &Request) -> Result<EncodedRequest, CallError> {
         let pieces = wire::encode_request(&stamp, request)
             .map_err(|error| CallError::TooLong { to: stamp.to, why: error.to_string() })?;
         let len_bytes = pieces.iter().map(Bytes::len).sum();
-        Ok(Question { stamp, kind: request.kind(), pieces, len_bytes })
+        Ok(EncodedRequest { stamp, kind: request.kind(), pieces, len_bytes })
     }
 }
 
@@ -847,31 +849,31 @@ impl Transport for QuicTransport {
                 hello,
                 links: Class::ALL.map(link),
                 answers: AtomicU64::new(0),
-                beats: Beats::default(),
+                beats: HeartbeatQueue::default(),
                 shortcut: Mutex::default(),
             });
-            serve::welcome_guests(&self.net, &peer);
+            serve::adopt_inbound_connections(&self.net, &peer);
             peer
         });
         let mut known = peer.address.lock();
         if *known != address {
             if let Ok(address) = address.parse::<SocketAddr>() {
-                self.net.gate.expect(address.ip());
+                self.net.gate.add_known(address.ip());
             }
             address.clone_into(&mut known);
-            peer.links.iter().for_each(|link| link.end_pause());
+            peer.links.iter().for_each(|link| link.reset_backoff());
         }
     }
 
     fn remove_peer(&self, node: NodeId) {
         let peer = self.net.peers.lock().remove(&node);
         if let Some(peer) = peer {
-            peer.forget();
+            peer.disconnect();
         }
         let mut guests = self.net.guests.lock();
         for class in Class::ALL {
             if let Some(guest) = guests.remove(&(node, class)) {
-                guest.connection.close(close_code::FORGOTTEN, b"the peer was removed");
+                guest.connection.close(close_code::PEER_REMOVED, b"the peer was removed");
             }
         }
     }
@@ -880,20 +882,20 @@ impl Transport for QuicTransport {
         Box::pin(self.net.clone().call(call))
     }
 
-    fn ask_address(
+    fn call_address(
         &self,
         address: &str,
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<Result<(NodeId, Reply), CallError>> {
-        Box::pin(self.net.clone().ask_address(address.to_owned(), request, deadline))
+        Box::pin(self.net.clone().call_address(address.to_owned(), request, deadline))
     }
 
     fn peers(&self) -> Vec<PeerStatus> {
         let peers = self.net.peers.lock();
         let status = |(node, peer): (&NodeId, &Arc<Peer>)| PeerStatus {
             node: *node,
-            address: peer.places().remove(0),
+            address: peer.addresses().remove(0),
             hello: peer.hello.lock().clone(),
             links: std::array::from_fn(|i| peer.links[i].status()),
         };
@@ -930,14 +932,14 @@ impl Transport for QuicTransport {
             // Run on the transport's runtime: the caller's executor may have no timers.
             let answering = net.clone();
             let answered = async move {
-                answering.finish_answers().await;
+                answering.drain_requests().await;
                 // Closing discards unsent data, so give recent replies time to leave. Otherwise the
                 // peer would not learn its request's outcome.
-                time::sleep(LINGERS).await;
+                time::sleep(LINGER).await;
             };
             let _ = net.main.runtime.spawn(answered).await;
             futures_util::join!(net.main.close(), net.beat.close());
-            net.let_go();
+            net.drop_connections();
         })
     }
 }

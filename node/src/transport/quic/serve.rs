@@ -12,13 +12,13 @@ use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time;
 
-use super::gate::Entry;
+use super::gate::GateDecision;
 use super::link::close_if_dead;
-use super::trunk::{self, OpenTrunk, Trunk};
+use super::mux::{self, MuxGuard, MuxStream};
 use super::{
-    Class, Guest, Hello, Inbox, Incoming, Kind, Net, NodeId, Outbox, Peer, ReadMessageError,
-    Refused, RefusedCode, Reply, Request, ShardId, Stamp, WireError, beats, close_code, dial,
-    refused, wire,
+    Addressing, Class, Hello, InboundConnection, Incoming, Kind, MessageReader, MessageWriter, Net,
+    NodeId, Peer, ReadMessageError, Refused, RefusedCode, Reply, Request, ShardId, WireError,
+    close_code, dial, heartbeats, refused, wire,
 };
 
 /// Holds a connection slot until dropped.
@@ -41,28 +41,28 @@ impl Drop for ConnectionPermit {
 }
 
 /// Counts a request as in progress until dropped.
-struct Answering(Arc<Net>);
+struct RequestGuard(Arc<Net>);
 
-impl Answering {
-    fn new(net: &Arc<Net>) -> Answering {
+impl RequestGuard {
+    fn new(net: &Arc<Net>) -> RequestGuard {
         net.answering.fetch_add(1, Ordering::Relaxed);
-        Answering(net.clone())
+        RequestGuard(net.clone())
     }
 }
 
-impl Drop for Answering {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.0.answering.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Holds a handshake slot until dropped.
-struct Handshake {
+struct HandshakePermit {
     net: Arc<Net>,
     from: IpAddr,
 }
 
-impl Drop for Handshake {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
         self.net.gate.leave(self.from);
     }
@@ -75,13 +75,13 @@ pub(super) async fn accept(net: Arc<Net>) {
         let from = incoming.remote_address().ip();
         let is_proven = incoming.remote_address_validated() || !incoming.may_retry();
         let handshake = match net.gate.enter(from, is_proven, &net.limits) {
-            Entry::Welcome => Some(Handshake { net: net.clone(), from }),
-            Entry::Prove => {
+            GateDecision::Welcome => Some(HandshakePermit { net: net.clone(), from }),
+            GateDecision::Prove => {
                 // A retry costs one packet and no memory. A spoofed source cannot answer it.
                 let _ = incoming.retry();
                 continue;
             }
-            Entry::Full => None,
+            GateDecision::Full => None,
         };
         let (Some(handshake), Some(place)) = (handshake, ConnectionPermit::new(&net)) else {
             net.count(|refused| refused.busy += 1);
@@ -96,37 +96,37 @@ pub(super) async fn accept(net: Arc<Net>) {
 async fn receive(
     net: Arc<Net>,
     incoming: quinn::Incoming,
-    handshake: Handshake,
+    handshake: HandshakePermit,
     _place: ConnectionPermit,
 ) {
     let (limit, address) = (net.limits.handshake_timeout, incoming.remote_address());
-    let welcomed = time::timeout(limit, welcome(&net, incoming)).await;
+    let welcomed = time::timeout(limit, complete_handshake(&net, incoming)).await;
     drop(handshake);
     match welcomed {
         Ok(Ok(guest)) => {
             let (node, class) = (guest.hello.node, Class::from_number(guest.hello.class));
             let connection = guest.connection.clone();
-            net.gate.expect(address.ip());
-            doubt_others(&net, node, address.ip());
+            net.gate.add_known(address.ip());
+            probe_other_addresses(&net, node, address.ip());
             if let Some(class) = class {
-                note_guest(&net, node, class, guest);
+                register_inbound(&net, node, class, guest);
             }
             serve(net, node, class, connection).await;
         }
-        Ok(Err(Unwelcome::Refused(connection, refused))) => {
+        Ok(Err(AcceptError::Refused(connection, refused))) => {
             net.warn(address, &refused.text);
             connection.close(close_code::REFUSED, refused.text.as_bytes());
         }
-        Ok(Err(Unwelcome::Failed(error))) if dial::is_about_certificates(&error) => {
+        Ok(Err(AcceptError::Failed(error))) if dial::is_certificate_error(&error) => {
             net.count(|refused| refused.certificates += 1);
             net.warn(address, &dial::why(&error));
         }
-        Ok(Err(Unwelcome::Failed(_))) | Err(_) => net.count(|refused| refused.handshakes += 1),
+        Ok(Err(AcceptError::Failed(_))) | Err(_) => net.count(|refused| refused.handshakes += 1),
     }
 }
 
 /// Why an incoming connection is not served.
-enum Unwelcome {
+enum AcceptError {
     /// The TLS handshake succeeded, but the peer was refused.
     Refused(Connection, Refused),
     /// The connection failed before that.
@@ -134,51 +134,58 @@ enum Unwelcome {
 }
 
 /// Completes the handshake and the Hello exchange.
-async fn welcome(net: &Net, incoming: quinn::Incoming) -> Result<Guest, Unwelcome> {
-    let connection = incoming.await.map_err(Unwelcome::Failed)?;
-    let Some(node) = dial::proven(&connection) else {
+async fn complete_handshake(
+    net: &Net,
+    incoming: quinn::Incoming,
+) -> Result<InboundConnection, AcceptError> {
+    let connection = incoming.await.map_err(AcceptError::Failed)?;
+    let Some(node) = dial::authenticated_node(&connection) else {
         net.count(|counts| counts.certificates += 1);
         let refused = refused(RefusedCode::Identity, "the certificate names no node");
-        return Err(Unwelcome::Refused(connection, refused));
+        return Err(AcceptError::Refused(connection, refused));
     };
-    let (send, receive) = connection.accept_bi().await.map_err(Unwelcome::Failed)?;
-    let (mut outbox, mut inbox) = (Outbox::new(send), Inbox::new(receive));
-    let heard = hear(net, node, &mut inbox).await;
+    let (send, receive) = connection.accept_bi().await.map_err(AcceptError::Failed)?;
+    let (mut outbox, mut inbox) = (MessageWriter::new(send), MessageReader::new(receive));
+    let heard = read_hello(net, node, &mut inbox).await;
     let mut stamp = net.stamp(node, ShardId::NONE);
     let (reply, outcome) = match heard {
         Ok((request_id, hello)) => {
             stamp.request_id = request_id;
-            note_hello(net, &hello);
+            record_hello(net, &hello);
             (Reply::Hello(net.hello(0, hello.features)), Ok(hello))
         }
-        Err(Unheard::Lost) => {
+        Err(HelloError::Lost) => {
             let lost = connection.close_reason().unwrap_or(ConnectionError::LocallyClosed);
-            return Err(Unwelcome::Failed(lost));
+            return Err(AcceptError::Failed(lost));
         }
-        Err(Unheard::Refused(refused)) => (Reply::Refused(refused.clone()), Err(refused)),
+        Err(HelloError::Refused(refused)) => (Reply::Refused(refused.clone()), Err(refused)),
     };
     // A send failure means that the connection is lost, which the serving task detects.
     let _ = outbox.send(wire::encode_reply(&stamp, &reply).unwrap_or_default()).await;
     match outcome {
-        Ok(hello) => Ok(Guest { connection, hello }),
+        Ok(hello) => Ok(InboundConnection { connection, hello }),
         Err(refused) => {
             outbox.delivered().await;
-            Err(Unwelcome::Refused(connection, refused))
+            Err(AcceptError::Refused(connection, refused))
         }
     }
 }
 
 /// Why no valid Hello was received.
-enum Unheard {
+enum HelloError {
     Refused(Refused),
     Lost,
 }
 
 /// Reads and validates a Hello. Returns it with its request id.
-async fn hear(net: &Net, node: NodeId, inbox: &mut Inbox) -> Result<(u64, Hello), Unheard> {
+async fn read_hello(
+    net: &Net,
+    node: NodeId,
+    inbox: &mut MessageReader,
+) -> Result<(u64, Hello), HelloError> {
     let judged = async {
         let envelope = inbox.envelope().await?;
-        envelope.check_way(net.cluster(), node, net.node)?;
+        envelope.check_addressing(net.cluster(), node, net.node)?;
         if envelope.kind != Kind::Hello {
             let Envelope { kind, is_reply, .. } = envelope;
             return Err(WireError::Unexpected { kind, is_reply }.into());
@@ -188,45 +195,45 @@ async fn hear(net: &Net, node: NodeId, inbox: &mut Inbox) -> Result<(u64, Hello)
     };
     match judged.await {
         Ok((request_id, Request::Hello(hello))) => {
-            dial::judge(&hello, node).map_err(|refused| {
+            dial::validate_hello(&hello, node).map_err(|refused| {
                 net.count(|counts| match refused.code {
                     RefusedCode::Version => counts.versions += 1,
                     _ => counts.identities += 1,
                 });
-                Unheard::Refused(refused)
+                HelloError::Refused(refused)
             })?;
             Ok((request_id, hello))
         }
-        Ok(_) => Err(Unheard::Lost), // The kind was checked above.
-        Err(ReadMessageError::Lost(_)) => Err(Unheard::Lost),
-        Err(ReadMessageError::Wire(error)) => Err(Unheard::Refused(net.refuse(&error))),
+        Ok(_) => Err(HelloError::Lost), // The kind was checked above.
+        Err(ReadMessageError::Lost(_)) => Err(HelloError::Lost),
+        Err(ReadMessageError::Wire(error)) => Err(HelloError::Refused(net.refuse(&error))),
     }
 }
 
 /// Probes the connections to a peer's other addresses after it has connected from `from`. It may
 /// have restarted at a new address.
-fn doubt_others(net: &Net, node: NodeId, from: IpAddr) {
+fn probe_other_addresses(net: &Net, node: NodeId, from: IpAddr) {
     let Some(peer) = net.peer(node) else { return };
     for link in &peer.links {
-        if let Some(connection) = link.elsewhere(from) {
-            net.lane(link.key().1).runtime.spawn(close_if_dead(connection));
+        if let Some(connection) = link.connection_to_other_address(from) {
+            net.runtime_for(link.key().1).runtime.spawn(close_if_dead(connection));
         }
     }
 }
 
-fn note_hello(net: &Net, hello: &Hello) {
+fn record_hello(net: &Net, hello: &Hello) {
     if let Some(peer) = net.peer(hello.node) {
-        peer.heard(hello.clone());
+        peer.record_hello(hello.clone());
     }
 }
 
 /// Registers an incoming connection, replacing the previous one, and notifies the link.
-fn note_guest(net: &Net, node: NodeId, class: Class, guest: Guest) {
+fn register_inbound(net: &Net, node: NodeId, class: Class, guest: InboundConnection) {
     // Lock the peers first, as `set_peer` does, so a link sees each incoming connection at least
     // once.
     let peers = net.peers.lock();
     if let Some(peer) = peers.get(&node) {
-        peer.links[class.index()].peer_came(&guest.connection);
+        peer.links[class.index()].adopt_inbound(&guest.connection);
     }
     let before = net.guests.lock().insert((node, class), guest);
     drop(peers);
@@ -236,12 +243,12 @@ fn note_guest(net: &Net, node: NodeId, class: Class, guest: Guest) {
 }
 
 /// Gives a new peer's links the connections it opened before it was registered.
-pub(super) fn welcome_guests(net: &Net, peer: &Peer) {
+pub(super) fn adopt_inbound_connections(net: &Net, peer: &Peer) {
     let guests = net.guests.lock();
     for link in &peer.links {
         if let Some(guest) = guests.get(&link.key()) {
-            peer.heard(guest.hello.clone());
-            link.peer_came(&guest.connection);
+            peer.record_hello(guest.hello.clone());
+            link.adopt_inbound(&guest.connection);
         }
     }
 }
@@ -259,9 +266,9 @@ pub(super) async fn serve(
         calls: Arc::new(Semaphore::new(net.limits.calls_max as usize)),
         net: net.clone(),
     });
-    let runtime = &net.lane(class.unwrap_or(Class::Replication)).runtime;
+    let runtime = &net.runtime_for(class.unwrap_or(Class::Replication)).runtime;
     let has_trunk = class.is_none_or(|class| class == Class::Replication);
-    let open = has_trunk.then(|| OpenTrunk::new(&net, node, &connection)).flatten();
+    let open = has_trunk.then(|| MuxGuard::new(&net, node, &connection)).flatten();
     let accept_calls = async {
         while let Ok((send, receive)) = connection.accept_bi().await {
             runtime.spawn(session.clone().answer(send, receive));
@@ -271,7 +278,9 @@ pub(super) async fn serve(
         while let Some(open) = &open
             && let Ok(stream) = connection.accept_uni().await
         {
-            tokio::spawn(session.clone().listen(Arc::clone(&open.trunk), Inbox::new(stream)));
+            tokio::spawn(
+                session.clone().listen(Arc::clone(&open.trunk), MessageReader::new(stream)),
+            );
         }
     };
     futures_util::join!(accept_calls, accept_trunk);
@@ -281,7 +290,8 @@ pub(super) async fn serve(
     drop(open);
     let Some(class) = class else { return };
     let mut guests = net.guests.lock();
-    let is_guest = |guest: &Guest| guest.connection.stable_id() == connection.stable_id();
+    let is_guest =
+        |guest: &InboundConnection| guest.connection.stable_id() == connection.stable_id();
     if guests.get(&(node, class)).is_some_and(is_guest) {
         guests.remove(&(node, class));
     }
@@ -304,22 +314,22 @@ struct Session {
 
 impl Session {
     /// Reads the peer's multiplexed stream, or a large reply.
-    async fn listen(self: Arc<Self>, trunk: Arc<Trunk>, mut inbox: Inbox) {
-        if let Err(ReadMessageError::Wire(error)) = self.take_all(&trunk, &mut inbox).await {
+    async fn listen(self: Arc<Self>, trunk: Arc<MuxStream>, mut inbox: MessageReader) {
+        if let Err(ReadMessageError::Wire(error)) = self.read_messages(&trunk, &mut inbox).await {
             // The start of the next message is unknown.
             trunk.connection.close(close_code::REFUSED, self.net.refuse(&error).text.as_bytes());
         }
     }
 
-    async fn take_all(
+    async fn read_messages(
         self: &Arc<Self>,
-        trunk: &Arc<Trunk>,
-        inbox: &mut Inbox,
+        trunk: &Arc<MuxStream>,
+        inbox: &mut MessageReader,
     ) -> Result<(), ReadMessageError> {
         while inbox.has_more().await? {
             let envelope = inbox.envelope().await?;
             let Envelope { kind, is_reply, .. } = envelope;
-            let is_long = !trunk::is_short(&envelope);
+            let is_long = !mux::is_short(&envelope);
             if kind == Kind::Hello || is_long && !is_reply {
                 return Err(WireError::Unexpected { kind, is_reply }.into());
             }
@@ -329,7 +339,7 @@ impl Session {
             let body = inbox.take(envelope.body_len()).await?;
             match is_reply {
                 true => trunk.complete(envelope, body),
-                false => self.begin(trunk, &envelope, body),
+                false => self.dispatch(trunk, &envelope, body),
             }
         }
         Ok(())
@@ -337,11 +347,13 @@ impl Session {
 
     /// Dispatches a multiplexed request. Never waits for a permit, because replies follow on the
     /// same stream.
-    fn begin(self: &Arc<Self>, trunk: &Arc<Trunk>, envelope: &Envelope, body: Bytes) {
+    fn dispatch(self: &Arc<Self>, trunk: &Arc<MuxStream>, envelope: &Envelope, body: Bytes) {
         let (net, cluster) = (&self.net, self.net.cluster());
-        let stamp = Stamp { to: self.node, ..Stamp::answering(envelope, cluster, net.node) };
+        let stamp =
+            Addressing { to: self.node, ..Addressing::reply_to(envelope, cluster, net.node) };
         let refuse = |refused| trunk.send(&encode(&stamp, Reply::Refused(refused)));
-        let checked = envelope.check_way(cluster, self.node, net.node).map_err(WireError::from);
+        let checked =
+            envelope.check_addressing(cluster, self.node, net.node).map_err(WireError::from);
         let request = match checked.and_then(|()| wire::decode_request(envelope, body)) {
             Ok(request) => request,
             Err(error) => return refuse(net.refuse(&error)),
@@ -350,19 +362,21 @@ impl Session {
             net.count(|refused| refused.busy += 1);
             return refuse(refused(RefusedCode::Busy, "too many of its requests are unanswered"));
         };
-        let (this, trunk, answering) = (Arc::clone(self), Arc::clone(trunk), Answering::new(net));
+        let (this, trunk, answering) =
+            (Arc::clone(self), Arc::clone(trunk), RequestGuard::new(net));
         tokio::spawn(async move {
             let _held = (place, answering);
             let handled = AssertUnwindSafe(this.handle(stamp.shard, request)).catch_unwind().await;
-            let failed = |_| Err(refused(RefusedCode::Failed, "internal error; see the node's log"));
+            let failed =
+                |_| Err(refused(RefusedCode::Failed, "internal error; see the node's log"));
             let pieces =
                 encode(&stamp, handled.unwrap_or_else(failed).unwrap_or_else(Reply::Refused));
             let len_bytes: usize = pieces.iter().map(Bytes::len).sum();
-            if len_bytes <= trunk::MESSAGE_BYTES && !this.net.is_closed() {
+            if len_bytes <= mux::MAX_MESSAGE_BYTES && !this.net.is_closed() {
                 return trunk.send(&pieces);
             }
             let sending = async {
-                if let Some(mut sent) = trunk.send_apart(pieces).await
+                if let Some(mut sent) = trunk.send_on_new_stream(pieces).await
                     && this.net.is_closed()
                 {
                     // Shutdown waits for this.
@@ -376,22 +390,22 @@ impl Session {
 
     /// Reads and handles the request on a stream, and sends the reply.
     async fn answer(self: Arc<Self>, send: SendStream, receive: RecvStream) {
-        let (mut outbox, mut inbox) = (Outbox::new(send), Inbox::new(receive));
+        let (mut outbox, mut inbox) = (MessageWriter::new(send), MessageReader::new(receive));
         let mut stamp = self.net.stamp(self.node, ShardId::NONE);
         stamp.request_id = 0;
-        let _answering = Answering::new(&self.net);
+        let _answering = RequestGuard::new(&self.net);
         // Held to the end.
         let mut room = None;
         let reply = match self.open(&mut inbox, &mut room).await {
-            Opened::Request(envelope, request) => {
-                stamp = Stamp::answering(&envelope, self.net.cluster(), self.net.node);
+            ReadOutcome::Request(envelope, request) => {
+                stamp = Addressing::reply_to(&envelope, self.net.cluster(), self.net.node);
                 self.handle(envelope.shard, request).await
             }
-            Opened::Refused(refused) => {
+            ReadOutcome::Refused(refused) => {
                 inbox.stop();
                 Err(refused)
             }
-            Opened::Lost => return,
+            ReadOutcome::Lost => return,
         };
         let pieces = encode(&stamp, reply.unwrap_or_else(Reply::Refused));
         // A peer that does not read its reply in time has cancelled, or should have.
@@ -405,29 +419,29 @@ impl Session {
     /// Reads and validates a request, within the byte limit and the message timeout.
     async fn open<'a>(
         &'a self,
-        inbox: &mut Inbox,
+        inbox: &mut MessageReader,
         room: &mut Option<SemaphorePermit<'a>>,
-    ) -> Opened {
+    ) -> ReadOutcome {
         let limit = self.net.limits.message_timeout;
         match time::timeout(limit, self.read(inbox, room)).await {
-            Ok(Ok((envelope, request))) => Opened::Request(envelope, request),
-            Ok(Err(ReadMessageError::Wire(error))) => Opened::Refused(self.net.refuse(&error)),
-            Ok(Err(ReadMessageError::Lost(_))) => Opened::Lost,
+            Ok(Ok((envelope, request))) => ReadOutcome::Request(envelope, request),
+            Ok(Err(ReadMessageError::Wire(error))) => ReadOutcome::Refused(self.net.refuse(&error)),
+            Ok(Err(ReadMessageError::Lost(_))) => ReadOutcome::Lost,
             Err(_) => {
                 self.net.count(|refused| refused.malformed += 1);
                 let text = format!("the request did not arrive within {} ms", limit.as_millis());
-                Opened::Refused(refused(RefusedCode::Malformed, text))
+                ReadOutcome::Refused(refused(RefusedCode::Malformed, text))
             }
         }
     }
 
     async fn read<'a>(
         &'a self,
-        inbox: &mut Inbox,
+        inbox: &mut MessageReader,
         room: &mut Option<SemaphorePermit<'a>>,
     ) -> Result<(Envelope, Request), ReadMessageError> {
         let envelope = inbox.envelope().await?;
-        envelope.check_way(self.net.cluster(), self.node, self.net.node)?;
+        envelope.check_addressing(self.net.cluster(), self.node, self.net.node)?;
         if envelope.kind == Kind::Hello {
             let Envelope { kind, is_reply, .. } = envelope;
             return Err(WireError::Unexpected { kind, is_reply }.into());
@@ -444,7 +458,7 @@ impl Session {
         let handler = self.net.handler.lock().clone();
         match (handler, request) {
             (Some(handler), Request::Heartbeat(heartbeat)) if heartbeat.groups.len() > 1 => {
-                Ok(beats::answer(&*handler, self.node, heartbeat).await)
+                Ok(heartbeats::handle_coalesced(&*handler, self.node, heartbeat).await)
             }
             (Some(handler), request) => {
                 handler.handle(Incoming { from: self.node, shard, request }).await
@@ -455,7 +469,7 @@ impl Session {
 }
 
 /// The result of reading a request stream.
-enum Opened {
+enum ReadOutcome {
     Request(Envelope, Request),
     Refused(Refused),
     /// The stream was lost, so no reply is possible.
@@ -463,7 +477,7 @@ enum Opened {
 }
 
 /// Encodes a reply, or a refusal if it cannot be encoded.
-fn encode(stamp: &Stamp, reply: Reply) -> Vec<Bytes> {
+fn encode(stamp: &Addressing, reply: Reply) -> Vec<Bytes> {
     wire::encode_reply(stamp, &reply).unwrap_or_else(|error| {
         let refused = refused(RefusedCode::Failed, error.to_string());
         wire::encode_reply(stamp, &Reply::Refused(refused)).unwrap_or_default()

@@ -15,7 +15,7 @@ use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::udp::LaneRuntime;
+use super::udp::UdpRuntime;
 use super::{Limits, NetError};
 use crate::transport::tls::Identity;
 
@@ -30,7 +30,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 const UNACKED_PACKETS: u32 = 10;
 /// Unidirectional streams: the peer's multiplexed stream, and large replies to our multiplexed
 /// requests.
-const ONE_WAY_STREAMS: u32 = 256;
+const MAX_UNI_STREAMS: u32 = 256;
 /// Maximum packet size, if the path allows it. quinn sends ten per system call, and the kernel
 /// accepts 64 KiB.
 pub(super) const PACKET_BYTES_MAX: u16 = 6500;
@@ -40,14 +40,14 @@ const INCOMING_MAX: usize = 256;
 const INCOMING_BYTES_MAX: u64 = 1 << 20;
 
 /// The configuration from which endpoints are created.
-pub(super) struct Setup {
+pub(super) struct EndpointSetup {
     pub server: ServerConfig,
     pub client: ClientConfig,
     endpoint: EndpointConfig,
 }
 
-impl Setup {
-    pub fn new(identity: &Identity, limits: &Limits) -> Result<Setup, NetError> {
+impl EndpointSetup {
+    pub fn new(identity: &Identity, limits: &Limits) -> Result<EndpointSetup, NetError> {
         let transport = Arc::new(transport_config(limits));
         let server = QuicServerConfig::try_from(identity.server_config()?)
             .map_err(|error| NetError::Tls(error.to_string()))?;
@@ -61,14 +61,14 @@ impl Setup {
             .map_err(|error| NetError::Tls(error.to_string()))?;
         let mut client = ClientConfig::new(Arc::new(client));
         client.transport_config(transport);
-        Ok(Setup { server, client, endpoint: endpoint_config(identity) })
+        Ok(EndpointSetup { server, client, endpoint: endpoint_config(identity) })
     }
 
     /// Creates an endpoint on `socket`, which accepts connections if `listens`. Call it on the
     /// runtime that will drive it.
     pub fn endpoint(&self, socket: UdpSocket, listens: bool) -> io::Result<Endpoint> {
         let server = listens.then(|| self.server.clone());
-        Endpoint::new(self.endpoint.clone(), server, socket, Arc::new(LaneRuntime))
+        Endpoint::new(self.endpoint.clone(), server, socket, Arc::new(UdpRuntime))
     }
 }
 
@@ -78,15 +78,15 @@ fn endpoint_config(identity: &Identity) -> EndpointConfig {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &identity.reset_seed());
     let mut config = EndpointConfig::new(Arc::new(key));
     config.max_udp_payload_size(PACKET_BYTES_MAX).expect("QUIC allows that size");
-    config.cid_generator(|| Box::new(AnyId(SystemRandom::new())));
+    config.cid_generator(|| Box::new(RandomIdGenerator(SystemRandom::new())));
     config
 }
 
 /// Generates random 8-byte connection ids. quinn's default ids are keyed per process, so packets
 /// for a previous process would be dropped silently.
-struct AnyId(SystemRandom);
+struct RandomIdGenerator(SystemRandom);
 
-impl ConnectionIdGenerator for AnyId {
+impl ConnectionIdGenerator for RandomIdGenerator {
     fn generate_cid(&mut self) -> ConnectionId {
         let mut id = [0; Self::BYTES];
         // If the system RNG failed, key generation would have failed already.
@@ -103,7 +103,7 @@ impl ConnectionIdGenerator for AnyId {
     }
 }
 
-impl AnyId {
+impl RandomIdGenerator {
     const BYTES: usize = 8;
 }
 
@@ -128,7 +128,7 @@ fn transport_config(limits: &Limits) -> TransportConfig {
         .keep_alive_interval(Some(limits.keep_alive))
         .max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok())
         .max_concurrent_bidi_streams(VarInt::from_u32(limits.calls_max))
-        .max_concurrent_uni_streams(VarInt::from_u32(ONE_WAY_STREAMS))
+        .max_concurrent_uni_streams(VarInt::from_u32(MAX_UNI_STREAMS))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))

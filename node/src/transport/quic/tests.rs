@@ -5,11 +5,11 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 
-use cairn_protocol::checksum::Summed;
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::cluster::message::{
-    AppendEntries, AppendReply, Beat, BeatAnswer, Entry, EntryKind, Forward, ForwardKind,
-    Forwarded, Heartbeat, HeartbeatReply, Introduce, LogId, Member, ReadIndex, ReadIndexRequest,
-    Vote,
+    AppendEntries, AppendReply, Entry, EntryKind, Forward, ForwardKind, Forwarded, GroupHeartbeat,
+    GroupHeartbeatReply, Heartbeat, HeartbeatReply, Introduce, LogId, Member, ReadIndex,
+    ReadIndexRequest, Vote,
 };
 use cairn_protocol::ids::{LogIndex, Term};
 
@@ -64,7 +64,7 @@ fn address(transport: &QuicTransport) -> String {
 
 /// Returns a handler that answers every request. An append's reply carries the sender's id as its
 /// term.
-fn obliging() -> Arc<dyn Handler> {
+fn echo_handler() -> Arc<dyn Handler> {
     Arc::new(|incoming: Incoming| -> BoxFuture<Result<Reply, Refused>> {
         Box::pin(async move {
             Ok(match incoming.request {
@@ -90,11 +90,11 @@ fn log_id(index: u64) -> LogId {
 fn pair() -> (QuicTransport, QuicTransport) {
     let (a, b) = (start(1), start(2));
     a.set_peer(NodeId(2), &address(&b));
-    b.serve(obliging());
+    b.serve(echo_handler());
     (a, b)
 }
 
-fn ask() -> Call {
+fn read_index_call() -> Call {
     let request = Request::ReadIndex(ReadIndexRequest);
     let (to, class, shard) = (NodeId(2), Class::Replication, ShardId(3));
     Call { to, class, shard, request, deadline: DEADLINE }
@@ -110,10 +110,10 @@ fn echo(payload: Bytes) -> Call {
         count: 1,
         payload,
     });
-    Call { request, ..ask() }
+    Call { request, ..read_index_call() }
 }
 
-fn answer_of_3() -> Result<Reply, CallError> {
+fn read_index_reply() -> Result<Reply, CallError> {
     Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(3)))))
 }
 
@@ -134,20 +134,27 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[test]
-fn who_is_refused_again_and_again_is_logged_once_a_minute() {
+fn repeated_refusals_are_logged_once_a_minute() {
     let (at, from) = (Instant::now(), IpAddr::from([127, 0, 0, 1]));
-    let warned = Warned { at, from, why: "a stranger".to_owned() };
-    let (soon, later) = (at + WARN_PAUSE, at + WARN_SAME_PAUSE);
-    assert!(!warned.is_over(soon, from, "a stranger") && warned.is_over(later, from, "a stranger"));
-    assert!(warned.is_over(soon, from, "a liar") && !warned.is_over(at, from, "a liar"));
-    assert!(warned.is_over(soon, IpAddr::from([127, 0, 0, 2]), "a stranger"));
+    let warned = LastWarning { at, from, why: "a stranger".to_owned() };
+    let (soon, later) = (at + WARN_INTERVAL, at + REPEATED_WARN_INTERVAL);
+    assert!(
+        !warned.should_log(soon, from, "a stranger")
+            && warned.should_log(later, from, "a stranger")
+    );
+    assert!(warned.should_log(soon, from, "a liar") && !warned.should_log(at, from, "a liar"));
+    assert!(warned.should_log(soon, IpAddr::from([127, 0, 0, 2]), "a stranger"));
 }
 
 #[test]
 fn a_call_of_each_class_is_answered() {
     let (a, _b) = pair();
     for class in Class::ALL {
-        assert_eq!(wait(a.call(Call { class, ..ask() })), answer_of_3(), "{class:?}");
+        assert_eq!(
+            wait(a.call(Call { class, ..read_index_call() })),
+            read_index_reply(),
+            "{class:?}"
+        );
     }
     let status = &a.peers()[0];
     assert_eq!(
@@ -175,12 +182,15 @@ fn nodes_tell_each_other_where_clients_reach_them() {
     let (a, b) = (told(1, "outside:6379"), told(2, "outside:6380"));
     a.set_peer(NodeId(2), &address(&b));
     b.set_peer(NodeId(1), &address(&a));
-    b.serve(obliging());
-    assert_eq!(wait(a.call(ask())), answer_of_3());
+    b.serve(echo_handler());
+    assert_eq!(wait(a.call(read_index_call())), read_index_reply());
     assert_eq!(a.client_address(NodeId(2)).as_deref(), Some("outside:6380"));
     assert_eq!(a.client_address(NodeId(1)).as_deref(), Some("outside:6379"));
     // The dialled node learns it from the next connection.
-    assert_eq!(wait(a.call(Call { class: Class::Snapshot, ..ask() })), answer_of_3());
+    assert_eq!(
+        wait(a.call(Call { class: Class::Snapshot, ..read_index_call() })),
+        read_index_reply()
+    );
     assert_eq!(b.client_address(NodeId(1)).as_deref(), Some("outside:6379"));
     assert_eq!(a.net.hello(0, 0).address, address(&a));
     assert_eq!(a.peers()[0].address, address(&b));
@@ -188,10 +198,11 @@ fn nodes_tell_each_other_where_clients_reach_them() {
 
 /// Returns a heartbeat call for `shard`.
 fn beat(shard: u32) -> Call {
-    let beat = Beat { shard: ShardId(shard), vote: Vote::default(), prev: None, commit: None };
+    let beat =
+        GroupHeartbeat { shard: ShardId(shard), vote: Vote::default(), prev: None, commit: None };
     let request =
         Request::Heartbeat(Heartbeat { sequence: shard.into(), now_ms: 7, groups: vec![beat] });
-    Call { shard: ShardId(shard), class: Class::Heartbeat, request, ..ask() }
+    Call { shard: ShardId(shard), class: Class::Heartbeat, request, ..read_index_call() }
 }
 
 #[test]
@@ -210,7 +221,7 @@ fn the_heartbeats_of_all_groups_travel_together_and_none_waits_for_a_slow_one() 
                 3 => std::future::pending().await,
                 4 => Err(refused(RefusedCode::Unavailable, "it is not here")),
                 _ => {
-                    let answer = BeatAnswer { shard, outcome: Some(AppendReply::Success) };
+                    let answer = GroupHeartbeatReply { shard, outcome: Some(AppendReply::Success) };
                     let (now_ms, groups) = (1000, vec![answer]);
                     Ok(Reply::Heartbeat(HeartbeatReply { sequence, now_ms, groups }))
                 }
@@ -228,7 +239,7 @@ fn the_heartbeats_of_all_groups_travel_together_and_none_waits_for_a_slow_one() 
                 }
                 (_, Ok(Reply::Heartbeat(HeartbeatReply { sequence, now_ms, groups }))) => {
                     let outcome = Some(AppendReply::Success).filter(|_| shard != 4);
-                    assert_eq!(groups, [BeatAnswer { shard: ShardId(shard), outcome }]);
+                    assert_eq!(groups, [GroupHeartbeatReply { shard: ShardId(shard), outcome }]);
                     assert_eq!((sequence, now_ms), (shard.into(), 1000), "round {round}");
                 }
                 // On a busy machine it may be sent alone, and then gets the refusal itself.
@@ -244,9 +255,9 @@ fn the_heartbeats_of_all_groups_travel_together_and_none_waits_for_a_slow_one() 
 }
 
 #[test]
-fn what_a_guest_said_before_it_was_a_peer_is_known_once_it_is_one() {
+fn a_hello_received_before_set_peer_is_kept() {
     let (a, b) = pair();
-    assert_eq!(wait(a.call(ask())), answer_of_3());
+    assert_eq!(wait(a.call(read_index_call())), read_index_reply());
     b.set_peer(NodeId(1), &address(&a));
     let hello = b.peers()[0].hello.clone();
     assert_eq!(hello.map(|hello| hello.node), Some(NodeId(1)));
@@ -266,28 +277,33 @@ fn payload_arrives_as_it_was_sent_whatever_its_length() {
 }
 
 #[test]
-fn the_handler_is_told_who_asks_by_the_certificate() {
+fn the_handler_gets_the_sender_from_the_certificate() {
     let (a, _b) = pair();
-    let entry = Entry { id: log_id(1), kind: EntryKind::Blank, payload: Summed::default() };
+    let entry =
+        Entry { id: log_id(1), kind: EntryKind::Blank, payload: ChecksummedBytes::default() };
     let append =
         AppendEntries { vote: Vote::default(), prev: None, commit: None, entries: vec![entry] };
-    let reply = wait(a.call(Call { request: Request::Append(append), ..ask() }));
+    let reply = wait(a.call(Call { request: Request::Append(append), ..read_index_call() }));
     let vote = Vote { term: Term(1), ..Vote::default() };
     assert_eq!(reply, Ok(Reply::Append(AppendReply::HigherVote(vote))));
 }
 
 #[test]
 #[ignore = "slow"]
-fn short_appends_need_no_lane_and_follow_a_peer_that_starts_anew() {
+fn the_fast_path_bypasses_the_io_thread_and_survives_a_peer_restart() {
     let limits = Limits { pause_max: Duration::from_millis(50), ..Limits::default() };
     let (a, b) =
         (QuicTransport::start(Options { limits, ..options(1) }).expect("a transport"), start(2));
     a.set_peer(NodeId(2), &address(&b));
-    b.serve(obliging());
+    b.serve(echo_handler());
     let append = || {
         let append =
             AppendEntries { vote: Vote::default(), prev: None, commit: None, entries: vec![] };
-        a.call(Call { request: Request::Append(append), deadline: Duration::from_secs(1), ..ask() })
+        a.call(Call {
+            request: Request::Append(append),
+            deadline: Duration::from_secs(1),
+            ..read_index_call()
+        })
     };
     let peer = a.net.peer(NodeId(2)).expect("it was set");
     let shortcut = || async {
@@ -295,14 +311,14 @@ fn short_appends_need_no_lane_and_follow_a_peer_that_starts_anew() {
         loop {
             let is_answered = append().await.is_ok();
             let link = peer.links[0].in_use().filter(|_| is_answered);
-            match link.and_then(|(_, generation)| shortcut::to(&a.net, &peer, generation)) {
+            match link.and_then(|(_, generation)| fast_path::stream_to(&a.net, &peer, generation)) {
                 Some(shortcut) => return shortcut.connection.clone(),
                 None => assert!(start.elapsed() < DEADLINE, "there is no shortcut"),
             }
             time::sleep(Duration::from_millis(5)).await;
         }
     };
-    take_shortcuts();
+    enable_fast_path();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let first = shortcut().await;
@@ -316,24 +332,24 @@ fn short_appends_need_no_lane_and_follow_a_peer_that_starts_anew() {
         let listen = b.local_address();
         drop(b);
         let b = QuicTransport::start(Options { listen, ..options(2) }).expect("a transport");
-        b.serve(obliging());
+        b.serve(echo_handler());
         assert_ne!(shortcut().await.stable_id(), first.stable_id());
         assert!(append().await.is_ok());
     });
 }
 
 #[test]
-fn both_sides_ask_over_the_connection_that_one_has_made() {
+fn a_connection_carries_calls_in_both_directions() {
     let (a, b) = pair();
-    a.serve(obliging());
-    wait(a.call(ask())).expect("an answer");
+    a.serve(echo_handler());
+    wait(a.call(read_index_call())).expect("an answer");
     // Nothing listens there, so node 1 is reachable only over the connection it opened.
     b.set_peer(NodeId(1), "127.0.0.1:9");
-    assert_eq!(wait(b.call(Call { to: NodeId(1), ..ask() })), answer_of_3());
+    assert_eq!(wait(b.call(Call { to: NodeId(1), ..read_index_call() })), read_index_reply());
 }
 
 #[test]
-fn whoever_is_at_an_address_says_who_it_is() {
+fn calling_an_address_returns_the_node_id() {
     let (a, b) = pair();
     let introduce = Introduce {
         member: Member { node: NodeId(1), address: "here:1".to_owned() },
@@ -343,11 +359,11 @@ fn whoever_is_at_an_address_says_who_it_is() {
         met: Vec::new(),
     };
     let request = Request::Introduce(introduce.clone());
-    let answer = wait(a.ask_address(&address(&b), request.clone(), DEADLINE));
+    let answer = wait(a.call_address(&address(&b), request.clone(), DEADLINE));
     assert_eq!(answer, Ok((NodeId(2), Reply::Introduce(introduce))));
     let port = UdpSocket::bind(any_port()).expect("a socket that never answers");
     let nobody = port.local_addr().expect("its address").to_string();
-    let error = wait(a.ask_address(&nobody, request, Duration::from_millis(200)));
+    let error = wait(a.call_address(&nobody, request, Duration::from_millis(200)));
     assert!(
         matches!(&error, Err(CallError::Unreachable { why, .. }) if why.contains(&nobody)),
         "{error:?}"
@@ -357,17 +373,17 @@ fn whoever_is_at_an_address_says_who_it_is() {
 #[test]
 fn closing_tells_the_peers_and_frees_the_port() {
     let (a, b) = pair();
-    wait(a.call(ask())).expect("an answer");
+    wait(a.call(read_index_call())).expect("an answer");
     let there = b.local_address();
     wait(b.close());
     eventually("the peer knows", || a.peers()[0].links[0].state == LinkState::BackingOff);
     let why = &a.peers()[0].links[0].last_error;
     assert!(why.contains("the node stops"), "{why}");
     UdpSocket::bind(there).expect("the port is free");
-    let off = wait(b.call(Call { to: NodeId(1), ..ask() }));
+    let off = wait(b.call(Call { to: NodeId(1), ..read_index_call() }));
     assert!(matches!(off, Err(CallError::Unreachable { .. })), "{off:?}");
 }
 
 mod faults;
 mod hostile;
-mod trunks;
+mod multiplexing;

@@ -24,9 +24,9 @@ use super::socket::PACKET_BYTES_MAX;
 
 /// quinn's tokio runtime, with this module's sockets.
 #[derive(Debug)]
-pub(super) struct LaneRuntime;
+pub(super) struct UdpRuntime;
 
-impl Runtime for LaneRuntime {
+impl Runtime for UdpRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         TokioRuntime.new_timer(at)
     }
@@ -68,7 +68,7 @@ struct Socket {
 
 impl Socket {
     /// Waits until the socket is writable.
-    async fn await_room(self: Arc<Self>) -> io::Result<()> {
+    async fn await_writable(self: Arc<Self>) -> io::Result<()> {
         let another = self.socket.get_ref().try_clone()?;
         let another = register(another, Interest::WRITABLE)?;
         another.writable().await?.retain_ready();
@@ -149,7 +149,7 @@ impl UdpPoller for Poller {
             return Poll::Ready(Ok(()));
         }
         let socket = Arc::clone(&self.socket);
-        let room = self.room.get_or_insert_with(|| Box::pin(socket.await_room()));
+        let room = self.room.get_or_insert_with(|| Box::pin(socket.await_writable()));
         let outcome = ready!(room.as_mut().poll(cx));
         self.room = None;
         Poll::Ready(outcome)

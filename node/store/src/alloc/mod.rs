@@ -1,13 +1,13 @@
 //! The slab allocator: extents, slabs and size classes.
 //!
 //! The bitmaps here are the writer's *working* copies: a bit is set from allocation until the block
-//! may be reused. They run ahead of the durable bitmaps, so the checkpointer (`pool::checkpoint`)
+//! may be reused. They run ahead of the durable bitmaps, so the checkpointer (`pool::seal_state`)
 //! computes those from each epoch's events instead. A crash loses all of this module's state; slabs
 //! load lazily from their records.
 
-mod medium;
+mod preallocation;
 pub mod record;
-pub(crate) mod room;
+pub(crate) mod space;
 pub(crate) mod victims;
 
 use crate::error::{Result, StoreError};
@@ -17,9 +17,9 @@ use crate::layout::pool::{
 };
 use crate::persist::{Mem, prefetch};
 use crate::resume::{Savepoints, Slabs};
-use crate::trial::{Counted, Counts, Mark};
-use medium::MediumRoom;
-use record::{Bits, Committed};
+use crate::speculation::{AllocCounts, AllocMark, GenerationLog};
+use preallocation::Preallocation;
+use record::{Bits, CheckpointedEpochs};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -41,24 +41,24 @@ pub mod event {
 }
 
 /// Extents loaded before growing instead, so that one allocation never scans the whole pool.
-const LOADS_A_TRY: usize = 8;
+const LOADS_BEFORE_GROWTH: usize = 8;
 
 /// Free slabs required before a change starts: one per block size that it may need, plus a margin.
-const SLABS_A_CHANGE: usize = 24;
+const SLABS_PER_CHANGE: usize = 24;
 
 /// Multiple of its capacity that a pool may grow to in order to apply committed entries.
-const EXCESS: u64 = 2;
+const OVERGROWTH_FACTOR: u64 = 2;
 
 /// Spare extents allowed above current usage while a pool is over capacity.
-const EXTENTS_TO_MOVE_IN: u64 = 3;
+const SHRINK_HEADROOM_EXTENTS: u64 = 3;
 
 /// Extra extents, beyond all other limits, that let compaction start.
-const EXTENTS_LENT: u64 = 2;
+const EMERGENCY_EXTENTS: u64 = 2;
 
 const NO_CLASS: u8 = u8::MAX;
 
 /// Bytes to prefetch of the next block to be allocated.
-const FETCHED_BYTES: u64 = 256;
+const PREFETCH_BYTES: u64 = 256;
 
 struct Slab {
     class: u8,
@@ -96,7 +96,7 @@ impl Slab {
     }
 
     /// Whether no block is in it.
-    fn holds_nothing(&self) -> bool {
+    fn is_unused(&self) -> bool {
         self.used == 0 && !self.damaged
     }
 
@@ -165,10 +165,10 @@ impl FromIterator<Slab> for Extent {
 }
 
 /// Result of reading a slab's record.
-enum Found {
+enum RecordLookup {
     /// It was never used.
     Nothing,
-    Record(record::Record),
+    Record(record::SlabRecord),
     /// Its record cannot be read.
     Damage,
 }
@@ -201,7 +201,7 @@ pub struct Usage {
 /// The working state of a pool's space. Used by the single writer only.
 pub struct Alloc {
     mem: Arc<Mem>,
-    committed: Committed,
+    committed: CheckpointedEpochs,
     extents: Vec<Option<Extent>>,
     classes: Vec<Class>,
     /// The lowest is used first: dirty pages in sequence sync ten times faster, and the end of the
@@ -219,7 +219,7 @@ pub struct Alloc {
     /// elsewhere.
     extents_mapped_at_most: u64,
     /// Free-space state of the underlying storage.
-    medium: MediumRoom,
+    medium: Preallocation,
     /// Extents that either superblock may include.
     pub(crate) counted_extents: u64,
     /// Extent limit while the pool is over capacity, including working space for compaction.
@@ -265,7 +265,7 @@ pub struct Leaked {
 
 impl Leaked {
     /// Records a leaked block.
-    pub(crate) fn note(&mut self, at: u64) {
+    pub(crate) fn record(&mut self, at: u64) {
         self.pieces += 1;
         self.first_at.get_or_insert(at);
     }
@@ -275,7 +275,7 @@ impl Alloc {
     /// The allocator of a pool with `extents` data extents, of which nothing is loaded yet.
     pub fn new(
         mem: Arc<Mem>,
-        committed: Committed,
+        committed: CheckpointedEpochs,
         extents: u64,
         live_bytes: u64,
         capacity_bytes: u64,
@@ -293,9 +293,9 @@ impl Alloc {
             unloaded: 0,
             capacity_bytes,
             extents_mapped_at_most: most_bytes / (EXTENT + RECORDS_PER_EXTENT_BYTES),
-            medium: MediumRoom::default(),
+            medium: Preallocation::default(),
             counted_extents: extents,
-            extents_meanwhile: extents + EXTENTS_TO_MOVE_IN,
+            extents_meanwhile: extents + SHRINK_HEADROOM_EXTENTS,
             live_bytes,
             dead_bytes: 0,
             kept_bytes: 0,
@@ -317,7 +317,7 @@ impl Alloc {
 
     /// Returns an allocator with the same [usage](Self::usage) and no loaded slabs, for a read
     /// snapshot.
-    pub(crate) fn stand_in(&self) -> Alloc {
+    pub(crate) fn for_read_snapshot(&self) -> Alloc {
         let (mem, committed) = (self.mem.clone(), self.committed.clone());
         Alloc {
             slabs_in_use: self.slabs_in_use,
@@ -397,7 +397,7 @@ impl Alloc {
     /// excess, as far as the live data allows.
     pub fn set_capacity(&mut self, capacity_bytes: u64) {
         if capacity_bytes < self.capacity_bytes {
-            self.extents_meanwhile = self.extents() + EXTENTS_TO_MOVE_IN;
+            self.extents_meanwhile = self.extents() + SHRINK_HEADROOM_EXTENTS;
         }
         self.capacity_bytes = capacity_bytes;
     }
@@ -433,7 +433,7 @@ impl Alloc {
         if let Some(next) = next {
             // The next block is cold; prefetch it while this one is written.
             let next = start + next as u64 * bytes;
-            self.mem.prefetch_bytes(next, bytes.min(FETCHED_BYTES) as usize);
+            self.mem.prefetch_bytes(next, bytes.min(PREFETCH_BYTES) as usize);
         }
         self.live_bytes += bytes;
         self.epoch_bytes += bytes;
@@ -446,8 +446,8 @@ impl Alloc {
     /// # Errors
     /// [`StoreError::Full`] if only the delete reserve is left.
     #[inline]
-    pub fn ensure(&mut self) -> Result<()> {
-        if self.free_slabs.len() >= SLABS_A_CHANGE { Ok(()) } else { self.find_slabs() }
+    pub fn ensure_headroom(&mut self) -> Result<()> {
+        if self.free_slabs.len() >= SLABS_PER_CHANGE { Ok(()) } else { self.find_slabs() }
     }
 
     #[cold]
@@ -457,16 +457,16 @@ impl Alloc {
             self.load(last)?;
         }
         let mut loads = 0;
-        while self.free_slabs.len() < SLABS_A_CHANGE {
-            self.find_room(&mut loads)?;
+        while self.free_slabs.len() < SLABS_PER_CHANGE {
+            self.load_or_grow(&mut loads)?;
         }
         Ok(())
     }
 
     /// Loads another extent or, after a few loads, grows the pool. If the limit or the disk
     /// prevents growth, keeps searching existing extents.
-    fn find_room(&mut self, loads: &mut usize) -> Result<()> {
-        if *loads < LOADS_A_TRY && self.load_next()? {
+    fn load_or_grow(&mut self, loads: &mut usize) -> Result<()> {
+        if *loads < LOADS_BEFORE_GROWTH && self.load_next()? {
             *loads += 1;
             return Ok(());
         }
@@ -508,7 +508,7 @@ impl Alloc {
         for block in freed.drain(..) {
             if self.release(block).is_err() {
                 // Leaking the block is safe.
-                self.leaked.note(block);
+                self.leaked.record(block);
             }
         }
         self.freed = Some(freed);
@@ -519,14 +519,14 @@ impl Alloc {
         if self.freed.as_ref().is_none_or(Vec::is_empty) || self.freed_before_trial.is_some() {
             return false;
         }
-        self.savepoints.iter().for_each(|savepoints| savepoints.lose());
+        self.savepoints.iter().for_each(|savepoints| savepoints.invalidate());
         self.release_freed();
         true
     }
 
     /// Defers reuse of freed blocks until the next savepoint, because resuming from the last one
     /// needs their contents. `None` turns this off.
-    pub(crate) fn hold_freed(&mut self, savepoints: Option<Arc<Savepoints>>) {
+    pub(crate) fn defer_frees(&mut self, savepoints: Option<Arc<Savepoints>>) {
         self.release_freed();
         self.freed = savepoints.is_some().then(Vec::new);
         self.savepoints = savepoints;
@@ -539,7 +539,7 @@ impl Alloc {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such slab.
-    pub fn dead(&mut self, offset: u64, len: usize) -> Result<()> {
+    pub fn mark_dead(&mut self, offset: u64, len: usize) -> Result<()> {
         let (slab, _) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
         let extent = (slab / SLABS_PER_EXTENT) as usize;
         self.load(extent)?;
@@ -547,7 +547,7 @@ impl Alloc {
         self.live_bytes = self.live_bytes.saturating_sub(bytes);
         let may_be_damaged = self.extents[extent].as_ref().is_some_and(|extent| extent.has_damage);
         if may_be_damaged && self.slab(slab).damaged {
-            self.leaked.note(offset);
+            self.leaked.record(offset);
             return Ok(());
         }
         self.dead_bytes += bytes;
@@ -557,7 +557,7 @@ impl Alloc {
     }
 
     /// Accounts for a dead block of `len` bytes that stays allocated for snapshots.
-    pub(crate) fn keep(&mut self, len: usize) {
+    pub(crate) fn mark_retained(&mut self, len: usize) {
         let bytes = Self::block_bytes(len) as u64;
         self.live_bytes = self.live_bytes.saturating_sub(bytes);
         self.kept_bytes += bytes;
@@ -567,7 +567,7 @@ impl Alloc {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such block.
-    pub(crate) fn unkeep_dead(&mut self, offset: u64) -> Result<u64> {
+    pub(crate) fn release_retained(&mut self, offset: u64) -> Result<u64> {
         let bytes = self.bytes_at(offset)?;
         self.kept_bytes = self.kept_bytes.saturating_sub(bytes);
         self.dead_bytes += bytes;
@@ -579,7 +579,7 @@ impl Alloc {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such block.
-    pub(crate) fn unkeep_alive(&mut self, offset: u64) -> Result<()> {
+    pub(crate) fn revive_retained(&mut self, offset: u64) -> Result<()> {
         let bytes = self.bytes_at(offset)?;
         self.kept_bytes = self.kept_bytes.saturating_sub(bytes);
         self.live_bytes += bytes;
@@ -587,7 +587,7 @@ impl Alloc {
     }
 
     /// Sets the retained bytes from the catalog.
-    pub(crate) fn set_kept_bytes(&mut self, bytes: u64) {
+    pub(crate) fn set_retained_bytes(&mut self, bytes: u64) {
         self.kept_bytes = bytes;
     }
 
@@ -607,7 +607,7 @@ impl Alloc {
     }
 
     /// The epochs whose slab records are valid.
-    pub(crate) fn committed(&self) -> &Committed {
+    pub(crate) fn checkpointed(&self) -> &CheckpointedEpochs {
         &self.committed
     }
 
@@ -658,19 +658,19 @@ impl Alloc {
     }
 
     /// The counters that a speculation changes.
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> AllocCounts {
         let Alloc { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked, .. } = *self;
-        Counts { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked }
+        AllocCounts { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked }
     }
 
-    fn set_counts(&mut self, counts: Counts) {
-        let Counts { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked } = counts;
+    fn set_counts(&mut self, counts: AllocCounts) {
+        let AllocCounts { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked } = counts;
         (self.epoch_bytes, self.epoch_dead_bytes) = (epoch_bytes, epoch_dead_bytes);
         (self.live_bytes, self.kept_bytes, self.leaked) = (live_bytes, kept_bytes, leaked);
     }
 
     /// Swaps the current generation's events and counters with `other`.
-    pub(crate) fn exchange_counted(&mut self, other: &mut Counted) {
+    pub(crate) fn swap_generation_log(&mut self, other: &mut GenerationLog) {
         std::mem::swap(&mut self.events, &mut other.events);
         let counts = std::mem::replace(&mut other.counts, self.counts());
         self.set_counts(counts);
@@ -678,13 +678,13 @@ impl Alloc {
 
     /// Starts an in-place speculation, during which freed blocks are not reused. Returns the state
     /// to restore.
-    pub(crate) fn mark(&mut self) -> Mark {
+    pub(crate) fn mark(&mut self) -> AllocMark {
         self.freed_before_trial = Some(self.freed.get_or_insert_default().len());
-        Mark { events: self.events.len(), counts: self.counts() }
+        AllocMark { events: self.events.len(), counts: self.counts() }
     }
 
     /// Restores the counters and lists to `mark`. Returns the events since then.
-    pub(crate) fn go_back_to(&mut self, mark: &Mark) -> Vec<u64> {
+    pub(crate) fn restore_mark(&mut self, mark: &AllocMark) -> Vec<u64> {
         if let (Some(freed), Some(before)) = (&mut self.freed, self.freed_before_trial) {
             freed.truncate(before);
         }
@@ -696,7 +696,7 @@ impl Alloc {
     pub(crate) fn unmark(&mut self) {
         self.freed_before_trial = None;
         if self.savepoints.is_none() {
-            self.hold_freed(None);
+            self.defer_frees(None);
         }
     }
 
@@ -799,12 +799,12 @@ impl Alloc {
             if let Some(slab) = self.free_slabs.pop_first() {
                 return Ok(self.format(slab, class));
             }
-            self.find_room(&mut loads)?;
+            self.load_or_grow(&mut loads)?;
         }
     }
 
     fn format(&mut self, slab: u64, class: usize) -> u64 {
-        let bits = record::no_bits(class as u8);
+        let bits = record::empty_bitmap(class as u8);
         *self.slab(slab) = Slab { class: class as u8, bits, ..Slab::empty() };
         self.slabs_in_use += 1;
         self.classes[class].current = Some(slab);
@@ -843,7 +843,7 @@ impl Alloc {
         let first = extent as u64 * SLABS_PER_EXTENT;
         let numbers = first..first + SLABS_PER_EXTENT;
         // Read all records before changing any state.
-        let found: Vec<Found> =
+        let found: Vec<RecordLookup> =
             numbers.clone().map(|slab| self.look_up(slab)).collect::<Result<_>>()?;
         for resumed in self.resumed.iter_mut().skip(first as usize).take(SLABS_PER_EXTENT as usize)
         {
@@ -856,25 +856,25 @@ impl Alloc {
     }
 
     /// Reads a slab's record, preferring resumed state.
-    fn look_up(&self, slab: u64) -> Result<Found> {
+    fn look_up(&self, slab: u64) -> Result<RecordLookup> {
         if let Some(Some(resumed)) = self.resumed.get(slab as usize) {
-            return Ok(Found::Record(resumed.clone()));
+            return Ok(RecordLookup::Record(resumed.clone()));
         }
         match record::read(&self.mem, slab, &self.committed) {
-            Ok(found) => Ok(found.map_or(Found::Nothing, Found::Record)),
-            Err(StoreError::Corrupt(_)) if !self.committed.is_fallback => Ok(Found::Damage),
+            Ok(found) => Ok(found.map_or(RecordLookup::Nothing, RecordLookup::Record)),
+            Err(StoreError::Corrupt(_)) if !self.committed.is_fallback => Ok(RecordLookup::Damage),
             Err(error) => Err(error),
         }
     }
 
-    fn load_slab(&mut self, slab: u64, found: Found) -> Slab {
+    fn load_slab(&mut self, slab: u64, found: RecordLookup) -> Slab {
         let found = match found {
             // Its free blocks are unknown, so it counts as full. Scrubbing and `check` report it.
-            Found::Damage => {
+            RecordLookup::Damage => {
                 self.slabs_in_use += 1;
                 return Slab::unreadable();
             }
-            Found::Record(found) if found.bits.iter().any(|&word| word != 0) => found,
+            RecordLookup::Record(found) if found.bits.iter().any(|&word| word != 0) => found,
             _ => {
                 self.free_slabs.insert(slab);
                 return Slab::empty();
@@ -892,12 +892,12 @@ impl Alloc {
     /// Slabs that the file may grow by. Over capacity, it may grow to its usage plus some headroom,
     /// because moving or even deleting data requires copies.
     fn slabs_to_grow_by(&self) -> u64 {
-        if self.medium.refuses() {
+        if self.medium.is_full() {
             return 0;
         }
         let mut most = self.extents_allowed();
         if self.extents() > most {
-            let used = self.usage().used_bytes.div_ceil(EXTENT) + EXTENTS_TO_MOVE_IN;
+            let used = self.usage().used_bytes.div_ceil(EXTENT) + SHRINK_HEADROOM_EXTENTS;
             let meanwhile = self.extents_meanwhile.min(self.extents_mapped_at_most);
             most = most.max(used.min(meanwhile));
         }
@@ -907,10 +907,10 @@ impl Alloc {
     /// Whether the file may grow beyond its capacity, until compaction shrinks it again. A replica
     /// must be able to apply a committed entry, which fit in another replica's pool.
     fn may_exceed(&self) -> bool {
-        if self.medium.refuses() {
-            return self.is_agreed && self.medium.has_aside(self.extents());
+        if self.medium.is_full() {
+            return self.is_agreed && self.medium.is_preallocated(self.extents());
         }
-        let most = (EXCESS * self.extents_allowed()).max(self.extents_with_lent());
+        let most = (OVERGROWTH_FACTOR * self.extents_allowed()).max(self.emergency_extent_limit());
         // Use existing free space first.
         let is_known = self.extents_loaded == self.extents();
         self.is_agreed && is_known && self.extents() < most.min(self.extents_mapped_at_most)
@@ -918,9 +918,9 @@ impl Alloc {
 
     /// Extent limit including the emergency extents for compaction. They add to the capacity, or to
     /// the temporary limit after the capacity was lowered.
-    fn extents_with_lent(&self) -> u64 {
-        let lent = self.extents_allowed() + EXTENTS_LENT;
-        if self.extents() > lent { self.extents_meanwhile + EXTENTS_LENT } else { lent }
+    fn emergency_extent_limit(&self) -> u64 {
+        let lent = self.extents_allowed() + EMERGENCY_EXTENTS;
+        if self.extents() > lent { self.extents_meanwhile + EMERGENCY_EXTENTS } else { lent }
     }
 
     /// Whether committed writes have exhausted the delete reserve and no checkpoint will restore
@@ -933,10 +933,10 @@ impl Alloc {
 
     /// Adds an extent beyond the capacity so that compaction can start without free slabs.
     /// Compaction frees more than it uses, and returns the extent. Returns whether one was added.
-    pub(crate) fn lend_extent(&mut self) -> bool {
+    pub(crate) fn add_emergency_extent(&mut self) -> bool {
         // On full storage, preallocated space is reserved for committed entries.
-        if self.medium.refuses()
-            || self.extents() >= self.extents_with_lent() && !self.is_stuck_full()
+        if self.medium.is_full()
+            || self.extents() >= self.emergency_extent_limit() && !self.is_stuck_full()
         {
             return false;
         }
@@ -952,17 +952,17 @@ impl Alloc {
         let allowed = growth(have).min(self.slabs_to_grow_by() / SLABS_PER_EXTENT);
         let want = if allowed == 0 && self.may_exceed() { 1 } else { allowed };
         if want == 0 {
-            return Err(self.medium.refusal().unwrap_or(StoreError::Full));
+            return Err(self.medium.error().unwrap_or(StoreError::Full));
         }
         // Restored extents are already allocated and must keep their contents; allocating may write
         // zeros.
         let backed = ranges(have.max(self.counted_extents)..have + want);
         self.mem
             .grow(file_bytes(have + want), &backed)
-            .inspect_err(|error| self.medium.note_refusal(error))?;
+            .inspect_err(|error| self.medium.record_error(error))?;
         for extent in have..have + want {
             if extent < self.counted_extents {
-                self.take_back(extent);
+                self.restore_extent(extent);
                 continue;
             }
             // Stale records may remain here: from before a truncation, or from an interrupted
@@ -971,13 +971,13 @@ impl Alloc {
             self.extents.push(None);
             self.load(extent as usize)?;
         }
-        self.set_aside();
+        self.preallocate();
         Ok(())
     }
 
     /// Restores a truncated extent that a superblock still includes. Its newest records say that it
     /// is empty, and must stay: a crash while zeroing both copies could leave only the older one.
-    fn take_back(&mut self, extent: u64) {
+    fn restore_extent(&mut self, extent: u64) {
         let slabs = extent * SLABS_PER_EXTENT..(extent + 1) * SLABS_PER_EXTENT;
         self.free_slabs.extend(slabs);
         self.extents.push(Some((0..SLABS_PER_EXTENT).map(|_| Slab::empty()).collect()));
@@ -1002,7 +1002,7 @@ impl Alloc {
         if self.extents_loaded < self.extents() {
             return u64::MAX;
         }
-        self.slabs_at_hand() * SLAB
+        self.available_slabs() * SLAB
     }
 
     /// Capacity minus live, dead and retained bytes.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// they would look older than the root, so each such aborted range stays listed until its records
 /// are zeroed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Committed {
+pub struct CheckpointedEpochs {
     /// The root's epoch.
     pub epoch: u64,
     /// Aborted ranges (after, up to and including], in which nothing was checkpointed.
@@ -23,24 +23,24 @@ pub struct Committed {
     pub is_fallback: bool,
 }
 
-impl Committed {
+impl CheckpointedEpochs {
     /// Whether a record of `epoch` is valid.
-    pub fn holds(&self, epoch: u64) -> bool {
-        epoch != 0 && epoch <= self.epoch && !is_void(&self.voids, epoch)
+    pub fn contains(&self, epoch: u64) -> bool {
+        epoch != 0 && epoch <= self.epoch && !is_aborted(&self.voids, epoch)
     }
 
     /// The newest valid epoch in a record's stamp, or 0.
     fn newest_of(&self, stamp: [u64; 2]) -> u64 {
-        stamp.into_iter().filter(|&epoch| self.holds(epoch)).max().unwrap_or(0)
+        stamp.into_iter().filter(|&epoch| self.contains(epoch)).max().unwrap_or(0)
     }
 
     /// Whether a crash can explain this stamp, given that the other copy has epoch `other`.
     ///
     /// A torn write leaves two epochs, one of which was never checkpointed. A checkpoint never
     /// overwrites the newer copy, so the remaining epoch must be older than `other`.
-    fn can_be(&self, stamp: [u64; 2], other: u64) -> bool {
+    fn is_plausible(&self, stamp: [u64; 2], other: u64) -> bool {
         let [first, again] = stamp;
-        let unfinished = |epoch| epoch == 0 || is_void(&self.voids, epoch);
+        let unfinished = |epoch| epoch == 0 || is_aborted(&self.voids, epoch);
         first == again
             || stamp.into_iter().any(unfinished)
                 && (self.newest_of(stamp) < other || stamp.into_iter().all(unfinished))
@@ -48,7 +48,7 @@ impl Committed {
 }
 
 /// Whether `epoch` is in an aborted range.
-fn is_void(voids: &[(u64, u64)], epoch: u64) -> bool {
+fn is_aborted(voids: &[(u64, u64)], epoch: u64) -> bool {
     voids.iter().any(|&(after, upto)| epoch > after && epoch <= upto)
 }
 
@@ -93,13 +93,13 @@ pub fn index_of(class: u8, within: u64) -> Option<usize> {
 }
 
 /// An all-free bitmap for `class`.
-pub fn no_bits(class: u8) -> Bits {
+pub fn empty_bitmap(class: u8) -> Bits {
     vec![0; capacity(class).div_ceil(64)].into()
 }
 
 /// A decoded slab record.
 #[derive(Debug, Clone)]
-pub struct Record {
+pub struct SlabRecord {
     /// The slab's size class.
     pub class: u8,
     /// Its live blocks.
@@ -108,8 +108,8 @@ pub struct Record {
     pub copy: u64,
 }
 
-impl AsRef<Record> for Record {
-    fn as_ref(&self) -> &Record {
+impl AsRef<SlabRecord> for SlabRecord {
+    fn as_ref(&self) -> &SlabRecord {
         self
     }
 }
@@ -120,7 +120,7 @@ pub const EVENTS_AHEAD: usize = 12;
 /// Prefetches for the events after `number`, in two stages: the entry in `slabs`, then the slab's
 /// bitmap or stored record. Slabs are scattered, so each would be a cache miss.
 #[inline]
-pub fn fetch_ahead<T: AsRef<Record>>(
+pub fn prefetch_ahead<T: AsRef<SlabRecord>>(
     mem: &Mem,
     slabs: &[Option<T>],
     events: &[u64],
@@ -135,7 +135,7 @@ pub fn fetch_ahead<T: AsRef<Record>>(
     }
     let Some((slab, within, place)) = event(EVENTS_AHEAD / 2) else { return };
     match place.as_ref().map(AsRef::as_ref) {
-        Some(Record { class, bits, .. }) => {
+        Some(SlabRecord { class, bits, .. }) => {
             if let Some(index) = index_of(*class, within) {
                 prefetch(&bits[index / 64]);
             }
@@ -150,17 +150,17 @@ pub fn fetch_ahead<T: AsRef<Record>>(
 /// [`StoreError::Corrupt`] if the newest checkpointed copy is corrupt. A crash cannot cause that: a
 /// checkpoint overwrites the older copy, with an epoch that is invalid until its superblock is
 /// durable.
-pub fn read(mem: &Mem, slab: u64, committed: &Committed) -> Result<Option<Record>> {
+pub fn read(mem: &Mem, slab: u64, committed: &CheckpointedEpochs) -> Result<Option<SlabRecord>> {
     let _records = mem.records.lock();
-    read_held(mem, slab, committed)
+    read_locked(mem, slab, committed)
 }
 
 /// [`read`], with the records lock already held.
-fn read_held(mem: &Mem, slab: u64, committed: &Committed) -> Result<Option<Record>> {
+fn read_locked(mem: &Mem, slab: u64, committed: &CheckpointedEpochs) -> Result<Option<SlabRecord>> {
     let stamps = [stamp(mem, slab, 0)?, stamp(mem, slab, 1)?];
     let newest = stamps.map(|stamp| committed.newest_of(stamp));
     for copy in 0..2 {
-        if !committed.can_be(stamps[copy], newest[1 - copy]) {
+        if !committed.is_plausible(stamps[copy], newest[1 - copy]) {
             let at = record_at(slab, copy as u64);
             return Err(StoreError::corrupt("a damaged slab record", at));
         }
@@ -188,17 +188,17 @@ fn stamp(mem: &Mem, slab: u64, copy: u64) -> Result<[u64; 2]> {
     Ok([mem.word(at + record::EPOCH as u64)?, mem.word(at + record::EPOCH_AGAIN as u64)?])
 }
 
-fn decode(bytes: &[u8], copy: u64) -> Option<Record> {
+fn decode(bytes: &[u8], copy: u64) -> Option<SlabRecord> {
     let crc = u32::from_le_bytes(bytes[record::CRC..record::CRC + 4].try_into().ok()?);
     let class = bytes[record::CLASS];
     if crc != crc_of(bytes) || class as usize >= CLASS_BYTES.len() {
         return None;
     }
-    let mut bits = no_bits(class);
+    let mut bits = empty_bitmap(class);
     for (word, bytes) in bits.iter_mut().zip(bytes[record::BITMAP..].chunks_exact(8)) {
         *word = u64::from_le_bytes(bytes.try_into().ok()?);
     }
-    Some(Record { class, bits, copy })
+    Some(SlabRecord { class, bits, copy })
 }
 
 fn crc_of(bytes: &[u8]) -> u32 {
@@ -245,10 +245,10 @@ pub fn write(
 ///
 /// # Errors
 /// None expected.
-pub fn wipe_void(
+pub fn wipe_aborted(
     mem: &Arc<Mem>,
     slab: u64,
-    committed: &Committed,
+    committed: &CheckpointedEpochs,
     opened_epoch: u64,
 ) -> Result<bool> {
     let _records = mem.records.lock();
@@ -260,17 +260,17 @@ pub fn wipe_void(
             // Truncated meanwhile; if the pool grows again, it finds zeros.
             continue;
         }
-        if stamp(mem, slab, copy)?.into_iter().any(|epoch| is_void(&committed.voids, epoch)) {
+        if stamp(mem, slab, copy)?.into_iter().any(|epoch| is_aborted(&committed.voids, epoch)) {
             // Evaluate before the first copy is overwritten.
             let is_damaged = *is_damaged.get_or_insert_with(|| {
-                !committed.is_fallback && read_held(mem, slab, committed).is_err()
+                !committed.is_fallback && read_locked(mem, slab, committed).is_err()
             });
             let bytes = if is_damaged {
                 let beside = committed.newest_of(stamp(mem, slab, 1 - copy)?);
                 // A slab written by this process is already loaded, so only a later process reads
                 // its records.
                 let is_of_this_run = beside >= opened_epoch;
-                condemned(if is_of_this_run { committed.epoch } else { opened_epoch })
+                poisoned_record(if is_of_this_run { committed.epoch } else { opened_epoch })
             } else {
                 [0; RECORD]
             };
@@ -283,7 +283,7 @@ pub fn wipe_void(
 }
 
 /// Builds a record with a valid epoch and an invalid checksum.
-fn condemned(epoch: u64) -> [u8; RECORD] {
+fn poisoned_record(epoch: u64) -> [u8; RECORD] {
     let mut bytes = [0; RECORD];
     bytes[record::EPOCH..record::EPOCH + 8].copy_from_slice(&epoch.to_le_bytes());
     bytes[record::EPOCH_AGAIN..record::EPOCH_AGAIN + 8].copy_from_slice(&epoch.to_le_bytes());
@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_told_apart_without_a_division() {
+    fn reciprocal_index_matches_division() {
         for (class, &bytes) in CLASS_BYTES.iter().enumerate() {
             for within in 0..SLAB {
                 let bytes = u64::from(bytes);

@@ -8,18 +8,18 @@
 //! targets. Using new slabs would gain no more, and since a slab is freed only when its last block
 //! moves, such a pass would run out of slabs halfway in a full pool.
 
-use super::{Alloc, NO_CLASS, SLABS_A_CHANGE, Slab, record, slab_at, slab_of};
+use super::{Alloc, NO_CLASS, SLABS_PER_CHANGE, Slab, record, slab_at, slab_of};
 use crate::error::Result;
 use crate::layout::pool::{
     BIRTH_MASK, CLASS_BYTES, EXTENT, RECORDS_PER_EXTENT_BYTES, SLAB, SLABS_PER_EXTENT, kind,
 };
 
 /// Number of occupancy buckets.
-const DEGREES: usize = 32;
+const OCCUPANCY_BUCKETS: usize = 32;
 /// New slabs that a few deletes may need: one per node size, plus their total bytes.
-const SLABS_A_DELETE: u64 = 14;
+const SLABS_PER_DELETE: u64 = 14;
 /// Birth epochs read per survey step, between clock checks.
-const BIRTHS_AT_ONCE: u64 = 256;
+const BIRTHS_PER_STEP: u64 = 256;
 
 /// Totals for the slabs in one occupancy bucket of one class.
 #[derive(Clone, Copy, Default)]
@@ -34,7 +34,7 @@ pub(crate) struct Survey {
     /// The next extent to look at.
     next: u64,
     /// By class and fullness; those that cannot be emptied count as full.
-    tallies: Vec<[Tally; DEGREES]>,
+    tallies: Vec<[Tally; OCCUPANCY_BUCKETS]>,
     /// Free blocks in unmovable slabs, by class.
     stuck_room: Vec<u64>,
     slabs: u64,
@@ -48,7 +48,7 @@ impl Default for Survey {
     fn default() -> Survey {
         Survey {
             next: 0,
-            tallies: vec![[Tally::default(); DEGREES]; CLASS_BYTES.len()],
+            tallies: vec![[Tally::default(); OCCUPANCY_BUCKETS]; CLASS_BYTES.len()],
             stuck_room: vec![0; CLASS_BYTES.len()],
             slabs: 0,
             in_use: Vec::new(),
@@ -58,7 +58,7 @@ impl Default for Survey {
 }
 
 /// The selection of victim slabs.
-pub(crate) struct Choice {
+pub(crate) struct VictimSelection {
     /// Per class, slabs in occupancy buckets below this are victims.
     below: Vec<usize>,
     /// Per class, how many slabs of the fullest such bucket are kept.
@@ -69,15 +69,16 @@ pub(crate) struct Choice {
 
 /// Describes the blocks that cannot be moved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stuck {
+pub(crate) struct Unmovable {
     /// Blocks born up to this epoch are visible to a snapshot, so moving would only duplicate them.
     pub(crate) upto: u64,
     /// Whether any snapshots or snapshot garbage exist.
     pub(crate) any: bool,
 }
 
-fn degree(slab: &Slab) -> usize {
-    (usize::from(slab.used) * DEGREES / record::capacity(slab.class)).min(DEGREES - 1)
+fn occupancy_bucket(slab: &Slab) -> usize {
+    (usize::from(slab.used) * OCCUPANCY_BUCKETS / record::capacity(slab.class))
+        .min(OCCUPANCY_BUCKETS - 1)
 }
 
 /// Offsets of a slab's allocated blocks, including dead ones.
@@ -88,11 +89,15 @@ fn blocks(number: u64, slab: &Slab) -> impl Iterator<Item = u64> {
     taken.map(move |at| slab_at(number) + at as u64 * bytes)
 }
 
-impl Choice {
+impl VictimSelection {
     /// All slabs that can be emptied.
-    pub(crate) fn everything() -> Choice {
+    pub(crate) fn everything() -> VictimSelection {
         let classes = CLASS_BYTES.len();
-        Choice { below: vec![DEGREES; classes], stay: vec![0; classes], cut: u64::MAX }
+        VictimSelection {
+            below: vec![OCCUPANCY_BUCKETS; classes],
+            stay: vec![0; classes],
+            cut: u64::MAX,
+        }
     }
 
     /// Whether blocks will move into free slabs, in a pool of this size.
@@ -101,8 +106,8 @@ impl Choice {
     }
 
     /// Whether this slab is a victim. Call for each slab in order.
-    fn takes(&mut self, slab: &Slab, extent: u64) -> bool {
-        let (class, fullest) = (slab.class as usize, degree(slab) + 1);
+    fn select(&mut self, slab: &Slab, extent: u64) -> bool {
+        let (class, fullest) = (slab.class as usize, occupancy_bucket(slab) + 1);
         let stays = fullest == self.below[class] && self.stay[class] > 0;
         self.stay[class] -= u64::from(stays);
         extent >= self.cut || (fullest <= self.below[class] && !stays)
@@ -118,7 +123,7 @@ impl Survey {
             self.stuck_room[class] += room;
             return;
         }
-        let tally = &mut self.tallies[class][degree(slab)];
+        let tally = &mut self.tallies[class][occupancy_bucket(slab)];
         tally.slabs += 1;
         tally.blocks += u64::from(slab.used);
         tally.room += room;
@@ -143,20 +148,23 @@ impl Survey {
     }
 
     /// Finds the bucket limit up to `most` that frees the most slabs of a class.
-    fn best(&self, class: usize, most: usize) -> Best {
+    fn best(&self, class: usize, most: usize) -> ClassSelection {
         let all = (1..=most).map(|limit| {
             let (slabs, stay) = self.emptied(class, limit);
-            Best { limit, stay, gain: slabs - stay }
+            ClassSelection { limit, stay, gain: slabs - stay }
         });
         // Ties go to the lowest limit: it moves least, and all kept slabs are in its last bucket.
-        all.fold(Best::default(), |best, next| if next.gain > best.gain { next } else { best })
+        all.fold(
+            ClassSelection::default(),
+            |best, next| if next.gain > best.gain { next } else { best },
+        )
     }
 
     /// The emptiest slabs of all classes that free at least `wanted`, or as many as can be.
-    fn emptiest(&self, wanted: u64) -> Vec<Best> {
+    fn emptiest(&self, wanted: u64) -> Vec<ClassSelection> {
         let classes = 0..self.tallies.len();
-        let mut chosen = vec![Best::default(); classes.len()];
-        for most in 1..=DEGREES {
+        let mut chosen = vec![ClassSelection::default(); classes.len()];
+        for most in 1..=OCCUPANCY_BUCKETS {
             if gain(&chosen) >= wanted {
                 break;
             }
@@ -167,7 +175,7 @@ impl Survey {
 
     /// The lowest truncation point, at least `fit`, such that the slabs past it fit before it with
     /// `spare` slabs left.
-    fn cut(&self, fit: u64, extents: u64, spare: u64) -> u64 {
+    fn truncation_point(&self, fit: u64, extents: u64, spare: u64) -> u64 {
         let in_use = |extent: u64| {
             let counted = self.in_use.get(extent as usize);
             counted.map_or(SLABS_PER_EXTENT, |&slabs| u64::from(slabs))
@@ -188,24 +196,24 @@ impl Survey {
 
 /// The best victim selection for one class.
 #[derive(Clone, Copy, Default)]
-struct Best {
+struct ClassSelection {
     limit: usize,
     stay: u64,
     gain: u64,
 }
 
-fn gain(chosen: &[Best]) -> u64 {
+fn gain(chosen: &[ClassSelection]) -> u64 {
     chosen.iter().map(|best| best.gain).sum()
 }
 
 impl Alloc {
     /// Whether the block's slab is being compacted.
     #[inline]
-    pub(crate) fn is_leaving(&self, block: u64) -> bool {
-        self.slabs_leaving > 0 && self.is_in_leaving(block)
+    pub(crate) fn is_compacting(&self, block: u64) -> bool {
+        self.slabs_leaving > 0 && self.is_in_victim(block)
     }
 
-    fn is_in_leaving(&self, block: u64) -> bool {
+    fn is_in_victim(&self, block: u64) -> bool {
         let Some((slab, _)) = slab_of(block) else { return false };
         let extent = self.extents.get((slab / SLABS_PER_EXTENT) as usize);
         let extent = extent.and_then(Option::as_ref);
@@ -213,17 +221,17 @@ impl Alloc {
     }
 
     /// Whether any slab is being compacted.
-    pub(crate) fn has_leaving(&self) -> bool {
+    pub(crate) fn has_victims(&self) -> bool {
         self.slabs_leaving > 0
     }
 
     /// Number of slabs being compacted.
-    pub(crate) fn slabs_leaving(&self) -> u64 {
+    pub(crate) fn victim_count(&self) -> u64 {
         self.slabs_leaving
     }
 
     /// Returns a slab's blocks if it is being compacted.
-    pub(crate) fn blocks_if_leaving(&self, slab: u64) -> Vec<u64> {
+    pub(crate) fn victim_blocks(&self, slab: u64) -> Vec<u64> {
         let state = self.loaded_slab(slab_at(slab)).filter(|state| state.leaving);
         state.map_or(Vec::new(), |state| blocks(slab, state).collect())
     }
@@ -234,24 +242,24 @@ impl Alloc {
     }
 
     /// Whether free slabs are so low that they should be left to writers.
-    pub(crate) fn is_scarce(&self) -> bool {
-        self.free_slab_bytes() < self.scarce_slabs() * SLAB
+    pub(crate) fn is_low_on_slabs(&self) -> bool {
+        self.free_slab_bytes() < self.low_water_slabs() * SLAB
     }
 
-    fn scarce_slabs(&self) -> u64 {
-        2 * SLABS_A_CHANGE as u64 + self.promised_bytes.div_ceil(SLAB)
+    fn low_water_slabs(&self) -> u64 {
+        2 * SLABS_PER_CHANGE as u64 + self.promised_bytes.div_ceil(SLAB)
     }
 
     /// Whether deletes have space, beyond the reserve for dropping snapshots.
     pub(crate) fn has_slabs_for_deletes(&self) -> bool {
-        self.slabs_at_hand() >= SLABS_A_DELETE + self.held_slabs
+        self.available_slabs() >= SLABS_PER_DELETE + self.held_slabs
     }
 
     /// Extents that the limit and the address range allow. While the storage is full, at most the
     /// current number.
     pub(crate) fn extents_allowed(&self) -> u64 {
         let most = self.extents_in_limit();
-        if self.medium.refuses() { most.min(self.extents()) } else { most }
+        if self.medium.is_full() { most.min(self.extents()) } else { most }
     }
 
     /// Extents that the limit and the address range allow, regardless of free storage.
@@ -268,8 +276,8 @@ impl Alloc {
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when the records of an extent are corrupt; it counts as full.
-    pub(crate) fn survey(&mut self, survey: &mut Survey, stuck: Stuck) -> Result<bool> {
-        let mut births = BIRTHS_AT_ONCE;
+    pub(crate) fn survey(&mut self, survey: &mut Survey, stuck: Unmovable) -> Result<bool> {
+        let mut births = BIRTHS_PER_STEP;
         for _ in 0..64 {
             let extent = survey.next;
             if extent >= self.extents() {
@@ -295,7 +303,7 @@ impl Alloc {
         &mut self,
         survey: &mut Survey,
         extent: u64,
-        stuck: Stuck,
+        stuck: Unmovable,
         births: &mut u64,
     ) -> Result<()> {
         for slab in extent * SLABS_PER_EXTENT..(extent + 1) * SLABS_PER_EXTENT {
@@ -308,7 +316,7 @@ impl Alloc {
                 }
                 continue;
             }
-            let is_stuck = stuck.any && self.is_stuck(slab, stuck, births)?;
+            let is_stuck = stuck.any && self.is_unmovable(slab, stuck, births)?;
             self.slab(slab).stuck = is_stuck;
             if is_stuck {
                 survey.stuck_upto = extent + 1;
@@ -319,7 +327,7 @@ impl Alloc {
     }
 
     /// Whether the slab holds a block that cannot be moved.
-    fn is_stuck(&mut self, slab: u64, stuck: Stuck, births: &mut u64) -> Result<bool> {
+    fn is_unmovable(&mut self, slab: u64, stuck: Unmovable, births: &mut u64) -> Result<bool> {
         let mem = self.mem.clone();
         for block in blocks(slab, self.slab(slab)) {
             *births = births.saturating_sub(1);
@@ -334,37 +342,45 @@ impl Alloc {
 
     /// Selects victims to reduce the slab count to `wanted_slabs`, or as far as possible, and to
     /// shorten the file. Returns `None` if there is no gain.
-    pub(crate) fn choose(&self, survey: &Survey, wanted_slabs: u64) -> Option<Choice> {
+    pub(crate) fn choose_victims(
+        &self,
+        survey: &Survey,
+        wanted_slabs: u64,
+    ) -> Option<VictimSelection> {
         let chosen = survey.emptiest(survey.slabs.saturating_sub(wanted_slabs));
         let (gained, extents) = (gain(&chosen), self.extents());
         let slabs = survey.slabs - gained;
         // Shrink a full pool back to its limit, even if that leaves little headroom.
         let most =
-            self.extents_allowed().max((slabs + self.scarce_slabs()).div_ceil(SLABS_PER_EXTENT));
+            self.extents_allowed().max((slabs + self.low_water_slabs()).div_ceil(SLABS_PER_EXTENT));
         let fit = Alloc::extents_for(slabs).min(most).max(survey.stuck_upto);
-        let shorter = self.is_long(fit) || extents > self.extents_allowed();
-        let cut = if shorter { survey.cut(fit, extents, self.scarce_slabs()) } else { extents };
+        let shorter = self.is_oversized(fit) || extents > self.extents_allowed();
+        let cut = if shorter {
+            survey.truncation_point(fit, extents, self.low_water_slabs())
+        } else {
+            extents
+        };
         // Exclude extents added in the meantime.
         let cut = if cut < extents { cut } else { u64::MAX };
         let (below, stay) = chosen.iter().map(|best| (best.limit, best.stay)).unzip();
-        (gained > 0 || cut < extents).then_some(Choice { below, stay, cut })
+        (gained > 0 || cut < extents).then_some(VictimSelection { below, stay, cut })
     }
 
     /// Whether the file exceeds `extents` by enough to be worth truncating.
-    pub(crate) fn is_long(&self, extents: u64) -> bool {
+    pub(crate) fn is_oversized(&self, extents: u64) -> bool {
         self.extents() > extents + 1 + extents / 8
     }
 
     /// Drops free extents at the end if truncation is worthwhile or the pool exceeds its limit.
     /// Returns whether any were dropped.
-    pub(crate) fn cut_tail(&mut self) -> bool {
+    pub(crate) fn truncate_tail(&mut self) -> bool {
         let fit = Alloc::extents_for(self.usage().used_bytes.div_ceil(SLAB));
-        if !self.is_long(fit) && self.extents() <= self.extents_allowed() {
+        if !self.is_oversized(fit) && self.extents() <= self.extents_allowed() {
             return false;
         }
         let (before, keep) = (self.extents(), fit.min(self.extents_allowed()));
         while self.extents() > keep && self.is_last_free() {
-            self.cut_last();
+            self.drop_last_extent();
         }
         self.extents() < before
     }
@@ -372,10 +388,10 @@ impl Alloc {
     /// Whether the last extent holds no block. One that is not loaded may.
     fn is_last_free(&self) -> bool {
         let last = self.extents.last().and_then(Option::as_ref);
-        last.is_some_and(|slabs| slabs.iter().all(Slab::holds_nothing))
+        last.is_some_and(|slabs| slabs.iter().all(Slab::is_unused))
     }
 
-    fn cut_last(&mut self) {
+    fn drop_last_extent(&mut self) {
         let last = self.extents() - 1;
         for slab in last * SLABS_PER_EXTENT..(last + 1) * SLABS_PER_EXTENT {
             let class = self.slab(slab).class;
@@ -392,7 +408,7 @@ impl Alloc {
     }
 
     /// Marks an extent's victim slabs. Call for each extent in order.
-    pub(crate) fn close(&mut self, choice: &mut Choice, extent: u64) {
+    pub(crate) fn mark_victims(&mut self, choice: &mut VictimSelection, extent: u64) {
         if extent >= self.extents() || self.extents[extent as usize].is_none() {
             return;
         }
@@ -401,13 +417,13 @@ impl Alloc {
             if state.class == NO_CLASS || state.stuck || state.leaving {
                 continue;
             }
-            if choice.takes(state, extent) {
-                self.close_slab(slab);
+            if choice.select(state, extent) {
+                self.mark_victim(slab);
             }
         }
     }
 
-    fn close_slab(&mut self, slab: u64) {
+    fn mark_victim(&mut self, slab: u64) {
         let state = self.slab(slab);
         state.leaving = true;
         let (class, used) = (state.class as usize, state.used);
@@ -446,7 +462,7 @@ impl Alloc {
 
 #[cfg(test)]
 mod tests {
-    use crate::alloc::room::{Demand, SLABS_FOR_SNAPSHOTS, Spare};
+    use crate::alloc::space::{Demand, SLABS_FOR_SNAPSHOTS, SpaceReserve};
     use crate::heap::Heap;
     use crate::heap::testing::heap;
     use crate::layout::pool::kind;
@@ -454,7 +470,7 @@ mod tests {
     /// After the limit is lowered, a pool keeps its extents plus some headroom. Writers may use
     /// that up before compaction runs, and compaction needs a slab to start.
     #[test]
-    fn evacuation_can_begin_though_a_lower_limit_left_no_room_to_move_in() {
+    fn compaction_can_start_after_a_lower_limit_left_no_headroom() {
         let mut heap = heap();
         let fill = |heap: &mut Heap, extents: u64| {
             while heap.alloc.extents() <= extents && heap.make(kind::LEAF, 0, 0, 4000).is_ok() {}
@@ -464,14 +480,14 @@ mod tests {
         let before = heap.alloc.extents();
         fill(&mut heap, u64::MAX);
         assert!(heap.alloc.extents() > before && !heap.alloc.has_slabs_for_deletes());
-        assert!(heap.alloc.lend_extent(), "{} extents", heap.alloc.extents());
+        assert!(heap.alloc.add_emergency_extent(), "{} extents", heap.alloc.extents());
         assert!(heap.alloc.has_slabs_for_deletes());
-        while heap.alloc.lend_extent() {}
+        while heap.alloc.add_emergency_extent() {}
         assert!(heap.alloc.extents() <= before + 6, "{} extents", heap.alloc.extents());
     }
 
     #[test]
-    fn deletes_find_room_in_a_pool_that_agreed_writes_have_overfilled() {
+    fn deletes_fit_in_a_pool_overfilled_by_committed_writes() {
         for (extents, is_cache) in (9..16).flat_map(|extents| [(extents, false), (extents, true)]) {
             let mut heap = heap();
             // The cache has a snapshot.
@@ -479,17 +495,19 @@ mod tests {
             heap.alloc.held_slabs = if is_cache { SLABS_FOR_SNAPSHOTS } else { 0 };
             heap.alloc.set_capacity(17 << 20);
             heap.alloc.is_agreed = true;
-            while heap.alloc.extents() < extents || heap.alloc.slabs_at_hand() > 0 {
+            while heap.alloc.extents() < extents || heap.alloc.available_slabs() > 0 {
                 heap.make(kind::LEAF, 0, 0, 4000).unwrap();
             }
             heap.alloc.is_agreed = false;
             assert!(
-                heap.alloc.look_for_room(&Demand::of_nodes(1), Spare::Snapshots, false).unwrap()
+                heap.alloc
+                    .find_space(&Demand::of_nodes(1), SpaceReserve::Snapshots, false)
+                    .unwrap()
             );
             assert!(
                 !heap
                     .alloc
-                    .look_for_room(&Demand::of_nodes(4 << 20), Spare::Deletes, false)
+                    .find_space(&Demand::of_nodes(4 << 20), SpaceReserve::Deletes, false)
                     .unwrap()
             );
             assert_eq!(heap.alloc.extents(), extents + 1);

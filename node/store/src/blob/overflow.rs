@@ -3,7 +3,7 @@
 //! The blob holds the key's length, tree and keyed hash, so the trie can be traversed without
 //! reading the key.
 
-use super::{Chunks, Record, blob, in_blob};
+use super::{Chunks, Record, blob, key_bytes_in_blob};
 use crate::btree::chunk_len;
 use crate::error::{Result, StoreError};
 use crate::hash::siphash13;
@@ -15,7 +15,7 @@ use std::cmp::Ordering;
 
 /// A record's key.
 #[derive(Clone, Copy)]
-pub(super) enum Name<'a> {
+pub(super) enum StoredKey<'a> {
     /// In the blob.
     Inline(&'a [u8]),
     /// In chunks. The record knows where its blob is.
@@ -23,7 +23,7 @@ pub(super) enum Name<'a> {
 }
 
 // Overflow support does not enlarge records of short keys.
-const _: () = assert!(size_of::<Name<'_>>() == size_of::<&[u8]>());
+const _: () = assert!(size_of::<StoredKey<'_>>() == size_of::<&[u8]>());
 
 impl<'a> Record<'a> {
     /// Returns the key, borrowed from the pool unless it is chunked.
@@ -33,8 +33,8 @@ impl<'a> Record<'a> {
     #[inline]
     pub fn key(&self) -> Result<Cow<'a, [u8]>> {
         match self.name {
-            Name::Inline(key) => Ok(Cow::Borrowed(key)),
-            Name::Overflowing(mem) => self.put_together(mem).map(Cow::Owned),
+            StoredKey::Inline(key) => Ok(Cow::Borrowed(key)),
+            StoredKey::Overflowing(mem) => self.assemble_key(mem).map(Cow::Owned),
         }
     }
 
@@ -42,8 +42,8 @@ impl<'a> Record<'a> {
     #[inline]
     pub fn key_len(&self) -> usize {
         match self.name {
-            Name::Inline(key) => key.len(),
-            Name::Overflowing(mem) => {
+            StoredKey::Inline(key) => key.len(),
+            StoredKey::Overflowing(mem) => {
                 // The length precedes the tree fields, and was validated when the record was read.
                 mem.word(self.fields_at() - 8).map_or(0, |len| len as usize)
             }
@@ -54,8 +54,8 @@ impl<'a> Record<'a> {
     #[inline]
     pub(crate) fn key_hash(&self, hash_key: &[u64; 2]) -> u64 {
         match self.name {
-            Name::Inline(key) => siphash13(hash_key, key),
-            Name::Overflowing(mem) => mem.word(self.overflow_at() + 8).unwrap_or(0),
+            StoredKey::Inline(key) => siphash13(hash_key, key),
+            StoredKey::Overflowing(mem) => mem.word(self.overflow_at() + 8).unwrap_or(0),
         }
     }
 
@@ -66,8 +66,8 @@ impl<'a> Record<'a> {
     #[inline]
     pub(crate) fn compare_key(&self, key: &[u8]) -> Result<Ordering> {
         match self.name {
-            Name::Inline(own) => Ok(own.cmp(key)),
-            Name::Overflowing(mem) => self.compare_chunks(mem, key),
+            StoredKey::Inline(own) => Ok(own.cmp(key)),
+            StoredKey::Overflowing(mem) => self.compare_chunks(mem, key),
         }
     }
 
@@ -82,8 +82,8 @@ impl<'a> Record<'a> {
     /// The tree of the key's chunks, or 0 for an inline key.
     pub(crate) fn key_tree(&self) -> Offset {
         match self.name {
-            Name::Inline(_) => 0,
-            Name::Overflowing(mem) => mem.word(self.overflow_at()).unwrap_or(0),
+            StoredKey::Inline(_) => 0,
+            StoredKey::Overflowing(mem) => mem.word(self.overflow_at()).unwrap_or(0),
         }
     }
 
@@ -98,9 +98,9 @@ impl<'a> Record<'a> {
     }
 
     #[cold]
-    fn put_together(&self, mem: &'a Mem) -> Result<Vec<u8>> {
+    fn assemble_key(&self, mem: &'a Mem) -> Result<Vec<u8>> {
         let mut key = Vec::with_capacity(self.key_len().min(blob::KEY_MAX));
-        self.each_piece(mem, &mut |piece| {
+        self.for_each_key_chunk(mem, &mut |piece| {
             key.extend_from_slice(piece);
             true
         })?;
@@ -110,7 +110,7 @@ impl<'a> Record<'a> {
     #[cold]
     fn compare_chunks(&self, mem: &'a Mem, key: &[u8]) -> Result<Ordering> {
         let (mut rest, mut stands) = (key, Ordering::Equal);
-        self.each_piece(mem, &mut |piece| {
+        self.for_each_key_chunk(mem, &mut |piece| {
             let (now, later) = rest.split_at(piece.len().min(rest.len()));
             (rest, stands) = (later, piece.cmp(now));
             stands.is_eq()
@@ -120,7 +120,11 @@ impl<'a> Record<'a> {
 
     /// Visits the key's chunks in order until `each` returns `false`. Unlike a value, a key has no
     /// holes.
-    fn each_piece(&self, mem: &'a Mem, each: &mut dyn FnMut(&'a [u8]) -> bool) -> Result<()> {
+    fn for_each_key_chunk(
+        &self,
+        mem: &'a Mem,
+        each: &mut dyn FnMut(&'a [u8]) -> bool,
+    ) -> Result<()> {
         let (mut seen, mut go_on) = (0, true);
         Chunks::visit(mem, self.key_tree(), &[0], &mut |&[number], &[chunk]| {
             let piece = mem.bytes(chunk + HEADER as u64, chunk_len(mem, chunk)?)?;
@@ -141,5 +145,5 @@ impl<'a> Record<'a> {
 /// Accounted size of a key's chunks; 0 for an inline key.
 #[inline]
 pub(super) fn overflow_bytes(key_len: usize) -> u64 {
-    if in_blob(key_len) == key_len { 0 } else { super::chunks_bytes(key_len as u64) }
+    if key_bytes_in_blob(key_len) == key_len { 0 } else { super::chunks_bytes(key_len as u64) }
 }

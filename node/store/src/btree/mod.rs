@@ -10,15 +10,15 @@
 //! position, and an entry's weight is the tag of its first value word. Otherwise every entry has
 //! weight 1.
 
+mod descent;
 mod walk;
-mod way;
 mod write;
 
 #[cfg(test)]
 mod tests;
 
-pub use walk::InOrder;
-pub use way::Probe;
+pub use descent::Probe;
+pub use walk::Comparator;
 pub use write::{Cut, Side};
 
 use crate::error::{Result, StoreError};
@@ -26,8 +26,8 @@ use crate::heap::{Offset, expect};
 use crate::layout::pool::btree::{NODE_LEN, WORDS};
 use crate::layout::pool::{CHUNK_BYTES, HEADER, OFFSET_BITS, OFFSET_MASK, kind};
 use crate::persist::Mem;
+use descent::Descent;
 use std::array;
-use way::Way;
 
 /// Depth limit, more than a tree of 2^48 entries needs.
 const LEVELS_MAX: usize = 24;
@@ -205,7 +205,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// # Errors
     /// [`StoreError::Corrupt`] when a node on the path is corrupt.
     pub fn get(mem: &Mem, root: Offset, key: &[u64; K]) -> Result<Option<[u64; V]>> {
-        Ok(Self::find(mem, root, &mut way::ByKey(key))?.map(|(_, value)| value))
+        Ok(Self::find(mem, root, &mut descent::ByKey(key))?.map(|(_, value)| value))
     }
 
     /// Returns the entry that matches `probe`.
@@ -217,7 +217,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         root: Offset,
         probe: &P,
     ) -> Result<Option<([u64; K], [u64; V])>> {
-        Self::find(mem, root, &mut way::ByKey(probe))
+        Self::find(mem, root, &mut descent::ByKey(probe))
     }
 
     /// Returns the entry that contains `rank`, and the offset within it.
@@ -225,7 +225,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// # Errors
     /// As [`Btree::get`].
     pub fn select(mem: &Mem, root: Offset, rank: u64) -> Result<Option<Selected<K, V>>> {
-        let mut way = way::AtRank(rank);
+        let mut way = descent::AtRank(rank);
         let found = Self::find(mem, root, &mut way)?;
         Ok(found.map(|(key, value)| (key, value, way.0)))
     }
@@ -233,7 +233,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn find(
         mem: &Mem,
         root: Offset,
-        way: &mut impl Way<K, V>,
+        way: &mut impl Descent<K, V>,
     ) -> Result<Option<([u64; K], [u64; V])>> {
         let mut at = root & OFFSET_MASK;
         for _ in 0..LEVELS_MAX {
@@ -297,7 +297,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// # Errors
     /// As [`Btree::get`].
     pub fn rank<P: Probe<K>>(mem: &Mem, root: Offset, probe: &P) -> Result<u64> {
-        Ok(Self::place(mem, root, probe)?.0)
+        Ok(Self::locate(mem, root, probe)?.0)
     }
 
     /// Returns the rank of the entry that matches the probe, if any.
@@ -305,11 +305,11 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// # Errors
     /// As [`Btree::get`].
     pub fn rank_of<P: Probe<K>>(mem: &Mem, root: Offset, probe: &P) -> Result<Option<u64>> {
-        let (rank, there) = Self::place(mem, root, probe)?;
+        let (rank, there) = Self::locate(mem, root, probe)?;
         Ok(there.then_some(rank))
     }
 
-    fn place<P: Probe<K>>(mem: &Mem, root: Offset, probe: &P) -> Result<(u64, bool)> {
+    fn locate<P: Probe<K>>(mem: &Mem, root: Offset, probe: &P) -> Result<(u64, bool)> {
         let (mut at, mut rank) = (root & OFFSET_MASK, 0u64);
         for _ in 0..LEVELS_MAX {
             if at == 0 {

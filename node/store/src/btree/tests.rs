@@ -79,7 +79,7 @@ impl Probe<1> for ByNumber {
 /// A removed key's target is overwritten immediately, to catch a tree that still compares with it
 /// or keeps it in an inner node.
 #[test]
-fn keys_behind_pointers_are_forgotten_with_their_entries() {
+fn removed_indirect_keys_are_never_dereferenced() {
     type Tree = Btree<1, 0>;
     for seed in seeds(30) {
         let (mut heap, mut rng) = (heap(), Rng(seed));

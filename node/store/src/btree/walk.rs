@@ -1,6 +1,6 @@
 //! Walking a tree: from a key upwards, from a rank in either direction, and whole, to check it.
 
-use super::way::{AtRank, Way};
+use super::descent::{AtRank, Descent};
 use super::{Btree, LEVELS_MAX, Node, Visit, VisitRanked, too_deep};
 use crate::error::{Result, StoreError};
 use crate::heap::Offset;
@@ -8,10 +8,10 @@ use crate::layout::pool::OFFSET_MASK;
 use crate::persist::Mem;
 
 /// Prefetch distance, in entries.
-const AHEAD: usize = 8;
+const PREFETCH_DISTANCE: usize = 8;
 
 /// Key comparator, which may dereference the keys.
-pub type InOrder<'a, const K: usize> =
+pub type Comparator<'a, const K: usize> =
     dyn Fn(&Mem, &[u64; K], &[u64; K]) -> Result<std::cmp::Ordering> + 'a;
 
 /// A part of a leaf.
@@ -100,14 +100,15 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         if level > LEVELS_MAX {
             return Err(too_deep(at));
         }
-        let Some((mut index, mut rank)) = Self::enter(mem, &node, begin, from, reverse)? else {
+        let Some((mut index, mut rank)) = Self::walk_start(mem, &node, begin, from, reverse)?
+        else {
             return Ok(true);
         };
-        for ahead in 0..AHEAD {
-            Self::fetch(mem, &node, index, ahead, reverse);
+        for ahead in 0..PREFETCH_DISTANCE {
+            Self::prefetch_target(mem, &node, index, ahead, reverse);
         }
         loop {
-            Self::fetch(mem, &node, index, AHEAD, reverse);
+            Self::prefetch_target(mem, &node, index, PREFETCH_DISTANCE, reverse);
             let go_on = if node.leaf {
                 let (key, value) = Self::entry(mem, &node, index)?;
                 visit(&key, &value, rank)?
@@ -136,7 +137,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
 
     /// Returns the index and rank of a walk's first entry: the one that contains `from`, or the
     /// nearest.
-    fn enter(
+    fn walk_start(
         mem: &Mem,
         node: &Node,
         begin: u64,
@@ -157,7 +158,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     }
 
     /// Prefetches the target of the entry `ahead` positions from `index`.
-    fn fetch(mem: &Mem, node: &Node, index: usize, ahead: usize, reverse: bool) {
+    fn prefetch_target(mem: &Mem, node: &Node, index: usize, ahead: usize, reverse: bool) {
         let target = if reverse { index.checked_sub(ahead) } else { Some(index + ahead) };
         let Some(target) = target.filter(|&target| target < node.count) else { return };
         let word = if node.leaf { K + V - 1 } else { K };
@@ -190,7 +191,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
                 let middle = (low + high) / 2;
                 // Each step would miss the cache, so prefetch both possible next ones.
                 for next in [(low + middle) / 2, (middle + 1 + high) / 2] {
-                    Self::fetch(mem, &node, next, 0, false);
+                    Self::prefetch_target(mem, &node, next, 0, false);
                 }
                 match reaches(&Self::first_below(mem, &node, middle)?)? {
                     true => low = middle + 1,
@@ -240,7 +241,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
             if node.leaf {
                 return Self::entries_from(mem, &node, rank - way.0, rank);
             }
-            at = Self::child(mem, &node, Way::<K, V>::child(&mut way, mem, &node)?)?;
+            at = Self::child(mem, &node, Descent::<K, V>::child(&mut way, mem, &node)?)?;
         }
         Err(too_deep(root))
     }
@@ -278,7 +279,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     pub fn check_by(
         mem: &Mem,
         root: Offset,
-        order: &InOrder<'_, K>,
+        order: &Comparator<'_, K>,
         block: &mut dyn FnMut(Offset) -> Result<()>,
     ) -> Result<u64> {
         match root & OFFSET_MASK {
@@ -292,7 +293,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         mem: &Mem,
         at: Offset,
         (first, last): (Option<[u64; K]>, &mut Option<[u64; K]>),
-        order: &InOrder<'_, K>,
+        order: &Comparator<'_, K>,
         block: &mut dyn FnMut(Offset) -> Result<()>,
         level: usize,
     ) -> Result<u64> {

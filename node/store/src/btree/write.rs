@@ -1,6 +1,6 @@
 //! Tree updates. A path is owned on the way down and fixed up on the way back.
 
-use super::way::{AtRank, BeforeRank, ByKey, Way};
+use super::descent::{AtRank, BeforeRank, ByKey, Descent};
 use super::{Btree, LEVELS_MAX, Node, Probe, too_deep};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
@@ -73,7 +73,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn insert_along(
         heap: &mut Heap,
         root: Cell,
-        way: &mut impl Way<K, V>,
+        way: &mut impl Descent<K, V>,
         key: &[u64; K],
         value: &[u64; V],
     ) -> Result<Option<[u64; V]>> {
@@ -98,7 +98,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn insert_at(
         heap: &mut Heap,
         cell: Cell,
-        way: &mut impl Way<K, V>,
+        way: &mut impl Descent<K, V>,
         key: &[u64; K],
         value: &[u64; V],
         level: usize,
@@ -114,9 +114,9 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let index = way.child(&heap.mem, &node)?;
         let child_cell = Cell { at: Self::word(&node, index, K) };
         let (old, split) = Self::insert_at(heap, child_cell, way, key, value, level + 1)?;
-        Self::renew(heap, &node, index)?;
+        Self::refresh_child(heap, &node, index)?;
         let Some(right) = split else { return Ok((old, None)) };
-        let (target, slot, up) = Self::make_room(heap, node, index + 1)?;
+        let (target, slot, up) = Self::open_gap_or_split(heap, node, index + 1)?;
         Self::write_child(heap, target.at, slot, right)?;
         Ok((old, up))
     }
@@ -124,7 +124,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn insert_in_leaf(
         heap: &mut Heap,
         node: Node,
-        way: &mut impl Way<K, V>,
+        way: &mut impl Descent<K, V>,
         key: &[u64; K],
         value: &[u64; V],
     ) -> Result<(Option<[u64; V]>, Option<Offset>)> {
@@ -132,7 +132,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let (target, slot, old, up) = if there {
             (node, index, Some(Self::value(&heap.mem, &node, index)?), None)
         } else {
-            let (target, slot, up) = Self::make_room(heap, node, index)?;
+            let (target, slot, up) = Self::open_gap_or_split(heap, node, index)?;
             (target, slot, None, up)
         };
         Self::write_key(heap, &target, slot, key)?;
@@ -145,7 +145,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// Opens a gap at `index`, splitting a full node. Returns the gap's node and index, and any new
     /// right half. An insert at either end splits off alone, so that sequential inserts fill their
     /// nodes.
-    fn make_room(
+    fn open_gap_or_split(
         heap: &mut Heap,
         node: Node,
         index: usize,
@@ -189,11 +189,11 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn write_child(heap: &mut Heap, inner: Offset, index: usize, child: Offset) -> Result<()> {
         let node = Node { at: inner, leaf: false, count: 0 };
         heap.set(Cell { at: Self::word(&node, index, K) }, child)?;
-        Self::renew(heap, &node, index)
+        Self::refresh_child(heap, &node, index)
     }
 
     /// Updates the key and weight stored for a child.
-    fn renew(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
+    fn refresh_child(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
         let child = Self::node(&heap.mem, Self::child(&heap.mem, node, index)?)?;
         let first = Self::key(&heap.mem, &child, 0)?;
         let total = Self::total(&heap.mem, &child)?;
@@ -227,7 +227,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let at = heap.own_at(cell, NODE_LEN)?;
         let node = Self::node(&heap.mem, at)?;
         if node.leaf {
-            let (index, there) = Way::<K, V>::slot(&mut way, &heap.mem, &node)?;
+            let (index, there) = Descent::<K, V>::slot(&mut way, &heap.mem, &node)?;
             if !there {
                 return Err(StoreError::corrupt("a tree that ends before its weight", at));
             }
@@ -238,7 +238,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         if level > LEVELS_MAX {
             return Err(too_deep(at));
         }
-        let index = Way::<K, V>::child(&mut way, &heap.mem, &node)?;
+        let index = Descent::<K, V>::child(&mut way, &heap.mem, &node)?;
         let child_cell = Cell { at: Self::word(&node, index, K) };
         let (done, more) = Self::update_at(heap, child_cell, way, change, level + 1)?;
         let weight = Cell { at: Self::word(&node, index, K + 1) };
@@ -266,7 +266,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let found = Self::get_by(&heap.mem, heap.get(root)?, probe)?;
         if found.is_some() {
             Self::remove_at(heap, root, &mut ByKey(probe), 0)?;
-            Self::lower(heap, root)?;
+            Self::collapse_root(heap, root)?;
         }
         Ok(found)
     }
@@ -279,13 +279,13 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let found = Self::select(&heap.mem, heap.get(root)?, rank)?;
         if found.is_some() {
             Self::remove_at(heap, root, &mut AtRank(rank), 0)?;
-            Self::lower(heap, root)?;
+            Self::collapse_root(heap, root)?;
         }
         Ok(found.map(|(_, value, _)| value))
     }
 
     /// Removes roots that are empty or have a single child.
-    fn lower(heap: &mut Heap, root: Cell) -> Result<()> {
+    fn collapse_root(heap: &mut Heap, root: Cell) -> Result<()> {
         loop {
             let top = Self::node_or_empty(&heap.mem, heap.get(root)? & OFFSET_MASK)?;
             let only = match (top.leaf, top.count) {
@@ -304,7 +304,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     fn remove_at(
         heap: &mut Heap,
         cell: Cell,
-        way: &mut impl Way<K, V>,
+        way: &mut impl Descent<K, V>,
         level: usize,
     ) -> Result<()> {
         let at = heap.own_at(cell, NODE_LEN)?;
@@ -319,26 +319,26 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let index = way.child(&heap.mem, &node)?;
         let child_cell = Cell { at: Self::word(&node, index, K) };
         Self::remove_at(heap, child_cell, way, level + 1)?;
-        Self::settle(heap, &node, index)
+        Self::rebalance(heap, &node, index)
     }
 
     /// Fixes up a node after child `index` lost entries: refreshes the child's entry, frees it if
     /// empty, or merges it with a sibling if both are small.
-    fn settle(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
+    fn rebalance(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
         let child = Self::node_or_empty(&heap.mem, Self::child(&heap.mem, node, index)?)?;
         if child.count == 0 {
             Self::close_gap(heap, node, index)?;
             return heap.free(child.at, NODE_LEN);
         }
-        Self::renew(heap, node, index)?;
+        Self::refresh_child(heap, node, index)?;
         let max = if child.leaf { Self::LEAF_MAX } else { Self::INNER_MAX };
         if child.count * 2 > max {
             // Siblings are usually not cached, and a child this full can rarely be merged.
             Ok(())
         } else if index > 0 {
-            Self::join(heap, node, index - 1)
+            Self::merge_children(heap, node, index - 1)
         } else if node.count > 1 {
-            Self::join(heap, node, 0)
+            Self::merge_children(heap, node, 0)
         } else {
             Ok(())
         }
@@ -360,7 +360,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     }
 
     /// Joins children `index` and `index + 1` when they fill at most three quarters of a node.
-    fn join(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
+    fn merge_children(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
         let left = Self::node(&heap.mem, Self::child(&heap.mem, node, index)?);
         let right = Self::node(&heap.mem, Self::child(&heap.mem, node, index + 1)?);
         let (left, right) = match (left, right) {
@@ -379,7 +379,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         heap.set_count(left.at, (left.count + right.count) as u32)?;
         heap.free(right.at, NODE_LEN)?;
         Self::close_gap(heap, node, index + 1)?;
-        Self::renew(heap, node, index)
+        Self::refresh_child(heap, node, index)
     }
 
     /// Detaches all entries on one side of `rank`, which must be an entry boundary, for the caller
@@ -391,7 +391,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let mut cut = Cut { nodes: Vec::new(), values: Vec::new() };
         if heap.get(root)? & OFFSET_MASK != 0 {
             Self::cut_at(heap, root, rank, side, &mut cut, 0)?;
-            Self::lower(heap, root)?;
+            Self::collapse_root(heap, root)?;
         }
         Ok(cut)
     }
@@ -442,7 +442,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         heap.set_count(node.at, left.count as u32)?;
         if within {
             let index = if side == Side::Before { 0 } else { left.count - 1 };
-            Self::settle(heap, &left, index)?;
+            Self::rebalance(heap, &left, index)?;
         }
         Ok(())
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::shape::DatabaseShape;
-use super::{Seen, Walk};
+use super::{Checker, TreeOwner};
 use crate::Role;
-use crate::databases::{Due, States, Unsettled, place_of, state_len};
+use crate::databases::{DueTree, PendingWorkTree, StateTree, state_len, table_key};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset, expect, head};
 use crate::keyspace::{Db, trees_of_row, word_of};
@@ -22,7 +22,7 @@ struct Sums {
     relatives: BTreeMap<Db, (u64, u64)>,
 }
 
-impl Walk<'_> {
+impl Checker<'_> {
     pub(super) fn table(&mut self) -> Result<()> {
         let (mem, at) = (self.mem(), self.word(self.store.root, root::TABLE)? & OFFSET_MASK);
         if at == 0 {
@@ -33,11 +33,11 @@ impl Walk<'_> {
         let trees = [table::BLOCKS, table::DUE, table::UNSETTLED].map(|word| self.word(at, word));
         let [blocks, due, unsettled] = trees;
         let (blocks, reach) = (blocks?, &mut |node| self.reach(node, btree::NODE_LEN));
-        States::check(&mem, blocks, reach)?;
-        let due = Due::check(&mem, due?, reach)?;
-        Unsettled::check(&mem, unsettled?, reach)?;
+        StateTree::check(&mem, blocks, reach)?;
+        let due = DueTree::check(&mem, due?, reach)?;
+        PendingWorkTree::check(&mem, unsettled?, reach)?;
         let mut sums = Sums::default();
-        States::visit(&mem, blocks, &[0], &mut |&[place], &[state]| {
+        StateTree::visit(&mem, blocks, &[0], &mut |&[place], &[state]| {
             self.try_part(|walk| walk.state(place, state, &mut sums));
             Ok(true)
         })?;
@@ -69,7 +69,7 @@ impl Walk<'_> {
         self.dropping = true;
         for list in [word(state::LEFT)?, word(state::UNSORTED)?] {
             let what = dropped::PAGES | since << dropped::KIND_BITS;
-            self.try_part(|walk| walk.pieces(list, what, Seen::Descendant));
+            self.try_part(|walk| walk.walk_blocks(list, what, TreeOwner::Descendant));
         }
         self.dropping = false;
         if head(&mem, at)?.kind == kind::FORK {
@@ -78,7 +78,7 @@ impl Walk<'_> {
             return rows.try_for_each(|row| self.descendant(Cell::new(at, row), since, None));
         }
         let db = Db(word(state::NUMBER)?);
-        if !cairn_protocol::database::exists(db.0) || place_of(db) != place {
+        if !cairn_protocol::database::exists(db.0) || table_key(db) != place {
             return Err(StoreError::corrupt("a database in the place of another", at));
         }
         self.count_database(db, sums)?;
@@ -97,8 +97,8 @@ impl Walk<'_> {
     }
 
     fn count_database(&mut self, db: Db, sums: &mut Sums) -> Result<()> {
-        let view = self.store.view().knowing(db);
-        let tally = view.tally(db)?;
+        let view = self.store.view().with_cached_db(db);
+        let tally = view.db_totals(db)?;
         for (sum, more) in sums.totals.iter_mut().zip(tally.to_words()) {
             *sum = sum.wrapping_add(more);
         }
@@ -117,7 +117,7 @@ impl Walk<'_> {
         let mem = self.mem();
         for (tree, what) in trees_of_row(&mem, row)? {
             let what = what | since << dropped::KIND_BITS;
-            self.try_part(|walk| walk.pieces(tree, what, Seen::Descendant));
+            self.try_part(|walk| walk.walk_blocks(tree, what, TreeOwner::Descendant));
         }
         let Some(db) = db else { return Ok(()) };
         let word = |index| mem.word(word_of(row, index).at);
@@ -130,7 +130,7 @@ impl Walk<'_> {
 
     /// Checks that an inherited block was already reached under a fork.
     pub(super) fn inherit(&mut self, at: Offset) -> Result<()> {
-        let (slab, word, bit) = self.place(at)?;
+        let (slab, word, bit) = self.locate_bit(at)?;
         match slab.reached[word] & bit {
             0 => Err(StoreError::corrupt("a block of a database that no fork holds", at)),
             _ => Ok(()),

@@ -5,23 +5,25 @@ mod databases;
 mod scrub;
 pub mod shape;
 
-pub use scrub::Scrubbed;
+pub use scrub::ScrubResult;
 pub use shape::Shape;
 
 use shape::{ClassUse, DatabaseShape};
 
-use crate::alloc::record::{self, Bits, Committed};
+use crate::alloc::record::{self, Bits, CheckpointedEpochs};
 use crate::alloc::{Alloc, slab_of};
 use crate::artifacts::Reference;
 use crate::blob::{Chunks, Record, Roots, Type, Value};
 use crate::btree::chunk_len;
 use crate::collection::{
-    ENTRY_BYTES, LIST_BYTES, RANK_BYTES, are_in_order, count_of_lists, deadlines_bytes,
+    ENTRY_BYTES, LIST_BYTES, RANK_BYTES, field_ttl_bytes, names_are_sorted, stream_accounted_bytes,
 };
 use crate::error::{Result, StoreError};
 use crate::hash::siphash13;
 use crate::heap::{Cell, Offset, expect};
-use crate::keyspace::{Db, Deadlines, OF_FIELDS, Piece, deadlines_of_fields, kind_of, since_of};
+use crate::keyspace::{
+    Db, ExpiryTree, FIELD_EXPIRY_FLAG, TreeBlock, field_expiry_tree, kind_of, since_of,
+};
 use crate::layout::pool::{
     self as layout, CLASS_BYTES, HEADER, OFFSET_MASK, SLABS_PER_EXTENT, btree, derived, dropped,
     kind, root, slots,
@@ -33,7 +35,7 @@ use crate::persist::Mem;
 use crate::pool::{Store, Superblock};
 use crate::snapshot::Snapshot;
 use crate::trie;
-use crate::trie::earliest::{Earliest, body_words};
+use crate::trie::earliest::{EarliestExpiry, body_words};
 use crate::types::Trees;
 use cairn_protocol::ids::{LogIndex, Term};
 use std::collections::HashMap;
@@ -102,10 +104,10 @@ pub fn check_file(path: &Path, deep: bool, progress: &mut dyn FnMut(u64, u64)) -
 /// # Errors
 /// As [`check_file`].
 pub fn check(mem: Arc<Mem>, deep: bool, progress: &mut dyn FnMut(u64, u64)) -> Result<Report> {
-    let (store, committed, extents, note) = Store::look(mem)?;
-    let mut walk = Walk::of(&store, committed, deep, progress);
+    let (store, committed, extents, note) = Store::open_read_only(mem)?;
+    let mut walk = Checker::of(&store, committed, deep, progress);
     walk.report.note = note;
-    walk.everything();
+    walk.check_all();
     walk.try_part(|walk| walk.store.artifacts().map(|found| walk.report.artifacts = found));
     walk.compare(extents);
     Ok(walk.report)
@@ -115,20 +117,20 @@ pub fn check(mem: Arc<Mem>, deep: bool, progress: &mut dyn FnMut(u64, u64)) -> R
 ///
 /// # Errors
 /// If the pool cannot be opened; any error from `look`.
-pub fn look_at<T>(mem: Arc<Mem>, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
-    look(&Store::look(mem)?.0)
+pub fn with_read_only<T>(mem: Arc<Mem>, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
+    look(&Store::open_read_only(mem)?.0)
 }
 
-/// Like [`look_at`], for the pool at `path`.
+/// Like [`with_read_only`], for the pool at `path`.
 ///
 /// # Errors
-/// As [`look_at`].
-pub fn look_at_file<T>(path: &Path, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
-    look_at(Arc::new(Mem::new(media::inspect(path)?)), look)
+/// As [`with_read_only`].
+pub fn with_read_only_file<T>(path: &Path, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
+    with_read_only(Arc::new(Mem::new(media::inspect(path)?)), look)
 }
 
 /// A slab of an imported pool with unreachable blocks marked as in use.
-pub(crate) struct Arrived {
+pub(crate) struct ImportedSlab {
     /// The slab's number.
     pub(crate) number: u64,
     /// Its class.
@@ -142,20 +144,20 @@ pub(crate) struct Arrived {
 ///
 /// # Errors
 /// If the pool cannot be opened, or a slab record is corrupt.
-pub(crate) fn arrived(
+pub(crate) fn check_imported(
     mem: Arc<Mem>,
     superblock: &Superblock,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<(Report, Vec<Arrived>)> {
-    let (store, committed) = Store::look_as(mem, superblock)?;
-    let mut walk = Walk::of(&store, committed, true, progress);
-    walk.everything();
+) -> Result<(Report, Vec<ImportedSlab>)> {
+    let (store, committed) = Store::open_read_only_with(mem, superblock)?;
+    let mut walk = Checker::of(&store, committed, true, progress);
+    walk.check_all();
     let mut slabs = Vec::new();
     for number in 0..superblock.extents * SLABS_PER_EXTENT {
         let slab = walk.slab(number)?;
         let needed: Bits = slab.reached.iter().zip(&slab.kept).map(|(a, b)| a | b).collect();
         if needed != slab.marked {
-            slabs.push(Arrived { number, class: slab.class, needed });
+            slabs.push(ImportedSlab { number, class: slab.class, needed });
         }
     }
     Ok((walk.report, slabs))
@@ -174,7 +176,7 @@ struct Slab {
 
 /// The owner of a tree that is walked block by block.
 #[derive(Clone, Copy)]
-enum Seen {
+enum TreeOwner {
     /// The live root: each block is reached exactly once.
     Live,
     /// Like `Live`, under a database or fork with a parent. Older blocks were reached under a fork.
@@ -185,9 +187,9 @@ enum Seen {
     BySnapshot,
 }
 
-struct Walk<'a> {
+struct Checker<'a> {
     store: &'a Store,
-    committed: Committed,
+    committed: CheckpointedEpochs,
     reached: HashMap<u64, Slab>,
     report: Report,
     progress: &'a mut dyn FnMut(u64, u64),
@@ -200,22 +202,22 @@ struct Walk<'a> {
 
 /// A walk's position in a trie.
 #[derive(Clone, Copy)]
-struct Spot {
+struct TriePosition {
     /// Steps from the trie's root.
     depth: usize,
     /// The trie holds members of a collection, not keys.
     is_nested: bool,
 }
 
-impl Spot {
-    fn below(self) -> Spot {
-        Spot { depth: self.depth + 1, ..self }
+impl TriePosition {
+    fn below(self) -> TriePosition {
+        TriePosition { depth: self.depth + 1, ..self }
     }
 }
 
 /// Counts below a slot.
 #[derive(Default)]
-struct Counted {
+struct SlotCounts {
     /// Slots with keys.
     slots: u64,
     keys: u64,
@@ -227,25 +229,30 @@ struct Counted {
     misdated: u64,
 }
 
-impl Counted {
-    fn date(&mut self, mem: &Mem, node: Offset, children: impl Iterator<Item = Earliest>) {
-        let earliest = children.min().unwrap_or(Earliest::NEVER);
-        self.misdated += u64::from(Earliest::below(mem, node) != earliest);
+impl SlotCounts {
+    fn check_earliest(
+        &mut self,
+        mem: &Mem,
+        node: Offset,
+        children: impl Iterator<Item = EarliestExpiry>,
+    ) {
+        let earliest = children.min().unwrap_or(EarliestExpiry::NEVER);
+        self.misdated += u64::from(EarliestExpiry::below(mem, node) != earliest);
     }
 }
 
-impl<'a> Walk<'a> {
+impl<'a> Checker<'a> {
     fn of(
         store: &'a Store,
-        committed: Committed,
+        committed: CheckpointedEpochs,
         deep: bool,
         progress: &'a mut dyn FnMut(u64, u64),
-    ) -> Walk<'a> {
+    ) -> Checker<'a> {
         let total = store.view().all_keys().saturating_add(store.len(Db::STAGE));
         let (epoch, applied) = (committed.epoch, store.applied());
         let report = Report { epoch, applied, deep, ..Report::default() };
         let reached = HashMap::new();
-        Walk {
+        Checker {
             store,
             committed,
             reached,
@@ -258,9 +265,9 @@ impl<'a> Walk<'a> {
     }
 
     /// Walks everything reachable from the pool's roots.
-    fn everything(&mut self) {
+    fn check_all(&mut self) {
         self.root();
-        self.try_part(Walk::snapshots);
+        self.try_part(Checker::snapshots);
     }
 
     /// Runs `part` and puts its error, if any, among the problems.
@@ -296,7 +303,7 @@ impl<'a> Walk<'a> {
         self.report.live_bytes += bytes as u64;
         let kind = crate::heap::head(&self.mem(), at)?.kind;
         self.report.shape.block(kind, len, bytes, self.dropping);
-        if self.report.deep && !self.mem().block_is_sound(at, bytes)? {
+        if self.report.deep && !self.mem().block_crc_matches(at, bytes)? {
             return Err(StoreError::corrupt("a block whose checksum does not fit", at));
         }
         Ok(())
@@ -308,9 +315,9 @@ impl<'a> Walk<'a> {
             let slab = match found {
                 Some(record) => Slab {
                     class: record.class,
-                    reached: record::no_bits(record.class),
-                    kept: record::no_bits(record.class),
-                    seen: record::no_bits(record.class),
+                    reached: record::empty_bitmap(record.class),
+                    kept: record::empty_bitmap(record.class),
+                    seen: record::empty_bitmap(record.class),
                     marked: record.bits,
                 },
                 None => Slab {
@@ -333,12 +340,12 @@ impl<'a> Walk<'a> {
         }
         self.try_part(|walk| walk.reach(at, root::LEN));
         // Forks come before the databases that descend from them.
-        self.try_part(Walk::table);
+        self.try_part(Checker::table);
         for (row, db) in Db::classic().chain([Db::STAGE]).enumerate() {
             self.try_part(|walk| walk.database(at, root::row(row), db));
         }
-        self.try_part(Walk::derived);
-        self.try_part(Walk::dropped);
+        self.try_part(Checker::derived);
+        self.try_part(Checker::dropped);
     }
 
     fn word(&self, block: Offset, index: usize) -> Result<u64> {
@@ -374,9 +381,9 @@ impl<'a> Walk<'a> {
     /// Checks a database that shares no blocks.
     fn row(&mut self, at: Offset, row: usize, db: Db) -> Result<()> {
         let high = self.word(at, row + root::SLOTS)?;
-        let mut counted = Counted::default();
+        let mut counted = SlotCounts::default();
         if high >> layout::OFFSET_BITS != 0 {
-            self.trie(high, Spot { depth: 0, is_nested: false }, &mut counted)?;
+            self.trie(high, TriePosition { depth: 0, is_nested: false }, &mut counted)?;
         } else if high != 0 {
             self.slots(high, &mut counted)?;
         }
@@ -391,7 +398,7 @@ impl<'a> Walk<'a> {
                 self.report.problem(format!("{db} says {kept} {name} and has {counted}"));
             }
         }
-        let [deadlines, expiring] = self.deadlines(self.word(at, row + root::EXPIRY)?)?;
+        let [deadlines, expiring] = self.expiry_tree(self.word(at, row + root::EXPIRY)?)?;
         if self.word(at, row + root::EXPIRES)? & root::UNLISTED == 0 {
             let mut unlisted = 0;
             let _ = self.store.view().unlisted((db, 0), u64::MAX, &mut |found| {
@@ -417,29 +424,29 @@ impl<'a> Walk<'a> {
                 counted.expiring
             ));
         }
-        let Counted { slots, keys, deadlines, bytes, .. } = counted;
+        let SlotCounts { slots, keys, deadlines, bytes, .. } = counted;
         self.report.shape.database(DatabaseShape { db, slots, keys, deadlines, bytes });
         Ok(())
     }
 
     /// Checks an expiry tree. Returns its numbers of keys and of hashes with expiring fields.
-    fn deadlines(&mut self, tree: Offset) -> Result<[u64; 2]> {
+    fn expiry_tree(&mut self, tree: Offset) -> Result<[u64; 2]> {
         let mem = self.mem();
-        Deadlines::check(&mem, tree, &mut |node| self.reach(node, btree::NODE_LEN))?;
+        ExpiryTree::check(&mem, tree, &mut |node| self.reach(node, btree::NODE_LEN))?;
         let mut totals = [0; 2];
-        Deadlines::visit(&mem, tree, &[0; 3], &mut |entry, [count]| {
-            totals[usize::from(entry[0] >= OF_FIELDS)] += count;
+        ExpiryTree::visit(&mem, tree, &[0; 3], &mut |entry, [count]| {
+            totals[usize::from(entry[0] >= FIELD_EXPIRY_FLAG)] += count;
             Ok(true)
         })?;
         Ok(totals)
     }
 
-    fn slots(&mut self, high: Offset, counted: &mut Counted) -> Result<()> {
+    fn slots(&mut self, high: Offset, counted: &mut SlotCounts) -> Result<()> {
         let mem = self.mem();
         expect(&mem, high, kind::SLOTS_HIGH, "a block of slots")?;
         self.reach(high, slots::HIGH_LEN)?;
         let tables = body_words(&mem, high, slots::HIGH_LEN)?;
-        counted.date(&mem, high, tables.map(|low| Earliest::below(&mem, low)));
+        counted.check_earliest(&mem, high, tables.map(|low| EarliestExpiry::below(&mem, low)));
         for index in 0..slots::FANOUT {
             let low = self.word(high, HEADER / 8 + index)?;
             if low != 0 {
@@ -449,17 +456,17 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    fn low_slots(&mut self, low: Offset, counted: &mut Counted) -> Result<()> {
+    fn low_slots(&mut self, low: Offset, counted: &mut SlotCounts) -> Result<()> {
         let mem = self.mem();
         expect(&mem, low, kind::SLOTS_LOW, "a block of slots")?;
         self.reach(low, slots::LOW_LEN)?;
         let tries = body_words(&mem, low, slots::LOW_LEN)?.step_by(slots::ENTRY_WORDS);
-        counted.date(&mem, low, tries.map(|trie| Earliest::below(&mem, trie)));
+        counted.check_earliest(&mem, low, tries.map(|trie| EarliestExpiry::below(&mem, trie)));
         for index in 0..slots::FANOUT {
             let entry = HEADER / 8 + index * slots::ENTRY_WORDS;
-            let mut here = Counted::default();
+            let mut here = SlotCounts::default();
             let trie = self.word(low, entry)?;
-            let top = Spot { depth: 0, is_nested: false };
+            let top = TriePosition { depth: 0, is_nested: false };
             self.try_part(|walk| walk.trie(trie, top, &mut here));
             let counts = self.word(low, entry + 1)?;
             if counts != here.keys | here.deadlines << 32
@@ -478,7 +485,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    fn trie(&mut self, pointer: u64, spot: Spot, counted: &mut Counted) -> Result<()> {
+    fn trie(&mut self, pointer: u64, spot: TriePosition, counted: &mut SlotCounts) -> Result<()> {
         let mem = self.mem();
         let Some(node) = trie::node(&mem, pointer)? else { return Ok(()) };
         self.reach(node.at, node.len)?;
@@ -495,9 +502,9 @@ impl<'a> Walk<'a> {
             mem.prefetch(at + 64);
         });
         if !spot.is_nested {
-            let nodes = node.nodes.iter().map(|pointer| Earliest::below(&mem, *pointer));
-            let keys = node.entries.iter().map(|entry| Earliest::of_blob(&mem, *entry));
-            counted.date(&mem, node.at, nodes.chain(keys));
+            let nodes = node.nodes.iter().map(|pointer| EarliestExpiry::below(&mem, *pointer));
+            let keys = node.entries.iter().map(|entry| EarliestExpiry::of_blob(&mem, *entry));
+            counted.check_earliest(&mem, node.at, nodes.chain(keys));
         }
         for pointer in node.nodes {
             self.try_part(|walk| walk.trie(pointer, spot.below(), counted));
@@ -508,7 +515,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    fn blob(&mut self, at: Offset, is_member: bool, counted: &mut Counted) -> Result<()> {
+    fn blob(&mut self, at: Offset, is_member: bool, counted: &mut SlotCounts) -> Result<()> {
         let mem = self.mem();
         let record = Record::read(&mem, at)?;
         self.reach(at, record.len())?;
@@ -516,7 +523,7 @@ impl<'a> Walk<'a> {
         counted.keys += 1;
         counted.bytes += record.bytes();
         counted.deadlines += u64::from(record.deadline_ms().is_some());
-        counted.expiring += u64::from(deadlines_of_fields(&record) != 0);
+        counted.expiring += u64::from(field_expiry_tree(&record) != 0);
         if !is_member {
             let elements = match record.value() {
                 Value::Inline(_) => None,
@@ -563,8 +570,8 @@ impl<'a> Walk<'a> {
             return self.stream(record, roots);
         }
         let keys = self.report.keys;
-        let mut members = Counted::default();
-        let top = Spot { depth: 0, is_nested: true };
+        let mut members = SlotCounts::default();
+        let top = TriePosition { depth: 0, is_nested: true };
         self.trie(roots.tree, top, &mut members)?;
         self.report.keys = keys;
         let mut entry_bytes = ENTRY_BYTES;
@@ -579,14 +586,14 @@ impl<'a> Walk<'a> {
         }
         let mut bytes = members.bytes + members.keys * entry_bytes;
         if record.ty() == Type::Hash {
-            let [deadlines, _] = self.deadlines(roots.order)?;
+            let [deadlines, _] = self.expiry_tree(roots.order)?;
             if deadlines != members.deadlines {
                 return Err(StoreError::corrupt(
                     "a hash that knows other deadlines than its fields",
                     record.at,
                 ));
             }
-            bytes += deadlines_bytes(deadlines);
+            bytes += field_ttl_bytes(deadlines);
         }
         if (members.keys, bytes) != (roots.len, roots.bytes) {
             return Err(StoreError::corrupt(
@@ -602,10 +609,10 @@ impl<'a> Walk<'a> {
         let (entries, beside) = (self.list(roots.tree)?, self.list(roots.order)?);
         let mem = self.mem();
         let counted = (roots.bytes, record.stream_fields(&mem)?[0]);
-        if (entries.count, count_of_lists(entries, beside)) != (roots.len, counted) {
+        if (entries.count, stream_accounted_bytes(entries, beside)) != (roots.len, counted) {
             return Err(StoreError::corrupt("a stream that counts its entries wrong", record.at));
         }
-        match are_in_order(&mem, roots.order)? {
+        match names_are_sorted(&mem, roots.order)? {
             true => Ok(()),
             false => Err(StoreError::corrupt("a stream whose groups are out of order", record.at)),
         }
@@ -660,7 +667,7 @@ impl<'a> Walk<'a> {
     fn dropped(&mut self) -> Result<()> {
         let pages = self.store.dropped_pages()?;
         self.dropping = true;
-        let walked = self.pieces(pages, dropped::PAGES, Seen::Live);
+        let walked = self.walk_blocks(pages, dropped::PAGES, TreeOwner::Live);
         self.dropping = false;
         walked
     }
@@ -668,7 +675,7 @@ impl<'a> Walk<'a> {
     /// Checks the catalog's own blocks, the retained blocks and the snapshots' trees.
     fn snapshots(&mut self) -> Result<()> {
         self.report.snapshots = self.store.snapshots()?;
-        let parts = self.store.catalogue_parts()?;
+        let parts = self.store.catalog_parts()?;
         for (at, len) in parts.blocks {
             self.try_part(|walk| walk.reach(at, len));
         }
@@ -676,14 +683,14 @@ impl<'a> Walk<'a> {
             self.try_part(|walk| walk.abandoned(pages, since));
         }
         for at in parts.kept {
-            self.try_part(|walk| walk.keep(at));
+            self.try_part(|walk| walk.mark_retained(at));
         }
         for root in parts.roots {
-            self.try_part(|walk| walk.pieces(root, dropped::ROOT, Seen::BySnapshot));
+            self.try_part(|walk| walk.walk_blocks(root, dropped::ROOT, TreeOwner::BySnapshot));
         }
         // A block awaiting collection is live, and may be the only path to retained blocks.
         if !parts.garbage && !self.has_unsorted {
-            self.try_part(Walk::all_kept_are_seen);
+            self.try_part(Checker::check_retained_reachable);
         }
         Ok(())
     }
@@ -696,45 +703,47 @@ impl<'a> Walk<'a> {
             self.reach(page, dropped::LEN)?;
         }
         for (pointer, what) in trees {
-            self.try_part(|walk| walk.pieces(pointer, what, Seen::Since(since)));
+            self.try_part(|walk| walk.walk_blocks(pointer, what, TreeOwner::Since(since)));
         }
         Ok(())
     }
 
     /// Walks a tree block by block, as reclamation does.
-    fn pieces(&mut self, pointer: u64, what: u64, seen: Seen) -> Result<()> {
+    fn walk_blocks(&mut self, pointer: u64, what: u64, seen: TreeOwner) -> Result<()> {
         let at = pointer & OFFSET_MASK;
         if at != 0 && self.store.heap.is_shared(at, since_of(what)) {
-            return if matches!(seen, Seen::Descendant) { self.inherit(at) } else { Ok(()) };
+            return if matches!(seen, TreeOwner::Descendant) { self.inherit(at) } else { Ok(()) };
         }
         self.has_unsorted |= self.dropping && (kind_of(what) == dropped::BLOCK);
-        let Some(piece) = self.store.view().piece(pointer, what)? else { return Ok(()) };
+        let Some(piece) = self.store.view().tree_block(pointer, what)? else { return Ok(()) };
         if !self.enter(&piece, seen)? {
             return Ok(());
         }
         for (pointer, what) in piece.below {
-            self.try_part(|walk| walk.pieces(pointer, what, seen));
+            self.try_part(|walk| walk.walk_blocks(pointer, what, seen));
         }
         Ok(())
     }
 
     /// Marks a block of such a tree. Returns whether to descend.
-    fn enter(&mut self, piece: &Piece, seen: Seen) -> Result<bool> {
+    fn enter(&mut self, piece: &TreeBlock, seen: TreeOwner) -> Result<bool> {
         match seen {
-            Seen::Live | Seen::Descendant => self.reach(piece.at, piece.len).map(|()| true),
-            Seen::Since(since) => {
+            TreeOwner::Live | TreeOwner::Descendant => {
+                self.reach(piece.at, piece.len).map(|()| true)
+            }
+            TreeOwner::Since(since) => {
                 if crate::heap::head(&self.mem(), piece.at)?.birth <= since {
                     return Ok(false);
                 }
                 self.reach(piece.at, piece.len).map(|()| true)
             }
-            Seen::BySnapshot => self.see(piece.at, piece.len),
+            TreeOwner::BySnapshot => self.mark_seen(piece.at, piece.len),
         }
     }
 
     /// Marks a retained block, which must be neither live nor on another dead list.
-    fn keep(&mut self, at: Offset) -> Result<()> {
-        let (slab, word, bit) = self.place(at)?;
+    fn mark_retained(&mut self, at: Offset) -> Result<()> {
+        let (slab, word, bit) = self.locate_bit(at)?;
         if slab.marked[word] & bit == 0 || slab.reached[word] & bit != 0 {
             return Err(StoreError::corrupt("a kept block that is free, or live", at));
         }
@@ -747,8 +756,8 @@ impl<'a> Walk<'a> {
 
     /// Marks a block reached from a snapshot. It must be retained, or live with its whole subtree.
     /// Returns whether to descend.
-    fn see(&mut self, at: Offset, len: usize) -> Result<bool> {
-        let (slab, word, bit) = self.place(at)?;
+    fn mark_seen(&mut self, at: Offset, len: usize) -> Result<bool> {
+        let (slab, word, bit) = self.locate_bit(at)?;
         if slab.reached[word] & bit != 0 || slab.seen[word] & bit != 0 {
             return Ok(false);
         }
@@ -757,14 +766,14 @@ impl<'a> Walk<'a> {
         }
         slab.seen[word] |= bit;
         self.report.blocks += 1;
-        if self.report.deep && !self.mem().block_is_sound(at, Alloc::block_bytes(len))? {
+        if self.report.deep && !self.mem().block_crc_matches(at, Alloc::block_bytes(len))? {
             return Err(StoreError::corrupt("a block whose checksum does not fit", at));
         }
         Ok(true)
     }
 
     /// Returns a block's slab, bitmap word and bit.
-    fn place(&mut self, at: Offset) -> Result<(&mut Slab, usize, u64)> {
+    fn locate_bit(&mut self, at: Offset) -> Result<(&mut Slab, usize, u64)> {
         let (number, within) = slab_of(at).ok_or_else(|| record::misplaced(at))?;
         let slab = self.slab(number)?;
         let bytes = CLASS_BYTES[slab.class as usize] as usize;
@@ -775,7 +784,7 @@ impl<'a> Walk<'a> {
         Ok((slab, index / 64, 1 << (index % 64)))
     }
 
-    fn all_kept_are_seen(&mut self) -> Result<()> {
+    fn check_retained_reachable(&mut self) -> Result<()> {
         let unseen: u32 = self
             .reached
             .values()

@@ -11,7 +11,7 @@ use crate::pool::Store;
 
 /// The result of scrubbing a slab.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Scrubbed {
+pub struct ScrubResult {
     /// Blocks with a valid checksum.
     pub sound: u64,
     /// Corrupt blocks.
@@ -20,8 +20,8 @@ pub struct Scrubbed {
     pub first: Option<Offset>,
 }
 
-impl Scrubbed {
-    fn add_damaged(&mut self, at: Offset) {
+impl ScrubResult {
+    fn add_corrupt(&mut self, at: Offset) {
         self.damaged += 1;
         self.first = self.first.or(Some(at));
     }
@@ -40,22 +40,22 @@ impl Store {
     }
 
     /// Requests huge pages for an extent, if the medium supports them:
-    /// [`Media::enlarge_pages`](crate::media::Media).
-    pub fn enlarge_pages(mem: &crate::persist::Mem, extent: u64) {
-        mem.media().enlarge_pages(extent_at(extent), EXTENT);
+    /// [`Media::request_huge_pages`](crate::media::Media).
+    pub fn request_huge_pages(mem: &crate::persist::Mem, extent: u64) {
+        mem.media().request_huge_pages(extent_at(extent), EXTENT);
     }
 
     /// Verifies the checkpointed blocks in slab `within` (below 32) of an extent.
-    pub fn scrub(&self, extent: u64, within: u64) -> Scrubbed {
+    pub fn scrub(&self, extent: u64, within: u64) -> ScrubResult {
         let slab = extent * SLABS_PER_EXTENT + within;
-        let mut found = Scrubbed::default();
+        let mut found = ScrubResult::default();
         if self.scrub_slab(slab, &mut found).is_err() {
-            found.add_damaged(slab_at(slab));
+            found.add_corrupt(slab_at(slab));
         }
         found
     }
 
-    fn scrub_slab(&self, slab: u64, found: &mut Scrubbed) -> Result<()> {
+    fn scrub_slab(&self, slab: u64, found: &mut ScrubResult) -> Result<()> {
         let Some((class, bits)) = self.heap.alloc.slab_in_use(slab)? else { return Ok(()) };
         let Some(&bytes) = CLASS_BYTES.get(class as usize) else { return Ok(()) };
         for (word, &bits) in bits.iter().enumerate() {
@@ -69,17 +69,17 @@ impl Store {
         Ok(())
     }
 
-    fn scrub_block(&self, at: Offset, bytes: usize, found: &mut Scrubbed) -> Result<()> {
+    fn scrub_block(&self, at: Offset, bytes: usize, found: &mut ScrubResult) -> Result<()> {
         let mem = &self.heap.mem;
         let birth = mem.word(at)? & BIRTH_MASK;
         // Speculative blocks are one epoch ahead of what readers see.
-        let newest = self.heap.epoch + u64::from(self.is_on_trial());
+        let newest = self.heap.epoch + u64::from(self.is_speculating());
         if birth > newest {
-            found.add_damaged(at);
-        } else if birth <= self.committed_epoch().0 {
-            match mem.block_is_sound(at, bytes)? {
+            found.add_corrupt(at);
+        } else if birth <= self.checkpointed_epoch().0 {
+            match mem.block_crc_matches(at, bytes)? {
                 true => found.sound += 1,
-                false => found.add_damaged(at),
+                false => found.add_corrupt(at),
             }
         }
         Ok(())
@@ -91,8 +91,8 @@ impl Store {
     }
 
     /// Enables verification on access for all checkpointed blocks, after corruption was found.
-    pub fn distrust(&self) {
-        self.heap.mem.distrust(self.committed_epoch().0);
+    pub fn verify_on_access(&self) {
+        self.heap.mem.verify_on_access(self.checkpointed_epoch().0);
     }
 
     /// Whether verification on access is off for all blocks.

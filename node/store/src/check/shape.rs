@@ -178,7 +178,7 @@ pub fn kind_name(kind: usize) -> &'static str {
         (kind::TREE_INNER, "B+tree inner nodes"),
         (kind::DROPPED, "lists of dropped trees"),
         (kind::LIST_CHUNK, "chunks of lists"),
-        (kind::CATALOGUE, "catalogue of snapshots"),
+        (kind::CATALOG, "catalogue of snapshots"),
         (kind::SNAPSHOT, "snapshots"),
         (kind::KEPT, "lists of kept blocks"),
         (kind::GARBAGE, "garbage of snapshots"),

@@ -9,28 +9,30 @@ use crate::blob::{Meta, Record, Type, content_bytes};
 use crate::error::{Result, StoreError};
 use crate::hash::mix;
 use crate::heap::{Cell, Heap, Offset};
-use crate::keyspace::{Deadlines, OF_FIELDS, View, deadlines_of_fields, due_fields};
-use crate::layout::pool::FIELD_DEADLINES;
+use crate::keyspace::{
+    ExpiryTree, FIELD_EXPIRY_FLAG, View, count_expired_fields, field_expiry_tree,
+};
+use crate::layout::pool::FIELD_TTLS;
 use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie;
 
 /// Per-TTL overhead: a tree entry in two-thirds-full nodes.
-pub(crate) const DEADLINE_BYTES: u64 = 48;
+pub(crate) const TTL_OVERHEAD_BYTES: u64 = 48;
 
 /// Accounted size of a hash's TTLs: one entry each, plus one in the database's expiry tree.
-pub(crate) fn deadlines_bytes(deadlines: u64) -> u64 {
-    if deadlines == 0 { 0 } else { (deadlines + 1) * DEADLINE_BYTES }
+pub(crate) fn field_ttl_bytes(deadlines: u64) -> u64 {
+    if deadlines == 0 { 0 } else { (deadlines + 1) * TTL_OVERHEAD_BYTES }
 }
 
 /// Matches a field by hash and expiry time.
-struct ByDeadline {
+struct ByExpiry {
     hash: u64,
     deadline_ms: u64,
     hash_key: [u64; 2],
 }
 
-impl trie::Entries for ByDeadline {
+impl trie::Entries for ByExpiry {
     fn is_key(&self, mem: &Mem, entry: Offset) -> Result<bool> {
         let record = Record::read(mem, entry)?;
         Ok(record.deadline_ms() == Some(self.deadline_ms)
@@ -43,22 +45,22 @@ impl trie::Entries for ByDeadline {
 }
 
 /// Inserts a field's expiry entry. The hash's blob must be owned.
-fn note(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()> {
+fn insert_expiry_entry(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()> {
     let mut entry = [deadline_ms, hash, 0];
-    while Deadlines::get(&heap.mem, heap.get(cell)?, &entry)?.is_some() {
+    while ExpiryTree::get(&heap.mem, heap.get(cell)?, &entry)?.is_some() {
         entry[2] += 1;
     }
-    Deadlines::insert(heap, cell, &entry, &[1]).map(|_| ())
+    ExpiryTree::insert(heap, cell, &entry, &[1]).map(|_| ())
 }
 
 /// Removes a field's expiry entry: the one with the highest tie-breaker.
-fn forget(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()> {
+fn remove_expiry_entry(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()> {
     let mut entry = [deadline_ms, hash, 0];
-    while Deadlines::get(&heap.mem, heap.get(cell)?, &[deadline_ms, hash, entry[2] + 1])?.is_some()
+    while ExpiryTree::get(&heap.mem, heap.get(cell)?, &[deadline_ms, hash, entry[2] + 1])?.is_some()
     {
         entry[2] += 1;
     }
-    match Deadlines::remove(heap, cell, &entry)? {
+    match ExpiryTree::remove(heap, cell, &entry)? {
         Some(_) => Ok(()),
         None => Err(StoreError::corrupt("a field's deadline that its hash does not know", cell.at)),
     }
@@ -66,17 +68,17 @@ fn forget(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()
 
 /// How many fields of a record of this view have expired and are still stored.
 #[inline]
-pub(super) fn due_of(view: &View<'_>, record: &Record<'_>) -> u64 {
-    match deadlines_of_fields(record) {
+pub(super) fn count_expired_in(view: &View<'_>, record: &Record<'_>) -> u64 {
+    match field_expiry_tree(record) {
         0 => 0,
         // The lookup of the record already reported any corruption here.
-        deadlines => due_fields(view.mem, deadlines, view.now_ms).unwrap_or(0),
+        deadlines => count_expired_fields(view.mem, deadlines, view.now_ms).unwrap_or(0),
     }
 }
 
 impl<'a> Tree<'a> {
     /// Whether any field has a TTL.
-    pub fn has_deadlines(&self) -> bool {
+    pub fn has_ttls(&self) -> bool {
         self.is_hash && self.roots.order != 0
     }
 
@@ -84,11 +86,11 @@ impl<'a> Tree<'a> {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] if the expiry tree is corrupt.
-    pub fn next_deadline(&self) -> Result<Option<u64>> {
-        if !self.has_deadlines() {
+    pub fn next_expiry(&self) -> Result<Option<u64>> {
+        if !self.has_ttls() {
             return Ok(None);
         }
-        let next = Deadlines::select(self.mem(), self.roots.order, self.due)?;
+        let next = ExpiryTree::select(self.mem(), self.roots.order, self.due)?;
         Ok(next.map(|(entry, ..)| entry[0]))
     }
 
@@ -99,12 +101,12 @@ impl<'a> Tree<'a> {
 
     /// Whether a member has not expired.
     #[inline]
-    pub(super) fn shows(&self, member: &Record<'_>) -> bool {
+    pub(super) fn is_visible(&self, member: &Record<'_>) -> bool {
         self.due == 0 || member.deadline_ms().is_none_or(|at| at > self.view.now_ms)
     }
 
     /// Picks a random member by scanning, for when almost all stored members have expired.
-    pub(super) fn random_of_few(&self, seed: u64) -> Result<Option<Record<'a>>> {
+    pub(super) fn random_by_scan(&self, seed: u64) -> Result<Option<Record<'a>>> {
         let (mut rank, mut drawn) = (mix(seed) % self.len().max(1), None);
         self.for_each(&mut |member| {
             if rank == 0 {
@@ -117,21 +119,21 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the field that an expiry entry belongs to.
-    fn by_deadline(&self, [deadline_ms, hash, _]: [u64; 3]) -> Result<Record<'a>> {
-        let by_deadline = ByDeadline { hash, deadline_ms, hash_key: self.view.hash_key };
+    fn field_by_expiry(&self, [deadline_ms, hash, _]: [u64; 3]) -> Result<Record<'a>> {
+        let by_deadline = ByExpiry { hash, deadline_ms, hash_key: self.view.hash_key };
         match trie::find(self.mem(), self.roots.tree, hash, &by_deadline)? {
             Some(at) => Record::read(self.mem(), at),
             None => Err(StoreError::corrupt("a deadline without its field", self.roots.order)),
         }
     }
 
-    /// Returns how many of the first `most` expired fields [`Edit::remove_due`] could read before
+    /// Returns how many of the first `most` expired fields [`Edit::remove_expired`] could read before
     /// hitting corruption, and the error if any.
-    pub fn readable_due(&self, most: u64) -> (u64, Option<StoreError>) {
+    pub fn readable_expired(&self, most: u64) -> (u64, Option<StoreError>) {
         for rank in 0..self.due.min(most) {
-            let found = Deadlines::select(self.mem(), self.roots.order, rank);
+            let found = ExpiryTree::select(self.mem(), self.roots.order, rank);
             let read = found.and_then(|found| match found {
-                Some((entry, ..)) => self.by_deadline(entry).map(|_| ()),
+                Some((entry, ..)) => self.field_by_expiry(entry).map(|_| ()),
                 None => Err(StoreError::corrupt("fewer deadlines than counted", self.roots.order)),
             });
             if let Err(damage) = read {
@@ -151,11 +153,11 @@ impl Edit<'_> {
 
     /// How many members have expired and are still stored.
     #[inline]
-    pub(super) fn due(&self) -> u64 {
-        match self.deadlines() {
+    pub(super) fn expired_count(&self) -> u64 {
+        match self.expiry_tree() {
             // On corruption, count the fields as live; a write to them reports the error.
             Ok(deadlines) if deadlines != 0 => {
-                due_fields(&self.store.heap.mem, deadlines, self.now_ms).unwrap_or(0)
+                count_expired_fields(&self.store.heap.mem, deadlines, self.now_ms).unwrap_or(0)
             }
             _ => 0,
         }
@@ -163,7 +165,7 @@ impl Edit<'_> {
 
     /// The root of the fields' expiry tree; 0 if there are no TTLs or this is not a hash.
     #[inline]
-    pub(super) fn deadlines(&self) -> Result<Offset> {
+    pub(super) fn expiry_tree(&self) -> Result<Offset> {
         if self.ty == Type::Hash { self.store.heap.get(self.order_cell()) } else { Ok(0) }
     }
 
@@ -171,14 +173,14 @@ impl Edit<'_> {
     ///
     /// # Errors
     /// As [`Edit::put`].
-    pub fn put_until(
+    pub fn put_with_expiry(
         &mut self,
         name: &[u8],
         value: &[u8],
         deadline_ms: Option<u64>,
     ) -> Result<bool> {
         let name = self.member_key(name);
-        let at = self.write_until(&name, value, deadline_ms)?;
+        let at = self.write_member_with_expiry(&name, value, deadline_ms)?;
         self.replace_member(&name, at)
     }
 
@@ -186,8 +188,8 @@ impl Edit<'_> {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
-    pub fn deadline_of(&self, name: &[u8]) -> Result<Option<u64>> {
-        if self.deadlines()? == 0 {
+    pub fn expiry_of(&self, name: &[u8]) -> Result<Option<u64>> {
+        if self.expiry_tree()? == 0 {
             return Ok(None);
         }
         Ok(self.tree()?.member(name)?.and_then(|field| field.deadline_ms()))
@@ -198,24 +200,24 @@ impl Edit<'_> {
     ///
     /// # Errors
     /// [`StoreError::Full`] (nothing is changed); [`StoreError::Corrupt`].
-    pub fn set_deadline_of(&mut self, name: &[u8], deadline_ms: Option<u64>) -> Result<bool> {
+    pub fn set_expiry_of(&mut self, name: &[u8], deadline_ms: Option<u64>) -> Result<bool> {
         let Some((from, is_nested)) =
             self.tree()?.member(name)?.map(|field| (field.at, field.is_nested()))
         else {
             return Ok(false);
         };
-        self.note_feature(deadline_ms);
+        self.mark_ttl_feature(deadline_ms);
         self.store.recycle(8);
         let meta = Meta { deadline_ms, ..MEMBER };
         let name = self.member_key(name);
-        let at = self.store.write_again(from, &name, meta)?;
-        self.store.ensure_or_give_back(at, is_nested)?;
-        match self.put_in_place(&name, at) {
-            Ok(Some(old)) if is_nested => self.store.free_block(old)?,
+        let at = self.store.shallow_copy_blob(from, &name, meta)?;
+        self.store.ensure_or_free_shared(at, is_nested)?;
+        match self.link_member(&name, at) {
+            Ok(Some(old)) if is_nested => self.store.free_blob_shallow(old)?,
             Ok(Some(old)) => self.store.free_blob(old)?,
             Ok(None) => {}
             Err(error) if is_nested => {
-                self.store.free_block(at)?;
+                self.store.free_blob_shallow(at)?;
                 return Err(error);
             }
             Err(error) => {
@@ -231,66 +233,69 @@ impl Edit<'_> {
     ///
     /// # Errors
     /// As [`Edit::remove`].
-    pub fn remove_due(&mut self, most: u64) -> Result<u64> {
+    pub fn remove_expired(&mut self, most: u64) -> Result<u64> {
         let mut removed = 0;
         while removed < most {
-            let deadlines = self.deadlines()?;
-            let first = Deadlines::seek(&self.store.heap.mem, deadlines, &[0; 3])?;
+            let deadlines = self.expiry_tree()?;
+            let first = ExpiryTree::seek(&self.store.heap.mem, deadlines, &[0; 3])?;
             let Some((entry, _)) = first.filter(|(entry, _)| entry[0] <= self.now_ms) else {
                 break;
             };
-            let name = self.tree()?.by_deadline(entry)?.key()?.into_owned();
-            if let Some(old) = self.take_member(&name)? {
+            let name = self.tree()?.field_by_expiry(entry)?.key()?.into_owned();
+            if let Some(old) = self.unlink_member(&name)? {
                 self.store.free_blob(old)?;
             }
             removed += 1;
         }
-        Ok(if self.is_empty() { removed + self.due() } else { removed })
+        Ok(if self.is_empty() { removed + self.expired_count() } else { removed })
     }
 
     /// Sets the feature bit for field TTLs, which older builds would treat as corruption.
-    pub(super) fn note_feature(&mut self, deadline_ms: Option<u64>) {
-        assert!(deadline_ms.is_none_or(|at| at < OF_FIELDS), "a deadline that marks another entry");
+    pub(super) fn mark_ttl_feature(&mut self, deadline_ms: Option<u64>) {
+        assert!(
+            deadline_ms.is_none_or(|at| at < FIELD_EXPIRY_FLAG),
+            "a deadline that marks another entry"
+        );
         if deadline_ms.is_some() {
-            self.store.features |= FIELD_DEADLINES;
+            self.store.features |= FIELD_TTLS;
         }
     }
 
     /// Whether a just-unlinked member had not yet expired.
-    pub(super) fn was_there(&self, member: Offset) -> Result<bool> {
+    pub(super) fn was_live(&self, member: Offset) -> Result<bool> {
         let deadline_ms = Record::read(&self.store.heap.mem, member)?.deadline_ms();
         Ok(deadline_ms.is_none_or(|at| at > self.now_ms))
     }
 
     /// Updates the expiry entry of the field with this hash.
-    pub(super) fn change_deadline(
+    pub(super) fn update_expiry(
         &mut self,
         hash: u64,
         old: Option<u64>,
         new: Option<u64>,
     ) -> Result<()> {
         if let Some(deadline_ms) = new {
-            self.note_deadline(deadline_ms, hash)?;
+            self.add_expiry(deadline_ms, hash)?;
         }
         if let Some(deadline_ms) = old {
-            self.forget_deadline(deadline_ms, hash)?;
+            self.remove_expiry(deadline_ms, hash)?;
         }
         Ok(())
     }
 
-    fn note_deadline(&mut self, deadline_ms: u64, hash: u64) -> Result<()> {
+    fn add_expiry(&mut self, deadline_ms: u64, hash: u64) -> Result<()> {
         let cell = self.order_cell();
         let before = self.store.heap.get(cell)?;
-        note(&mut self.store.heap, cell, deadline_ms, hash)?;
-        self.bytes += if before == 0 { 2 * DEADLINE_BYTES } else { DEADLINE_BYTES };
+        insert_expiry_entry(&mut self.store.heap, cell, deadline_ms, hash)?;
+        self.bytes += if before == 0 { 2 * TTL_OVERHEAD_BYTES } else { TTL_OVERHEAD_BYTES };
         Ok(())
     }
 
-    fn forget_deadline(&mut self, deadline_ms: u64, hash: u64) -> Result<()> {
+    fn remove_expiry(&mut self, deadline_ms: u64, hash: u64) -> Result<()> {
         let cell = self.order_cell();
-        forget(&mut self.store.heap, cell, deadline_ms, hash)?;
+        remove_expiry_entry(&mut self.store.heap, cell, deadline_ms, hash)?;
         let is_last = self.store.heap.get(cell)? == 0;
-        self.bytes -= if is_last { 2 * DEADLINE_BYTES } else { DEADLINE_BYTES };
+        self.bytes -= if is_last { 2 * TTL_OVERHEAD_BYTES } else { TTL_OVERHEAD_BYTES };
         Ok(())
     }
 }
@@ -299,6 +304,6 @@ impl Store {
     /// Upper bound on the growth of [`Store::content_bytes`] from adding or replacing a field with
     /// a TTL.
     pub fn expiring_cost(name_len: usize, value_len: u64) -> u64 {
-        content_bytes(name_len, value_len, true) + ENTRY_BYTES + 2 * DEADLINE_BYTES
+        content_bytes(name_len, value_len, true) + ENTRY_BYTES + 2 * TTL_OVERHEAD_BYTES
     }
 }

@@ -3,7 +3,7 @@
 use super::{Edit, Tree};
 use crate::blob::Value;
 use crate::error::Result;
-use crate::keyspace::{Key, Pile};
+use crate::keyspace::{DropList, Key};
 use crate::layout::pool::{dropped, list as layout};
 use crate::list::{self, Chunk, Item, List};
 use crate::pool::Store;
@@ -13,7 +13,7 @@ pub(crate) const LIST_BYTES: u64 = 2560;
 
 /// Which of a collection's lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum ListPart {
     /// The elements of a list, the entries of a stream.
     Elements,
     /// A stream's second list, which holds named values.
@@ -44,12 +44,12 @@ impl<'a> Tree<'a> {
     ///
     /// # Errors
     /// As [`Tree::elements`].
-    pub fn many_elements(
+    pub fn elements_prefetched(
         &self,
         from_index: u64,
         visit: &mut dyn FnMut(Value<'a>) -> Result<bool>,
     ) -> Result<()> {
-        list::walk_far(self.mem(), self.roots.tree, from_index, visit)
+        list::walk_prefetched(self.mem(), self.roots.tree, from_index, visit)
     }
 
     /// Returns the list element at `index`, if any.
@@ -88,7 +88,7 @@ impl Edit<'_> {
     /// As [`Edit::list_push_back`].
     pub fn list_insert(&mut self, index: u64, element: &[u8]) -> Result<()> {
         let index = index.min(self.len);
-        self.with_element(Part::Elements, element, |list, item| list.insert(index, item))?;
+        self.with_element(ListPart::Elements, element, |list, item| list.insert(index, item))?;
         self.len += 1;
         Ok(())
     }
@@ -101,7 +101,7 @@ impl Edit<'_> {
         if index >= self.len {
             return Ok(false);
         }
-        self.with_element(Part::Elements, element, |list, item| list.set(index, item))?;
+        self.with_element(ListPart::Elements, element, |list, item| list.set(index, item))?;
         Ok(true)
     }
 
@@ -112,7 +112,7 @@ impl Edit<'_> {
     /// [`crate::StoreError::Full`] when even the reserve is exhausted.
     pub fn list_remove(&mut self, from_index: u64, count: u64) -> Result<()> {
         let to = from_index.saturating_add(count).min(self.len);
-        self.change_list(Part::Elements, |list| list.remove(from_index, count))?;
+        self.change_list(ListPart::Elements, |list| list.remove(from_index, count))?;
         self.len -= to.saturating_sub(from_index);
         Ok(())
     }
@@ -122,19 +122,19 @@ impl Edit<'_> {
     /// # Errors
     /// As [`Edit::list_remove`].
     pub fn list_remove_each(&mut self, indices: &[u64]) -> Result<()> {
-        self.change_list(Part::Elements, |list| list.remove_each(indices))?;
+        self.change_list(ListPart::Elements, |list| list.remove_each(indices))?;
         self.len -= indices.len() as u64;
         Ok(())
     }
 
     pub(super) fn with_element(
         &mut self,
-        part: Part,
+        part: ListPart,
         element: &[u8],
         change: impl FnOnce(&mut List<'_>, Item<'_>) -> Result<()>,
     ) -> Result<()> {
         if element.len() <= layout::INLINE_MAX {
-            self.store.heap.alloc.ensure()?;
+            self.store.heap.alloc.ensure_headroom()?;
             return self.change_list(part, |list| change(list, Item::Inline(element)));
         }
         let blob = self.write_member(&Key::default(), element)?;
@@ -143,25 +143,25 @@ impl Edit<'_> {
 
     pub(super) fn change_list(
         &mut self,
-        part: Part,
+        part: ListPart,
         change: impl FnOnce(&mut List<'_>) -> Result<()>,
     ) -> Result<()> {
         self.store.recycle(8);
-        let beside = if self.ty.has_two_lists() { self.beside_bytes()? } else { 0 };
+        let beside = if self.ty.has_two_lists() { self.second_list_bytes()? } else { 0 };
         let (cell, before) = match part {
-            Part::Elements => (self.tree_cell(), self.bytes.saturating_sub(beside)),
-            Part::Beside => (self.order_cell(), beside),
+            ListPart::Elements => (self.tree_cell(), self.bytes.saturating_sub(beside)),
+            ListPart::Beside => (self.order_cell(), beside),
         };
         let counted = before.saturating_sub(LIST_BYTES);
         let mut list = List::new(&mut self.store.heap, cell, counted);
         let done = change(&mut list);
         let (gone, after) = (list.gone, list_bytes(list.bytes));
         self.bytes = self.bytes.saturating_sub(before) + after;
-        if part == Part::Beside {
-            self.set_beside_bytes(after)?;
+        if part == ListPart::Beside {
+            self.set_second_list_bytes(after)?;
         }
         for node in gone.nodes {
-            self.store.drop_tree(Pile::LIVE, node, dropped::LIST)?;
+            self.store.drop_tree(DropList::LIVE, node, dropped::LIST)?;
         }
         for chunk in gone.chunks {
             self.store.drop_list_chunk(chunk)?;
@@ -185,8 +185,8 @@ impl Store {
     /// Frees an unlinked list chunk. Deferred if it references blobs.
     pub(crate) fn drop_list_chunk(&mut self, pointer: u64) -> Result<()> {
         if Chunk::read(&self.heap.mem, pointer)?.sum.long > 0 {
-            return self.drop_tree(Pile::LIVE, pointer, dropped::LIST_CHUNK);
+            return self.drop_tree(DropList::LIVE, pointer, dropped::LIST_CHUNK);
         }
-        self.free_piece(pointer, dropped::LIST_CHUNK)
+        self.free_tree_block(pointer, dropped::LIST_CHUNK)
     }
 }

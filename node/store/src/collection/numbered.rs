@@ -30,7 +30,7 @@ pub(crate) fn next_number(mem: &Mem, record: &Record<'_>) -> u16 {
 }
 
 /// Copies the next field number into a tree-backed hash's new blob.
-pub(crate) fn take_over(heap: &mut Heap, at: Offset, next: u16) -> Result<()> {
+pub(crate) fn inherit_next_number(heap: &mut Heap, at: Offset, next: u16) -> Result<()> {
     if next == UNNUMBERED {
         return Ok(());
     }
@@ -51,7 +51,7 @@ impl<'a> Tree<'a> {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`](crate::StoreError::Corrupt) when a block on the path is corrupt.
-    pub fn for_each_as_listed(&self, visit: &mut Visit<'_, 'a>) -> Result<()> {
+    pub fn for_each_ordered(&self, visit: &mut Visit<'_, 'a>) -> Result<()> {
         if self.next_number == UNNUMBERED || self.roots.len > FIELDS_MAX {
             return self.for_each(visit);
         }
@@ -73,7 +73,7 @@ impl<'a> Tree<'a> {
         });
         for (_, at) in fields {
             let field = Record::read(self.mem(), at)?;
-            if self.shows(&field) && !visit(&field)? {
+            if self.is_visible(&field) && !visit(&field)? {
                 break;
             }
         }
@@ -92,7 +92,7 @@ impl Edit<'_> {
 
     /// Numbers a field's fresh blob: like the one that it replaces, or as the newest.
     #[inline]
-    pub(super) fn number(&mut self, at: Offset, old: Option<Offset>) -> Result<()> {
+    pub(super) fn assign_number(&mut self, at: Offset, old: Option<Offset>) -> Result<()> {
         let is_small = self.encoding != Encoding::Hashtable && self.len <= FIELDS_MAX;
         if self.next_number == UNNUMBERED || !is_small {
             return Ok(());
@@ -101,7 +101,7 @@ impl Edit<'_> {
         let (len, is_short) = (field.len(), !field.is_nested() && field.value().len() <= 0xff);
         let number = match old {
             _ if !is_short => None,
-            Some(old) if self.was_there(old)? => number_of(&self.store.heap.mem, old)?,
+            Some(old) if self.was_live(old)? => number_of(&self.store.heap.mem, old)?,
             _ => {
                 let next = self.next_number.checked_add(1).unwrap_or(1);
                 Some(std::mem::replace(&mut self.next_number, next))

@@ -6,20 +6,20 @@
 
 use std::cmp::Ordering;
 
-use super::list::{Part, list_bytes};
+use super::list::{ListPart, list_bytes};
 use super::{Edit, Tree};
 use crate::blob::Value;
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset};
 use crate::layout::pool::{NEWER_STREAMS, blob as fields, named as layout};
-use crate::list::{self, Sought, Spot, Sum};
+use crate::list::{self, ListCursor, SeekResult, Sum};
 use crate::persist::Mem;
 
 /// Number of stream-wide metadata words.
 pub const STREAM_WORDS: usize = fields::STREAM_WORDS;
 
 /// Word index, from a collection's first field, of the second list's accounted size.
-const BESIDE_BYTES: usize = fields::ROOTS_FIELDS / 8;
+const SECOND_LIST_SIZE_WORD: usize = fields::ROOTS_FIELDS / 8;
 
 /// A name and its value.
 type Named<'a> = (&'a [u8], &'a [u8]);
@@ -42,7 +42,7 @@ fn named<'a>(element: Value<'a>, root: Offset) -> Result<Named<'a>> {
 }
 
 /// Encodes a name and value as an element.
-fn joined(name: &[u8], value: &[u8]) -> Vec<u8> {
+fn encode_named(name: &[u8], value: &[u8]) -> Vec<u8> {
     let mut element = Vec::with_capacity(3 + name.len() + value.len());
     match u8::try_from(name.len()) {
         Ok(len) if len != layout::LONG => element.push(len),
@@ -57,7 +57,7 @@ fn joined(name: &[u8], value: &[u8]) -> Vec<u8> {
 }
 
 /// Finds a name's position in a second list.
-fn seek_name(mem: &Mem, root: Offset, name: &[u8]) -> Result<Spot> {
+fn seek_name(mem: &Mem, root: Offset, name: &[u8]) -> Result<ListCursor> {
     list::seek_anywhere(mem, root, |element| {
         let found = split(element).map(|(found, _)| found.cmp(name));
         found.ok_or_else(|| StoreError::corrupt("an element without a name", root))
@@ -65,7 +65,7 @@ fn seek_name(mem: &Mem, root: Offset, name: &[u8]) -> Result<Spot> {
 }
 
 /// Whether a second list is sorted by name.
-pub(crate) fn are_in_order(mem: &Mem, root: Offset) -> Result<bool> {
+pub(crate) fn names_are_sorted(mem: &Mem, root: Offset) -> Result<bool> {
     let (mut last, mut sorted): (Option<&[u8]>, bool) = (None, true);
     list::walk(mem, root, 0, false, &mut |element| {
         let (name, _) = named(element, root)?;
@@ -77,7 +77,7 @@ pub(crate) fn are_in_order(mem: &Mem, root: Offset) -> Result<bool> {
 }
 
 /// Returns the accounted sizes of a whole stream and of its second list.
-pub(crate) fn count_of_lists(entries: Sum, beside: Sum) -> (u64, u64) {
+pub(crate) fn stream_accounted_bytes(entries: Sum, beside: Sum) -> (u64, u64) {
     let [entries, beside] = [entries, beside].map(|sum| list_bytes(list::content_bytes(sum)));
     (entries + beside, beside)
 }
@@ -90,7 +90,8 @@ impl<'a> Tree<'a> {
     pub fn words(&self) -> Result<[u64; STREAM_WORDS]> {
         let mut words = [0; STREAM_WORDS];
         for (index, word) in words.iter_mut().enumerate() {
-            *word = self.mem().word(Cell::new(self.fields, BESIDE_BYTES + 1 + index).at)?;
+            *word =
+                self.mem().word(Cell::new(self.fields, SECOND_LIST_SIZE_WORD + 1 + index).at)?;
         }
         Ok(words)
     }
@@ -99,7 +100,7 @@ impl<'a> Tree<'a> {
     ///
     /// # Errors
     /// As [`Tree::words`]; any error from `judge`.
-    pub fn seek(&self, judge: impl FnMut(&'a [u8]) -> Result<Ordering>) -> Result<Sought> {
+    pub fn seek(&self, judge: impl FnMut(&'a [u8]) -> Result<Ordering>) -> Result<SeekResult> {
         Ok(list::seek(self.mem(), self.roots.tree, judge)?.sought)
     }
 
@@ -163,14 +164,14 @@ impl<'a> Tree<'a> {
 
 impl Edit<'_> {
     fn word(&self, index: usize) -> Cell {
-        Cell::new(self.fields.at, BESIDE_BYTES + index)
+        Cell::new(self.fields.at, SECOND_LIST_SIZE_WORD + index)
     }
 
-    pub(super) fn beside_bytes(&self) -> Result<u64> {
+    pub(super) fn second_list_bytes(&self) -> Result<u64> {
         self.store.heap.get(self.word(0))
     }
 
-    pub(super) fn set_beside_bytes(&mut self, bytes: u64) -> Result<()> {
+    pub(super) fn set_second_list_bytes(&mut self, bytes: u64) -> Result<()> {
         self.store.heap.set(self.word(0), bytes)
     }
 
@@ -185,7 +186,7 @@ impl Edit<'_> {
 
     /// Sets [`NEWER_STREAMS`], so that builds that would treat this stream as corrupt refuse the
     /// pool.
-    pub fn note_newer_stream(&mut self) {
+    pub fn mark_newer_stream(&mut self) {
         self.store.features |= NEWER_STREAMS;
     }
 
@@ -212,14 +213,14 @@ impl Edit<'_> {
     fn write_named(&mut self, name: &[u8], value: &[u8], replaces: bool) -> Result<bool> {
         let len = name.len() + value.len();
         assert!(len <= layout::ELEMENT_MAX, "a name and its value have {len} bytes");
-        let element = joined(name, value);
+        let element = encode_named(name, value);
         let root = self.store.heap.get(self.order_cell())?;
         let spot = seek_name(&self.store.heap.mem, root, name)?;
-        let Sought { place, is_there } = spot.sought;
-        if is_there && !replaces || list::write_over(&mut self.store.heap, &spot, &element)? {
+        let SeekResult { place, is_there } = spot.sought;
+        if is_there && !replaces || list::overwrite_found(&mut self.store.heap, &spot, &element)? {
             return Ok(false);
         }
-        self.with_element(Part::Beside, &element, |list, item| match is_there {
+        self.with_element(ListPart::Beside, &element, |list, item| match is_there {
             true => list.set(place, item),
             false => list.insert(place, item),
         })?;
@@ -232,9 +233,9 @@ impl Edit<'_> {
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn remove_named(&mut self, name: &[u8]) -> Result<bool> {
         let root = self.store.heap.get(self.order_cell())?;
-        let Sought { place, is_there } = seek_name(&self.store.heap.mem, root, name)?.sought;
+        let SeekResult { place, is_there } = seek_name(&self.store.heap.mem, root, name)?.sought;
         if is_there {
-            self.change_list(Part::Beside, |list| list.remove(place, 1))?;
+            self.change_list(ListPart::Beside, |list| list.remove(place, 1))?;
         }
         Ok(is_there)
     }
@@ -247,7 +248,7 @@ impl Edit<'_> {
         let (mem, root) = (&self.store.heap.mem, self.store.heap.get(self.order_cell())?);
         let place = |name| seek_name(mem, root, name).map(|spot| spot.sought.place);
         let (from, to) = (place(from)?, place(to)?);
-        self.change_list(Part::Beside, |list| list.remove(from, to.saturating_sub(from)))
+        self.change_list(ListPart::Beside, |list| list.remove(from, to.saturating_sub(from)))
     }
 
     /// Copies all of another stream but its entries.
@@ -256,8 +257,8 @@ impl Edit<'_> {
         let mut count = 0;
         list::walk(source.mem(), source.roots.order, 0, false, &mut |element| {
             let (name, value) = named(element, source.roots.order)?;
-            let element = joined(name, value);
-            self.with_element(Part::Beside, &element, |list, item| list.insert(count, item))?;
+            let element = encode_named(name, value);
+            self.with_element(ListPart::Beside, &element, |list, item| list.insert(count, item))?;
             count += 1;
             Ok(true)
         })

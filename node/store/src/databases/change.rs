@@ -1,16 +1,18 @@
 //! Root block updates. Every change to a database's keys goes through [`Store::within`], which
 //! keeps the table consistent.
 
-use super::facts::role_at;
-use super::{Due, Facts, Role, States, TableSums, Unsettled, fixed_len, place_of, state_len};
+use super::info::role_at;
+use super::{
+    DbInfo, DueTree, PendingWorkTree, Role, StateTree, TableSums, fixed_len, state_len, table_key,
+};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset};
-use crate::keyspace::{Db, Pile};
+use crate::keyspace::{Db, DropList};
 use crate::layout::pool::{self, OFFSET_BITS, OFFSET_MASK, dropped, kind, root, state, table};
 use crate::pool::Store;
 
 /// A database that is being changed.
-pub(crate) struct Entered {
+pub(crate) struct ActiveDb {
     pub(crate) db: Db,
     /// Its root block, which is owned.
     pub(crate) at: Offset,
@@ -46,8 +48,8 @@ impl Store {
         let at = self.own_block(db)?;
         let word = |index| self.heap.get(Cell::new(at, index));
         let (shared_upto, unsorted) = (word(state::PARENT_EPOCH)?, word(state::UNSORTED)?);
-        let before = self.view_of(db, at).tally(db)?;
-        self.entered = Some(Entered { db, at, due_ms: u64::MAX, file_bytes: 0, before, unsorted });
+        let before = self.view_of(db, at).db_totals(db)?;
+        self.entered = Some(ActiveDb { db, at, due_ms: u64::MAX, file_bytes: 0, before, unsorted });
         self.heap.shared_upto = shared_upto;
         Ok(())
     }
@@ -55,23 +57,23 @@ impl Store {
     #[inline(never)]
     fn leave_database(&mut self) -> Result<()> {
         self.heap.shared_upto = 0;
-        let Some(Entered { db, at, due_ms, file_bytes, before, unsorted }) = self.entered.take()
+        let Some(ActiveDb { db, at, due_ms, file_bytes, before, unsorted }) = self.entered.take()
         else {
             return Ok(());
         };
-        self.note_left(at)?;
+        self.record_released(at)?;
         self.count_files(db, file_bytes.cast_unsigned())?;
         let word = |store: &Store, index| store.heap.get(Cell::new(at, index));
         if unsorted == 0 && word(self, state::UNSORTED)? != 0 {
-            self.unsettle(place_of(db))?;
+            self.queue_fork_work(table_key(db))?;
         }
         // Expiry in databases 0 to 15 does not use the table.
         if due_ms != u64::MAX && db.is_in_table() && !role_at(&self.heap.mem, at)?.is_frozen() {
-            self.hasten(db, due_ms)?;
+            self.set_due_if_earlier(db, due_ms)?;
         }
-        let after = self.view_of(db, at).tally(db)?;
-        self.recount(db, before, after)?;
-        if after.keys == 0 { self.tidy(db) } else { Ok(()) }
+        let after = self.view_of(db, at).db_totals(db)?;
+        self.update_totals(db, before, after)?;
+        if after.keys == 0 { self.delete_db_if_unused(db) } else { Ok(()) }
     }
 
     fn view_of(&self, db: Db, at: Offset) -> crate::View<'_> {
@@ -79,7 +81,10 @@ impl Store {
     }
 
     /// Runs `change` on blocks that belong to no fork, regardless of their birth epoch.
-    pub(crate) fn apart<T>(&mut self, change: impl FnOnce(&mut Store) -> Result<T>) -> Result<T> {
+    pub(crate) fn without_fork<T>(
+        &mut self,
+        change: impl FnOnce(&mut Store) -> Result<T>,
+    ) -> Result<T> {
         let shared_upto = std::mem::take(&mut self.heap.shared_upto);
         let done = change(self);
         self.heap.shared_upto = shared_upto;
@@ -87,8 +92,8 @@ impl Store {
     }
 
     /// Records the fork blocks that the database has released in its owned root block at `at`.
-    pub(crate) fn note_left(&mut self, at: Offset) -> Result<()> {
-        let pile = Pile::of_state(Cell::new(at, state::LEFT), 0);
+    pub(crate) fn record_released(&mut self, at: Offset) -> Result<()> {
+        let pile = DropList::of_state(Cell::new(at, state::LEFT), 0);
         while let Some(block) = self.heap.left.pop() {
             if let Err(error) = self.push_tree(pile, block, dropped::BLOCK) {
                 // Leak them. On the next database's list they would be freed too early.
@@ -113,7 +118,7 @@ impl Store {
     /// Owns the root block or fork at a table key. If it is already owned, so are its ancestors.
     pub(crate) fn own_state(&mut self, place: u64) -> Result<Option<Offset>> {
         let Some(at) = self.view().state_at(place)? else { return Ok(None) };
-        if self.heap.stays(at)? {
+        if self.heap.is_mutable_in_place(at)? {
             return Ok(Some(at));
         }
         let len = state_len(&self.heap.mem, at)?;
@@ -127,7 +132,7 @@ impl Store {
     pub(super) fn put_in_table(&mut self, place: u64, at: Offset, len: usize) -> Result<()> {
         let put = self
             .own_table(table::BLOCKS)
-            .and_then(|tree| States::insert(&mut self.heap, tree, &[place], &[at]));
+            .and_then(|tree| StateTree::insert(&mut self.heap, tree, &[place], &[at]));
         if put.is_err() {
             self.heap.free(at, len)?;
         }
@@ -137,9 +142,9 @@ impl Store {
     /// Removes an owned block from the table and frees it.
     pub(super) fn take_from_table(&mut self, place: u64, at: Offset) -> Result<()> {
         let tree = self.own_table(table::BLOCKS)?;
-        States::remove(&mut self.heap, tree, &[place])?;
+        StateTree::remove(&mut self.heap, tree, &[place])?;
         let tree = self.own_table(table::UNSETTLED)?;
-        Unsettled::remove(&mut self.heap, tree, &[place])?;
+        PendingWorkTree::remove(&mut self.heap, tree, &[place])?;
         self.heap.free(at, state_len(&self.heap.mem, at)?)
     }
 
@@ -147,7 +152,7 @@ impl Store {
     pub(crate) fn own_block(&mut self, db: Db) -> Result<Offset> {
         match &self.entered {
             Some(entered) if entered.db == db => Ok(entered.at),
-            _ => match self.own_state(place_of(db))? {
+            _ => match self.own_state(table_key(db))? {
                 Some(at) => Ok(at),
                 None => self.make_block(db, Role::Plain, b""),
             },
@@ -160,9 +165,9 @@ impl Store {
             self.heap.make_zeroed(kind::DATABASE, role as u8, (len - state::LEN) as u32, len)?;
         self.heap.set(Cell::new(at, state::NUMBER), db.0)?;
         self.heap.mem.store(at + fixed_len(db) as u64, name)?;
-        self.put_in_table(place_of(db), at, len)?;
+        self.put_in_table(table_key(db), at, len)?;
         self.mark_classic(db, true)?;
-        self.recount(db, TableSums::default(), self.view().tally(db)?)?;
+        self.update_totals(db, TableSums::default(), self.view().db_totals(db)?)?;
         Ok(at)
     }
 
@@ -178,7 +183,12 @@ impl Store {
     }
 
     /// Applies the change in a database's totals to the table and to its family.
-    pub(super) fn recount(&mut self, db: Db, before: TableSums, after: TableSums) -> Result<()> {
+    pub(super) fn update_totals(
+        &mut self,
+        db: Db,
+        before: TableSums,
+        after: TableSums,
+    ) -> Result<()> {
         if before == after {
             return Ok(());
         }
@@ -203,17 +213,17 @@ impl Store {
     /// Removes a database that has no keys, no rules and no relatives.
     ///
     /// # Errors
-    /// As [`Store::forget_db`].
-    pub fn tidy(&mut self, db: Db) -> Result<()> {
-        let view = self.view().knowing(db);
+    /// As [`Store::delete_db`].
+    pub fn delete_db_if_unused(&mut self, db: Db) -> Result<()> {
+        let view = self.view().with_cached_db(db);
         let is_plain =
-            |facts: Facts| facts.role == Role::Plain && facts.rules == Default::default();
+            |facts: DbInfo| facts.role == Role::Plain && facts.rules == Default::default();
         let is_nothing = db.is_in_table()
             && view.is_empty(db)
             && view.is_empty(db.derived())
             && view.block_word(db, state::RELATIVES)? == 0
-            && view.facts(db)?.is_some_and(is_plain);
-        if is_nothing { self.forget_db(db) } else { Ok(()) }
+            && view.db_info(db)?.is_some_and(is_plain);
+        if is_nothing { self.delete_db(db) } else { Ok(()) }
     }
 
     /// Deletes a database and its rules in O(1). A family's first database must be deleted after
@@ -221,31 +231,31 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
-    pub fn forget_db(&mut self, db: Db) -> Result<()> {
+    pub fn delete_db(&mut self, db: Db) -> Result<()> {
         if self.view().block_of(db)?.is_none() {
             return if db.is_in_table() { Ok(()) } else { self.drop_db(db) };
         }
-        let before = self.view().tally(db)?;
+        let before = self.view().db_totals(db)?;
         self.set_file_bytes(db, 0)?;
         self.discard_state(db)?;
         self.set_due(db, None)?;
         let at = self.own_block(db)?;
-        self.take_from_table(place_of(db), at)?;
+        self.take_from_table(table_key(db), at)?;
         self.mark_classic(db, false)?;
-        self.recount(db, before, TableSums::default())?;
-        if db.member() > 0 { self.tidy(db.family()) } else { Ok(()) }
+        self.update_totals(db, before, TableSums::default())?;
+        if db.member() > 0 { self.delete_db_if_unused(db.family()) } else { Ok(()) }
     }
 
     /// Deletes all databases but the hidden one, with their rules and relatives, in O(1).
     ///
     /// # Errors
-    /// As [`Store::forget_db`].
-    pub fn forget_all(&mut self) -> Result<()> {
+    /// As [`Store::delete_db`].
+    pub fn delete_all_dbs(&mut self) -> Result<()> {
         let since: Vec<u64> =
             Db::classic().map(|db| self.view().shared_upto(db)).collect::<Result<_>>()?;
         if self.root != 0 && self.heap.get(Cell::new(self.root, root::TABLE))? != 0 {
             let cell = Cell::new(self.own_root()?, root::TABLE);
-            self.drop_tree(Pile::LIVE, self.heap.get(cell)? & OFFSET_MASK, dropped::TABLE)?;
+            self.drop_tree(DropList::LIVE, self.heap.get(cell)? & OFFSET_MASK, dropped::TABLE)?;
             self.heap.set(cell, 0)?;
         }
         // Pushed later, so they are freed before their forks.
@@ -259,8 +269,8 @@ impl Store {
     /// Writes a database's metadata. An existing root block keeps its role and name.
     ///
     /// # Errors
-    /// [`StoreError::TooLong`] for the name; as [`Store::forget_db`].
-    pub fn put_facts(&mut self, db: Db, facts: &Facts) -> Result<()> {
+    /// [`StoreError::TooLong`] for the name; as [`Store::delete_db`].
+    pub fn put_db_info(&mut self, db: Db, facts: &DbInfo) -> Result<()> {
         if facts.name.len() > state::NAME_MAX {
             return Err(StoreError::TooLong {
                 what: "the name of a snapshot",
@@ -268,23 +278,23 @@ impl Store {
                 max_bytes: state::NAME_MAX as u64,
             });
         }
-        let at = match self.own_state(place_of(db))? {
+        let at = match self.own_state(table_key(db))? {
             Some(at) => at,
             None => self.make_block(db, facts.role, &facts.name)?,
         };
-        let before = self.view().tally(db)?;
+        let before = self.view().db_totals(db)?;
         for (word, value) in facts.words() {
             self.heap.set(Cell::new(at, word), value)?;
         }
-        self.recount(db, before, self.view().tally(db)?)
+        self.update_totals(db, before, self.view().db_totals(db)?)
     }
 
     /// Updates the last-used time of a database with a root block. Returns its TTL in ms, or 0.
     ///
     /// # Errors
-    /// As [`Store::forget_db`].
-    pub fn note_use(&mut self, db: Db, now_ms: u64) -> Result<u64> {
-        let Some(at) = self.own_state(place_of(db))? else { return Ok(0) };
+    /// As [`Store::delete_db`].
+    pub fn touch_db(&mut self, db: Db, now_ms: u64) -> Result<u64> {
+        let Some(at) = self.own_state(table_key(db))? else { return Ok(0) };
         self.heap.set(Cell::new(at, state::USED_MS), now_ms)?;
         self.heap.get(Cell::new(at, state::TTL_MS))
     }
@@ -292,8 +302,8 @@ impl Store {
     /// Moves a database's due time to `due_ms`, unless it is already earlier.
     ///
     /// # Errors
-    /// As [`Store::forget_db`].
-    pub fn hasten(&mut self, db: Db, due_ms: u64) -> Result<()> {
+    /// As [`Store::delete_db`].
+    pub fn set_due_if_earlier(&mut self, db: Db, due_ms: u64) -> Result<()> {
         match self.view().block_word(db, state::DUE_MS)? {
             was_ms if was_ms != 0 && was_ms <= due_ms.max(1) => Ok(()),
             _ => self.set_due(db, Some(due_ms)),
@@ -303,27 +313,27 @@ impl Store {
     /// Sets or clears the due time of a database with a root block.
     ///
     /// # Errors
-    /// As [`Store::forget_db`].
+    /// As [`Store::delete_db`].
     pub fn set_due(&mut self, db: Db, due_ms: Option<u64>) -> Result<()> {
         let due_ms = due_ms.map_or(0, |due_ms| due_ms.max(1));
         let was_ms = self.view().block_word(db, state::DUE_MS)?;
         if was_ms == due_ms {
             return Ok(());
         }
-        let Some(at) = self.own_state(place_of(db))? else { return Ok(()) };
+        let Some(at) = self.own_state(table_key(db))? else { return Ok(()) };
         let tree = self.own_table(table::DUE)?;
         if due_ms != 0 {
-            Due::insert(&mut self.heap, tree, &[due_ms, db.0], &[])?;
+            DueTree::insert(&mut self.heap, tree, &[due_ms, db.0], &[])?;
         }
         if was_ms != 0 {
-            Due::remove(&mut self.heap, tree, &[was_ms, db.0])?;
+            DueTree::remove(&mut self.heap, tree, &[was_ms, db.0])?;
         }
         self.heap.set(Cell::new(at, state::DUE_MS), due_ms)
     }
 
     /// Queues background work for a table key.
-    pub(super) fn unsettle(&mut self, place: u64) -> Result<()> {
+    pub(super) fn queue_fork_work(&mut self, place: u64) -> Result<()> {
         let tree = self.own_table(table::UNSETTLED)?;
-        Unsettled::insert(&mut self.heap, tree, &[place], &[]).map(drop)
+        PendingWorkTree::insert(&mut self.heap, tree, &[place], &[]).map(drop)
     }
 }

@@ -16,21 +16,22 @@
 //! Both run incrementally in the background, so forks may differ between replicas, invisibly to
 //! clients.
 
-use super::{Unsettled, place_of};
+use super::{PendingWorkTree, table_key};
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Offset, head};
-use crate::keyspace::{Db, Pile, trees_of_row, word_of};
+use crate::keyspace::{Db, DropList, trees_of_row, word_of};
 use crate::layout::pool::{OFFSET_MASK, dropped, kind, root, state, table};
 use crate::pool::Store;
 
 /// List entries processed per step, to amortize the lookup of their state.
-const SORTED_AT_ONCE: usize = 2;
+const ENTRIES_PER_STEP: usize = 2;
 /// The words of a state that describe its ancestry.
-const DESCENT: [usize; 4] = [state::PARENT, state::PARENT_EPOCH, state::LEFT, state::UNSORTED];
+const ANCESTRY_WORDS: [usize; 4] =
+    [state::PARENT, state::PARENT_EPOCH, state::LEFT, state::UNSORTED];
 
 /// A database's rows and ancestry, detached for moving to another block.
 #[derive(Clone, Copy, Default)]
-struct State {
+struct DbState {
     rows: [[u64; root::ROW_WORDS]; 2],
     parent: u64,
     parent_epoch: u64,
@@ -40,15 +41,15 @@ struct State {
 
 /// The cells that hold a state, all in owned blocks.
 #[derive(Clone, Copy)]
-struct Holder {
+struct StateHolder {
     place: u64,
     at: Offset,
     rows: [Cell; 2],
 }
 
-impl Holder {
-    fn of_block(place: u64, at: Offset) -> Holder {
-        Holder {
+impl StateHolder {
+    fn of_block(place: u64, at: Offset) -> StateHolder {
+        StateHolder {
             place,
             at,
             rows: [state::KEYS_ROW, state::DERIVED_ROW].map(|row| Cell::new(at, row)),
@@ -77,20 +78,20 @@ impl Store {
         }
         self.own_block(from)?;
         self.own_block(to)?;
-        let before = self.view().tally(to)?;
+        let before = self.view().db_totals(to)?;
         self.discard_state(to)?;
         let (source, target) = (self.holder_of(from)?, self.holder_of(to)?);
         let (state, fork) = (self.take_state(source)?, self.make_fork()?);
         self.put_state(fork, state)?;
         let parent_epoch = self.heap.epoch - 1;
         let child =
-            State { rows: state.rows, parent: fork.place, parent_epoch, ..State::default() };
+            DbState { rows: state.rows, parent: fork.place, parent_epoch, ..DbState::default() };
         self.put_state(source, child)?;
         self.put_state(target, child)?;
         self.set_file_bytes(to, self.view().file_bytes(from)?)?;
-        self.recount(to, before, self.view().tally(to)?)?;
-        self.tidy(to)?;
-        self.tidy(from)
+        self.update_totals(to, before, self.view().db_totals(to)?)?;
+        self.delete_db_if_unused(to)?;
+        self.delete_db_if_unused(from)
     }
 
     /// Whether a database has blocks that would be changed in place.
@@ -109,33 +110,33 @@ impl Store {
     /// Exchanges the states of two databases. Their rules and snapshots stay with their numbers.
     pub(crate) fn swap_states(&mut self, a: Db, b: Db) -> Result<()> {
         let holders = [self.holder_of(a)?, self.holder_of(b)?];
-        let before = [self.view().tally(a)?, self.view().tally(b)?];
+        let before = [self.view().db_totals(a)?, self.view().db_totals(b)?];
         let states = [self.take_state(holders[0])?, self.take_state(holders[1])?];
         self.put_state(holders[0], states[1])?;
         self.put_state(holders[1], states[0])?;
         let file_bytes = [self.view().file_bytes(a)?, self.view().file_bytes(b)?];
         self.set_file_bytes(a, file_bytes[1])?;
         self.set_file_bytes(b, file_bytes[0])?;
-        self.recount(a, before[0], self.view().tally(a)?)?;
-        self.recount(b, before[1], self.view().tally(b)?)?;
-        self.tidy(a)?;
-        self.tidy(b)
+        self.update_totals(a, before[0], self.view().db_totals(a)?)?;
+        self.update_totals(b, before[1], self.view().db_totals(b)?)?;
+        self.delete_db_if_unused(a)?;
+        self.delete_db_if_unused(b)
     }
 
     /// Clears a database's keys and parent. The caller updates the totals.
     pub(super) fn discard_state(&mut self, db: Db) -> Result<()> {
         let holder = self.holder_of(db)?;
-        let descent = DESCENT.into_iter().map(|word| self.heap.get(holder.cell(word)));
+        let descent = ANCESTRY_WORDS.into_iter().map(|word| self.heap.get(holder.cell(word)));
         if descent.collect::<Result<Vec<u64>>>()? == [0; 4] {
-            return self.drop_rows(holder, Pile::LIVE);
+            return self.drop_rows(holder, DropList::LIVE);
         }
         let (state, fork) = (self.take_state(holder)?, self.make_fork()?);
         self.put_state(fork, state)?;
-        self.unsettle(fork.place)
+        self.queue_fork_work(fork.place)
     }
 
     /// Puts the trees of a state on a list.
-    fn drop_rows(&mut self, holder: Holder, pile: Pile) -> Result<()> {
+    fn drop_rows(&mut self, holder: StateHolder, pile: DropList) -> Result<()> {
         for row in holder.rows {
             for (tree, what) in trees_of_row(&self.heap.mem, row)? {
                 if tree != 0 {
@@ -147,25 +148,25 @@ impl Store {
         Ok(())
     }
 
-    fn holder_of(&mut self, db: Db) -> Result<Holder> {
+    fn holder_of(&mut self, db: Db) -> Result<StateHolder> {
         let at = self.own_block(db)?;
         let rows = [self.own_row(db)?, self.own_row(db.derived())?];
-        Ok(Holder { place: place_of(db), at, rows })
+        Ok(StateHolder { place: table_key(db), at, rows })
     }
 
     /// Owns a root block or fork that another one references, and so must exist.
-    fn own_named(&mut self, place: u64) -> Result<Holder> {
+    fn own_referenced(&mut self, place: u64) -> Result<StateHolder> {
         let missing = StoreError::corrupt("a fork whose parent or child is missing", self.root);
-        Ok(Holder::of_block(place, self.own_state(place)?.ok_or(missing)?))
+        Ok(StateHolder::of_block(place, self.own_state(place)?.ok_or(missing)?))
     }
 
-    fn make_fork(&mut self) -> Result<Holder> {
+    fn make_fork(&mut self) -> Result<StateHolder> {
         let counter = self.own_table(table::FORKS)?;
         self.add_to(counter, 1)?;
         let place = self.heap.get(counter)?;
         let at = self.heap.make_zeroed(kind::FORK, 0, 0, state::FORK_LEN)?;
         self.put_in_table(place, at, state::FORK_LEN)?;
-        Ok(Holder::of_block(place, at))
+        Ok(StateHolder::of_block(place, at))
     }
 
     fn take_word(&mut self, cell: Cell) -> Result<u64> {
@@ -174,13 +175,13 @@ impl Store {
     }
 
     /// Takes the state out of its holder, detaching the holder from its parent.
-    fn take_state(&mut self, holder: Holder) -> Result<State> {
-        let mut state = State {
+    fn take_state(&mut self, holder: StateHolder) -> Result<DbState> {
+        let mut state = DbState {
             parent: self.take_word(holder.cell(state::PARENT))?,
             parent_epoch: self.take_word(holder.cell(state::PARENT_EPOCH))?,
             left: self.take_word(holder.cell(state::LEFT))?,
             unsorted: self.take_word(holder.cell(state::UNSORTED))?,
-            ..State::default()
+            ..DbState::default()
         };
         for (words, row) in state.rows.iter_mut().zip(holder.rows) {
             for (index, word) in words.iter_mut().enumerate() {
@@ -192,18 +193,18 @@ impl Store {
     }
 
     /// Puts a state into an empty holder.
-    fn put_state(&mut self, holder: Holder, state: State) -> Result<()> {
+    fn put_state(&mut self, holder: StateHolder, state: DbState) -> Result<()> {
         for (words, row) in state.rows.into_iter().zip(holder.rows) {
             for (index, word) in words.into_iter().enumerate() {
                 self.heap.set(word_of(row, index), word)?;
             }
         }
         let descent = [state.parent, state.parent_epoch, state.left, state.unsorted];
-        for (index, word) in DESCENT.into_iter().zip(descent) {
+        for (index, word) in ANCESTRY_WORDS.into_iter().zip(descent) {
             self.heap.set(holder.cell(index), word)?;
         }
         if state.unsorted != 0 {
-            self.unsettle(holder.place)?;
+            self.queue_fork_work(holder.place)?;
         }
         self.count_child(state.parent, holder.place, true)
     }
@@ -214,7 +215,7 @@ impl Store {
         if parent == 0 {
             return Ok(());
         }
-        let fork = self.own_named(parent)?;
+        let fork = self.own_referenced(parent)?;
         self.add_to(fork.cell(state::CHILDREN), if comes { 1 } else { u64::MAX })?;
         let children = fork.cell(state::CHILDREN_XOR);
         let others = self.heap.get(children)?;
@@ -222,53 +223,53 @@ impl Store {
     }
 
     /// Whether the table has pending background work.
-    pub(crate) fn has_unsettled(&self) -> bool {
+    pub(crate) fn has_fork_work(&self) -> bool {
         !self.are_forks_stuck
             && self.view().table_word(table::UNSETTLED).is_ok_and(|tree| tree != 0)
     }
 
     /// Does one step of fork cleanup. On corruption, cleanup stops and the forks' blocks leak.
-    pub(crate) fn settle_next(&mut self) -> Result<()> {
+    pub(crate) fn step_fork_work(&mut self) -> Result<()> {
         // Space was checked earlier, and a step must not fail midway.
         let was_agreed = std::mem::replace(&mut self.heap.alloc.is_agreed, true);
-        let settled = self.settle_first();
+        let settled = self.process_first_pending();
         self.heap.alloc.is_agreed = was_agreed;
         if let Err(StoreError::Corrupt(damage)) = &settled {
-            self.heap.alloc.leaked.note(damage.offset);
+            self.heap.alloc.leaked.record(damage.offset);
             self.are_forks_stuck = true;
             return Ok(());
         }
         settled
     }
 
-    fn settle_first(&mut self) -> Result<()> {
+    fn process_first_pending(&mut self) -> Result<()> {
         let tree = self.view().table_word(table::UNSETTLED)?;
-        let Some(([place], [])) = Unsettled::seek(&self.heap.mem, tree, &[0])? else {
+        let Some(([place], [])) = PendingWorkTree::seek(&self.heap.mem, tree, &[0])? else {
             return Err(StoreError::corrupt("an empty tree of unsettled databases", tree));
         };
-        let holder = self.own_named(place)?;
+        let holder = self.own_referenced(place)?;
         let word = |store: &Store, index| store.heap.get(holder.cell(index));
         if word(self, state::UNSORTED)? != 0 {
-            return self.sort_some(holder);
+            return self.process_unsorted(holder);
         }
         let is_fork = head(&self.heap.mem, holder.at)?.kind == kind::FORK;
         match word(self, state::CHILDREN)? {
-            0 if is_fork => self.take_apart(holder),
-            1 if is_fork => self.merge(holder),
+            0 if is_fork => self.remove_childless_fork(holder),
+            1 if is_fork => self.collapse_fork(holder),
             _ => {
                 let tree = self.own_table(table::UNSETTLED)?;
-                Unsettled::remove(&mut self.heap, tree, &[place]).map(drop)
+                PendingWorkTree::remove(&mut self.heap, tree, &[place]).map(drop)
             }
         }
     }
 
     /// Processes part of a state's unsorted list: frees its own blocks and records older ones as
     /// released.
-    fn sort_some(&mut self, holder: Holder) -> Result<()> {
+    fn process_unsorted(&mut self, holder: StateHolder) -> Result<()> {
         let since = self.heap.get(holder.cell(state::PARENT_EPOCH))?;
-        let unsorted = Pile::of_state(holder.cell(state::UNSORTED), since);
-        let left = Pile::of_state(holder.cell(state::LEFT), 0);
-        for _ in 0..SORTED_AT_ONCE {
+        let unsorted = DropList::of_state(holder.cell(state::UNSORTED), since);
+        let left = DropList::of_state(holder.cell(state::LEFT), 0);
+        for _ in 0..ENTRIES_PER_STEP {
             for (tree, what) in self.free_next(unsorted)? {
                 self.push_tree(left, tree, what)?;
             }
@@ -277,31 +278,35 @@ impl Store {
     }
 
     /// Drops a childless fork's trees, and removes the fork once they are processed.
-    fn take_apart(&mut self, fork: Holder) -> Result<()> {
-        self.drop_rows(fork, Pile::of_state(fork.cell(state::UNSORTED), 0))?;
+    fn remove_childless_fork(&mut self, fork: StateHolder) -> Result<()> {
+        self.drop_rows(fork, DropList::of_state(fork.cell(state::UNSORTED), 0))?;
         if self.heap.get(fork.cell(state::UNSORTED))? != 0 {
             return Ok(());
         }
-        let State { parent, left, .. } = self.take_state(fork)?;
+        let DbState { parent, left, .. } = self.take_state(fork)?;
         if left != 0 {
-            self.push_tree(Pile::LIVE, left, dropped::BARE_PAGES)?;
+            self.push_tree(DropList::LIVE, left, dropped::BARE_PAGES)?;
         }
         if parent != 0 {
-            self.unsettle(parent)?;
+            self.queue_fork_work(parent)?;
         }
         self.take_from_table(fork.place, fork.at)
     }
 
     /// Replaces a fork with its only child. The child references or lists each of the fork's
     /// blocks.
-    fn merge(&mut self, fork: Holder) -> Result<()> {
-        let child = self.own_named(self.heap.get(fork.cell(state::CHILDREN_XOR))?)?;
+    fn collapse_fork(&mut self, fork: StateHolder) -> Result<()> {
+        let child = self.own_referenced(self.heap.get(fork.cell(state::CHILDREN_XOR))?)?;
         let left = self.heap.get(child.cell(state::LEFT))?;
         if left != 0 {
-            self.push_tree(Pile::of_state(child.cell(state::UNSORTED), 0), left, dropped::PAGES)?;
-            self.unsettle(child.place)?;
+            self.push_tree(
+                DropList::of_state(child.cell(state::UNSORTED), 0),
+                left,
+                dropped::PAGES,
+            )?;
+            self.queue_fork_work(child.place)?;
         }
-        let State { parent, parent_epoch, left, .. } = self.take_state(fork)?;
+        let DbState { parent, parent_epoch, left, .. } = self.take_state(fork)?;
         self.heap.set(child.cell(state::PARENT), parent)?;
         self.heap.set(child.cell(state::PARENT_EPOCH), parent_epoch)?;
         self.heap.set(child.cell(state::LEFT), left)?;

@@ -14,15 +14,15 @@
 //! | `retention` | measures the blocks retained only by a family's snapshots and branches |
 
 mod change;
-mod facts;
 mod forks;
+mod info;
+mod retention;
 mod tenants;
-mod weighing;
 
-pub(crate) use change::Entered;
-pub use facts::{Facts, Role, Rules, Schedule, TableSums};
+pub(crate) use change::ActiveDb;
+pub use info::{DbInfo, Role, Rules, Schedule, TableSums};
+pub use retention::{HistorySize, RELATIVE_BYTES};
 pub use tenants::History;
-pub use weighing::{RELATIVE_BYTES, Weight};
 
 use cairn_protocol::slot_map::Unit;
 
@@ -34,18 +34,18 @@ use crate::layout::pool::{btree, dropped, kind, state, table};
 use crate::persist::Mem;
 
 /// Root blocks and forks, by table key.
-pub(crate) type States = Btree<1, 1>;
+pub(crate) type StateTree = Btree<1, 1>;
 /// Pairs of a time and the database that is due then.
-pub(crate) type Due = Btree<2, 0>;
+pub(crate) type DueTree = Btree<2, 0>;
 /// Table keys with pending background work.
-pub(crate) type Unsettled = Btree<1, 0>;
+pub(crate) type PendingWorkTree = Btree<1, 0>;
 
 /// Maximum metadata bytes that a database change copies: the paths to its own and its family's root
 /// blocks, and its entries in the other two trees.
-pub const WAY_BYTES: u64 = 24 * btree::NODE_LEN as u64;
+pub const PATH_BYTES: u64 = 24 * btree::NODE_LEN as u64;
 
 /// Set in a database's table key, so that all forks sort first.
-const OF_DATABASE: u64 = 1 << 63;
+const DATABASE_FLAG: u64 = 1 << 63;
 
 /// Returns a database's cursor in a table walk. As in a scan cursor, the upper bits hold the
 /// migration unit. A family's members are adjacent.
@@ -61,13 +61,13 @@ pub fn unit_at(cursor: u64) -> Option<Unit> {
 }
 
 /// Returns a database's key in the table.
-pub(crate) fn place_of(db: Db) -> u64 {
-    OF_DATABASE | cursor_of(db)
+pub(crate) fn table_key(db: Db) -> u64 {
+    DATABASE_FLAG | cursor_of(db)
 }
 
 /// The length of a database's root block without its name.
 fn fixed_len(db: Db) -> usize {
-    if db.is_of_tenant() { state::TENANT_LEN } else { state::LEN }
+    if db.belongs_to_tenant() { state::TENANT_LEN } else { state::LEN }
 }
 
 /// Verifies the root block or fork at `at` and returns its length.
@@ -84,7 +84,7 @@ pub(crate) fn state_len(mem: &Mem, at: Offset) -> Result<usize> {
 }
 
 /// Appends the children of a table block to `below`. Returns the block's length.
-pub(crate) fn piece(
+pub(crate) fn block_children(
     mem: &Mem,
     at: Offset,
     what: u64,
@@ -113,9 +113,9 @@ pub(crate) fn piece(
             }
             return Ok(len);
         }
-        dropped::STATES => States::children(mem, at, &mut nodes, &mut states)?,
-        dropped::DUE => Due::children(mem, at, &mut nodes, &mut Vec::new())?,
-        _ => Unsettled::children(mem, at, &mut nodes, &mut Vec::new())?,
+        dropped::STATES => StateTree::children(mem, at, &mut nodes, &mut states)?,
+        dropped::DUE => DueTree::children(mem, at, &mut nodes, &mut Vec::new())?,
+        _ => PendingWorkTree::children(mem, at, &mut nodes, &mut Vec::new())?,
     }
     below.extend(states.into_iter().map(|[state]| (state, dropped::STATE)));
     below.extend(nodes.into_iter().map(|node| (node, what)));

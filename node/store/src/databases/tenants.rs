@@ -12,7 +12,7 @@ use crate::pool::Store;
 pub struct History {
     /// Upper bound: their size if they shared nothing.
     pub bytes_max: u64,
-    /// Their size as last [measured](View::weigh) by a leader.
+    /// Their size as last [measured](View::measure_history) by a leader.
     pub weighed_bytes: u64,
     /// Cumulative bytes that writes may have replaced or deleted under them.
     pub replaced_bytes: u64,
@@ -22,7 +22,7 @@ pub struct History {
 
 impl History {
     /// Bytes replaced since the last measurement.
-    pub fn unweighed_bytes(&self) -> u64 {
+    pub fn unmeasured_bytes(&self) -> u64 {
         self.replaced_bytes.saturating_sub(self.weighed_at)
     }
 
@@ -34,7 +34,7 @@ impl History {
 
 impl View<'_> {
     fn tenant_word(&self, db: Db, word: usize) -> Result<u64> {
-        if db.is_of_tenant() { self.block_word(db, word) } else { Ok(0) }
+        if db.belongs_to_tenant() { self.block_word(db, word) } else { Ok(0) }
     }
 
     /// Total size of the artifacts that a database's keys reference; 0 unless it is a tenant's.
@@ -50,7 +50,7 @@ impl View<'_> {
     /// # Errors
     /// As [`View::shared_upto`].
     pub fn live_bytes(&self, db: Db) -> Result<u64> {
-        let view = self.knowing(db.family());
+        let view = self.with_cached_db(db.family());
         let file_bytes = view.tenant_word(db.family(), state::FAMILY_FILE_BYTES)?;
         Ok(view.family_bytes(db)?.saturating_add(file_bytes))
     }
@@ -61,7 +61,7 @@ impl View<'_> {
     /// As [`View::shared_upto`].
     #[inline]
     pub fn history(&self, db: Db) -> Result<History> {
-        let block = if db.is_of_tenant() { self.block_of(db.family())? } else { None };
+        let block = if db.belongs_to_tenant() { self.block_of(db.family())? } else { None };
         let Some(at) = block else { return Ok(History::default()) };
         let word = |index| self.mem.word(Cell::new(at, state::HISTORY + index).at);
         Ok(History {
@@ -78,10 +78,10 @@ impl Store {
     /// block.
     ///
     /// # Errors
-    /// As [`Store::forget_db`].
+    /// As [`Store::delete_db`].
     pub fn put_history(&mut self, db: Db, history: History) -> Result<()> {
-        if db.is_of_tenant()
-            && let Some(at) = self.own_state(super::place_of(db.family()))?
+        if db.belongs_to_tenant()
+            && let Some(at) = self.own_state(super::table_key(db.family()))?
         {
             for (index, word) in (state::HISTORY..).zip(history.to_words()) {
                 self.heap.set(Cell::new(at, index), word)?;
@@ -97,7 +97,7 @@ impl Store {
     /// Adds, wrapping, to the artifact bytes of a database that is not being modified.
     #[inline]
     pub(super) fn count_files(&mut self, db: Db, more: u64) -> Result<()> {
-        if more == 0 || !db.is_of_tenant() {
+        if more == 0 || !db.belongs_to_tenant() {
             return Ok(());
         }
         if db.member() < Db::CLASSIC {

@@ -30,7 +30,7 @@ impl View<'_> {
     /// Appends to `missing` the non-resident pages that `lookup` needs next, and drops members that
     /// are fully resident. Returns true if nothing is missing. Corruption is left for the command
     /// to report.
-    pub fn note_missing(&self, lookup: &mut Lookup<'_>, missing: &mut Vec<u64>) -> bool {
+    pub fn find_missing_pages(&self, lookup: &mut Lookup<'_>, missing: &mut Vec<u64>) -> bool {
         let Some(cache) = self.mem.media().page_cache() else { return true };
         let before = missing.len();
         let mut probe = Probe { mem: self.mem, cache, missing };
@@ -46,7 +46,7 @@ impl View<'_> {
 
     /// Whether the pool is larger than memory.
     pub fn is_paged(&self) -> bool {
-        self.mem.media().page_cache().is_some_and(|cache| cache.is_scarce())
+        self.mem.media().page_cache().is_some_and(|cache| cache.exceeds_memory())
     }
 
     /// Reads the pages of many lookups together, and waits for them. The caller holds no lock.
@@ -56,7 +56,7 @@ impl View<'_> {
         let Some(cache) = self.mem.media().page_cache() else { return };
         for _ in 0..ROUNDS_MAX {
             let mut missing = Vec::new();
-            lookups.retain_mut(|lookup| !self.note_missing(lookup, &mut missing));
+            lookups.retain_mut(|lookup| !self.find_missing_pages(lookup, &mut missing));
             cache.fetch(missing);
         }
     }
@@ -102,19 +102,20 @@ impl<'a> Probe<'a, '_> {
     /// The record for `hash` in a trie, if there is one and all of it is in memory.
     fn record(&mut self, root: u64, hash: u64, mean_bytes: usize) -> Result<Option<Record<'a>>> {
         let mem = self.mem;
-        let Some(at) = trie::reach(mem, root, hash, |at, len| self.has(at, len))? else {
+        let Some(at) = trie::find_guarded(mem, root, hash, |at, len| self.is_resident(at, len))?
+        else {
             return Ok(None);
         };
-        if !self.has(at, mean_bytes) {
+        if !self.is_resident(at, mean_bytes) {
             return Ok(None);
         }
         let record = Record::read(mem, at)?;
-        Ok(self.has(at, record.len()).then_some(record))
+        Ok(self.is_resident(at, record.len()).then_some(record))
     }
 
     /// A checksum covers the block's padding too.
-    fn has(&mut self, at: u64, len_bytes: usize) -> bool {
+    fn is_resident(&mut self, at: u64, len_bytes: usize) -> bool {
         let len_bytes = if self.mem.trusts(at) { len_bytes } else { Alloc::block_bytes(len_bytes) };
-        self.cache.has(at, len_bytes as u64, self.missing)
+        self.cache.is_resident(at, len_bytes as u64, self.missing)
     }
 }

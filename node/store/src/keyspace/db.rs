@@ -73,19 +73,19 @@ impl Db {
 
     /// Whether it belongs to a tenant.
     #[inline]
-    pub const fn is_of_tenant(self) -> bool {
+    pub const fn belongs_to_tenant(self) -> bool {
         database::tenant(self.0).is_some()
     }
 
     /// Whether its rows are in its own root block.
     #[inline]
     pub const fn is_in_table(self) -> bool {
-        database::is_newer(self.of_keys().0)
+        database::is_extended(self.of_keys().0)
     }
 
     /// Whether all its keys are in one trie. A whole family has the same form, so that its members can share blocks.
     #[inline]
     pub const fn is_flat(self) -> bool {
-        database::is_newer(self.family().0)
+        database::is_extended(self.family().0)
     }
 }

@@ -33,7 +33,7 @@ impl<'a> View<'a> {
         mut steps: u64,
         each: &mut EachDifference<'_, 'a>,
     ) -> Result<u64> {
-        let (new, old) = ((self.knowing(db), db), (old.0.knowing(old.1), old.1));
+        let (new, old) = ((self.with_cached_db(db), db), (old.0.with_cached_db(old.1), old.1));
         if cursor & REMOVED == 0 {
             let put = &mut |own: &Record<'a>, other: Option<&Record<'a>>| each(Some(own), other);
             if let Some(next) = unshared(new, old, cursor, &mut steps, put)? {

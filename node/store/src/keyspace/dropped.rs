@@ -6,21 +6,21 @@
 
 use super::{Cell, Store};
 use crate::alloc::Leaked;
-use crate::alloc::room::SLABS_FOR_SNAPSHOTS;
+use crate::alloc::space::SLABS_FOR_SNAPSHOTS;
 use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::{BIRTH_MASK, HEADER, OFFSET_MASK, dropped, kind, root, state};
 
 /// Maximum list pages needed to queue one node's children.
-const NOTE_PAGES: usize = 8;
+const LIST_PAGES_PER_NODE: usize = 8;
 /// New slabs that those pages, the root and the dead lists may need.
-const SLABS_FOR_NOTES: u64 = 4;
+const SLABS_FOR_LISTS: u64 = 4;
 /// Dead blocks to recycle while reclamation waits for space: about 100 us.
 const WAITING_RECYCLES: usize = 1024;
 
 /// A list of dropped trees, and the rule for which of their blocks to free.
 #[derive(Clone, Copy)]
-pub(crate) struct Pile {
+pub(crate) struct DropList {
     /// Holds the first page, in an owned block; `None` for the live root's list.
     cell: Option<Cell>,
     /// Only blocks born after this epoch are freed; a snapshot or fork references the rest.
@@ -29,18 +29,18 @@ pub(crate) struct Pile {
     is_unseen: bool,
 }
 
-impl Pile {
+impl DropList {
     /// The live root's list or, while a forked database is being modified, that database's list.
-    pub(crate) const LIVE: Pile = Pile { cell: None, since: 0, is_unseen: false };
+    pub(crate) const LIVE: DropList = DropList { cell: None, since: 0, is_unseen: false };
 
     /// The list for a root abandoned by a rollback to the snapshot of epoch `since`.
-    pub(crate) fn abandoned(cell: Cell, since: u64) -> Pile {
-        Pile { cell: Some(cell), since, is_unseen: true }
+    pub(crate) fn abandoned(cell: Cell, since: u64) -> DropList {
+        DropList { cell: Some(cell), since, is_unseen: true }
     }
 
     /// The list of a database or fork whose parent has epoch `since`.
-    pub(crate) fn of_state(cell: Cell, since: u64) -> Pile {
-        Pile { cell: Some(cell), since, is_unseen: false }
+    pub(crate) fn of_state(cell: Cell, since: u64) -> DropList {
+        DropList { cell: Some(cell), since, is_unseen: false }
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn since_of(what: u64) -> u64 {
 }
 
 /// Whether an entry is freed together with its parent block.
-fn is_small(what: u64) -> bool {
+fn is_freed_with_parent(what: u64) -> bool {
     matches!(kind_of(what), dropped::BLOB | dropped::CHUNK | dropped::BLOCK)
 }
 
@@ -65,7 +65,7 @@ impl Store {
     }
 
     /// Returns a list's head cell, owned for writing.
-    fn own_pile(&mut self, pile: Pile) -> Result<Cell> {
+    fn own_drop_list(&mut self, pile: DropList) -> Result<Cell> {
         if let Some(cell) = pile.cell {
             return Ok(cell);
         }
@@ -78,34 +78,34 @@ impl Store {
         Ok(self.dropped_cell())
     }
 
-    fn own_page(&mut self, pile: Pile, cell: Cell) -> Result<Offset> {
+    fn own_page(&mut self, pile: DropList, cell: Cell) -> Result<Offset> {
         match pile.is_unseen {
-            true => self.heap.own_unseen_at(cell, dropped::LEN),
+            true => self.heap.own_unshared_at(cell, dropped::LEN),
             false => self.heap.own_at(cell, dropped::LEN),
         }
     }
 
-    fn free_of(&mut self, pile: Pile, at: Offset, len: usize) -> Result<()> {
+    fn free_listed(&mut self, pile: DropList, at: Offset, len: usize) -> Result<()> {
         match pile.is_unseen {
-            true => self.heap.free_unseen(at, len),
+            true => self.heap.free_unshared(at, len),
             false => self.heap.free(at, len),
         }
     }
 
     /// Number of trees dropped for lazy freeing since the pool was opened.
-    pub fn trees_cut_off(&self) -> u64 {
+    pub fn dropped_tree_count(&self) -> u64 {
         self.dropped_trees
     }
 
     /// Puts a tree on the list.
-    pub(crate) fn drop_tree(&mut self, pile: Pile, pointer: u64, what: u64) -> Result<()> {
+    pub(crate) fn drop_tree(&mut self, pile: DropList, pointer: u64, what: u64) -> Result<()> {
         self.dropped_trees += u64::from(!self.heap.alloc.is_on_branch);
         self.push_tree(pile, pointer, what)
     }
 
     /// Puts a tree on the list without counting it as dropped.
-    pub(crate) fn push_tree(&mut self, pile: Pile, pointer: u64, what: u64) -> Result<()> {
-        let cell = self.own_pile(pile)?;
+    pub(crate) fn push_tree(&mut self, pile: DropList, pointer: u64, what: u64) -> Result<()> {
+        let cell = self.own_drop_list(pile)?;
         let (mut page, mut count) = self.own_counted_page(pile, cell)?.unwrap_or_default();
         if page == 0 || count == dropped::ENTRIES {
             let next = page;
@@ -121,7 +121,7 @@ impl Store {
 
     /// Owns the first page of a list, if any. A corrupt page is leaked with its trees and all later
     /// pages, since their contents are unknown.
-    fn own_counted_page(&mut self, pile: Pile, cell: Cell) -> Result<Option<(Offset, usize)>> {
+    fn own_counted_page(&mut self, pile: DropList, cell: Cell) -> Result<Option<(Offset, usize)>> {
         let at = self.heap.get(cell)? & OFFSET_MASK;
         if at == 0 {
             return Ok(None);
@@ -130,7 +130,7 @@ impl Store {
         match owned.and_then(|page| Ok((page, self.view().page_count(page)?))) {
             Ok((page, count)) if count > 0 => Ok(Some((page, count))),
             Ok(_) | Err(StoreError::Corrupt(_)) => {
-                self.heap.alloc.leaked.note(at);
+                self.heap.alloc.leaked.record(at);
                 self.heap.set(cell, 0)?;
                 Ok(None)
             }
@@ -140,18 +140,18 @@ impl Store {
 
     /// Frees one node from a list and queues its children. Unreadable parts leak; if the pool is
     /// full, nothing changes. Returns the trees skipped because they are older.
-    pub(crate) fn free_next(&mut self, pile: Pile) -> Result<Vec<(u64, u64)>> {
-        let cell = self.own_pile(pile)?;
+    pub(crate) fn free_next(&mut self, pile: DropList) -> Result<Vec<(u64, u64)>> {
+        let cell = self.own_drop_list(pile)?;
         let Some((page, count)) = self.own_counted_page(pile, cell)? else { return Ok(Vec::new()) };
         let last = count - 1;
         let pointer = self.heap.get(entry_cell(page, last, 0))?;
         let what = self.heap.get(entry_cell(page, last, 1))?;
-        let mut cut = Cut::default();
-        self.cut_piece(pile, pointer, what, &mut cut);
+        let mut cut = FreePlan::default();
+        self.plan_free(pile, pointer, what, &mut cut);
         let mut fresh = self.make_pages(cut.trees.len().saturating_sub(dropped::ENTRIES - last))?;
         // No allocations after this point.
         for (at, len) in cut.blocks {
-            let freed = self.free_of(pile, at, len);
+            let freed = self.free_listed(pile, at, len);
             self.or_leak(freed, at)?;
         }
         let (mut page, mut count) = (page, last);
@@ -172,7 +172,7 @@ impl Store {
         }
         let next = self.heap.get(Cell::new(page, HEADER / 8))?;
         self.heap.set(cell, next)?;
-        self.free_of(pile, page, dropped::LEN).map(|()| cut.older)
+        self.free_listed(pile, page, dropped::LEN).map(|()| cut.older)
     }
 
     /// Allocates empty pages for `trees` entries.
@@ -191,21 +191,21 @@ impl Store {
     }
 
     /// Collects the blocks to free and the subtrees to queue for one node. Corrupt parts leak.
-    fn cut_piece(&mut self, pile: Pile, pointer: u64, what: u64, cut: &mut Cut) {
+    fn plan_free(&mut self, pile: DropList, pointer: u64, what: u64, cut: &mut FreePlan) {
         let at = pointer & OFFSET_MASK;
         let piece = match self.is_older(pile.since.max(since_of(what)), at) {
             Ok(true) => return cut.older.push((pointer, what)),
-            is_older => is_older.and_then(|_| self.view().piece(pointer, what)),
+            is_older => is_older.and_then(|_| self.view().tree_block(pointer, what)),
         };
         let piece = match piece {
             Ok(Some(piece)) => piece,
             Ok(None) => return,
-            Err(_) => return self.heap.alloc.leaked.note(at),
+            Err(_) => return self.heap.alloc.leaked.record(at),
         };
         cut.blocks.push((piece.at, piece.len));
         for (pointer, what) in piece.below {
-            match is_small(what) {
-                true => self.cut_piece(pile, pointer, what, cut),
+            match is_freed_with_parent(what) {
+                true => self.plan_free(pile, pointer, what, cut),
                 false => cut.trees.push((pointer, what)),
             }
         }
@@ -219,7 +219,7 @@ impl Store {
     /// Turns a corruption error from freeing the block at `at` into a leak.
     pub(crate) fn or_leak(&mut self, freed: Result<()>, at: Offset) -> Result<()> {
         if let Err(StoreError::Corrupt(_)) = freed {
-            self.heap.alloc.leaked.note(at);
+            self.heap.alloc.leaked.record(at);
             return Ok(());
         }
         freed
@@ -236,12 +236,14 @@ impl Store {
 
     /// Whether dropped trees or snapshots wait to be freed.
     pub fn has_dropped(&self) -> bool {
-        self.has_sortable_garbage() || self.has_unsettled() || !self.none_dropped().unwrap_or(true)
+        self.has_collectable_garbage()
+            || self.has_fork_work()
+            || !self.none_dropped().unwrap_or(true)
     }
 
     /// Whether dropped snapshots have left garbage that can be collected.
-    fn has_sortable_garbage(&self) -> bool {
-        !self.is_garbage_stuck && (self.has_garbage() || self.has_unlinking())
+    fn has_collectable_garbage(&self) -> bool {
+        !self.is_garbage_stuck && (self.has_garbage() || self.has_pending_unlink())
     }
 
     /// Frees up to `budget` nodes of dropped trees and snapshots. Returns whether more can be done
@@ -252,7 +254,7 @@ impl Store {
     /// [`StoreError::Io`] if the file cannot grow; no tree is lost, and the call can be retried.
     /// [`StoreError::Corrupt`] if the root is corrupt.
     pub fn reclaim(&mut self, budget: usize) -> Result<bool> {
-        if self.is_on_trial() {
+        if self.is_speculating() {
             return Ok(false);
         }
         self.recycle(budget * 4);
@@ -275,30 +277,30 @@ impl Store {
     fn reclaim_one(&mut self) -> Result<bool> {
         let mut waits = false;
         if !self.none_dropped()? {
-            match self.ensure_notes(self.heap.keep_upto > 0) {
-                Ok(()) => return self.free_next(Pile::LIVE).map(|_| true),
+            match self.ensure_drop_list_space(self.heap.keep_upto > 0) {
+                Ok(()) => return self.free_next(DropList::LIVE).map(|_| true),
                 Err(StoreError::Full) => waits = true,
                 Err(error) => return Err(error),
             }
         }
-        if !waits && self.has_unsettled() {
-            match self.ensure_notes(self.heap.keep_upto > 0) {
-                Ok(()) => return self.settle_next().map(|()| true),
+        if !waits && self.has_fork_work() {
+            match self.ensure_drop_list_space(self.heap.keep_upto > 0) {
+                Ok(()) => return self.step_fork_work().map(|()| true),
                 Err(StoreError::Full) => waits = true,
                 Err(error) => return Err(error),
             }
         }
-        if self.has_sortable_garbage() {
-            let unlinked = self.has_unlinking().then(|| self.unlink_dropped());
+        if self.has_collectable_garbage() {
+            let unlinked = self.has_pending_unlink().then(|| self.unlink_dropped());
             let sorted = match unlinked {
                 // Collecting existing garbage frees space.
-                None | Some(Err(StoreError::Full)) if self.has_garbage() => self.sort_garbage(),
+                None | Some(Err(StoreError::Full)) if self.has_garbage() => self.collect_garbage(),
                 unlinked => unlinked.unwrap_or(Ok(())),
             };
             match sorted {
                 Err(StoreError::Corrupt(damage)) => {
                     // The path to the remaining garbage is corrupt, so all of it leaks.
-                    self.heap.alloc.leaked.note(damage.offset);
+                    self.heap.alloc.leaked.record(damage.offset);
                     self.is_garbage_stuck = true;
                 }
                 sorted => sorted?,
@@ -317,24 +319,25 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Full`] (nothing is changed).
-    pub(crate) fn ensure_notes(&mut self, keeps: bool) -> Result<()> {
-        let spare = if keeps { SLABS_FOR_SNAPSHOTS + SLABS_FOR_NOTES } else { 0 };
-        let has_slabs = self.heap.alloc.has_slabs(spare + SLABS_FOR_NOTES)?;
+    pub(crate) fn ensure_drop_list_space(&mut self, keeps: bool) -> Result<()> {
+        let spare = if keeps { SLABS_FOR_SNAPSHOTS + SLABS_FOR_LISTS } else { 0 };
+        let has_slabs = self.heap.alloc.has_slabs(spare + SLABS_FOR_LISTS)?;
         let has_places = || {
             let alloc = &self.heap.alloc;
-            alloc.has_places(dropped::LEN, NOTE_PAGES) && alloc.has_places(root::LEN, 1)
+            alloc.has_free_blocks(dropped::LEN, LIST_PAGES_PER_NODE)
+                && alloc.has_free_blocks(root::LEN, 1)
         };
         if has_slabs || !keeps && has_places() { Ok(()) } else { Err(StoreError::Full) }
     }
 
     /// Frees a block and queues its subtrees.
-    pub(crate) fn free_piece(&mut self, pointer: u64, what: u64) -> Result<()> {
-        let Some(piece) = self.view().piece(pointer, what)? else { return Ok(()) };
+    pub(crate) fn free_tree_block(&mut self, pointer: u64, what: u64) -> Result<()> {
+        let Some(piece) = self.view().tree_block(pointer, what)? else { return Ok(()) };
         self.heap.free(piece.at, piece.len)?;
         for (pointer, what) in piece.below {
-            match is_small(what) {
-                true => self.free_piece(pointer, what)?,
-                false => self.drop_tree(Pile::LIVE, pointer, what)?,
+            match is_freed_with_parent(what) {
+                true => self.free_tree_block(pointer, what)?,
+                false => self.drop_tree(DropList::LIVE, pointer, what)?,
             }
         }
         Ok(())
@@ -342,7 +345,7 @@ impl Store {
 
     /// Frees a blob and queues its trees for lazy freeing.
     pub(crate) fn free_blob(&mut self, at: Offset) -> Result<()> {
-        self.free_piece(at, dropped::BLOB)
+        self.free_tree_block(at, dropped::BLOB)
     }
 
     /// The pages of a list and the trees on it.
@@ -352,7 +355,7 @@ impl Store {
         let mut page = first & OFFSET_MASK;
         while page != 0 {
             let first = trees.len();
-            self.view().below_page(page, &mut trees)?;
+            self.view().page_children(page, &mut trees)?;
             pages.push(page);
             // The first entry points to the next page.
             page = trees.remove(first).0 & OFFSET_MASK;
@@ -368,7 +371,7 @@ impl Store {
 
 /// The work needed to free one node.
 #[derive(Default)]
-struct Cut {
+struct FreePlan {
     /// Blocks that are freed, with their lengths.
     blocks: Vec<(Offset, usize)>,
     /// Their subtrees.

@@ -6,47 +6,47 @@
 //! keys are migrated out one by one, except in snapshots. The tree remains in use for hash
 //! [`fields`](super::fields), whose entries sort after those of keys.
 
-use super::fields::first_of_fields;
-use super::{Cell, Db, Key, OF_FIELDS, Record, SlotEntry, Store, View, word_of};
+use super::fields::first_field_expiry;
+use super::{Cell, Db, FIELD_EXPIRY_FLAG, Key, Record, SlotEntry, Store, View, word_of};
 use crate::btree::Btree;
 use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::{HEADER, root, slots};
 use crate::persist::Mem;
 use crate::trie;
-use crate::trie::earliest::{Earliest, Redating, body_words};
+use crate::trie::earliest::{EarliestExpiry, ExpiryChange, body_words};
 use cairn_protocol::slot::SlotId;
 
-pub(crate) type Deadlines = Btree<3, 1>;
+pub(crate) type ExpiryTree = Btree<3, 1>;
 
 /// An expiry tree entry: an expiry time and the identity of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Deadline {
+pub struct ExpiryEntry {
     pub(super) db: Db,
     /// Expiry time, slot, hash.
     pub(super) entry: [u64; 3],
 }
 
-impl Deadline {
+impl ExpiryEntry {
     /// The expiry time, in ms since the Unix epoch.
     pub fn ms(&self) -> u64 {
-        self.entry[0] & !OF_FIELDS
+        self.entry[0] & !FIELD_EXPIRY_FLAG
     }
 }
 
 /// Matches a trie's blob by hash and expiry time.
-struct ByDeadline {
+struct ByExpiry {
     hash: u64,
     deadline_ms: u64,
     hash_key: [u64; 2],
 }
 
-impl trie::Entries for ByDeadline {
+impl trie::Entries for ByExpiry {
     fn is_key(&self, mem: &Mem, entry: Offset) -> Result<bool> {
         let record = Record::read(mem, entry)?;
-        let deadline_ms = match self.deadline_ms & OF_FIELDS {
+        let deadline_ms = match self.deadline_ms & FIELD_EXPIRY_FLAG {
             0 => record.deadline_ms(),
-            _ => first_of_fields(mem, &record)?,
+            _ => first_field_expiry(mem, &record)?,
         };
         Ok(deadline_ms == Some(self.deadline_ms) && record.key_hash(&self.hash_key) == self.hash)
     }
@@ -57,13 +57,13 @@ impl trie::Entries for ByDeadline {
 }
 
 impl Store {
-    pub(crate) fn deadlines_cell(&self, db: Db) -> Result<Cell> {
+    pub(crate) fn expiry_tree_cell(&self, db: Db) -> Result<Cell> {
         Ok(word_of(self.row(db)?, root::EXPIRY))
     }
 
     /// Updates the expiry index for a key, after its trie and counts. Its path must be owned.
     #[inline(always)]
-    pub(super) fn redate(
+    pub(super) fn update_expiry(
         &mut self,
         (db, key, entry): (Db, &Key<'_>, SlotEntry),
         old_ms: Option<u64>,
@@ -72,26 +72,27 @@ impl Store {
         if old_ms == new_ms {
             return Ok(());
         }
-        if !self.has_fourth_engine() {
-            new_ms.map_or(Ok(()), |ms| self.note_deadline(db, key, ms))?;
-            return old_ms.map_or(Ok(()), |ms| self.forget_deadline(db, key, ms));
+        if !self.has_engine_v4() {
+            new_ms.map_or(Ok(()), |ms| self.insert_expiry_entry(db, key, ms))?;
+            return old_ms.map_or(Ok(()), |ms| self.remove_expiry_entry(db, key, ms));
         }
-        self.leave_list(db, key, old_ms)?;
+        self.remove_if_listed(db, key, old_ms)?;
         if let Some((entered, new_ms)) = self.entered.as_mut().zip(new_ms) {
             entered.due_ms = entered.due_ms.min(new_ms);
         }
-        let redating = Redating { old: Earliest::of(old_ms), new: Earliest::of(new_ms) };
-        self.redate_way((db, key, entry), redating)
+        let redating =
+            ExpiryChange { old: EarliestExpiry::of(old_ms), new: EarliestExpiry::of(new_ms) };
+        self.update_path_expiry((db, key, entry), redating)
     }
 
     /// Updates the earliest expiry times in the nodes above a key.
-    pub(super) fn redate_way(
+    pub(super) fn update_path_expiry(
         &mut self,
         (db, key, entry): (Db, &Key<'_>, SlotEntry),
-        redating: Redating,
+        redating: ExpiryChange,
     ) -> Result<()> {
         let trie = self.heap.get(entry.trie)?;
-        redating.way(&mut self.heap, trie, key.hash, 0)?;
+        redating.update_path(&mut self.heap, trie, key.hash, 0)?;
         if db.is_flat() {
             return Ok(());
         }
@@ -101,12 +102,12 @@ impl Store {
         for (table, len, step, changed) in
             [(low, slots::LOW_LEN, slots::ENTRY_WORDS, trie), (high, slots::HIGH_LEN, 1, low)]
         {
-            redating.node(&mut self.heap, table, |mem| {
-                if Earliest::below(mem, changed) == redating.old {
+            redating.update_node(&mut self.heap, table, |mem| {
+                if EarliestExpiry::below(mem, changed) == redating.old {
                     return Ok(redating.old);
                 }
                 let children = body_words(mem, table, len)?.step_by(step);
-                Ok(redating.old.or_later(mem, children, Earliest::below))
+                Ok(redating.old.min_over(mem, children, EarliestExpiry::below))
             })?;
         }
         Ok(())
@@ -114,18 +115,23 @@ impl Store {
 
     /// Removes a key from the expiry tree, if it is listed. The root must be owned.
     #[inline]
-    pub(super) fn leave_list(&mut self, db: Db, key: &Key<'_>, ms: Option<u64>) -> Result<()> {
+    pub(super) fn remove_if_listed(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        ms: Option<u64>,
+    ) -> Result<()> {
         let cell = word_of(self.row(db)?, root::EXPIRES);
         let expires = self.heap.get(cell)?;
         if expires & root::UNLISTED != 0 {
             return Ok(());
         }
         if let Some(ms) = ms
-            && self.view().lists(db, key, ms)?
+            && self.view().is_listed(db, key, ms)?
         {
-            self.forget_deadline(db, key, ms)?;
+            self.remove_expiry_entry(db, key, ms)?;
         }
-        if self.has_fourth_engine() && matches!(self.view().deadline(db, 0), Ok(None)) {
+        if self.has_engine_v4() && matches!(self.view().expiry_entry(db, 0), Ok(None)) {
             self.heap.set(cell, expires | root::UNLISTED)?;
         }
         Ok(())
@@ -138,45 +144,50 @@ impl Store {
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
     pub fn unlist(&mut self, db: Db, key: &Key<'_>) -> Result<bool> {
         let deadline_ms = self.get(db, key)?.and_then(|record| record.deadline_ms());
-        let Some(ms) = deadline_ms.filter(|_| self.has_fourth_engine()) else { return Ok(false) };
-        if !self.view().lists(db, key, ms)? {
+        let Some(ms) = deadline_ms.filter(|_| self.has_engine_v4()) else { return Ok(false) };
+        if !self.view().is_listed(db, key, ms)? {
             return Ok(false);
         }
         self.recycle(16);
         self.within(db, |store| {
             let entry = store.own_slot(db, key.slot)?;
             trie::own_path(&mut store.heap, entry.trie, key.hash, &mut |_, _| Ok(()))?;
-            store.redate((db, key, entry), None, deadline_ms)?;
-            store.leave_list(db, key, deadline_ms).map(|()| true)
+            store.update_expiry((db, key, entry), None, deadline_ms)?;
+            store.remove_if_listed(db, key, deadline_ms).map(|()| true)
         })
     }
 
     /// Inserts an expiry tree entry. The root must be owned.
-    pub(super) fn note_deadline(&mut self, db: Db, key: &Key<'_>, deadline_ms: u64) -> Result<()> {
-        let cell = self.deadlines_cell(db)?;
-        let entry = [deadline_ms, u64::from(key.slot.get()), key.hash];
-        if let Some(entered) = &mut self.entered {
-            entered.due_ms = entered.due_ms.min(deadline_ms & !OF_FIELDS);
-        }
-        let sharers = Deadlines::get(&self.heap.mem, self.heap.get(cell)?, &entry)?;
-        let count = sharers.map_or(0, |[count]| count) + 1;
-        Deadlines::insert(&mut self.heap, cell, &entry, &[count]).map(|_| ())
-    }
-
-    /// Removes an expiry tree entry. The root must be owned.
-    pub(super) fn forget_deadline(
+    pub(super) fn insert_expiry_entry(
         &mut self,
         db: Db,
         key: &Key<'_>,
         deadline_ms: u64,
     ) -> Result<()> {
-        let cell = self.deadlines_cell(db)?;
+        let cell = self.expiry_tree_cell(db)?;
         let entry = [deadline_ms, u64::from(key.slot.get()), key.hash];
-        match Deadlines::get(&self.heap.mem, self.heap.get(cell)?, &entry)? {
+        if let Some(entered) = &mut self.entered {
+            entered.due_ms = entered.due_ms.min(deadline_ms & !FIELD_EXPIRY_FLAG);
+        }
+        let sharers = ExpiryTree::get(&self.heap.mem, self.heap.get(cell)?, &entry)?;
+        let count = sharers.map_or(0, |[count]| count) + 1;
+        ExpiryTree::insert(&mut self.heap, cell, &entry, &[count]).map(|_| ())
+    }
+
+    /// Removes an expiry tree entry. The root must be owned.
+    pub(super) fn remove_expiry_entry(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        deadline_ms: u64,
+    ) -> Result<()> {
+        let cell = self.expiry_tree_cell(db)?;
+        let entry = [deadline_ms, u64::from(key.slot.get()), key.hash];
+        match ExpiryTree::get(&self.heap.mem, self.heap.get(cell)?, &entry)? {
             Some([count]) if count > 1 => {
-                Deadlines::insert(&mut self.heap, cell, &entry, &[count - 1]).map(|_| ())
+                ExpiryTree::insert(&mut self.heap, cell, &entry, &[count - 1]).map(|_| ())
             }
-            Some(_) => Deadlines::remove(&mut self.heap, cell, &entry).map(|_| ()),
+            Some(_) => ExpiryTree::remove(&mut self.heap, cell, &entry).map(|_| ()),
             None => Err(StoreError::corrupt("a deadline that no expiry tree knows", cell.at)),
         }
     }
@@ -184,9 +195,9 @@ impl Store {
 
 impl<'a> View<'a> {
     /// Whether the expiry tree lists the key with this expiry time.
-    pub(super) fn lists(&self, db: Db, key: &Key<'_>, deadline_ms: u64) -> Result<bool> {
+    pub(super) fn is_listed(&self, db: Db, key: &Key<'_>, deadline_ms: u64) -> Result<bool> {
         let entry = [deadline_ms, u64::from(key.slot.get()), key.hash];
-        Ok(Deadlines::get(self.mem, self.row_word(db, root::EXPIRY)?, &entry)?.is_some())
+        Ok(ExpiryTree::get(self.mem, self.row_word(db, root::EXPIRY)?, &entry)?.is_some())
     }
 
     /// Whether a database's expiry tree may list any key.
@@ -199,30 +210,30 @@ impl<'a> View<'a> {
     /// # Errors
     /// [`StoreError::Corrupt`] if the expiry tree is corrupt.
     pub fn listed(&self, db: Db, now_ms: u64) -> Result<u64> {
-        let after_ms = now_ms.saturating_add(1).min(OF_FIELDS);
-        Deadlines::rank(self.mem, self.row_word(db, root::EXPIRY)?, &[after_ms, 0, 0])
+        let after_ms = now_ms.saturating_add(1).min(FIELD_EXPIRY_FLAG);
+        ExpiryTree::rank(self.mem, self.row_word(db, root::EXPIRY)?, &[after_ms, 0, 0])
     }
 
     /// Returns the key entry at `rank` in a database's expiry tree, if any.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] if the expiry tree is corrupt.
-    pub fn deadline(&self, db: Db, rank: u64) -> Result<Option<Deadline>> {
+    pub fn expiry_entry(&self, db: Db, rank: u64) -> Result<Option<ExpiryEntry>> {
         let tree = self.row_word(db, root::EXPIRY)?;
-        let found = Deadlines::select(self.mem, tree, rank)?;
-        let found = found.filter(|(entry, ..)| entry[0] < OF_FIELDS);
-        Ok(found.map(|(entry, ..)| Deadline { db, entry }))
+        let found = ExpiryTree::select(self.mem, tree, rank)?;
+        let found = found.filter(|(entry, ..)| entry[0] < FIELD_EXPIRY_FLAG);
+        Ok(found.map(|(entry, ..)| ExpiryEntry { db, entry }))
     }
 
     /// Returns a key that matches an expiry tree entry.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the expiry tree and the keys disagree.
-    pub fn key_of(&self, deadline: &Deadline) -> Result<Record<'a>> {
-        let Deadline { db, entry: [deadline_ms, slot, hash] } = *deadline;
+    pub fn key_of(&self, deadline: &ExpiryEntry) -> Result<Record<'a>> {
+        let ExpiryEntry { db, entry: [deadline_ms, slot, hash] } = *deadline;
         let slot = SlotId::new(slot as u16)
             .ok_or_else(|| StoreError::corrupt("a deadline in a slot that cannot be", self.root))?;
-        let by_deadline = ByDeadline { hash, deadline_ms, hash_key: self.hash_key };
+        let by_deadline = ByExpiry { hash, deadline_ms, hash_key: self.hash_key };
         match trie::find(self.mem, self.trie_of(db, slot)?, hash, &by_deadline)? {
             Some(at) => Record::read(self.mem, at),
             None => Err(StoreError::corrupt("a deadline without its key", self.root)),

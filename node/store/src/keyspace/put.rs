@@ -1,7 +1,7 @@
 //! Inserting, replacing and removing keys.
 
-use super::{Db, Delta, Key, Pile, SlotEntry, Store};
-use crate::blob::{self, Body, Meta, Record, Value, Writing};
+use super::{Db, Delta, DropList, Key, SlotEntry, Store};
+use crate::blob::{self, Body, ChunkWriter, Meta, Record, Value};
 use crate::collection::numbered;
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset};
@@ -12,7 +12,7 @@ use crate::{artifacts, trie};
 impl Store {
     /// Sets the pool's feature bit for a type that is about to be written, and counts artifact
     /// puts.
-    pub(crate) fn note_type(&mut self, ty: blob::Type) {
+    pub(crate) fn mark_type_used(&mut self, ty: blob::Type) {
         self.features |= ty.feature();
         if ty == blob::Type::Artifact {
             self.artifact_puts += 1;
@@ -29,7 +29,7 @@ impl Store {
 
     fn put_within(&mut self, db: Db, key: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
         self.check_lengths(key, value.len() as u64)?;
-        self.note_type(meta.ty);
+        self.mark_type_used(meta.ty);
         if meta.ty == blob::Type::Json {
             if !blob::is_inline(key.bytes.len(), value.len() as u64) {
                 // Only strings are chunked. A document that does not fit inline becomes a
@@ -51,14 +51,14 @@ impl Store {
         self.recycle(16);
         if blob::is_inline(key.bytes.len(), value.len() as u64) {
             if key.bytes.len() <= KEY_INLINE_MAX {
-                return self.put_short(db, key, meta, value);
+                return self.put_inline(db, key, meta, value);
             }
             let at = self.write_blob(key, meta, &Body::Inline(value))?;
             return self.install(db, key, at);
         }
         let body = Body::Chunks { tree: 0, len: value.len() as u64 };
         let at = self.write_blob(key, meta, &body)?;
-        self.fill_long(at, |heap, writing| writing.write(heap, 0, value))?;
+        self.fill_chunks(at, |heap, writing| writing.write(heap, 0, value))?;
         self.install(db, key, at)
     }
 
@@ -82,25 +82,25 @@ impl Store {
         let at = blob::write_overflowing(&mut self.heap, key.bytes.len(), key.hash, meta, body)?;
         let record = Record::read(&self.heap.mem, at)?;
         let (len, cell) = (record.len(), record.key_cell());
-        let written = Writing { cell }.write(&mut self.heap, 0, key.bytes);
+        let written = ChunkWriter { cell }.write(&mut self.heap, 0, key.bytes);
         self.heap.seal(at, len)?;
         if written.is_err() {
             // The value may be shared with another blob.
-            self.free_block(at)?;
+            self.free_blob_shallow(at)?;
         }
         written.map(|()| at)
     }
 
     /// Fills a new blob's chunk tree and updates the blob's CRC.
-    pub(crate) fn fill_long(
+    pub(crate) fn fill_chunks(
         &mut self,
         at: Offset,
-        fill: impl FnOnce(&mut Heap, &Writing) -> Result<()>,
+        fill: impl FnOnce(&mut Heap, &ChunkWriter) -> Result<()>,
     ) -> Result<()> {
         let record = Record::read(&self.heap.mem, at)?;
         let (len, cell) = (record.len(), Cell { at: record.fields_at() });
         self.recycle_for_chunks(record.value().len());
-        let done = fill(&mut self.heap, &Writing { cell });
+        let done = fill(&mut self.heap, &ChunkWriter { cell });
         self.heap.seal(at, len)?;
         if done.is_err() {
             self.free_blob(at)?;
@@ -110,7 +110,7 @@ impl Store {
 
     /// Ensures space for linking a new blob, or frees it.
     pub(crate) fn ensure_or_free(&mut self, at: Offset) -> Result<()> {
-        let ensured = self.heap.alloc.ensure();
+        let ensured = self.heap.alloc.ensure_headroom();
         if ensured.is_err() {
             self.free_blob(at)?;
         }
@@ -120,7 +120,7 @@ impl Store {
     /// Links a finished blob under its key, and frees the one it replaces.
     pub(crate) fn install(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<()> {
         self.ensure_or_free(at)?;
-        match self.place(db, key, at) {
+        match self.link_blob(db, key, at) {
             Ok(Some(old)) => self.free_blob(old),
             Ok(None) => Ok(()),
             Err(e) => {
@@ -132,14 +132,19 @@ impl Store {
     }
 
     /// Links a blob under its key. Returns the one it replaces.
-    pub(super) fn place(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
-        self.within(db, |store| store.place_within(db, key, at))
+    pub(super) fn link_blob(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        at: Offset,
+    ) -> Result<Option<Offset>> {
+        self.within(db, |store| store.link_blob_within(db, key, at))
     }
 
-    fn place_within(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
+    fn link_blob_within(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
         let entry = self.own_slot(db, key.slot)?;
         let entries = self.by_key(key);
-        let [new_ms, of_new_fields] = self.deadlines_of(&Record::read(&self.heap.mem, at)?)?;
+        let [new_ms, of_new_fields] = self.expiries_of(&Record::read(&self.heap.mem, at)?)?;
         let place = trie::upsert(&mut self.heap, entry.trie, key.hash, &entries)?;
         place.fill(&mut self.heap, at)?;
         let mut delta = Delta::default();
@@ -148,12 +153,12 @@ impl Store {
         if let Some(old) = place.old {
             let record = Record::read(&self.heap.mem, old)?;
             delta.add(&record, -1);
-            old_deadlines = self.deadlines_of(&record)?;
+            old_deadlines = self.expiries_of(&record)?;
         }
         self.count(db, entry, delta)?;
         let [old_ms, of_old_fields] = old_deadlines;
-        self.redate((db, key, entry), old_ms, new_ms)?;
-        self.redate_fields(db, key, of_old_fields, of_new_fields)?;
+        self.update_expiry((db, key, entry), old_ms, new_ms)?;
+        self.update_field_expiry(db, key, of_old_fields, of_new_fields)?;
         Ok(place.old)
     }
 
@@ -181,7 +186,7 @@ impl Store {
         key: &Key<'_>,
         at: Offset,
     ) -> Result<(SlotEntry, Offset)> {
-        if self.heap.stays(at)?
+        if self.heap.is_mutable_in_place(at)?
             && !db.is_flat()
             && let Some(trie) = self.view().slot_entry(db, key.slot)?
         {
@@ -196,7 +201,7 @@ impl Store {
     }
 
     /// Unlinks a key. The caller frees its blob.
-    pub(super) fn take(&mut self, db: Db, key: &Key<'_>) -> Result<Option<Offset>> {
+    pub(super) fn unlink_key(&mut self, db: Db, key: &Key<'_>) -> Result<Option<Offset>> {
         let root = self.view().trie_of(db, key.slot)?;
         if trie::find(self.mem(), root, key.hash, &self.by_key(key))?.is_none() {
             return Ok(None);
@@ -208,10 +213,10 @@ impl Store {
         let record = Record::read(&self.heap.mem, old)?;
         let mut delta = Delta::default();
         delta.add(&record, -1);
-        let [deadline_ms, of_fields] = self.deadlines_of(&record)?;
+        let [deadline_ms, of_fields] = self.expiries_of(&record)?;
         self.count(db, entry, delta)?;
-        self.redate((db, key, entry), deadline_ms, None)?;
-        self.redate_fields(db, key, of_fields, None)?;
+        self.update_expiry((db, key, entry), deadline_ms, None)?;
+        self.update_field_expiry(db, key, of_fields, None)?;
         Ok(Some(old))
     }
 
@@ -223,7 +228,7 @@ impl Store {
         if db.is_in_table() && self.get(db, key)?.is_none() {
             return Ok(false);
         }
-        self.within(db, |store| match store.take(db, key)? {
+        self.within(db, |store| match store.unlink_key(db, key)? {
             Some(old) => store.free_blob(old).map(|()| true),
             None => Ok(false),
         })
@@ -233,16 +238,11 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
-    pub fn set_deadline(
-        &mut self,
-        db: Db,
-        key: &Key<'_>,
-        deadline_ms: Option<u64>,
-    ) -> Result<bool> {
-        self.within(db, |store| store.set_deadline_within(db, key, deadline_ms))
+    pub fn set_expiry(&mut self, db: Db, key: &Key<'_>, deadline_ms: Option<u64>) -> Result<bool> {
+        self.within(db, |store| store.set_expiry_within(db, key, deadline_ms))
     }
 
-    fn set_deadline_within(
+    fn set_expiry_within(
         &mut self,
         db: Db,
         key: &Key<'_>,
@@ -258,41 +258,41 @@ impl Store {
 
     /// Rewrites the blob at `at` with new metadata. The new blob takes over a large value's tree.
     pub(super) fn rewrite(&mut self, db: Db, key: &Key<'_>, at: Offset, meta: Meta) -> Result<()> {
-        let new = self.write_again(at, key, meta)?;
+        let new = self.shallow_copy_blob(at, key, meta)?;
         let moved = Record::read(self.mem(), at)?.is_nested();
-        self.ensure_or_give_back(new, moved)?;
-        match self.place(db, key, new)? {
-            Some(old) if moved => self.free_block(old),
+        self.ensure_or_free_shared(new, moved)?;
+        match self.link_blob(db, key, new)? {
+            Some(old) if moved => self.free_blob_shallow(old),
             Some(old) => self.free_blob(old),
             None => Ok(()),
         }
     }
 
     /// As [`ensure_or_free`](Self::ensure_or_free), for a blob that may share another's tree.
-    pub(crate) fn ensure_or_give_back(&mut self, at: Offset, shared: bool) -> Result<()> {
+    pub(crate) fn ensure_or_free_shared(&mut self, at: Offset, shared: bool) -> Result<()> {
         if !shared {
             return self.ensure_or_free(at);
         }
-        let ensured = self.heap.alloc.ensure();
+        let ensured = self.heap.alloc.ensure_headroom();
         if ensured.is_err() {
-            self.free_block(at)?;
+            self.free_blob_shallow(at)?;
         }
         ensured
     }
 
     /// Frees a blob but not its value's trees, which another blob now owns.
-    pub(crate) fn free_block(&mut self, at: Offset) -> Result<()> {
+    pub(crate) fn free_blob_shallow(&mut self, at: Offset) -> Result<()> {
         let record = Record::read(&self.heap.mem, at)?;
         let (len, key_tree) = (record.len(), record.key_tree());
         self.heap.free(at, len)?;
         match key_tree {
             0 => Ok(()),
-            tree => self.drop_tree(Pile::LIVE, tree, pool::dropped::CHUNKS),
+            tree => self.drop_tree(DropList::LIVE, tree, pool::dropped::CHUNKS),
         }
     }
 
     /// Writes a blob with the value at `from`: inline values are copied, trees shared.
-    pub(crate) fn write_again(
+    pub(crate) fn shallow_copy_blob(
         &mut self,
         from: Offset,
         key: &Key<'_>,
@@ -308,7 +308,11 @@ impl Store {
             Value::Tree(roots) => {
                 let body = Body::Tree(roots, record.stream_fields(&mem)?);
                 let at = self.write_blob(key, meta, &body)?;
-                numbered::take_over(&mut self.heap, at, numbered::next_number(&mem, &record))?;
+                numbered::inherit_next_number(
+                    &mut self.heap,
+                    at,
+                    numbered::next_number(&mem, &record),
+                )?;
                 Ok(at)
             }
             Value::Inline(bytes) if blob::is_inline(key.bytes.len(), bytes.len() as u64) => {
@@ -317,7 +321,7 @@ impl Store {
             Value::Inline(bytes) => {
                 let body = Body::Chunks { tree: 0, len: bytes.len() as u64 };
                 let at = self.write_blob(key, meta, &body)?;
-                self.fill_long(at, |heap, writing| writing.write(heap, 0, bytes))?;
+                self.fill_chunks(at, |heap, writing| writing.write(heap, 0, bytes))?;
                 Ok(at)
             }
         }

@@ -7,9 +7,9 @@ use cairn_protocol::slot::SlotId;
 use super::{Db, Delta, Key, Record, Store, View};
 use crate::error::Result;
 use crate::heap::{Cell, Offset};
-use crate::keyspace::Pile;
+use crate::keyspace::DropList;
 use crate::layout::pool::dropped;
-use crate::trie::earliest::{Earliest, Redating};
+use crate::trie::earliest::{EarliestExpiry, ExpiryChange};
 use crate::trie::visit_from;
 
 /// A change to a key.
@@ -101,7 +101,7 @@ impl Store {
         visit_from(self.mem(), trie, 0, &mut |_, entries| {
             for &entry in entries {
                 let record = Record::read(self.mem(), entry)?;
-                let of_key = self.deadlines_of(&record)?;
+                let of_key = self.expiries_of(&record)?;
                 if of_key != [None; 2] {
                     deadlines.push((of_key, record.key_hash(&self.hash_key)));
                 }
@@ -111,11 +111,14 @@ impl Store {
         let entry = self.own_slot(db, slot)?;
         for ([deadline_ms, of_fields], hash) in deadlines {
             let key = Key { bytes: &[], slot, hash };
-            self.leave_list(db, &key, deadline_ms)?;
-            self.redate_fields(db, &key, of_fields, None)?;
+            self.remove_if_listed(db, &key, deadline_ms)?;
+            self.update_field_expiry(db, &key, of_fields, None)?;
         }
-        let redating = Redating { old: Earliest::below(self.mem(), trie), new: Earliest::NEVER };
-        self.drop_tree(Pile::LIVE, trie, dropped::KEYS)?;
+        let redating = ExpiryChange {
+            old: EarliestExpiry::below(self.mem(), trie),
+            new: EarliestExpiry::NEVER,
+        };
+        self.drop_tree(DropList::LIVE, trie, dropped::KEYS)?;
         let counts = self.heap.get(Cell { at: entry.trie.at + 8 })?;
         let bytes = self.heap.get(Cell { at: entry.trie.at + 16 })?;
         let delta = Delta {
@@ -126,7 +129,7 @@ impl Store {
         };
         self.count(db, entry, delta)?;
         self.heap.set(entry.trie, 0)?;
-        self.redate_way((db, &Key { slot, ..Key::default() }, entry), redating)
+        self.update_path_expiry((db, &Key { slot, ..Key::default() }, entry), redating)
     }
 }
 
@@ -141,9 +144,9 @@ mod tests {
     use crate::check::check;
     use crate::media::HeapMedia;
     use crate::persist::Mem;
-    use crate::pool::{Committer, PoolOptions};
+    use crate::pool::{Checkpointer, PoolOptions};
 
-    fn pool() -> (Arc<Mem>, Store, Committer) {
+    fn pool() -> (Arc<Mem>, Store, Checkpointer) {
         let options =
             PoolOptions { capacity_bytes: 32 << 20, new_hash_key: [1, 2], new_uuid: [3; 16] };
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(40 << 20))));
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_shows_and_nothing_else() {
+    fn only_changed_keys_are_reported() {
         let (_mem, mut store, _committer) = pool();
         for n in 0..500 {
             put(&mut store, &format!("{{a}}{n}"), "old", (n % 2 == 0).then_some(1 << 40));
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_goes_whole_and_leaves_the_rest() {
+    fn dropping_a_slot_leaves_other_slots_intact() {
         let (mem, mut store, mut committer) = pool();
         for n in 0..400 {
             put(&mut store, &format!("{{a}}{n}"), "v", (n % 3 == 0).then_some(1000 + n));
@@ -218,7 +221,7 @@ mod tests {
         assert!(name.starts_with(b"{b}"));
         while store.reclaim(64).unwrap() {}
         let sealed = store.seal().expect("there is something to commit");
-        store.release(committer.commit(sealed).unwrap());
+        store.release(committer.checkpoint(sealed).unwrap());
         drop((store, committer));
         let report = check(mem, true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");

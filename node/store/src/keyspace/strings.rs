@@ -1,7 +1,7 @@
 //! Writing into a part of a string.
 
 use super::{Db, Key, Store};
-use crate::blob::{self, Body, Encoding, Meta, Record, Value, Writing};
+use crate::blob::{self, Body, ChunkWriter, Encoding, Meta, Record, Value};
 use crate::error::Result;
 use crate::heap::{Cell, Offset};
 use cairn_protocol::checksum::Checksums;
@@ -87,7 +87,7 @@ impl Store {
             inline => {
                 let first = inline.and_then(|value| value.as_inline()).unwrap_or_default();
                 let at = self.write_blob(key, meta, &Body::Chunks { tree: 0, len })?;
-                self.fill_long(at, |heap, writing| {
+                self.fill_chunks(at, |heap, writing| {
                     writing.write(heap, 0, first)?;
                     writing.write(heap, offset, bytes)
                 })?;
@@ -116,10 +116,10 @@ impl Store {
         let (blob_len, cell) = (record.len(), Cell { at: record.fields_at() });
         // Modifying the tree may free the old blob's root, so link the new blob even on error.
         // Bytes that did not fit are left unwritten.
-        let done = Writing { cell }.write(&mut self.heap, offset, bytes);
+        let done = ChunkWriter { cell }.write(&mut self.heap, offset, bytes);
         self.heap.seal(at, blob_len)?;
-        if let Some(old) = self.place(db, key, at)? {
-            self.free_block(old)?;
+        if let Some(old) = self.link_blob(db, key, at)? {
+            self.free_blob_shallow(old)?;
         }
         done
     }

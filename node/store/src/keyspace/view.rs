@@ -3,7 +3,7 @@
 use cairn_protocol::once::SenderKind;
 use cairn_protocol::slot::{SlotId, slot_of};
 
-use super::{ByKey, Db, KEY_BYTES, Key, low_cell, row_bytes, word_of};
+use super::{ByKey, Db, KEY_OVERHEAD_BYTES, Key, low_cell, row_bytes, word_of};
 use crate::blob::{Record, Type, Value};
 use crate::error::Result;
 use crate::hash::siphash13;
@@ -13,7 +13,7 @@ use crate::persist::Mem;
 use crate::trie;
 
 /// Lookups prefetched together, to overlap their cache misses.
-const FETCHED_TOGETHER: usize = 16;
+const PREFETCH_BATCH: usize = 16;
 
 /// A root to read from: the live one under the shard's lock, or a pinned one without.
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns this view with a snapshot catalog.
-    pub(crate) fn with_catalogue(self, catalogue: Offset) -> View<'a> {
+    pub(crate) fn with_catalog(self, catalogue: Offset) -> View<'a> {
         View { catalogue, ..self }
     }
 
@@ -150,7 +150,7 @@ impl<'a> View<'a> {
     /// Prefetches the lookup paths of these keys in lockstep, so that their cache misses overlap.
     /// Corruption is left for `get` to report.
     pub fn prefetch(&self, keys: &[(Db, Key<'_>)]) {
-        for keys in keys.chunks(FETCHED_TOGETHER) {
+        for keys in keys.chunks(PREFETCH_BATCH) {
             View::prefetch_among(keys.iter().map(|(db, key)| (*self, *db, *key)));
         }
     }
@@ -159,7 +159,7 @@ impl<'a> View<'a> {
     #[inline]
     pub fn prefetch_among<'v>(keys: impl Iterator<Item = (View<'v>, Db, Key<'v>)>) {
         // The slot table is too large for the nearest caches, so its cells are fetched together too.
-        let mut cells = [None; FETCHED_TOGETHER];
+        let mut cells = [None; PREFETCH_BATCH];
         for (place, (view, db, key)) in cells.iter_mut().zip(keys) {
             if let Ok(Some(cell)) = view.trie_cell(db, key.slot) {
                 view.mem.prefetch(cell.at);
@@ -167,7 +167,7 @@ impl<'a> View<'a> {
             }
         }
         let cells = cells.iter().flatten();
-        View::fetch_together(
+        View::prefetch_paths(
             cells.map(|&(mem, cell, hash)| Some((mem, mem.word(cell.at).ok()?, hash))),
         );
     }
@@ -179,18 +179,19 @@ impl<'a> View<'a> {
         if !matches!(record.ty(), Type::Hash | Type::Set | Type::ZSet) {
             return;
         }
-        for names in names.chunks(FETCHED_TOGETHER) {
+        for names in names.chunks(PREFETCH_BATCH) {
             let root = |name: &&[u8]| Some((self.mem, roots.tree, siphash13(&self.hash_key, name)));
-            View::fetch_together(names.iter().map(root));
+            View::prefetch_paths(names.iter().map(root));
         }
     }
 
     /// Descends several tries in lockstep, each towards its hash.
     #[inline]
-    fn fetch_together<'m>(ways: impl Iterator<Item = Option<(&'m Mem, u64, u64)>>) {
-        let mut steps = [None; FETCHED_TOGETHER];
+    fn prefetch_paths<'m>(ways: impl Iterator<Item = Option<(&'m Mem, u64, u64)>>) {
+        let mut steps = [None; PREFETCH_BATCH];
         for (step, way) in steps.iter_mut().zip(ways) {
-            *step = way.map(|(mem, root, hash)| (mem, trie::Step::new(mem, root, hash), hash));
+            *step = way
+                .map(|(mem, root, hash)| (mem, trie::PrefetchCursor::new(mem, root, hash), hash));
         }
         let mut busy = true;
         while busy {
@@ -237,10 +238,10 @@ impl<'a> View<'a> {
     }
 
     /// Accounted size of the dedup records for one kind of sender.
-    pub fn receipt_bytes(&self, kind: SenderKind) -> u64 {
+    pub fn dedup_bytes(&self, kind: SenderKind) -> u64 {
         let bytes = |entry: Cell| -> Result<u64> {
             let count = self.mem.word(entry.at + 8)? & u64::from(u32::MAX);
-            Ok(self.mem.word(entry.at + 16)?.saturating_add(count * KEY_BYTES))
+            Ok(self.mem.word(entry.at + 16)?.saturating_add(count * KEY_OVERHEAD_BYTES))
         };
         let entry = self.slot_entry(Db::STAGE, kind.slot()).ok().flatten();
         entry.and_then(|entry| bytes(entry).ok()).unwrap_or(0)

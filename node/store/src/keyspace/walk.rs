@@ -9,7 +9,7 @@ use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::trie::LEAF_ENTRIES;
 use crate::layout::pool::{HEADER, root, slots};
-use crate::trie::{Position, fetch_leaves, fetch_node, visit_from};
+use crate::trie::{Position, prefetch_leaves, prefetch_node, visit_from};
 
 /// Callback for each key or member; `false` stops the walk.
 pub type Visit<'v, 'a> = dyn FnMut(&Record<'a>) -> Result<bool> + 'v;
@@ -99,7 +99,7 @@ impl<'a> View<'a> {
         mut visit: impl FnMut(u64, Record<'a>),
     ) -> Result<u64> {
         let (mut blobs, mut count) = ([0; SWEPT_KEYS + LEAF_ENTRIES], 0);
-        let next = self.fetch_blobs(db, cursor, |entries| {
+        let next = self.prefetch_blobs(db, cursor, |entries| {
             blobs[count..][..entries.len()].copy_from_slice(entries);
             count += entries.len();
         })?;
@@ -112,7 +112,7 @@ impl<'a> View<'a> {
 
     /// Prefetches the blobs of a few leaves from `cursor`, and passes their offsets to `each`.
     /// Blocks are scattered, so reading them one by one would mostly stall on memory.
-    pub(crate) fn fetch_blobs(
+    pub(crate) fn prefetch_blobs(
         &self,
         db: Db,
         cursor: u64,
@@ -128,11 +128,11 @@ impl<'a> View<'a> {
                 return Ok(cursor_at(slot, 0));
             }
             if from > 0 {
-                fetch_leaves(self.mem, trie, from);
+                prefetch_leaves(self.mem, trie, from);
             } else if !db.is_flat() {
                 let ahead = |slots| self.trie_of(db, slot_id((slot + slots) % SLOTS)?);
-                fetch_leaves(self.mem, ahead(1).unwrap_or(0), 0);
-                fetch_node(self.mem, ahead(4).unwrap_or(0));
+                prefetch_leaves(self.mem, ahead(1).unwrap_or(0), 0);
+                prefetch_node(self.mem, ahead(4).unwrap_or(0));
             }
             let position = visit_from(self.mem, trie, from, &mut |_, entries| {
                 for &entry in entries {

@@ -15,7 +15,7 @@
 //! end                     28 B
 //! ```
 //! Checkpoints of different pools are not synchronized. So each pool except the first shard's,
-//! which holds no data, has a snapshot named by [`moment`], and must be rolled back to it on
+//! which holds no data, has a snapshot named by [`backup_snapshot_name`], and must be rolled back to it on
 //! restore.
 //!
 //! Version 3 is data with artifacts:
@@ -32,21 +32,21 @@
 /// The newest format that this build writes and reads.
 pub const VERSION: u32 = WITH_ARTIFACTS;
 /// Format version for a single pool.
-pub const ONE: u32 = 1;
+pub const SINGLE_SHARD: u32 = 1;
 /// Format version for several shards.
-pub const SEVERAL: u32 = 2;
+pub const MULTI_SHARD: u32 = 2;
 /// Format version for pools with artifacts.
 pub const WITH_ARTIFACTS: u32 = 3;
 /// Features that a build must support to read a backup. Optional ones go in `compat`.
 pub const INCOMPAT: u64 = 0;
 
 /// Name prefix of the snapshots that backups take. No client snapshot has it.
-pub const MOMENTS: &[u8] = b"\0backup:";
+pub const SNAPSHOT_PREFIX: &[u8] = b"\0backup:";
 
 /// Returns the snapshot name for the backup with this id.
-pub fn moment(id: &[u8; 16]) -> Vec<u8> {
+pub fn backup_snapshot_name(id: &[u8; 16]) -> Vec<u8> {
     let id = u128::from_be_bytes(*id);
-    [MOMENTS, format!("{id:032x}").as_bytes()].concat()
+    [SNAPSHOT_PREFIX, format!("{id:032x}").as_bytes()].concat()
 }
 
 /// The backup header.

@@ -93,7 +93,7 @@ pub const ALIGN: usize = 8;
 /// Length of a segment unless the options say otherwise.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// Segment length on small devices: just enough for the largest entry.
-pub const SHORT_SEGMENT_BYTES: u64 = 9 << 20;
+pub const SMALL_SEGMENT_BYTES: u64 = 9 << 20;
 /// Shortest segment that makes sense (tests use it).
 pub const MIN_SEGMENT_BYTES: u64 = 4096;
 /// Longest segment: offsets are 32 bits wide.
@@ -104,7 +104,7 @@ pub const MAX_PAYLOAD_BYTES: usize = (8 << 20) + (64 << 10);
 
 /// Largest payload of a record in segments of that length.
 pub const fn max_payload_bytes(segment_bytes: u64) -> usize {
-    match segment_bytes < SHORT_SEGMENT_BYTES {
+    match segment_bytes < SMALL_SEGMENT_BYTES {
         true => segment_bytes as usize / 2,
         false => MAX_PAYLOAD_BYTES,
     }

@@ -37,30 +37,30 @@ pub const VERSION: u32 = 1;
 /// Features an older build may ignore.
 pub const COMPAT: u32 = 0;
 /// Features without which a build must not open the pool at all.
-pub const INCOMPAT: u32 = FILLS_LIMIT
+pub const INCOMPAT: u32 = FULL_LIMIT
     | STREAMS
     | OVERFLOWING_KEYS
-    | FIELD_DEADLINES
-    | SPREAD
+    | FIELD_TTLS
+    | SHARDED
     | NEWER_STREAMS
     | DERIVED
     | JSON
     | NUMBERED_FIELDS
     | DATABASES
     | ARTIFACTS
-    | FOURTH_ENGINE
-    | FIFTH_ENGINE;
+    | ENGINE_V4
+    | ENGINE_V5;
 /// Content may use the full memory limit. An older build would refuse writes that other replicas
 /// accept.
-pub const FILLS_LIMIT: u32 = 1;
+pub const FULL_LIMIT: u32 = 1;
 /// The data is sharded. An older build would serve only this pool's keys.
-pub const SPREAD: u32 = 16;
+pub const SHARDED: u32 = 16;
 /// The pool has held a stream, which an older build would treat as corruption.
 pub const STREAMS: u32 = 2;
 /// The pool has held a key, field or member that does not fit in a blob.
 pub const OVERFLOWING_KEYS: u32 = 4;
 /// The pool has held a hash field with a TTL.
-pub const FIELD_DEADLINES: u32 = 8;
+pub const FIELD_TTLS: u32 = 8;
 /// A stream entry was released by its consumer or given a producer id. An older build would treat
 /// that metadata as corruption.
 pub const NEWER_STREAMS: u32 = 32;
@@ -75,9 +75,9 @@ pub const DATABASES: u32 = 1024;
 /// The pool has referenced an artifact, whose key an older build would treat as corruption.
 pub const ARTIFACTS: u32 = 2048;
 /// Entries follow the rules of engine version 4; an older build would apply them differently.
-pub const FOURTH_ENGINE: u32 = 4096;
+pub const ENGINE_V4: u32 = 4096;
 /// Entries follow the rules of engine version 5.
-pub const FIFTH_ENGINE: u32 = 8192;
+pub const ENGINE_V5: u32 = 8192;
 /// Features without which a build may only read the pool.
 pub const RO_COMPAT: u32 = 0;
 
@@ -129,16 +129,17 @@ pub mod sb {
     pub const LIVE_BYTES: usize = 120;
     pub const SNAPSHOTS: usize = 128;
     pub const MEMBERSHIP_LEN: usize = 136;
-    pub const VOID_COUNT: usize = 140;
+    pub const ABORTED_RANGE_COUNT: usize = 140;
     pub const LIMIT_BYTES: usize = 144;
     pub const MEMBERSHIP: usize = 1024;
     pub const MEMBERSHIP_MAX: usize = 1024;
-    pub const VOIDS: usize = 2048;
-    pub const VOIDS_MAX: usize = 64;
+    pub const ABORTED_RANGES: usize = 2048;
+    pub const ABORTED_RANGES_MAX: usize = 64;
     pub const CRC: usize = 4092;
     const _: () = assert!(LIMIT_BYTES + 8 <= MEMBERSHIP);
-    const _: () = assert!(MEMBERSHIP + MEMBERSHIP_MAX == VOIDS);
-    const _: () = assert!(VOIDS + VOIDS_MAX * 16 <= CRC && CRC + 4 == super::SUPERBLOCK);
+    const _: () = assert!(MEMBERSHIP + MEMBERSHIP_MAX == ABORTED_RANGES);
+    const _: () =
+        assert!(ABORTED_RANGES + ABORTED_RANGES_MAX * 16 <= CRC && CRC + 4 == super::SUPERBLOCK);
 }
 
 // -------------------------------------------------------------- slab records
@@ -306,7 +307,7 @@ pub mod kind {
     /// A chunk of a list.
     pub const LIST_CHUNK: u8 = 11;
     /// The snapshot catalog.
-    pub const CATALOGUE: u8 = 12;
+    pub const CATALOG: u8 = 12;
     /// A snapshot.
     pub const SNAPSHOT: u8 = 13;
     /// A page of blocks that only snapshots see.
@@ -559,7 +560,7 @@ pub mod blob {
     pub const TYPE_MASK: u8 = 0x0f;
     pub const NUMBERED: u8 = 0x0f;
     /// The bits of a NUMBERED blob's count that mean the same as in any other.
-    pub const BESIDE_NUMBER: u32 = 0x00ff_ff00;
+    pub const NON_NUMBER_MASK: u32 = 0x00ff_ff00;
     /// Maximum inline key length: a block minus all optional fields.
     pub const KEY_INLINE_MAX: usize = 15_000;
     /// Size of the fields that replace a longer key.
@@ -575,7 +576,7 @@ pub mod blob {
         let shortest = super::HEADER + ARTIFACT_VALUE_BYTES;
         let class = super::CLASS_BY_WORDS[shortest.div_ceil(8)];
         assert!(super::CLASS_BYTES[class as usize] as usize == ARTIFACT_BLOCK_BYTES);
-        assert!(shortest + 16 + cairn_protocol::artifact::KEY_MAX <= ARTIFACT_BLOCK_BYTES);
+        assert!(shortest + 16 + cairn_protocol::artifact::KEY_BYTES_MAX <= ARTIFACT_BLOCK_BYTES);
     };
     /// Bytes of the fields of a NESTED string.
     pub const CHUNKS_FIELDS: usize = 16;
@@ -697,7 +698,7 @@ pub mod dropped {
 /// is the newest.
 pub mod snapshot {
     #![allow(missing_docs)]
-    pub const CATALOGUE_LEN: usize = 40;
+    pub const CATALOG_LEN: usize = 40;
     pub const NEWEST: usize = 2;
     pub const GARBAGE: usize = 3;
     pub const KEPT_BYTES: usize = 4;
@@ -727,7 +728,7 @@ pub mod snapshot {
     pub const GARBAGE_TREES: usize = 6;
     const _: () = assert!((PAGES + 1) * 8 == LEN && LEN + NAME_MAX <= super::BLOCK_MAX);
     const _: () = assert!((GARBAGE_TREES + 1) * 8 == GARBAGE_LEN);
-    const _: () = assert!((KEPT_BYTES + 1) * 8 == CATALOGUE_LEN);
+    const _: () = assert!((KEPT_BYTES + 1) * 8 == CATALOG_LEN);
 }
 
 #[cfg(test)]
@@ -772,7 +773,7 @@ mod tests {
     }
 
     #[test]
-    fn a_capacity_fits_the_bytes_that_it_was_made_from() {
+    fn capacity_within_inverts_file_bytes() {
         for extents in 1..400 {
             let capacity = extents * (EXTENT + RECORDS_PER_EXTENT_BYTES);
             let less = (extents - 1) * (EXTENT + RECORDS_PER_EXTENT_BYTES);

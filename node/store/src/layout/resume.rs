@@ -13,8 +13,7 @@
 //! ```
 
 use super::pool::{
-    FIELD_DEADLINES, FILLS_LIMIT, OVERFLOWING_KEYS, PAGE, SPREAD, STREAMS, SUPERBLOCK,
-    SUPERBLOCK_AT,
+    FIELD_TTLS, FULL_LIMIT, OVERFLOWING_KEYS, PAGE, SHARDED, STREAMS, SUPERBLOCK, SUPERBLOCK_AT,
 };
 
 /// "cairnrsm".
@@ -23,13 +22,13 @@ pub const MAGIC: u64 = u64::from_ne_bytes(*b"cairnrsm");
 pub const VERSION: u64 = 2;
 /// The version if the pool uses features beyond [`FEATURES`], which its superblocks may not record
 /// yet.
-pub const VERSION_WITH_MORE: u64 = 3;
+pub const VERSION_WITH_NEW_FEATURES: u64 = 3;
 /// The version from engine version 4 on, for the same reason.
-pub const VERSION_WITH_FOURTH_ENGINE: u64 = 4;
+pub const VERSION_WITH_ENGINE_V4: u64 = 4;
 /// The version from engine version 5 on.
-pub const VERSION_WITH_FIFTH_ENGINE: u64 = 5;
+pub const VERSION_WITH_ENGINE_V5: u64 = 5;
 /// The features that a build knows if it knows only the first version.
-pub const FEATURES: u32 = FILLS_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_DEADLINES | SPREAD;
+pub const FEATURES: u32 = FULL_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_TTLS | SHARDED;
 
 /// Offset in the pool file, after the first superblock, of a copy of the sequence. It is written
 /// just before the savepoint is published, and detects a pool reverted to an earlier state.
@@ -51,7 +50,7 @@ pub mod header {
     pub const FILES: [u64; 3] = [56, 64, 72];
     /// This file's ctime, in ns. Overwriting the file with a copy changes it, and it cannot be
     /// forged.
-    pub const CHANGED: u64 = 80;
+    pub const CTIME: u64 = 80;
     /// Incremented by a single store to publish each savepoint.
     pub const SEQUENCE: u64 = 128;
     /// The sequence that the undo log goes back to.
@@ -68,7 +67,7 @@ pub const STATE_AT: [u64; 2] = [4096, 8192];
 pub mod state {
     pub const EPOCH: usize = 0;
     pub const ROOT: usize = 1;
-    pub const CATALOGUE: usize = 2;
+    pub const CATALOG: usize = 2;
     pub const TERM: usize = 3;
     pub const INDEX: usize = 4;
     pub const CLOCK_MS: usize = 5;
@@ -88,7 +87,7 @@ pub mod state {
     pub const LOST_UPTO: usize = 16;
     pub const MEMBERSHIP_LEN: usize = 17;
     /// The last checkpointed epoch at the savepoint.
-    pub const COMMITTED: usize = 18;
+    pub const CHECKPOINTED: usize = 18;
     pub const WORDS: usize = 19;
 }
 

@@ -8,7 +8,7 @@ use cairn_protocol::number::parse_i64;
 use std::ops::Range;
 
 /// Bytes that an element in a blob takes in its chunk.
-const LONG_BYTES: usize = 8;
+const BLOB_POINTER_BYTES: usize = 8;
 
 /// Encoded size of an element with a two-byte length.
 fn middle_bytes(len: [u8; 2]) -> usize {
@@ -86,7 +86,7 @@ pub fn listpack_len(element: &[u8]) -> u64 {
 /// Encodes an element so that it can be parsed from either end.
 pub(crate) fn encode(mem: &Mem, item: Item<'_>, out: &mut Vec<u8>) -> Result<Sum> {
     let before = out.len();
-    out.reserve(LONG_BYTES + if let Item::Inline(bytes) = item { bytes.len() } else { 0 });
+    out.reserve(BLOB_POINTER_BYTES + if let Item::Inline(bytes) = item { bytes.len() } else { 0 });
     match item {
         Item::Inline(bytes) if bytes.len() < layout::MIDDLE as usize => {
             out.push(bytes.len() as u8);
@@ -176,7 +176,7 @@ impl Chunk {
 
     /// Visits each blob-backed element with its index, the position of its pointer in the block,
     /// and the blob's offset.
-    pub fn each_long(
+    pub fn each_blob_element(
         &self,
         mem: &Mem,
         visit: &mut dyn FnMut(u64, u64, Offset) -> Result<()>,
@@ -186,7 +186,7 @@ impl Chunk {
         }
         let (bytes, mut at, mut index) = (self.bytes(mem)?, 0, 0);
         while at < bytes.len() {
-            let (item, end) = self.after(bytes, at)?;
+            let (item, end) = self.item_after(bytes, at)?;
             if let Item::Long(blob) = item {
                 visit(index, self.start + at as u64 + 1, blob)?;
             }
@@ -195,14 +195,19 @@ impl Chunk {
         Ok(())
     }
 
-    /// Updates a blob pointer in an owned chunk, at a position reported by [`Chunk::each_long`].
-    pub fn point(heap: &mut Heap, chunk: Offset, place: u64, blob: Offset) -> Result<()> {
+    /// Updates a blob pointer in an owned chunk, at a position reported by [`Chunk::each_blob_element`].
+    pub fn set_blob_pointer(
+        heap: &mut Heap,
+        chunk: Offset,
+        place: u64,
+        blob: Offset,
+    ) -> Result<()> {
         heap.store(chunk + place, &blob.to_le_bytes()[..6])
     }
 
     /// Overwrites the same-length element at `from`. Returns false if the chunk is not owned.
-    pub fn write_over(&self, heap: &mut Heap, from: usize, element: &[u8]) -> Result<bool> {
-        if !heap.stays(self.at)? {
+    pub fn overwrite(&self, heap: &mut Heap, from: usize, element: &[u8]) -> Result<bool> {
+        if !heap.is_mutable_in_place(self.at)? {
             return Ok(false);
         }
         let rim = if element.len() < usize::from(layout::MIDDLE) { 1 } else { 3 };
@@ -215,7 +220,7 @@ impl Chunk {
     }
 
     #[cold]
-    fn broken(&self) -> StoreError {
+    fn corrupt_error(&self) -> StoreError {
         StoreError::corrupt("elements of a list that do not add up", self.at)
     }
 
@@ -226,11 +231,11 @@ impl Chunk {
             from += match bytes.get(from..) {
                 Some(&[len, ..]) if len < layout::MIDDLE => usize::from(len) + 2,
                 Some(&[layout::MIDDLE, low, high, ..]) => middle_bytes([low, high]),
-                Some(&[layout::LONG, ..]) => LONG_BYTES,
-                _ => return Err(self.broken()),
+                Some(&[layout::LONG, ..]) => BLOB_POINTER_BYTES,
+                _ => return Err(self.corrupt_error()),
             };
         }
-        if from <= bytes.len() { Ok(from) } else { Err(self.broken()) }
+        if from <= bytes.len() { Ok(from) } else { Err(self.corrupt_error()) }
     }
 
     /// Where the last `count` elements begin.
@@ -240,10 +245,10 @@ impl Chunk {
             let len = match *bytes {
                 [.., len] if len < layout::MIDDLE => usize::from(len) + 2,
                 [.., low, high, layout::MIDDLE] => middle_bytes([low, high]),
-                [.., layout::LONG] => LONG_BYTES,
-                _ => return Err(self.broken()),
+                [.., layout::LONG] => BLOB_POINTER_BYTES,
+                _ => return Err(self.corrupt_error()),
             };
-            bytes = &bytes[..bytes.len().checked_sub(len).ok_or_else(|| self.broken())?];
+            bytes = &bytes[..bytes.len().checked_sub(len).ok_or_else(|| self.corrupt_error())?];
         }
         Ok(bytes.len())
     }
@@ -261,20 +266,20 @@ impl Chunk {
         match self.bytes(mem)? {
             [layout::MIDDLE, low, high, rest @ ..] => {
                 let body = rest.get(..u16::from_le_bytes([*low, *high]).into());
-                body.map(Item::Inline).ok_or_else(|| self.broken())
+                body.map(Item::Inline).ok_or_else(|| self.corrupt_error())
             }
-            bytes => Ok(self.after(bytes, 0)?.0),
+            bytes => Ok(self.item_after(bytes, 0)?.0),
         }
     }
 
     /// The element that begins at `from`, and where it ends.
     #[inline]
-    pub fn after<'a>(&self, bytes: &'a [u8], from: usize) -> Result<(Item<'a>, usize)> {
-        let mark = *bytes.get(from).ok_or_else(|| self.broken())?;
+    pub fn item_after<'a>(&self, bytes: &'a [u8], from: usize) -> Result<(Item<'a>, usize)> {
+        let mark = *bytes.get(from).ok_or_else(|| self.corrupt_error())?;
         let (body, rim) = match mark {
             layout::LONG => (6, 1),
             layout::MIDDLE => {
-                let len = bytes.get(from + 1..from + 3).ok_or_else(|| self.broken())?;
+                let len = bytes.get(from + 1..from + 3).ok_or_else(|| self.corrupt_error())?;
                 (usize::from(len[0]) | usize::from(len[1]) << 8, 3)
             }
             len => (usize::from(len), 1),
@@ -284,19 +289,19 @@ impl Chunk {
     }
 
     /// The element that ends at `end`, and where it begins.
-    pub fn before<'a>(&self, bytes: &'a [u8], end: usize) -> Result<(Item<'a>, usize)> {
+    pub fn item_before<'a>(&self, bytes: &'a [u8], end: usize) -> Result<(Item<'a>, usize)> {
         let mark = end.checked_sub(1).and_then(|last| bytes.get(last));
-        let mark = *mark.ok_or_else(|| self.broken())?;
+        let mark = *mark.ok_or_else(|| self.corrupt_error())?;
         let (body, rim) = match mark {
             layout::LONG => (6, 1),
             layout::MIDDLE => {
                 let len = end.checked_sub(3).and_then(|from| bytes.get(from..from + 2));
-                let len = len.ok_or_else(|| self.broken())?;
+                let len = len.ok_or_else(|| self.corrupt_error())?;
                 (usize::from(len[0]) | usize::from(len[1]) << 8, 3)
             }
             len => (usize::from(len), 1),
         };
-        let from = end.checked_sub(body + 2 * rim).ok_or_else(|| self.broken())?;
+        let from = end.checked_sub(body + 2 * rim).ok_or_else(|| self.corrupt_error())?;
         self.item(bytes, mark, from + rim..from + rim + body, rim).map(|item| (item, from))
     }
 
@@ -316,7 +321,7 @@ impl Chunk {
                 Ok(Item::Long(u64::from_le_bytes(word)))
             }
             Some(body) => Ok(Item::Inline(body)),
-            None => Err(self.broken()),
+            None => Err(self.corrupt_error()),
         }
     }
 
@@ -333,7 +338,7 @@ impl Chunk {
     pub fn sum_of(&self, mem: &Mem, range: Range<usize>) -> Result<Sum> {
         let (bytes, mut at, mut sum) = (self.bytes(mem)?, range.start, Sum::default());
         while at < range.end {
-            let (item, end) = self.after(bytes, at)?;
+            let (item, end) = self.item_after(bytes, at)?;
             sum.add(sum_of(mem, item, (end - at) as u64)?);
             at = end;
         }
@@ -343,7 +348,7 @@ impl Chunk {
     /// Whether `more` bytes may be inserted before element `slot`. A push at an end with no free
     /// space shifts all elements, which is allowed only if it gains enough space to amortize the
     /// cost for a queue.
-    pub fn has_room(&self, slot: u64, more: u64) -> bool {
+    pub fn has_space(&self, slot: u64, more: u64) -> bool {
         let used = self.sum.bytes + more;
         let before = self.start - layout::BODY as u64;
         let after = layout::CAPACITY as u64 - before - self.sum.bytes;

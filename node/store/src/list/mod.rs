@@ -11,8 +11,8 @@ mod tests;
 
 pub use chunk::listpack_len;
 pub(crate) use chunk::{Chunk, Item, Sum};
-pub use seek::Sought;
-pub(crate) use seek::{Spot, seek, seek_anywhere, write_over};
+pub use seek::SeekResult;
+pub(crate) use seek::{ListCursor, overwrite_found, seek, seek_anywhere};
 
 use crate::blob::{Record, Value};
 use crate::btree::{Btree, Side};
@@ -35,12 +35,12 @@ pub(crate) struct List<'h> {
     root: Cell,
     /// Accounted size of the elements.
     pub bytes: u64,
-    pub gone: Gone,
+    pub gone: Detached,
 }
 
 /// Blocks detached from a list.
 #[derive(Debug, Default)]
-pub(crate) struct Gone {
+pub(crate) struct Detached {
     /// Subtrees.
     pub nodes: Vec<u64>,
     /// Chunks, with the blobs of their elements.
@@ -111,7 +111,7 @@ pub(crate) fn each_blob(
     let chunk = Chunk::read(mem, pointer)?;
     let (bytes, mut at) = (chunk.bytes(mem)?, 0);
     while at < bytes.len() {
-        let (item, end) = chunk.after(bytes, at)?;
+        let (item, end) = chunk.item_after(bytes, at)?;
         if let Item::Long(blob) = item {
             visit(blob)?;
         }
@@ -132,7 +132,7 @@ fn chunk_of(mem: &Mem, root: Offset, index: u64) -> Result<Option<(Chunk, u64)>>
 /// [`StoreError::Corrupt`].
 pub(crate) fn element(mem: &Mem, root: Offset, index: u64) -> Result<Option<Value<'_>>> {
     let Some((chunk, within)) = chunk_of(mem, root, index)? else { return Ok(None) };
-    let (item, _) = chunk.after(chunk.bytes(mem)?, chunk.position(mem, within)?)?;
+    let (item, _) = chunk.item_after(chunk.bytes(mem)?, chunk.position(mem, within)?)?;
     value(mem, item).map(Some)
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn walk<'a>(
         let bytes = chunk.bytes(mem)?;
         let mut at = chunk.position(mem, skipped.saturating_add(1).min(chunk.sum.count))?;
         while at > 0 {
-            let (item, begin) = chunk.before(bytes, at)?;
+            let (item, begin) = chunk.item_before(bytes, at)?;
             if !visit(value(mem, item)?)? {
                 return Ok(false);
             }
@@ -179,7 +179,7 @@ pub(crate) fn walk<'a>(
 ///
 /// # Errors
 /// As [`walk`].
-pub(crate) fn walk_far<'a>(
+pub(crate) fn walk_prefetched<'a>(
     mem: &'a Mem,
     root: Offset,
     from: u64,
@@ -212,7 +212,7 @@ fn walk_chunk<'a>(
     let bytes = chunk.bytes(mem)?;
     let mut at = chunk.position(mem, skipped.min(chunk.sum.count))?;
     while at < bytes.len() {
-        let (item, end) = chunk.after(bytes, at)?;
+        let (item, end) = chunk.item_after(bytes, at)?;
         if !visit(value(mem, item)?)? {
             return Ok(false);
         }
@@ -223,7 +223,7 @@ fn walk_chunk<'a>(
 
 /// Outcome of inserting into a chunk.
 #[derive(PartialEq, Eq)]
-enum Put {
+enum InsertOutcome {
     /// The elements were inserted.
     Done,
     /// The chunk is full. This variant and the next two give the insert position.
@@ -235,7 +235,7 @@ enum Put {
 impl<'h> List<'h> {
     /// Opens the list whose root is in a cell of an owned block. `bytes` is its accounted size.
     pub fn new(heap: &'h mut Heap, root: Cell, bytes: u64) -> List<'h> {
-        List { heap, root, bytes, gone: Gone::default() }
+        List { heap, root, bytes, gone: Detached::default() }
     }
 
     fn len(&self) -> Result<u64> {
@@ -285,18 +285,20 @@ impl<'h> List<'h> {
             None => self.put_beside(0, 0, &new, sum)?,
         };
         match put {
-            Put::Done => Ok(()),
-            Put::Beginning => self.insert_chunk(0, &new, sum, true),
-            Put::End => {
-                if index < self.len()? && self.put_beside(index, 0, &new, sum)? == Put::Done {
+            InsertOutcome::Done => Ok(()),
+            InsertOutcome::Beginning => self.insert_chunk(0, &new, sum, true),
+            InsertOutcome::End => {
+                if index < self.len()?
+                    && self.put_beside(index, 0, &new, sum)? == InsertOutcome::Done
+                {
                     return Ok(());
                 }
                 self.insert_chunk(index, &new, sum, false)
             }
-            Put::Within => {
+            InsertOutcome::Within => {
                 self.split(index)?;
                 for (anchor, after) in [(index - 1, 1), (index, 0)] {
-                    if self.put_beside(anchor, after, &new, sum)? == Put::Done {
+                    if self.put_beside(anchor, after, &new, sum)? == InsertOutcome::Done {
                         return Ok(());
                     }
                 }
@@ -306,22 +308,28 @@ impl<'h> List<'h> {
     }
 
     /// Inserts elements into `anchor`'s chunk, before it or (`after` = 1) after it, if they fit.
-    fn put_beside(&mut self, anchor: u64, after: u64, new: &[u8], sum: Sum) -> Result<Put> {
+    fn put_beside(
+        &mut self,
+        anchor: u64,
+        after: u64,
+        new: &[u8],
+        sum: Sum,
+    ) -> Result<InsertOutcome> {
         Sequence::update(self.heap, self.root, anchor, |heap, cell, within| {
             let chunk = Chunk::read(&heap.mem, heap.get(cell)?)?;
             let slot = within + after;
-            if !chunk.has_room(slot, sum.bytes) {
+            if !chunk.has_space(slot, sum.bytes) {
                 return Ok(match slot {
-                    0 => Put::Beginning,
-                    _ if slot == chunk.sum.count => Put::End,
-                    _ => Put::Within,
+                    0 => InsertOutcome::Beginning,
+                    _ if slot == chunk.sum.count => InsertOutcome::End,
+                    _ => InsertOutcome::Within,
                 });
             }
             let at = chunk.position(&heap.mem, slot)?;
             let chunk = chunk.own(heap)?;
             let pointer = chunk.splice(heap, at..at, Sum::default(), new, sum)?;
             heap.set(cell, pointer)?;
-            Ok(Put::Done)
+            Ok(InsertOutcome::Done)
         })
     }
 
@@ -345,7 +353,7 @@ impl<'h> List<'h> {
         let mut new = Vec::new();
         let sum = encode(mem, item, &mut new)?;
         let from = chunk.position(mem, within)?;
-        let (old, to) = chunk.after(chunk.bytes(mem)?, from)?;
+        let (old, to) = chunk.item_after(chunk.bytes(mem)?, from)?;
         let old_sum = chunk.sum_of(mem, from..to)?;
         if chunk.sum.bytes - old_sum.bytes + sum.bytes > layout::CAPACITY as u64 {
             self.remove(index, 1)?;
@@ -364,7 +372,7 @@ impl<'h> List<'h> {
         let found = chunk_of(&self.heap.mem, root, from)?.filter(|_| count > 0);
         let Some((chunk, within)) = found else { return Ok(()) };
         if count <= chunk.sum.count - within {
-            return self.take_of(&chunk, within, from, count);
+            return self.take_from_chunk(&chunk, within, from, count);
         }
         let len = self.len()?;
         let to = from.saturating_add(count).min(len);
@@ -397,7 +405,7 @@ impl<'h> List<'h> {
             if here.len() as u64 == chunk.sum.count {
                 self.take(first, chunk.sum.count)?;
             } else {
-                self.thin(&chunk, first, here)?;
+                self.remove_some(&chunk, first, here)?;
             }
             indices = rest;
         }
@@ -405,12 +413,12 @@ impl<'h> List<'h> {
     }
 
     /// Removes some but not all elements of a chunk, whose first element has index `first`.
-    fn thin(&mut self, chunk: &Chunk, first: u64, indices: &[u64]) -> Result<()> {
+    fn remove_some(&mut self, chunk: &Chunk, first: u64, indices: &[u64]) -> Result<()> {
         let mem = &self.heap.mem;
         let bytes = chunk.bytes(mem)?;
         let (mut kept, mut old, mut at) = (Vec::with_capacity(bytes.len()), Sum::default(), 0);
         for index in first..first + chunk.sum.count {
-            let (item, end) = chunk.after(bytes, at)?;
+            let (item, end) = chunk.item_after(bytes, at)?;
             if indices.binary_search(&index).is_err() {
                 kept.extend_from_slice(&bytes[at..end]);
             } else {
@@ -423,17 +431,17 @@ impl<'h> List<'h> {
         }
         self.bytes -= content_bytes(old);
         self.splice(first, 0..at, old, &kept, Sum::default())?;
-        self.join(first, chunk.sum.bytes, kept.len() as u64)
+        self.merge_if_small(first, chunk.sum.bytes, kept.len() as u64)
     }
 
     /// Removes `count` elements from element `from` on, all in one chunk.
     fn take(&mut self, from: u64, count: u64) -> Result<()> {
         let (chunk, within) = self.chunk_at(from)?;
-        self.take_of(&chunk, within, from, count)
+        self.take_from_chunk(&chunk, within, from, count)
     }
 
     /// Like `take`, given the chunk and the index of `from` within it.
-    fn take_of(&mut self, chunk: &Chunk, within: u64, from: u64, count: u64) -> Result<()> {
+    fn take_from_chunk(&mut self, chunk: &Chunk, within: u64, from: u64, count: u64) -> Result<()> {
         if count == chunk.sum.count {
             self.bytes -= content_bytes(chunk.sum);
             let gone = Sequence::remove_rank(self.heap, self.root, from)?;
@@ -445,7 +453,7 @@ impl<'h> List<'h> {
         let begin = chunk.position(mem, within)?;
         let mut end = begin;
         for _ in 0..count {
-            let (item, next) = chunk.after(bytes, end)?;
+            let (item, next) = chunk.item_after(bytes, end)?;
             if let Item::Long(blob) = item {
                 self.gone.blobs.push(blob);
             }
@@ -454,7 +462,7 @@ impl<'h> List<'h> {
         let old = chunk.sum_of(mem, begin..end)?;
         self.bytes -= content_bytes(old);
         self.splice(from, begin..end, old, &[], Sum::default())?;
-        self.join(from - within, chunk.sum.bytes, chunk.sum.bytes - old.bytes)
+        self.merge_if_small(from - within, chunk.sum.bytes, chunk.sum.bytes - old.bytes)
     }
 
     /// Detaches everything on one side of `index`, which must be a chunk boundary.
@@ -481,7 +489,7 @@ impl<'h> List<'h> {
 
     /// Merges the chunk that starts at `first` with a neighbor, if shrinking from `before` to
     /// `after` bytes made it small and both fit in three quarters of a chunk.
-    fn join(&mut self, first: u64, before: u64, after: u64) -> Result<()> {
+    fn merge_if_small(&mut self, first: u64, before: u64, after: u64) -> Result<()> {
         const SMALL: u64 = layout::CAPACITY as u64 / 4;
         const FITS: u64 = layout::CAPACITY as u64 * 3 / 4;
         if before <= SMALL || after > SMALL {

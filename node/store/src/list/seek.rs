@@ -1,6 +1,6 @@
 //! Searches a sorted list.
 
-use super::{Chunk, Item, Sequence, chunk_of, len, listpack_len, value, walk, walk_far};
+use super::{Chunk, Item, Sequence, chunk_of, len, listpack_len, value, walk, walk_prefetched};
 use crate::blob::{Record, Value};
 use crate::error::Result;
 use crate::heap::{Heap, Offset};
@@ -8,11 +8,11 @@ use crate::persist::Mem;
 use std::cmp::Ordering;
 
 /// Elements scanned linearly at the front of a chunk before the binary search.
-const FRONT: u64 = 2;
+const LINEAR_SCAN_ELEMENTS: u64 = 2;
 
 /// The result of a search in a sorted list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sought {
+pub struct SeekResult {
     /// Index of the first element that is not less than the target.
     pub place: u64,
     /// Whether that element equals the target.
@@ -21,21 +21,22 @@ pub struct Sought {
 
 /// A search result with its chunk position. Valid until the list changes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Spot {
-    pub sought: Sought,
+pub(crate) struct ListCursor {
+    pub sought: SeekResult,
     /// The last chunk examined and the byte offset in it, which may be its end.
     within: Option<(Chunk, usize)>,
 }
 
-impl Spot {
-    const FIRST: Spot = Spot { sought: Sought { place: 0, is_there: false }, within: None };
+impl ListCursor {
+    const FIRST: ListCursor =
+        ListCursor { sought: SeekResult { place: 0, is_there: false }, within: None };
 
     /// Returns the matching element, if any.
     pub fn found<'a>(&self, mem: &'a Mem) -> Result<Option<Value<'a>>> {
         let Some((chunk, from)) = self.within.filter(|_| self.sought.is_there) else {
             return Ok(None);
         };
-        value(mem, chunk.after(chunk.bytes(mem)?, from)?.0).map(Some)
+        value(mem, chunk.item_after(chunk.bytes(mem)?, from)?.0).map(Some)
     }
 
     /// Visits elements from here on until `visit` returns `false`.
@@ -49,14 +50,14 @@ impl Spot {
         if let Some((chunk, mut from)) = self.within {
             let bytes = chunk.bytes(mem)?;
             while from < bytes.len() {
-                let (item, end) = chunk.after(bytes, from)?;
+                let (item, end) = chunk.item_after(bytes, from)?;
                 if !visit(value(mem, item)?)? {
                     return Ok(());
                 }
                 (from, place) = (end, place + 1);
             }
         }
-        walk_far(mem, root, place, visit)
+        walk_prefetched(mem, root, place, visit)
     }
 
     /// Visits the elements before this position, backwards.
@@ -68,7 +69,7 @@ impl Spot {
     ) -> Result<()> {
         let mut place = self.sought.place;
         if let Some((chunk, end @ 1..)) = self.within {
-            if !visit(value(mem, chunk.before(chunk.bytes(mem)?, end)?.0)?)? {
+            if !visit(value(mem, chunk.item_before(chunk.bytes(mem)?, end)?.0)?)? {
                 return Ok(());
             }
             place = place.saturating_sub(1);
@@ -100,12 +101,12 @@ pub(crate) fn seek<'a>(
     mem: &'a Mem,
     root: Offset,
     mut judge: impl FnMut(&'a [u8]) -> Result<Ordering>,
-) -> Result<Spot> {
+) -> Result<ListCursor> {
     let last = len(mem, root)?.saturating_sub(1);
-    let Some((chunk, within)) = chunk_of(mem, root, last)? else { return Ok(Spot::FIRST) };
+    let Some((chunk, within)) = chunk_of(mem, root, last)? else { return Ok(ListCursor::FIRST) };
     match judge(first_of(mem, &chunk)?)?.is_le() {
         true => seek_in(mem, chunk, last - within, &mut judge),
-        false => seek_by_halves(mem, root, &mut judge),
+        false => binary_search(mem, root, &mut judge),
     }
 }
 
@@ -118,21 +119,21 @@ pub(crate) fn seek_anywhere<'a>(
     mem: &'a Mem,
     root: Offset,
     mut judge: impl FnMut(&'a [u8]) -> Result<Ordering>,
-) -> Result<Spot> {
-    let Some((chunk, _)) = chunk_of(mem, root, 0)? else { return Ok(Spot::FIRST) };
+) -> Result<ListCursor> {
+    let Some((chunk, _)) = chunk_of(mem, root, 0)? else { return Ok(ListCursor::FIRST) };
     let spot = seek_in(mem, chunk, 0, &mut judge)?;
     if spot.sought.place < chunk.sum.count || chunk.sum.count == len(mem, root)? {
         Ok(spot)
     } else {
-        seek_by_halves(mem, root, &mut judge)
+        binary_search(mem, root, &mut judge)
     }
 }
 
-fn seek_by_halves<'a>(
+fn binary_search<'a>(
     mem: &'a Mem,
     root: Offset,
     judge: &mut impl FnMut(&'a [u8]) -> Result<Ordering>,
-) -> Result<Spot> {
+) -> Result<ListCursor> {
     let reaches =
         |&[pointer]: &[u64; 1]| Ok(judge(first_of(mem, &Chunk::read(mem, pointer)?)?)?.is_le());
     match Sequence::last_where(mem, root, reaches)? {
@@ -140,7 +141,7 @@ fn seek_by_halves<'a>(
             Chunk::prefetch(mem, pointer);
             seek_in(mem, Chunk::read(mem, pointer)?, place, judge)
         }
-        None => Ok(Spot::FIRST),
+        None => Ok(ListCursor::FIRST),
     }
 }
 
@@ -151,12 +152,15 @@ fn seek_in<'a>(
     chunk: Chunk,
     place: u64,
     judge: &mut impl FnMut(&'a [u8]) -> Result<Ordering>,
-) -> Result<Spot> {
+) -> Result<ListCursor> {
     let spot = |index, is_there, from| {
-        Ok(Spot { sought: Sought { place: place + index, is_there }, within: Some((chunk, from)) })
+        Ok(ListCursor {
+            sought: SeekResult { place: place + index, is_there },
+            within: Some((chunk, from)),
+        })
     };
     let (bytes, mut high) = (chunk.bytes(mem)?, chunk.sum.count - 1);
-    let (last, last_from) = chunk.before(bytes, bytes.len())?;
+    let (last, last_from) = chunk.item_before(bytes, bytes.len())?;
     match judge(head(mem, last)?)? {
         Ordering::Less => return spot(high + 1, false, bytes.len()),
         Ordering::Equal => return spot(high, true, last_from),
@@ -164,9 +168,9 @@ fn seek_in<'a>(
     }
     let (mut low, mut low_from) = (0, 0);
     while low < high {
-        let middle = if low < FRONT { low } else { u64::midpoint(low, high) };
+        let middle = if low < LINEAR_SCAN_ELEMENTS { low } else { u64::midpoint(low, high) };
         let from = chunk.skip(bytes, low_from, middle - low)?;
-        let (item, end) = chunk.after(bytes, from)?;
+        let (item, end) = chunk.item_after(bytes, from)?;
         match judge(head(mem, item)?)? {
             Ordering::Less => (low, low_from) = (middle + 1, end),
             Ordering::Equal => return spot(middle, true, from),
@@ -181,13 +185,15 @@ fn seek_in<'a>(
 ///
 /// # Errors
 /// [`crate::StoreError::Corrupt`].
-pub(crate) fn write_over(heap: &mut Heap, spot: &Spot, element: &[u8]) -> Result<bool> {
+pub(crate) fn overwrite_found(heap: &mut Heap, spot: &ListCursor, element: &[u8]) -> Result<bool> {
     let Some((chunk, from)) = spot.within.filter(|_| spot.sought.is_there) else {
         return Ok(false);
     };
-    let Item::Inline(old) = chunk.after(chunk.bytes(&heap.mem)?, from)?.0 else { return Ok(false) };
+    let Item::Inline(old) = chunk.item_after(chunk.bytes(&heap.mem)?, from)?.0 else {
+        return Ok(false);
+    };
     if old.len() != element.len() || listpack_len(old) != listpack_len(element) {
         return Ok(false);
     }
-    chunk.write_over(heap, from, element)
+    chunk.overwrite(heap, from, element)
 }

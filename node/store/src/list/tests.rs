@@ -150,7 +150,7 @@ fn random_lists_agree_with_a_vector() {
 /// After any sequence of changes, the chunk count stays close to what the bytes need.
 #[test]
 #[ignore = "slow"]
-fn lists_do_not_decay_into_crumbs() {
+fn lists_do_not_fragment() {
     let mut rng = Rng(1);
     let mut lists = new();
     let mut len = 0;

@@ -72,7 +72,7 @@ impl Rng {
 
 /// Kinds of syncs, by purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sync {
+pub enum SyncKind {
     /// Of a new file, before it is renamed.
     NewFile,
     /// Of the directory.
@@ -149,10 +149,10 @@ pub struct Progress {
 
 /// A snapshot of the disk and of its caller's progress.
 #[derive(Clone)]
-pub struct Stash {
+pub struct DiskSnapshot {
     inner: Inner,
     unit: Unit,
-    ignored: Option<Sync>,
+    ignored: Option<SyncKind>,
     /// The user's count at that point.
     pub progress: Progress,
 }
@@ -163,9 +163,9 @@ struct Shared {
     points: AtomicUsize,
     /// The persist point at which to take a snapshot.
     stash_at: AtomicUsize,
-    stash: Mutex<Option<Stash>>,
+    stash: Mutex<Option<DiskSnapshot>>,
     progress: Mutex<Progress>,
-    ignored: Option<Sync>,
+    ignored: Option<SyncKind>,
     unit: Unit,
     /// Syncs until one fails.
     fail_in: AtomicUsize,
@@ -187,7 +187,7 @@ struct Callers {
 /// A disk snapshot after each change, each marked in a pool's trace.
 struct Journal {
     media: Arc<CrashMedia>,
-    stashes: Vec<Stash>,
+    stashes: Vec<DiskSnapshot>,
 }
 
 /// Returns the calling line in the log's non-test code.
@@ -211,11 +211,11 @@ pub struct CrashDisk(Arc<Shared>);
 impl CrashDisk {
     /// Creates an empty disk that tears between `unit`s. Syncs of the `ignored` kind are skipped,
     /// to inject a bug that tests must catch.
-    pub fn new(ignored: Option<Sync>, unit: Unit) -> Self {
+    pub fn new(ignored: Option<SyncKind>, unit: Unit) -> Self {
         Self::of(Inner::default(), ignored, unit)
     }
 
-    fn of(inner: Inner, ignored: Option<Sync>, unit: Unit) -> Self {
+    fn of(inner: Inner, ignored: Option<SyncKind>, unit: Unit) -> Self {
         Self(Arc::new(Shared {
             inner: Mutex::new(inner),
             points: AtomicUsize::new(0),
@@ -239,7 +239,7 @@ impl CrashDisk {
     }
 
     /// Starts tracking sync call sites, and skips the syncs from `ignored`.
-    pub fn ask_callers(&self, ignored: Option<String>) {
+    pub fn track_callers(&self, ignored: Option<String>) {
         *self.0.callers.lock() = Some(Callers { met: BTreeSet::new(), ignored });
     }
 
@@ -249,25 +249,25 @@ impl CrashDisk {
     }
 
     /// Starts taking a snapshot after every change, and marks its number in the trace of `media`.
-    pub fn keep_journal(&self, media: Arc<CrashMedia>) {
+    pub fn start_journal(&self, media: Arc<CrashMedia>) {
         *self.0.journal.lock() = Some(Journal { media, stashes: Vec::new() });
-        self.enter();
+        self.append_journal();
     }
 
     /// Stops journaling and returns the snapshots.
-    pub fn take_journal(&self) -> Vec<Stash> {
+    pub fn take_journal(&self) -> Vec<DiskSnapshot> {
         self.0.journal.lock().take().map(|journal| journal.stashes).unwrap_or_default()
     }
 
-    fn enter(&self) {
+    fn append_journal(&self) {
         if let Some(journal) = &mut *self.0.journal.lock() {
             journal.media.mark(journal.stashes.len(), 0);
-            journal.stashes.push(self.stash_now());
+            journal.stashes.push(self.snapshot_now());
         }
     }
 
     /// Whether this sync is to be skipped.
-    fn ignores(&self, kind: Sync) -> bool {
+    fn ignores(&self, kind: SyncKind) -> bool {
         let of_caller = self.0.callers.lock().as_mut().is_some_and(|callers| {
             let who = caller();
             let ignored = callers.ignored.as_ref() == Some(&who);
@@ -283,27 +283,27 @@ impl CrashDisk {
     }
 
     /// Keeps a copy of the disk at persist point `n` from now.
-    pub fn stash_at(&self, n: usize) {
+    pub fn snapshot_at(&self, n: usize) {
         let now = self.0.points.load(Ordering::Relaxed);
         self.0.stash_at.store(now.saturating_add(n), Ordering::Relaxed);
     }
 
     /// The copy that was kept, once that point was passed.
-    pub fn stashed(&self) -> Option<Stash> {
+    pub fn saved_snapshot(&self) -> Option<DiskSnapshot> {
         self.0.stash.lock().clone()
     }
 
     /// A copy of the disk as it is.
-    pub fn stash_now(&self) -> Stash {
+    pub fn snapshot_now(&self) -> DiskSnapshot {
         let inner = self.0.inner.lock().clone();
         let (unit, ignored) = (self.0.unit, self.0.ignored);
-        Stash { inner, unit, ignored, progress: *self.0.progress.lock() }
+        DiskSnapshot { inner, unit, ignored, progress: *self.0.progress.lock() }
     }
 
     /// Changes the user's count.
     pub fn progress(&self, f: impl FnOnce(&mut Progress)) {
         f(&mut self.0.progress.lock());
-        self.enter();
+        self.append_journal();
     }
 
     /// Persist points passed.
@@ -328,16 +328,16 @@ impl CrashDisk {
     }
 
     /// Removes a file behind the log's back.
-    pub fn lose(&self, name: &str) {
+    pub fn remove_file(&self, name: &str) {
         self.0.inner.lock().names.remove(name);
     }
 
     fn point(&self) {
         let n = self.0.points.fetch_add(1, Ordering::Relaxed);
         if n == self.0.stash_at.load(Ordering::Relaxed) {
-            *self.0.stash.lock() = Some(self.stash_now());
+            *self.0.stash.lock() = Some(self.snapshot_now());
         }
-        self.enter();
+        self.append_journal();
         if let Some(watcher) = self.0.watcher.get() {
             watcher();
         }
@@ -355,9 +355,9 @@ impl CrashDisk {
     }
 }
 
-impl Stash {
+impl DiskSnapshot {
     /// Generates a possible post-crash disk.
-    pub fn image(&self, rng: &mut Rng, ignored: Option<Sync>) -> CrashDisk {
+    pub fn image(&self, rng: &mut Rng, ignored: Option<SyncKind>) -> CrashDisk {
         let mut names = self.inner.durable_names.clone();
         let survive = rng.below(self.inner.changes.len() as u64 + 1) as usize;
         for change in &self.inner.changes[..survive] {
@@ -406,7 +406,7 @@ impl Stash {
 
     /// Returns the disk as a killed process leaves it: everything is readable, synced or not.
     #[must_use]
-    pub fn whole(&self) -> CrashDisk {
+    pub fn after_kill(&self) -> CrashDisk {
         CrashDisk::of(self.inner.clone(), self.ignored, self.unit)
     }
 }
@@ -438,7 +438,7 @@ impl Inode {
         self.opened |= offset == 0;
         self.bytes.get_mut(offset..end).ok_or(io::ErrorKind::UnexpectedEof)?.copy_from_slice(bytes);
         for number in units(offset, bytes.len(), unit) {
-            let version = self.bytes[self.place_of(number, unit)].to_vec();
+            let version = self.bytes[self.unit_range(number, unit)].to_vec();
             let unsynced = self.pending.entry(number).or_default();
             unsynced.versions.push(version);
             unsynced.is_dirty = true;
@@ -446,7 +446,7 @@ impl Inode {
         Ok(())
     }
 
-    fn place_of(&self, number: usize, unit: Unit) -> Range<usize> {
+    fn unit_range(&self, number: usize, unit: Unit) -> Range<usize> {
         let at = number * unit as usize;
         at..(at + unit as usize).min(self.bytes.len())
     }
@@ -463,18 +463,18 @@ impl Inode {
                 self.pending.entry(number).or_default().is_dirty = false;
                 continue;
             }
-            let place = self.place_of(number, unit);
+            let place = self.unit_range(number, unit);
             self.durable[place.clone()].copy_from_slice(&self.bytes[place]);
             self.pending.remove(&number);
         }
     }
 
     /// Classifies a sync of this file.
-    fn sync_kind(&mut self, name: &str) -> Sync {
+    fn sync_kind(&mut self, name: &str) -> SyncKind {
         match std::mem::take(&mut self.opened) {
-            _ if name.ends_with(".tmp") => Sync::NewFile,
-            true => Sync::Opening,
-            false => Sync::Batch,
+            _ if name.ends_with(".tmp") => SyncKind::NewFile,
+            true => SyncKind::Opening,
+            false => SyncKind::Batch,
         }
     }
 }
@@ -501,7 +501,7 @@ impl DiskMedium {
 }
 
 impl LogMedium for DiskMedium {
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         "disk".to_owned()
     }
 
@@ -522,7 +522,7 @@ impl LogMedium for DiskMedium {
         };
         self.disk.point();
         let file = self.file(at);
-        file.synced(0..usize::MAX)?;
+        file.sync_units(0..usize::MAX)?;
         Ok(file)
     }
 
@@ -554,7 +554,7 @@ impl LogMedium for DiskMedium {
     fn sync_dir(&self) -> io::Result<()> {
         self.disk.may_fail()?;
         self.disk.point();
-        if self.disk.ignores(Sync::Dir) {
+        if self.disk.ignores(SyncKind::Dir) {
             return Ok(());
         }
         let mut inner = self.disk.0.inner.lock();
@@ -578,7 +578,7 @@ struct DiskFile {
 
 impl DiskFile {
     /// A sync of these units, which may fail, or do nothing.
-    fn synced(&self, units: Range<usize>) -> io::Result<()> {
+    fn sync_units(&self, units: Range<usize>) -> io::Result<()> {
         let failed = self.disk.may_fail();
         self.disk.point();
         let mut inner = self.disk.0.inner.lock();
@@ -614,7 +614,7 @@ impl LogFile for DiskFile {
         self.disk.point();
         let written = units(offset as usize, bytes.len(), unit);
         match self.kind {
-            LogKind::File => self.synced(written),
+            LogKind::File => self.sync_units(written),
             LogKind::FileEverySec => Ok(()),
             LogKind::Dax | LogKind::Memory => {
                 self.stored.lock().push(written);
@@ -636,15 +636,15 @@ impl LogFile for DiskFile {
     fn persist(&self) -> io::Result<()> {
         match self.kind {
             LogKind::File => Ok(()),
-            LogKind::FileEverySec => self.synced(0..usize::MAX),
+            LogKind::FileEverySec => self.sync_units(0..usize::MAX),
             LogKind::Dax | LogKind::Memory => {
                 let stored = std::mem::take(&mut *self.stored.lock());
-                stored.into_iter().try_for_each(|units| self.synced(units))
+                stored.into_iter().try_for_each(|units| self.sync_units(units))
             }
         }
     }
 
     fn persist_all(&self) -> io::Result<()> {
-        self.synced(0..usize::MAX)
+        self.sync_units(0..usize::MAX)
     }
 }

@@ -21,7 +21,7 @@ impl Inner {
         let mut state = self.state.lock();
         state.admit(entries)?;
         for ((at, entry), crc) in entries.iter().enumerate().zip(first.into_iter().chain(others)) {
-            if self.goes_ahead(entry) {
+            if self.should_write_ahead(entry) {
                 self.append_ahead(&mut state, entry, crc)?;
                 // The lock was released.
                 state.admit(&entries[at + 1..])?;
@@ -34,7 +34,7 @@ impl Inner {
 
     /// Whether a payload is large enough for its own direct write: 32 KiB with default segments.
     /// Not on files, where each part would be a system call.
-    fn goes_ahead(&self, entry: &Entry<'_>) -> bool {
+    fn should_write_ahead(&self, entry: &Entry<'_>) -> bool {
         self.kind != LogKind::FileEverySec
             && entry.payload_len() as u64 >= (self.spares.segment_bytes / 512).max(128)
     }
@@ -44,10 +44,10 @@ impl Inner {
         // The segment has a file once its opening is written.
         self.write_upto(state, (segment.seq, 1))?;
         let written = MutexGuard::unlocked(state, || write_ahead(&segment, offset, entry.payload));
-        written.map_err(|e| self.end(state, e))?;
+        written.map_err(|e| self.poison(state, e))?;
         // This thread writes the header too: on DAX only its own fence makes the payload durable.
         self.write_upto(state, (segment.seq, offset))?;
-        let end = state.note_filled();
+        let end = state.mark_filled();
         self.write_upto(state, end)
     }
 
@@ -61,12 +61,12 @@ impl Inner {
     fn write_upto(&self, state: &mut Locked<'_>, upto: Position) -> Result<()> {
         if self.kind == LogKind::Dax {
             // An empty append requests only this.
-            self.take_over_under(state)?;
+            self.sync_inherited_locked(state)?;
         }
         while state.poison.is_none() && state.written < upto {
             let is_ready = state.queue.front().is_some_and(|next| next.filling.is_none());
             match (is_ready && state.inflight.is_none()).then(|| state.close_next()).flatten() {
-                Some(chunk) => self.write_chunk(state, chunk).map_err(|e| self.end(state, e))?,
+                Some(chunk) => self.write_chunk(state, chunk).map_err(|e| self.poison(state, e))?,
                 None => self.progress.wait(state),
             }
         }
@@ -75,7 +75,7 @@ impl Inner {
 
     fn write_chunk(&self, state: &mut Locked<'_>, mut chunk: Chunk) -> Result<()> {
         if chunk.sync {
-            self.take_over_under(state)?;
+            self.sync_inherited_locked(state)?;
         }
         if self.kind == LogKind::FileEverySec || chunk.is_opening() {
             // Readers find its entries there, and other writers wait.
@@ -86,14 +86,14 @@ impl Inner {
         } else {
             write(&chunk, &self.spares)?;
         }
-        state.wrote(&chunk, &self.spares);
+        state.mark_written(&chunk, &self.spares);
         state.reuse(chunk.buf);
         self.progress.notify_all();
         Ok(())
     }
 
     /// Poisons the log and wakes all waiters.
-    pub(super) fn end(&self, state: &mut State, error: LogError) -> LogError {
+    pub(super) fn poison(&self, state: &mut State, error: LogError) -> LogError {
         state.fail(&error);
         self.progress.notify_all();
         error

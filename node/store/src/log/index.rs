@@ -32,8 +32,8 @@ pub(crate) struct ShardLog {
 impl ShardLog {
     /// Returns why `id` cannot be the next entry, or `None` if it can. A new shard may start at any
     /// index.
-    pub(crate) fn refuses(&self, id: LogId) -> Option<String> {
-        follows(self.last, id)
+    pub(crate) fn append_error(&self, id: LogId) -> Option<String> {
+        sequence_error(self.last, id)
     }
 
     /// Adds the next entry.
@@ -58,7 +58,7 @@ impl ShardLog {
     }
 
     /// Returns why the log cannot be truncated to `keep`, or `None` if it can.
-    pub(crate) fn refuses_truncate(&self, keep: Option<LogId>) -> Option<String> {
+    pub(crate) fn truncate_error(&self, keep: Option<LogId>) -> Option<String> {
         match (keep, self.purged) {
             (Some(keep), Some(purged)) if keep.index < purged.index => {
                 Some(format!("entries up to {} are purged", purged.index))
@@ -89,7 +89,7 @@ impl ShardLog {
     }
 
     /// Whether purging up to `upto` would change anything.
-    pub(crate) fn purges(&self, upto: LogId) -> bool {
+    pub(crate) fn would_purge(&self, upto: LogId) -> bool {
         self.purged.is_none_or(|purged| upto.index > purged.index)
     }
 
@@ -165,7 +165,7 @@ impl ShardLog {
 }
 
 /// Why `id` cannot follow `last`.
-pub(crate) fn follows(last: Option<LogId>, id: LogId) -> Option<String> {
+pub(crate) fn sequence_error(last: Option<LogId>, id: LogId) -> Option<String> {
     match last {
         Some(last) if id.index.0.checked_sub(1) != Some(last.index.0) => {
             Some(format!("the last one is {}", last.index))

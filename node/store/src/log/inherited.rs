@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// A file, with its directory for messages.
-pub(crate) type Named = (String, Arc<dyn LogFile>);
+pub(crate) type NamedFile = (String, Arc<dyn LogFile>);
 
 /// The end of the newest segment, which no record declares durable.
 pub(crate) struct Tail {
-    pub file: Named,
+    pub file: NamedFile,
     pub range: Range<u32>,
     /// CRC of its bytes at recovery.
     pub crc: u32,
@@ -25,7 +25,7 @@ pub(crate) struct Tail {
 
 pub(crate) struct Inherited {
     pub medium: Arc<dyn LogMedium>,
-    pub files: Vec<Named>,
+    pub files: Vec<NamedFile>,
     pub tail: Option<Tail>,
     /// Locked during the sync, so that a second caller waits for it.
     pub is_durable: Mutex<bool>,
@@ -45,18 +45,18 @@ impl Inherited {
         for (path, file) in &self.files {
             file.persist_all().map_err(|e| LogError::io("syncing", path, 0, &e))?;
         }
-        let place = || self.medium.place();
+        let place = || self.medium.location();
         self.medium
             .sync_dir()
             .map_err(|e| LogError::io("syncing the directory", place(), 0, &e))?;
-        self.tail.as_ref().map_or(Ok(()), Tail::write_again)?;
+        self.tail.as_ref().map_or(Ok(()), Tail::rewrite)?;
         *is_durable = true;
         Ok(())
     }
 }
 
 impl Tail {
-    fn write_again(&self) -> Result<()> {
+    fn rewrite(&self) -> Result<()> {
         let (path, file) = &self.file;
         let at = u64::from(self.range.start);
         let failed = |doing| move |e: std::io::Error| LogError::io(doing, path, at, &e);
@@ -64,7 +64,7 @@ impl Tail {
         file.read_at(at, &mut bytes).map_err(failed("reading"))?;
         if crc32fast::hash(&bytes) != self.crc {
             let what = "what an earlier run wrote there, and could not sync, is gone";
-            return Err(LogError::damaged(path, at, what));
+            return Err(LogError::corrupt(path, at, what));
         }
         file.write_at(at, &bytes).map_err(failed("writing again"))?;
         file.persist().map_err(failed("syncing"))

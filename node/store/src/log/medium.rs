@@ -4,7 +4,7 @@
 //! cache lines, and [`LogFile::persist`] is the fence, which the writing thread must issue.
 
 use crate::layout::log as layout;
-use crate::media::lines::{self, Asked, WriteBack};
+use crate::media::cache_lines::{self, PersistOp, WriteBack};
 use crate::media::map::{Map, Sharing};
 use crate::media::{allocate, streaming, uninterrupted};
 use std::fs::{File, OpenOptions};
@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 /// A directory of segment files.
 pub trait LogMedium: Send + Sync {
     /// The directory's path, for messages.
-    fn place(&self) -> String;
+    fn location(&self) -> String;
     /// Names of the files there, in no order.
     ///
     /// # Errors
@@ -141,7 +141,7 @@ impl DirMedium {
     }
 
     /// Opens a directory read-only.
-    pub(crate) fn look(dir: &Path) -> Self {
+    pub(crate) fn read_only(dir: &Path) -> Self {
         Self { dir: dir.to_owned(), access: Access::Look }
     }
 
@@ -165,7 +165,7 @@ impl DirMedium {
 }
 
 impl LogMedium for DirMedium {
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         self.dir.display().to_string()
     }
 
@@ -194,7 +194,7 @@ impl LogMedium for DirMedium {
         }
         file.write_all_at(head, 0)?;
         // A descriptor opened for O_DSYNC says nothing about what was written through this one.
-        lines::asked(Asked::Sync);
+        cache_lines::asked(PersistOp::Sync);
         file.sync_all()?;
         self.adopt(&path)
     }
@@ -217,7 +217,7 @@ impl LogMedium for DirMedium {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        lines::asked(Asked::Sync);
+        cache_lines::asked(PersistOp::Sync);
         File::open(&self.dir)?.sync_all()?;
         // Sync the parent too, for this directory's name and the pool's: the log may be purged
         // right after a pool file was replaced.
@@ -244,7 +244,7 @@ impl LogFile for PlainFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if self.write_through {
-            lines::asked(Asked::Sync);
+            cache_lines::asked(PersistOp::Sync);
         }
         self.file.write_all_at(bytes, offset)
     }
@@ -257,7 +257,7 @@ impl LogFile for PlainFile {
     }
 
     fn persist_all(&self) -> io::Result<()> {
-        lines::asked(Asked::Sync);
+        cache_lines::asked(PersistOp::Sync);
         self.file.sync_data()
     }
 }
@@ -310,7 +310,7 @@ impl LogFile for MappedFile {
 
     fn persist(&self) -> io::Result<()> {
         if self.write_back.is_some() {
-            lines::fence();
+            cache_lines::fence();
         }
         Ok(())
     }
@@ -320,7 +320,7 @@ impl LogFile for MappedFile {
         if self.write_back.is_none() {
             return Ok(());
         }
-        lines::asked(Asked::Sync);
+        cache_lines::asked(PersistOp::Sync);
         self.file.sync_data()
     }
 
@@ -396,7 +396,7 @@ impl Mapping {
             let at = self.map.base().add(start);
             match word {
                 Some(word) => at.cast::<u64>().write_volatile(u64::from_ne_bytes(*word)),
-                None if bytes.len() >= streaming::FROM_BYTES => streaming::copy(bytes, at),
+                None if bytes.len() >= streaming::THRESHOLD_BYTES => streaming::copy(bytes, at),
                 None => std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len()),
             }
             if let Some(write_back) = write_back {

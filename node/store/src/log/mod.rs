@@ -44,7 +44,7 @@ pub use record::{EntryKind, LogId};
 pub use salvage::{Hole, Salvage};
 
 use crate::layout::log as layout;
-use crate::media::lines::WriteBack;
+use crate::media::cache_lines::WriteBack;
 use crate::media::map::Sharing;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use index::Loc;
@@ -52,7 +52,7 @@ use medium::{Access, DirMedium, LogMedium};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use record::Record;
 use spares::Spares;
-use state::{Fixed, Segment, State, crc_of, write};
+use state::{LogConfig, Segment, State, crc_of, write};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -121,12 +121,12 @@ pub struct Recovered {
     /// Bytes scanned during recovery.
     pub scanned_bytes: u64,
     /// An incomplete last batch, which was never acknowledged and has been dropped.
-    pub cut: Option<Cut>,
+    pub cut: Option<TornTail>,
 }
 
 /// The location of a dropped incomplete batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cut {
+pub struct TornTail {
     /// The file, with its directory.
     pub file: String,
     /// Where the batch began, in bytes.
@@ -146,9 +146,9 @@ pub struct ShardState {
     pub last: Option<LogId>,
 }
 
-/// A segment file, as [`Log::look`] finds it.
+/// A segment file, as [`Log::inspect`] finds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SegmentLook {
+pub struct SegmentInfo {
     /// The file, with its directory.
     pub file: String,
     /// Its position in segment order; 0 if never used.
@@ -255,7 +255,7 @@ struct Inner {
 }
 
 /// How often a [`LogKind::FileEverySec`] log is synced.
-const SYNC_EVERY: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Unsynced bytes that trigger an early sync. Appends wait while a full segment's dirty bytes are
 /// synced.
 const SYNC_EARLY_BYTES: u32 = 4 << 20;
@@ -296,7 +296,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn open_by_hand(
+    pub fn open_without_threads(
         medium: Arc<dyn LogMedium>,
         options: &LogOptions,
     ) -> Result<(Self, Recovered)> {
@@ -305,7 +305,7 @@ impl Log {
     }
 
     /// Writes the oldest queued batch and runs its callbacks. Returns whether there was one. For
-    /// logs [without threads](Self::open_by_hand).
+    /// logs [without threads](Self::open_without_threads).
     pub fn write_next(&self) -> bool {
         self.inner.step()
     }
@@ -321,7 +321,7 @@ impl Log {
     /// acknowledge having it. An empty [`append`](Self::append) completes once it is durable, or
     /// fails if it never will be. In-memory and every-second logs only promise that it is readable.
     #[must_use]
-    pub fn has_taken_over(&self) -> bool {
+    pub fn is_inherited_durable(&self) -> bool {
         if matches!(self.inner.kind, LogKind::Memory | LogKind::FileEverySec) {
             return true;
         }
@@ -338,13 +338,13 @@ impl Log {
         log.start("cairn-log-spare", |inner| inner.spares.run())?;
         match options.kind {
             LogKind::Memory | LogKind::Dax => {}
-            LogKind::File => log.start("cairn-log", Inner::write_all)?,
+            LogKind::File => log.start("cairn-log", Inner::run_writer)?,
             LogKind::FileEverySec => {
-                log.start("cairn-log", Inner::write_all)?;
-                log.start("cairn-log-sync", Inner::sync_all)?;
+                log.start("cairn-log", Inner::run_writer)?;
+                log.start("cairn-log-sync", Inner::run_syncer)?;
             }
         }
-        log.inner.spares.hint();
+        log.inner.spares.request_spare();
         Ok((log, recovered))
     }
 
@@ -353,9 +353,9 @@ impl Log {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn look(dir: &Path) -> Result<(Recovered, Vec<SegmentLook>)> {
-        let medium: Arc<dyn LogMedium> = Arc::new(DirMedium::look(dir));
-        recovery::look(&medium)
+    pub fn inspect(dir: &Path) -> Result<(Recovered, Vec<SegmentInfo>)> {
+        let medium: Arc<dyn LogMedium> = Arc::new(DirMedium::read_only(dir));
+        recovery::inspect(&medium)
     }
 
     fn start(&mut self, name: &str, run: impl FnOnce(&Inner) + Send + 'static) -> Result<()> {
@@ -452,7 +452,7 @@ impl Log {
     pub fn purge(&self, shard: ShardId, upto: LogId) -> Result<()> {
         let mut state = self.inner.state.lock();
         state.purge(shard, upto)?;
-        self.inner.go(&mut state)
+        self.inner.dispatch(&mut state)
     }
 
     /// Removes all state of a shard whose replica has left this node: entries, vote and last log
@@ -460,10 +460,10 @@ impl Log {
     ///
     /// # Errors
     /// As [`append`](Self::append).
-    pub fn forget(&self, shard: ShardId) -> Result<()> {
+    pub fn remove_shard(&self, shard: ShardId) -> Result<()> {
         let mut state = self.inner.state.lock();
-        state.forget(shard)?;
-        self.inner.go(&mut state)
+        state.remove_shard(shard)?;
+        self.inner.dispatch(&mut state)
     }
 
     /// Reads entries in `range`, up to `max_bytes` of payload but at least one.
@@ -479,7 +479,7 @@ impl Log {
     ) -> Result<Vec<OwnedEntry>> {
         // A single lookup, so that the result is consistent.
         let found = self.inner.locate(shard, range, max_bytes, usize::MAX)?;
-        found.into_iter().map(Found::owned).collect()
+        found.into_iter().map(LocatedEntry::owned).collect()
     }
 
     /// Visits the entries of `shard` in order from `from` to the end, holding only a few in memory.
@@ -496,8 +496,12 @@ impl Log {
         let mut buf = Vec::new();
         let mut at = from;
         while at <= last.index {
-            let piece =
-                self.inner.locate(shard, at..LogIndex(last.index.0 + 1), REPLAY_BYTES, PIECE)?;
+            let piece = self.inner.locate(
+                shard,
+                at..LogIndex(last.index.0 + 1),
+                REPLAY_BYTES,
+                REPLAY_ENTRIES,
+            )?;
             for found in piece {
                 let (record, kind) = found.read(&mut buf)?;
                 let payload = &buf[layout::RECORD_BYTES..];
@@ -542,22 +546,22 @@ impl Log {
     }
 
     /// Whether no spare segment is ready. Heavy writers should then check
-    /// [`refusal`](Self::refusal) before each append.
+    /// [`disk_full_error`](Self::disk_full_error) before each append.
     #[inline]
     #[must_use]
-    pub fn is_short(&self) -> bool {
-        self.inner.spares.is_bare()
+    pub fn lacks_spare(&self) -> bool {
+        self.inner.spares.is_exhausted()
     }
 
     /// Returns the disk-full error if no spare segment can be created and the largest entry may not
     /// fit in the current one. The remaining space is for in-flight writes and votes. Running out
     /// of segments poisons the log, so writers must wait until this returns `None`.
     #[must_use]
-    pub fn refusal(&self) -> Option<LogError> {
-        if !self.is_short() || self.inner.state.lock().takes_any_entry() {
+    pub fn disk_full_error(&self) -> Option<LogError> {
+        if !self.lacks_spare() || self.inner.state.lock().fits_max_entry() {
             return None;
         }
-        self.inner.spares.refusal()
+        self.inner.spares.creation_error()
     }
 
     /// Number of live segments. If it grows although most shards purge, one shard is pinning them:
@@ -573,12 +577,12 @@ impl Log {
     pub fn is_sparse(&self) -> bool {
         let (segments, held_bytes) = self.inner.state.lock().in_use();
         let segment_bytes = self.inner.spares.segment_bytes;
-        segments as u64 * segment_bytes > 2 * held_bytes + SEGMENTS_BESIDE * segment_bytes
+        segments as u64 * segment_bytes > 2 * held_bytes + SLACK_SEGMENTS * segment_bytes
     }
 
     /// Deletes all spare segments but one, to free storage.
-    pub fn give_back(&self) {
-        self.inner.spares.give_back();
+    pub fn release_spares(&self) {
+        self.inner.spares.release_surplus();
     }
 
     /// Returns the log's storage usage.
@@ -649,7 +653,7 @@ impl Log {
 }
 
 /// Segments allowed beyond twice the live bytes before the log counts as sparse.
-const SEGMENTS_BESIDE: u64 = 4;
+const SLACK_SEGMENTS: u64 = 4;
 /// Payload bytes located per replay batch.
 const REPLAY_BYTES: usize = 1 << 20;
 
@@ -667,30 +671,30 @@ impl Drop for Log {
 }
 
 /// An entry, and where it is to be read from.
-struct Found {
+struct LocatedEntry {
     shard: ShardId,
     index: u64,
     loc: Loc,
-    from: From,
+    from: EntrySource,
 }
 
-enum From {
+enum EntrySource {
     /// Not yet written: its bytes.
     Memory(Vec<u8>),
     /// Written. Holding the segment keeps it from being reused.
     Segment(Arc<Segment>),
 }
 
-impl Found {
+impl LocatedEntry {
     /// Reads the record into `buf`. Returns its header and kind.
     fn read(self, buf: &mut Vec<u8>) -> Result<(Record, EntryKind)> {
         let bytes = layout::RECORD_BYTES + self.loc.len as usize;
         let segment = match self.from {
-            From::Memory(record) => {
+            EntrySource::Memory(record) => {
                 *buf = record;
                 return entry_of(buf).ok_or(LogError::Closed);
             }
-            From::Segment(segment) => segment,
+            EntrySource::Segment(segment) => segment,
         };
         buf.resize(bytes, 0);
         let offset = u64::from(self.loc.offset);
@@ -700,7 +704,7 @@ impl Found {
         let want = (self.shard, self.index, self.loc);
         let record = recovery::check_entry(buf, &segment, want)?;
         let kind = EntryKind::from_code(record.kind)
-            .ok_or_else(|| LogError::damaged(segment.path(), offset, "not an entry"))?;
+            .ok_or_else(|| LogError::corrupt(segment.path(), offset, "not an entry"))?;
         Ok((record, kind))
     }
 
@@ -735,7 +739,7 @@ impl Inner {
                 allowed.end()
             )));
         }
-        let place = medium.place();
+        let place = medium.location();
         let mut found = recovery::recover(&medium, options.uuid)?;
         let segment_bytes = found.segment_bytes.unwrap_or(options.segment_bytes);
         let uuid = found.recovered.uuid;
@@ -743,9 +747,9 @@ impl Inner {
             Spares::new(medium, uuid, segment_bytes, threads, found.spares, found.next_number);
         // The boot id is stored in the current segment's header. On a full disk it stays unchanged.
         if !found.resume.must_rotate && found.recovered.boot_id != options.boot_id {
-            found.resume.must_rotate = spares.has_one();
+            found.resume.must_rotate = spares.ensure_spare();
         }
-        let fixed = Fixed {
+        let fixed = LogConfig {
             uuid,
             boot_id: options.boot_id,
             segment_bytes: segment_bytes as u32,
@@ -768,7 +772,7 @@ impl Inner {
     /// Runs `change` to queue records, and arranges for `done` to be called.
     fn submit(&self, change: impl FnOnce(&mut State) -> Result<()>, done: Done) {
         let mut state = self.state.lock();
-        let result = change(&mut state).and_then(|()| self.go(&mut state));
+        let result = change(&mut state).and_then(|()| self.dispatch(&mut state));
         let (now, result) = match result {
             Ok(()) if self.immediate() => (Some(done), Ok(())),
             Ok(()) => (state.attach(done), Ok(())),
@@ -787,7 +791,7 @@ impl Inner {
     }
 
     /// Writes the queue inline, or wakes the log's thread.
-    fn go(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
+    fn dispatch(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
         if self.immediate() {
             return self.drain(state);
         }
@@ -802,23 +806,23 @@ impl Inner {
     }
 
     /// Syncs the data from earlier runs if needed, while holding the lock.
-    fn take_over_under(&self, state: &mut State) -> Result<()> {
+    fn sync_inherited_locked(&self, state: &mut State) -> Result<()> {
         let Some(inherited) = state.inherited.clone() else { return Ok(()) };
         if let Err(e) = inherited.make_durable() {
-            return Err(self.end(state, e));
+            return Err(self.poison(state, e));
         }
-        state.took_over(&self.spares);
+        state.mark_inherited_durable(&self.spares);
         Ok(())
     }
 
     /// Syncs the data from earlier runs if needed. Returns whether it was.
-    fn take_over(&self) -> bool {
+    fn sync_inherited(&self) -> bool {
         let Some(inherited) = self.state.lock().inherited.clone() else { return false };
         let outcome = inherited.make_durable();
         let mut state = self.state.lock();
         let failed = match &outcome {
             Ok(()) => {
-                state.took_over(&self.spares);
+                state.mark_inherited_durable(&self.spares);
                 Vec::new()
             }
             Err(e) => state.fail(e),
@@ -832,7 +836,7 @@ impl Inner {
     /// Writes the oldest chunk without holding the lock, or first syncs the data from earlier runs.
     /// Returns whether there was any work.
     fn step(&self) -> bool {
-        if self.take_over() {
+        if self.sync_inherited() {
             return true;
         }
         let mut state = self.state.lock();
@@ -847,7 +851,7 @@ impl Inner {
         state.inflight = None;
         let mut failed = Vec::new();
         match &written {
-            Ok(()) => state.wrote(&chunk, &self.spares),
+            Ok(()) => state.mark_written(&chunk, &self.spares),
             Err(e) => failed = state.fail(e),
         }
         // Readers copy under the lock, so this is the only reference.
@@ -865,7 +869,7 @@ impl Inner {
 
     /// The writer thread: one write is in flight, and records that arrive meanwhile form the next
     /// batch.
-    fn write_all(&self) {
+    fn run_writer(&self) {
         loop {
             while !self.immediate() && self.step() {}
             let mut state = self.state.lock();
@@ -880,12 +884,12 @@ impl Inner {
     }
 
     /// The thread that syncs every second.
-    fn sync_all(&self) {
+    fn run_syncer(&self) {
         let mut state = self.state.lock();
         while !state.closed {
             // Woken early by many dirty bytes or by shutdown. No clock is needed: a sync only has
             // to follow each write within a second.
-            self.unsynced.wait_for(&mut state, SYNC_EVERY);
+            self.unsynced.wait_for(&mut state, SYNC_INTERVAL);
             if state.durable < state.written && state.poison.is_none() {
                 MutexGuard::unlocked(&mut state, || self.sync());
             }
@@ -894,7 +898,7 @@ impl Inner {
 
     /// Syncs everything written so far.
     fn sync(&self) {
-        self.take_over();
+        self.sync_inherited();
         let (segment, position) = {
             let state = self.state.lock();
             let Some(segment) = state.segment(state.written.0) else { return };
@@ -907,7 +911,7 @@ impl Inner {
         let mut state = self.state.lock();
         let mut failed = Vec::new();
         match &synced {
-            Ok(()) => state.synced(position, &self.spares),
+            Ok(()) => state.mark_synced(position, &self.spares),
             Err(e) => failed = state.fail(e),
         }
         self.progress.notify_all();
@@ -917,14 +921,14 @@ impl Inner {
 
     fn flush(&self) -> Result<()> {
         while self.by_hand && self.step() {}
-        self.take_over();
+        self.sync_inherited();
         let mut state = self.state.lock();
         if self.kind == LogKind::FileEverySec {
             let upto = state.head();
-            state.usable()?;
+            state.check_usable()?;
             while !self.immediate() && state.written < upto {
                 self.progress.wait(&mut state);
-                state.usable()?;
+                state.check_usable()?;
             }
             drop(state);
             self.sync();
@@ -935,7 +939,7 @@ impl Inner {
         }
         let upto = state.head();
         while state.durable < upto {
-            state.usable()?;
+            state.check_usable()?;
             self.progress.wait(&mut state);
         }
         match &state.poison {
@@ -951,7 +955,7 @@ impl Inner {
             if held.is_none_or(|loc| (loc.seq, loc.offset) < state.durable) {
                 return Ok(());
             }
-            state.usable()?;
+            state.check_usable()?;
             if self.kind != LogKind::File {
                 drop(state);
                 self.flush()?;
@@ -982,7 +986,7 @@ impl Inner {
         range: Range<LogIndex>,
         max_bytes: usize,
         max_entries: usize,
-    ) -> Result<Vec<Found>> {
+    ) -> Result<Vec<LocatedEntry>> {
         let mut state = self.state.lock();
         while state.is_filling(shard, &range) {
             self.progress.wait(&mut state);
@@ -998,7 +1002,7 @@ impl Inner {
             if (bytes > max_bytes && !found.is_empty()) || found.len() == max_entries {
                 break;
             }
-            found.push(Found { shard, index, loc, from: from(&state, loc)? });
+            found.push(LocatedEntry { shard, index, loc, from: source_of(&state, loc)? });
         }
         Ok(found)
     }
@@ -1006,11 +1010,11 @@ impl Inner {
     fn relocate(&self, budget_bytes: usize) -> Result<usize> {
         let old = {
             let state = self.state.lock();
-            state.usable()?;
+            state.check_usable()?;
             let old = state.oldest_entries(budget_bytes);
             let found = old.iter().map(|(shard, index, loc)| {
                 let (shard, index, loc) = (*shard, *index, *loc);
-                Ok(Found { shard, index, loc, from: from(&state, loc)? })
+                Ok(LocatedEntry { shard, index, loc, from: source_of(&state, loc)? })
             });
             found.collect::<Result<Vec<_>>>()?
         };
@@ -1021,7 +1025,7 @@ impl Inner {
             let mut state = self.state.lock();
             let payload = &buf[layout::RECORD_BYTES..];
             state.move_entry(shard, loc, &record, payload)?;
-            self.go(&mut state)?;
+            self.dispatch(&mut state)?;
             moved += 1;
         }
         Ok(moved)
@@ -1029,18 +1033,18 @@ impl Inner {
 }
 
 /// How many entries a replay looks up under one lock.
-const PIECE: usize = 1024;
+const REPLAY_ENTRIES: usize = 1024;
 
 /// Where the record at `loc` is to be read from.
-fn from(state: &State, loc: Loc) -> Result<From> {
+fn source_of(state: &State, loc: Loc) -> Result<EntrySource> {
     if (loc.seq, loc.offset) < state.written {
         let segment = state.segment(loc.seq).ok_or(LogError::Closed)?;
-        return Ok(From::Segment(Arc::clone(segment)));
+        return Ok(EntrySource::Segment(Arc::clone(segment)));
     }
     let chunks = state.inflight.iter().map(|c| &**c).chain(&state.queue);
     let record = chunks.filter_map(|chunk| chunk.slice(loc)).next();
     // An entry is written or queued, unless the write failed.
-    record.map(|r| From::Memory(r.to_vec())).ok_or_else(|| match &state.poison {
+    record.map(|r| EntrySource::Memory(r.to_vec())).ok_or_else(|| match &state.poison {
         Some(e) => e.clone(),
         None => LogError::Closed,
     })

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_come_back_and_every_flipped_bit_is_seen() {
+    fn headers_round_trip_and_detect_every_bit_flip() {
         let bytes = a_header().encode();
         assert_eq!(Header::decode(&bytes), Ok(a_header()));
         for bit in 0..bytes.len() * 8 {
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_and_every_flipped_bit_is_seen() {
+    fn records_round_trip_and_detect_every_bit_flip() {
         let mut rec = Record {
             crc: 0,
             payload_crc: 1,

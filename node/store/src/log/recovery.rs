@@ -7,13 +7,13 @@
 
 use super::error::{LogError, Result};
 use super::index::{Loc, ShardLog};
-use super::inherited::{Inherited, Named, Tail};
+use super::inherited::{Inherited, NamedFile, Tail};
 use super::medium::{LogFile, LogMedium};
 use super::record::{BadHeader, EntryKind, Header, Record, get_u64, salt};
 use super::replay::Replayed;
-use super::spares::{SegmentFile, UNFINISHED, file_name};
+use super::spares::{SegmentFile, TEMP_SUFFIX, file_name};
 use super::state::{Resume, Segment};
-use super::{Cut, Recovered, SegmentLook, ShardState};
+use super::{Recovered, SegmentInfo, ShardState, TornTail};
 use crate::layout::log::{self as layout, kind};
 use cairn_protocol::ids::ShardId;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 /// The output of recovery.
-pub(crate) struct Found {
+pub(crate) struct RecoveryOutput {
     pub resume: Resume,
     pub recovered: Recovered,
     pub spares: Vec<SegmentFile>,
@@ -39,12 +39,12 @@ pub(crate) struct Candidate {
 }
 
 /// Runs recovery on `medium` and lists its segment files.
-pub(crate) fn look(medium: &Arc<dyn LogMedium>) -> Result<(Recovered, Vec<SegmentLook>)> {
+pub(crate) fn inspect(medium: &Arc<dyn LogMedium>) -> Result<(Recovered, Vec<SegmentInfo>)> {
     let (candidates, _) = candidates(medium)?;
     let found = recover(medium, [0; 16])?;
-    let mut segments: Vec<SegmentLook> = candidates
+    let mut segments: Vec<SegmentInfo> = candidates
         .iter()
-        .map(|c| SegmentLook {
+        .map(|c| SegmentInfo {
             file: c.path.clone(),
             generation: c.header.generation,
             len_bytes: c.header.segment_bytes,
@@ -56,7 +56,7 @@ pub(crate) fn look(medium: &Arc<dyn LogMedium>) -> Result<(Recovered, Vec<Segmen
 }
 
 /// Recovers the log in `medium`. Writes nothing, except to remove unfinished files.
-pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Result<Found> {
+pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Result<RecoveryOutput> {
     let (candidates, next_number) = candidates(medium)?;
     let uuid = candidates.first().map_or(fresh_uuid, |c| c.header.uuid);
     let segment_bytes = candidates.first().map(|c| c.header.segment_bytes);
@@ -65,7 +65,7 @@ pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Resu
     let mut window = Window::new();
     let newest = newest(&candidates, &mut window)?;
     let Some(newest) = newest else {
-        return Ok(Found {
+        return Ok(RecoveryOutput {
             resume: Resume {
                 shards: BTreeMap::new(),
                 segments: Vec::new(),
@@ -89,7 +89,7 @@ pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Resu
     let inherited = inherited(medium, &candidates, Some(tail));
     let needed = |c: &Candidate| chain.iter().any(|n| n.file.number == c.file.number);
     let spares = candidates.iter().filter(|c| !needed(c)).map(|c| c.file.clone()).collect();
-    let place = medium.place();
+    let place = medium.location();
     let segments = (0..).zip(&chain).map(|(seq, c)| c.segment(seq, &place)).collect();
     let recovered = Recovered {
         shards: shards.iter().map(|(id, log)| (*id, ShardState::of(log))).collect(),
@@ -110,7 +110,7 @@ pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Resu
         next_generation,
         must_rotate: newest.superseded || newest.scan.leftovers || newest.at.header.differs,
     };
-    Ok(Found { resume, recovered, spares, next_number, segment_bytes })
+    Ok(RecoveryOutput { resume, recovered, spares, next_number, segment_bytes })
 }
 
 /// Lists what must be synced before new writes: all files, because spares will be used later and
@@ -125,7 +125,7 @@ fn inherited(
 }
 
 impl Candidate {
-    fn named(&self) -> Named {
+    fn named(&self) -> NamedFile {
         (self.path.clone(), Arc::clone(&self.file.file))
     }
 
@@ -139,14 +139,14 @@ impl Candidate {
 
 /// Returns all segment files with valid headers, and the next file number.
 fn candidates(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, u32)> {
-    let place = medium.place();
+    let place = medium.location();
     let failed = |doing, e: &std::io::Error| LogError::io(doing, place.clone(), 0, e);
     let mut found = Vec::new();
     let mut next_number = 1;
     let mut names = medium.list().map_err(|e| failed("listing", &e))?;
     names.sort();
     for name in names {
-        if name.ends_with(UNFINISHED) {
+        if name.ends_with(TEMP_SUFFIX) {
             medium.remove(&name).map_err(|e| failed("removing an unfinished segment in", &e))?;
         }
         let number = name.strip_suffix(".seg").and_then(|n| n.parse::<u32>().ok());
@@ -170,7 +170,7 @@ fn candidates(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, u32)> {
         }
         if first.is_some_and(|h| h.segment_bytes != c.header.segment_bytes) {
             let at = layout::header::SEGMENT_BYTES as u64;
-            return Err(LogError::damaged(&c.path, at, "its length is not that of the others"));
+            return Err(LogError::corrupt(&c.path, at, "its length is not that of the others"));
         }
     }
     Ok((found, next_number))
@@ -183,26 +183,26 @@ pub(crate) fn candidate(
     number: u32,
     name: &str,
 ) -> Result<Option<Candidate>> {
-    let path = format!("{}/{name}", medium.place());
+    let path = format!("{}/{name}", medium.location());
     let failed = |doing, e: &std::io::Error| LogError::io(doing, path.clone(), 0, e);
     let file = medium.open(name).map_err(|e| failed("opening", &e))?;
     let len = file.len_bytes().map_err(|e| failed("measuring", &e))?;
     let mut bytes = [0; layout::HEADER_BYTES];
     if len < bytes.len() as u64 {
-        return Err(LogError::damaged(path, len, "the file was truncated inside its header"));
+        return Err(LogError::corrupt(path, len, "the file was truncated inside its header"));
     }
     file.read_at(0, &mut bytes).map_err(|e| failed("reading", &e))?;
     if bytes.starts_with(&layout::MAGIC_REPLACING) {
         return Ok(None);
     }
     let header = Header::decode(&bytes).map_err(|e| match e {
-        BadHeader::Damaged(what, at) => LogError::damaged(&path, at as u64, what),
+        BadHeader::Damaged(what, at) => LogError::corrupt(&path, at as u64, what),
         BadHeader::Newer { found, known } => LogError::Newer { file: path.clone(), found, known },
     })?;
-    let sound = |what: &str, at: usize| LogError::damaged(&path, at as u64, what);
+    let sound = |what: &str, at: usize| LogError::corrupt(&path, at as u64, what);
     if header.segment_bytes != len {
         let what = format!("the file has {len} bytes, its header says {}", header.segment_bytes);
-        return Err(LogError::damaged(&path, len.min(header.segment_bytes), what));
+        return Err(LogError::corrupt(&path, len.min(header.segment_bytes), what));
     }
     if !(layout::MIN_SEGMENT_BYTES..=layout::MAX_SEGMENT_BYTES).contains(&len) {
         return Err(sound("impossible segment length", layout::header::SEGMENT_BYTES));
@@ -223,7 +223,7 @@ struct Newest {
     scan: Scan,
     records: Vec<(u32, Record)>,
     first_live: u64,
-    cut: Option<Cut>,
+    cut: Option<TornTail>,
     /// A later segment was being opened, and its header gives this one's end.
     superseded: bool,
 }
@@ -258,9 +258,9 @@ fn newest(candidates: &[Candidate], window: &mut Window) -> Result<Option<Newest
     let mut before = scan_newest(before, Some(end), window)?;
     if before.records.is_empty() {
         let at = layout::HEADER_BYTES as u64;
-        return Err(LogError::damaged(before.at.path, at, "the opening batch is not whole"));
+        return Err(LogError::corrupt(before.at.path, at, "the opening batch is not whole"));
     }
-    before.cut = Some(Cut { file: top.path.clone(), offset: layout::HEADER_BYTES as u64 });
+    before.cut = Some(TornTail { file: top.path.clone(), offset: layout::HEADER_BYTES as u64 });
     Ok(Some(before))
 }
 
@@ -279,7 +279,7 @@ fn scan_newest(at: &Candidate, end: Option<(u32, u32)>, window: &mut Window) -> 
         Ok(())
     })?;
     let offset = u64::from(scan.end);
-    let cut = scan.leftovers.then(|| Cut { file: at.path.clone(), offset });
+    let cut = scan.leftovers.then(|| TornTail { file: at.path.clone(), offset });
     Ok(Newest { at: at.clone(), scan, records, first_live, cut, superseded: end.is_some() })
 }
 
@@ -293,7 +293,7 @@ fn by_generation<'a>(
             "segment {generation} before it, in {}, is missing",
             file_name(after.header.prev_file)
         );
-        LogError::damaged(&after.path, layout::header::PREV_GENERATION as u64, what)
+        LogError::corrupt(&after.path, layout::header::PREV_GENERATION as u64, what)
     })
 }
 
@@ -306,7 +306,7 @@ fn chain(candidates: &[Candidate], newest: &Newest) -> Result<Vec<Candidate>> {
         if at.header.generation < newest.first_live || at.header.prev_generation == 0 {
             let what = format!("segment {} is needed, but not in the chain", newest.first_live);
             let offset = layout::header::PREV_GENERATION as u64;
-            return Err(LogError::damaged(&at.path, offset, what));
+            return Err(LogError::corrupt(&at.path, offset, what));
         }
         at = by_generation(candidates, at.header.prev_generation, at)?;
         chain.push(at.clone());
@@ -376,7 +376,7 @@ impl Replay {
             };
             if let Some(wrong) = wrong {
                 let what = format!("record {} of shard {}: {wrong}", record.index, record.shard);
-                return Err(LogError::damaged(&at.path, u64::from(*offset), what));
+                return Err(LogError::corrupt(&at.path, u64::from(*offset), what));
             }
         }
         Ok(())
@@ -394,7 +394,7 @@ impl Replay {
         let mut known = std::mem::take(&mut self.shards);
         for (offset, record) in marks {
             let wrong =
-                |what: &str| LogError::damaged(&at.path, u64::from(*offset), what.to_owned());
+                |what: &str| LogError::corrupt(&at.path, u64::from(*offset), what.to_owned());
             if record.kind != kind::MARK {
                 return Err(wrong("a record among the marks that is none"));
             }
@@ -416,7 +416,7 @@ impl Replay {
             None => Ok(()),
             Some(shard) => {
                 let what = format!("the mark of shard {shard} is missing");
-                Err(LogError::damaged(&at.path, layout::HEADER_BYTES as u64, what))
+                Err(LogError::corrupt(&at.path, layout::HEADER_BYTES as u64, what))
             }
         }
     }
@@ -427,7 +427,7 @@ impl Replay {
             Ok(log) => Ok((shard, log)),
             Err(index) => {
                 let what = format!("entry {index} of shard {shard} is in no segment");
-                Err(LogError::damaged(&newest.path, layout::HEADER_BYTES as u64, what))
+                Err(LogError::corrupt(&newest.path, layout::HEADER_BYTES as u64, what))
             }
         };
         self.shards.into_iter().map(complete).collect()
@@ -464,12 +464,12 @@ fn scan(
     let salt = salt(&at.header.uuid, at.header.generation);
     let limit = end.map_or(at.header.segment_bytes as u32, |(end, _)| end);
     if u64::from(limit) > at.header.segment_bytes {
-        return Err(LogError::damaged(&at.path, u64::from(limit), "it should end beyond its end"));
+        return Err(LogError::corrupt(&at.path, u64::from(limit), "it should end beyond its end"));
     }
     let mut scan =
         Scan { end: layout::HEADER_BYTES as u32, chain: at.header.prev_crc, leftovers: false };
     let mut batch = Vec::new();
-    window.look_at(&at.file.file);
+    window.switch_to(&at.file.file);
     let bad = loop {
         if scan.end == limit {
             break None;
@@ -490,19 +490,19 @@ fn scan(
         (Some((_, crc)), None) if crc == scan.chain => {}
         (Some(_), None) => {
             let what = "the last record is not the one that the next segment follows";
-            return Err(LogError::damaged(&at.path, u64::from(scan.end), what));
+            return Err(LogError::corrupt(&at.path, u64::from(scan.end), what));
         }
         (Some(_), Some(bad)) => {
-            return Err(LogError::damaged(&at.path, u64::from(bad.offset), bad.what));
+            return Err(LogError::corrupt(&at.path, u64::from(bad.offset), bad.what));
         }
         (None, None) => {}
-        (None, Some(bad)) => scan.leftovers = look_behind(at, salt, scan.end, &bad, window)?,
+        (None, Some(bad)) => scan.leftovers = scan_past_end(at, salt, scan.end, &bad, window)?,
     }
     Ok(scan)
 }
 
 /// An invalid record.
-struct Bad {
+struct BadRecord {
     offset: u32,
     what: &'static str,
 }
@@ -515,11 +515,11 @@ fn read_batch(
     limit: u32,
     window: &mut Window,
     batch: &mut Vec<(u32, Record)>,
-) -> Result<Option<Bad>> {
+) -> Result<Option<BadRecord>> {
     let mut offset = start;
     let mut end = None;
     loop {
-        let bad = |what| Ok(Some(Bad { offset, what }));
+        let bad = |what| Ok(Some(BadRecord { offset, what }));
         // The limit comes from another segment, and may be before the first record.
         if limit.saturating_sub(offset) < layout::RECORD_BYTES as u32 {
             return bad("a record begins where none fits");
@@ -544,10 +544,10 @@ fn read_batch(
         if crc32fast::hash(payload) != record.payload_crc || padding.iter().any(|b| *b != 0) {
             return bad("the checksum of a payload is wrong");
         }
-        if !known(record.kind) {
+        if !is_known_kind(record.kind) {
             // The checksum is valid, so this is not a torn write.
             let what = format!("a record of unknown kind {}", record.kind);
-            return Err(LogError::damaged(&at.path, u64::from(offset), what));
+            return Err(LogError::corrupt(&at.path, u64::from(offset), what));
         }
         batch.push((offset, record));
         chain = record.crc;
@@ -558,18 +558,18 @@ fn read_batch(
     }
 }
 
-pub(crate) fn known(code: u8) -> bool {
+pub(crate) fn is_known_kind(code: u8) -> bool {
     EntryKind::from_code(code).is_some()
         || matches!(code, kind::VOTE | kind::TRUNCATE | kind::PURGE | kind::MARK)
 }
 
 /// Whether records of this generation exist at or after `end`, the end of the last complete batch.
 /// One that declares the bad record durable proves corruption.
-fn look_behind(
+fn scan_past_end(
     at: &Candidate,
     salt: u32,
     end: u32,
-    bad: &Bad,
+    bad: &BadRecord,
     window: &mut Window,
 ) -> Result<bool> {
     const STEP: usize = 256 << 10;
@@ -599,7 +599,7 @@ fn look_behind(
                 continue;
             };
             if record.durable_to > bad.offset {
-                return Err(LogError::damaged(&at.path, u64::from(bad.offset), bad.what));
+                return Err(LogError::corrupt(&at.path, u64::from(bad.offset), bad.what));
             }
             leftovers = true;
         }
@@ -625,7 +625,7 @@ impl Window {
     }
 
     /// Switches to another file.
-    fn look_at(&mut self, file: &Arc<dyn LogFile>) {
+    fn switch_to(&mut self, file: &Arc<dyn LogFile>) {
         self.file = Some(Arc::clone(file));
         self.len = 0;
     }
@@ -633,7 +633,7 @@ impl Window {
     /// `len` bytes at `offset` of the segment `at`.
     pub(crate) fn get(&mut self, at: &Candidate, offset: u32, len: usize) -> Result<&[u8]> {
         if !self.file.as_ref().is_some_and(|f| Arc::ptr_eq(f, &at.file.file)) {
-            self.look_at(&at.file.file);
+            self.switch_to(&at.file.file);
         }
         self.bytes(u64::from(offset), len, at.header.segment_bytes)
             .map_err(|e| LogError::io("reading", &at.path, u64::from(offset), &e))
@@ -675,7 +675,7 @@ pub(crate) fn check_entry(
     want: (ShardId, u64, Loc),
 ) -> Result<Record> {
     let (shard, index, loc) = want;
-    let wrong = |what: &str| LogError::damaged(segment.path(), u64::from(loc.offset), what);
+    let wrong = |what: &str| LogError::corrupt(segment.path(), u64::from(loc.offset), what);
     let Some(record) = Record::decode(bytes, segment.salt) else {
         return Err(wrong("the checksum of a record header is wrong"));
     };

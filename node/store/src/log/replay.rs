@@ -43,21 +43,21 @@ impl Replayed {
         match record.kind {
             kind::TRUNCATE => {
                 let keep = (record.flags & layout::FLAG_NOTHING == 0).then_some(id);
-                let wrong = self.log.refuses_truncate(keep);
+                let wrong = self.log.truncate_error(keep);
                 if wrong.is_none() && self.log.has_after(keep) {
                     self.truncate(keep);
                 }
                 wrong
             }
             kind::PURGE => {
-                if self.log.purges(id) {
+                if self.log.would_purge(id) {
                     self.purge(id);
                 }
                 None
             }
             _ if record.flags & layout::FLAG_MOVED != 0 => self.moved(id, loc),
             _ => {
-                let wrong = self.log.refuses(id);
+                let wrong = self.log.append_error(id);
                 if wrong.is_none() {
                     self.log.push(id, loc);
                 }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_purged_need_not_be_met() {
+    fn truncated_or_purged_entries_need_not_be_found() {
         let mut replayed = marked(5..1 << 60);
         apply(&mut replayed, kind::NORMAL, FLAG_MOVED, &[8, 9, 1 << 50]);
         apply(&mut replayed, kind::TRUNCATE, 0, &[9]);

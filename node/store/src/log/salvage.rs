@@ -7,7 +7,7 @@
 use super::error::{LogError, Result};
 use super::medium::{DirMedium, LogMedium};
 use super::record::{EntryKind, LogId, Record, get_u64, salt};
-use super::recovery::{Candidate, Window, candidate, known};
+use super::recovery::{Candidate, Window, candidate, is_known_kind};
 use super::spares::file_name;
 use super::{Entry, EntryRef, Log, LogOptions};
 use crate::layout::log::{self as layout, kind, mark};
@@ -50,7 +50,7 @@ impl Log {
     /// # Errors
     /// [`LogError::Newer`], [`LogError::Foreign`], [`LogError::Io`].
     pub fn salvage(dir: &Path, shard: ShardId, from: LogId) -> Result<Salvage> {
-        let medium: Arc<dyn LogMedium> = Arc::new(DirMedium::look(dir));
+        let medium: Arc<dyn LogMedium> = Arc::new(DirMedium::read_only(dir));
         Salvage::read(&medium, shard, from)
     }
 }
@@ -97,7 +97,7 @@ impl Salvage {
                     self.vote = Some(vote.to_vec());
                 }
             }
-            kind::TRUNCATE => self.cut(id.index.0 + 1),
+            kind::TRUNCATE => self.truncate_from(id.index.0 + 1),
             kind::PURGE => {}
             _ => {
                 self.term = self.term.max(id.term);
@@ -114,7 +114,7 @@ impl Salvage {
             return;
         }
         // A rewritten index implies a truncation, even if that record is lost.
-        self.cut(id.index.0);
+        self.truncate_from(id.index.0);
         let last = self.last();
         // After a hole, only an entry of the same term is known to follow: another leader may have
         // replaced its predecessors. Entries in the pool are never replaced.
@@ -128,7 +128,7 @@ impl Salvage {
     }
 
     /// Forgets the entries from `index` on.
-    fn cut(&mut self, index: u64) {
+    fn truncate_from(&mut self, index: u64) {
         let keep = index.saturating_sub(self.from.index.0 + 1);
         self.kept.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
     }
@@ -143,12 +143,12 @@ impl Salvage {
     ///
     /// # Errors
     /// [`LogError::Io`].
-    pub fn show_last<T>(&self, visit: impl FnOnce(EntryRef<'_>) -> T) -> Result<Option<T>> {
+    pub fn with_last_entry<T>(&self, visit: impl FnOnce(EntryRef<'_>) -> T) -> Result<Option<T>> {
         let Some(place) = self.kept.last() else { return Ok(None) };
-        self.show(place, &mut Window::new(), visit).map(Some)
+        self.with_entry(place, &mut Window::new(), visit).map(Some)
     }
 
-    fn show<T>(
+    fn with_entry<T>(
         &self,
         (number, offset, record): &(usize, u32, Record),
         window: &mut Window,
@@ -156,7 +156,7 @@ impl Salvage {
     ) -> Result<T> {
         let at = &self.segments[*number];
         let payload = window.payload(at, *offset, record)?;
-        let gone = || LogError::damaged(&at.path, u64::from(*offset), "it has changed meanwhile");
+        let gone = || LogError::corrupt(&at.path, u64::from(*offset), "it has changed meanwhile");
         let kind = EntryKind::from_code(record.kind).ok_or_else(gone)?;
         if crc32fast::hash(payload) != record.payload_crc {
             return Err(gone());
@@ -184,7 +184,7 @@ impl Salvage {
         log.save_vote(self.shard, vote, Box::new(drop));
         let mut window = Window::new();
         for place in &self.kept {
-            self.show(place, &mut window, |entry| {
+            self.with_entry(place, &mut window, |entry| {
                 let EntryRef { shard, term, index, kind, payload } = entry;
                 log.append(
                     &[Entry { shard, term, index, kind, payload: &[payload], crc: None }],
@@ -198,7 +198,7 @@ impl Salvage {
 
 /// The segments whose headers can be read, in the order of their use, and the others.
 fn segments(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, Vec<Hole>)> {
-    let failed = |e: &std::io::Error| LogError::io("listing", medium.place(), 0, e);
+    let failed = |e: &std::io::Error| LogError::io("listing", medium.location(), 0, e);
     let (mut found, mut holes) = (Vec::<Candidate>::new(), Vec::new());
     let names = match medium.list() {
         // The whole log is missing.
@@ -241,7 +241,7 @@ fn each_record(
     };
     let (mut offset, mut bad_from, mut holes) = (layout::HEADER_BYTES as u32, None, Vec::new());
     while limit.saturating_sub(offset) >= layout::RECORD_BYTES as u32 {
-        let Some(record) = sound_record(at, salt, offset, limit, window)? else {
+        let Some(record) = valid_record(at, salt, offset, limit, window)? else {
             bad_from.get_or_insert(offset);
             offset += layout::ALIGN as u32;
             continue;
@@ -255,7 +255,7 @@ fn each_record(
     Ok(holes)
 }
 
-fn sound_record(
+fn valid_record(
     at: &Candidate,
     salt: u32,
     offset: u32,
@@ -267,7 +267,7 @@ fn sound_record(
     if get_u64(bytes, layout::record::GENERATION) != at.header.generation {
         return Ok(None);
     }
-    let record = Record::decode(bytes, salt).filter(|record| known(record.kind));
+    let record = Record::decode(bytes, salt).filter(|record| is_known_kind(record.kind));
     let fits = |record: &Record| record.bytes() as u64 <= u64::from(limit - offset);
     let Some(record) = record.filter(fits) else { return Ok(None) };
     let payload = window.payload(at, offset, &record)?;

@@ -26,12 +26,12 @@ pub(crate) fn file_name(number: u32) -> String {
 }
 
 /// Name suffix of a file being created.
-pub(crate) const UNFINISHED: &str = "new.tmp";
+pub(crate) const TEMP_SUFFIX: &str = "new.tmp";
 
 /// Unused segment files beyond this many are removed: a burst must not hold its space for ever.
-const KEEP: usize = 3;
+const SPARES_MAX: usize = 3;
 /// Spares kept once the storage has been full.
-const KEEP_WHEN_SHORT: usize = 1;
+const SPARES_MAX_WHEN_FULL: usize = 1;
 
 /// Surplus files are removed after none was returned for this long. Under large writes, each
 /// checkpoint frees many files that are needed again immediately, and creating a file costs more
@@ -39,9 +39,9 @@ const KEEP_WHEN_SHORT: usize = 1;
 const LINGER: Duration = Duration::from_millis(300);
 
 /// Retry interval for creating a file on full storage.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-struct Shelf {
+struct SpareState {
     files: Vec<SegmentFile>,
     /// Files beyond the limit. The background thread removes them, since that is slow too.
     surplus: Vec<SegmentFile>,
@@ -62,7 +62,7 @@ pub(crate) struct Spares {
     pub(crate) segment_bytes: u64,
     /// Whether the background thread runs.
     ahead: bool,
-    shelf: Mutex<Shelf>,
+    shelf: Mutex<SpareState>,
     /// No spare is ready. Readable without the lock.
     is_bare: AtomicBool,
     changed: Condvar,
@@ -79,8 +79,8 @@ impl Spares {
     ) -> Self {
         let (surplus, making, wanted, stop) = (Vec::new(), false, false, false);
         let is_bare = AtomicBool::new(files.is_empty());
-        let (keep, refusal) = (KEEP, None);
-        let shelf = Shelf { files, surplus, keep, next_number, making, wanted, refusal, stop };
+        let (keep, refusal) = (SPARES_MAX, None);
+        let shelf = SpareState { files, surplus, keep, next_number, making, wanted, refusal, stop };
         let (shelf, changed) = (Mutex::new(shelf), Condvar::new());
         Self { medium, uuid, segment_bytes, ahead, shelf, is_bare, changed }
     }
@@ -110,7 +110,7 @@ impl Spares {
     }
 
     /// Creates a spare now if none is ready. Returns false if that fails.
-    pub(crate) fn has_one(&self) -> bool {
+    pub(crate) fn ensure_spare(&self) -> bool {
         let mut shelf = self.shelf.lock();
         if shelf.files.is_empty() {
             let number = shelf.number();
@@ -126,7 +126,7 @@ impl Spares {
         let mut shelf = self.shelf.lock();
         if shelf.files.len() < shelf.keep {
             shelf.files.push(file);
-            self.lies_ready(&mut shelf);
+            self.notify_ready(&mut shelf);
             return;
         }
         if self.ahead {
@@ -139,14 +139,14 @@ impl Spares {
     }
 
     /// Removes all dispensable spares and keeps fewer from now on, to free storage.
-    pub(crate) fn give_back(&self) {
+    pub(crate) fn release_surplus(&self) {
         let mut shelf = self.shelf.lock();
         while shelf.making {
             // The file being created takes space too, and may be dispensable.
             self.changed.wait(&mut shelf);
         }
-        shelf.keep = KEEP_WHEN_SHORT;
-        let more = shelf.files.len().saturating_sub(KEEP_WHEN_SHORT);
+        shelf.keep = SPARES_MAX_WHEN_FULL;
+        let more = shelf.files.len().saturating_sub(SPARES_MAX_WHEN_FULL);
         let mut files: Vec<_> = shelf.files.drain(..more).collect();
         files.append(&mut shelf.surplus);
         drop(shelf);
@@ -158,7 +158,7 @@ impl Spares {
         let _ = self.medium.remove(name);
     }
 
-    fn lies_ready(&self, shelf: &mut Shelf) {
+    fn notify_ready(&self, shelf: &mut SpareState) {
         shelf.refusal = None;
         self.is_bare.store(false, Ordering::Release);
         self.changed.notify_all();
@@ -172,12 +172,12 @@ impl Spares {
 
     /// Whether no spare is ready. Always false without the background thread.
     #[inline]
-    pub(crate) fn is_bare(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.ahead && self.is_bare.load(Ordering::Acquire)
     }
 
     /// Returns the last creation error, if any. Requests a spare if needed, without waiting.
-    pub(crate) fn refusal(&self) -> Option<LogError> {
+    pub(crate) fn creation_error(&self) -> Option<LogError> {
         let mut shelf = self.shelf.lock();
         if shelf.files.is_empty() && !shelf.making && shelf.refusal.is_none() {
             shelf.wanted = true;
@@ -187,7 +187,7 @@ impl Spares {
     }
 
     /// Requests a spare if none is ready.
-    pub(crate) fn hint(&self) {
+    pub(crate) fn request_spare(&self) {
         let mut shelf = self.shelf.lock();
         if self.ahead && shelf.files.is_empty() {
             shelf.wanted = true;
@@ -211,7 +211,7 @@ impl Spares {
                 if shelf.refusal.is_none() {
                     self.changed.wait(&mut shelf);
                 } else {
-                    let waited = self.changed.wait_for(&mut shelf, ASK_AGAIN);
+                    let waited = self.changed.wait_for(&mut shelf, RETRY_INTERVAL);
                     shelf.wanted |= waited.timed_out() && shelf.files.is_empty();
                 }
                 continue;
@@ -225,7 +225,7 @@ impl Spares {
             match made {
                 Ok(file) => {
                     shelf.files.insert(0, file);
-                    self.lies_ready(&mut shelf);
+                    self.notify_ready(&mut shelf);
                 }
                 // Not fatal yet: the newest segment still has space.
                 Err(error) => shelf.refusal = Some(error),
@@ -247,7 +247,7 @@ impl Spares {
     /// partial segment file.
     fn make(&self, number: u32) -> Result<SegmentFile> {
         let name = file_name(number);
-        let unfinished = format!("{number:06}.{UNFINISHED}");
+        let unfinished = format!("{number:06}.{TEMP_SUFFIX}");
         match self.make_as(number, &unfinished, &name) {
             Ok(file) => {
                 file.warm();
@@ -256,7 +256,7 @@ impl Spares {
             Err((doing, e)) => {
                 // Remove the partial file, since the disk may be full.
                 self.remove(&unfinished);
-                Err(LogError::io(doing, format!("{}/{name}", self.medium.place()), 0, &e))
+                Err(LogError::io(doing, format!("{}/{name}", self.medium.location()), 0, &e))
             }
         }
     }
@@ -286,7 +286,7 @@ impl Spares {
     }
 }
 
-impl Shelf {
+impl SpareState {
     fn number(&mut self) -> u32 {
         let number = self.next_number;
         self.next_number += 1;

@@ -19,7 +19,7 @@
 
 use super::error::{LogError, Result};
 
-use super::index::{Loc, ShardLog, follows};
+use super::index::{Loc, ShardLog, sequence_error};
 use super::inherited::Inherited;
 use super::medium::LogFile;
 use super::record::{EntryKind, Header, LogId, Record, salt, seal};
@@ -59,16 +59,16 @@ impl Segment {
 }
 
 /// A segment and its number of live entries, across all shards.
-struct Live {
+struct LiveSegment {
     segment: Arc<Segment>,
     entries: u32,
     /// Size of their records.
     bytes: u64,
 }
 
-impl Live {
-    fn new(segment: Arc<Segment>) -> Live {
-        Live { segment, entries: 0, bytes: 0 }
+impl LiveSegment {
+    fn new(segment: Arc<Segment>) -> LiveSegment {
+        LiveSegment { segment, entries: 0, bytes: 0 }
     }
 
     fn hold(&mut self, loc: Loc) {
@@ -99,15 +99,15 @@ pub(crate) struct Chunk {
     opening: Option<Box<Opening>>,
     /// Sync after writing. Always set unless the log syncs lazily.
     pub sync: bool,
-    pub dones: Dones,
+    pub dones: Callbacks,
 }
 
 /// Completion callbacks. The mutex is never contended; it only makes them `Sync`, because a chunk
 /// is shared with readers while it is written.
 #[derive(Default)]
-pub(crate) struct Dones(Mutex<Vec<Done>>);
+pub(crate) struct Callbacks(Mutex<Vec<Done>>);
 
-impl Dones {
+impl Callbacks {
     /// All of them, in order.
     pub(crate) fn take(self) -> Vec<Done> {
         self.0.into_inner()
@@ -140,7 +140,7 @@ impl Chunk {
 }
 
 /// Settings that are fixed while the log is open.
-pub(crate) struct Fixed {
+pub(crate) struct LogConfig {
     pub uuid: [u8; 16],
     pub boot_id: [u8; 16],
     pub segment_bytes: u32,
@@ -151,9 +151,9 @@ pub(crate) struct Fixed {
 }
 
 pub(crate) struct State {
-    pub fixed: Fixed,
+    pub fixed: LogConfig,
     pub shards: BTreeMap<ShardId, ShardLog>,
-    segments: VecDeque<Live>,
+    segments: VecDeque<LiveSegment>,
     /// Position of the next record.
     head: Position,
     /// How far everything is written, and may be read from files.
@@ -195,11 +195,12 @@ pub(crate) struct Resume {
 }
 
 /// A buffer that grew beyond this is not kept.
-const KEEP_BUFFER: usize = 1 << 20;
+const RETAINED_BUFFER_BYTES: usize = 1 << 20;
 
 impl State {
-    pub(crate) fn new(fixed: Fixed, resume: Resume) -> Self {
-        let mut segments: VecDeque<Live> = resume.segments.into_iter().map(Live::new).collect();
+    pub(crate) fn new(fixed: LogConfig, resume: Resume) -> Self {
+        let mut segments: VecDeque<LiveSegment> =
+            resume.segments.into_iter().map(LiveSegment::new).collect();
         for loc in resume.shards.values().flat_map(|shard| &shard.locs) {
             segments[loc.seq as usize].hold(*loc);
         }
@@ -227,7 +228,7 @@ impl State {
     }
 
     /// Fails when the log can no longer be used.
-    pub(crate) fn usable(&self) -> Result<()> {
+    pub(crate) fn check_usable(&self) -> Result<()> {
         match &self.poison {
             Some(e) => Err(e.clone()),
             None if self.closed => Err(LogError::Closed),
@@ -241,7 +242,7 @@ impl State {
     }
 
     /// Whether the newest segment has space for the largest entry, plus votes.
-    pub(crate) fn takes_any_entry(&self) -> bool {
+    pub(crate) fn fits_max_entry(&self) -> bool {
         let longest = layout::record_bytes(self.fixed.max_payload) as u32;
         let votes = self.fixed.segment_bytes / 32;
         !self.must_rotate && self.head.1 + longest + votes <= self.fixed.segment_bytes
@@ -292,7 +293,7 @@ impl State {
 
     /// Checks a whole append before any of it enters the log.
     pub(crate) fn admit(&self, entries: &[Entry<'_>]) -> Result<()> {
-        self.usable()?;
+        self.check_usable()?;
         let mut at: Option<(ShardId, Option<LogId>)> = None;
         for (i, entry) in entries.iter().enumerate() {
             let len = entry.payload_len();
@@ -307,7 +308,7 @@ impl State {
                     None => self.last_of(entry.shard)?,
                 },
             };
-            if let Some(expected) = follows(last, entry.log_id()) {
+            if let Some(expected) = sequence_error(last, entry.log_id()) {
                 return Err(LogError::OutOfOrder {
                     shard: entry.shard,
                     index: entry.index,
@@ -339,11 +340,11 @@ impl State {
     /// Takes an admitted entry into the log, in memory and in the open chunk. `crc` is that of its payload.
     pub(crate) fn append(&mut self, entry: &Entry<'_>, crc: u32) {
         let (kind, id) = (entry.kind.code(), entry.log_id());
-        let loc = self.record_summed(entry.shard, (kind, 0), id, entry.payload, crc);
-        self.note_entry(entry, loc);
+        let loc = self.record_with_crc(entry.shard, (kind, 0), id, entry.payload, crc);
+        self.index_entry(entry, loc);
     }
 
-    fn note_entry(&mut self, entry: &Entry<'_>, loc: Loc) {
+    fn index_entry(&mut self, entry: &Entry<'_>, loc: Loc) {
         if entry.kind == EntryKind::Membership {
             self.sync_next();
         }
@@ -352,10 +353,10 @@ impl State {
     }
 
     /// Reserves space for an admitted entry without copying its payload, and returns its position.
-    /// Its header is a separate chunk, which waits for [`State::note_filled`].
+    /// Its header is a separate chunk, which waits for [`State::mark_filled`].
     pub(crate) fn reserve(&mut self, entry: &Entry<'_>, payload_crc: u32) -> (Arc<Segment>, u32) {
         let len = entry.payload_len();
-        self.make_room(len);
+        self.rotate_if_needed(len);
         let (seq, offset) = self.head;
         let chunk = self.new_chunk();
         let segment = Arc::clone(&chunk.segment);
@@ -365,12 +366,12 @@ impl State {
         chunk.ahead_bytes = (record.bytes() - layout::RECORD_BYTES) as u32;
         chunk.filling = Some((entry.shard, entry.index));
         self.head.1 = chunk.end();
-        self.note_entry(entry, Loc { seq, offset, len: len as u32 });
+        self.index_entry(entry, Loc { seq, offset, len: len as u32 });
         (segment, offset)
     }
 
     /// Notes that the payload of the oldest chunk was written ahead, and returns where it ends.
-    pub(crate) fn note_filled(&mut self) -> Position {
+    pub(crate) fn mark_filled(&mut self) -> Position {
         let chunk = &mut self.queue[0];
         assert!(chunk.filling.take().is_some(), "all chunks before it are written");
         (chunk.segment.seq, chunk.end())
@@ -383,12 +384,12 @@ impl State {
     }
 
     pub(crate) fn save_vote(&mut self, shard: ShardId, vote: &[u8]) -> Result<()> {
-        self.usable()?;
+        self.check_usable()?;
         if vote.len() > layout::MAX_VOTE_BYTES {
             return Err(too_large("vote", vote.len(), layout::MAX_VOTE_BYTES));
         }
         self.last_of(shard)?;
-        self.record(shard, kind::VOTE, 0, NOWHERE, &[vote]);
+        self.record(shard, kind::VOTE, 0, NO_LOG_ID, &[vote]);
         self.shards.entry(shard).or_default().vote = Some(vote.to_vec());
         self.sync_next();
         Ok(())
@@ -403,18 +404,18 @@ impl State {
     }
 
     pub(crate) fn truncate(&mut self, shard: ShardId, keep: Option<LogId>) -> Result<()> {
-        self.usable()?;
+        self.check_usable()?;
         let Some(log) = self.shards.get(&shard) else { return Ok(()) };
         if !log.has_after(keep) {
             return Ok(());
         }
-        if let Some(expected) = log.refuses_truncate(keep) {
+        if let Some(expected) = log.truncate_error(keep) {
             let index = keep.map_or(LogIndex(0), |id| id.index);
             return Err(LogError::OutOfOrder { shard, index, expected });
         }
         let (id, flags) = match keep {
             Some(id) => (id, 0),
-            None => (NOWHERE, layout::FLAG_NOTHING),
+            None => (NO_LOG_ID, layout::FLAG_NOTHING),
         };
         self.record(shard, kind::TRUNCATE, flags, id, &[]);
         let Self { shards, segments, .. } = self;
@@ -425,8 +426,8 @@ impl State {
     }
 
     /// Removes all state of a shard.
-    pub(crate) fn forget(&mut self, shard: ShardId) -> Result<()> {
-        self.usable()?;
+    pub(crate) fn remove_shard(&mut self, shard: ShardId) -> Result<()> {
+        self.check_usable()?;
         let Some(log) = self.shards.get(&shard) else { return Ok(()) };
         if let Some(last) = log.last {
             // The purge record names the oldest segment that other shards still need.
@@ -434,20 +435,20 @@ impl State {
         }
         let flags = layout::FLAG_NOTHING | layout::FLAG_FORGOTTEN;
         // If this record opens a segment, its marks still include the shard.
-        self.record(shard, kind::TRUNCATE, flags, NOWHERE, &[]);
+        self.record(shard, kind::TRUNCATE, flags, NO_LOG_ID, &[]);
         self.sync_next();
         self.shards.remove(&shard);
         Ok(())
     }
 
     pub(crate) fn purge(&mut self, shard: ShardId, upto: LogId) -> Result<()> {
-        self.usable()?;
+        self.check_usable()?;
         self.last_of(shard)?;
-        if self.shards.get(&shard).is_some_and(|log| !log.purges(upto)) {
+        if self.shards.get(&shard).is_some_and(|log| !log.would_purge(upto)) {
             return Ok(());
         }
         // Rotate first: a new segment's marks must not reflect this purge yet.
-        self.make_room(layout::PURGE_BYTES);
+        self.rotate_if_needed(layout::PURGE_BYTES);
         let Self { shards, segments, .. } = self;
         shards.entry(shard).or_default().purge(upto, |loc| release(segments, loc));
         let newest = self.segments.back().map_or(0, |live| live.segment.generation);
@@ -466,12 +467,12 @@ impl State {
         record: &Record,
         payload: &[u8],
     ) -> Result<()> {
-        self.usable()?;
+        self.check_usable()?;
         let (kind, id) = ((record.kind, layout::FLAG_MOVED), record.log_id());
         if self.shards.get(&shard).and_then(|log| log.loc(id.index.0)) != Some(old) {
             return Ok(());
         }
-        let loc = self.record_summed(shard, kind, id, &[payload], record.payload_crc);
+        let loc = self.record_with_crc(shard, kind, id, &[payload], record.payload_crc);
         let Self { shards, segments, .. } = self;
         if let Some(place) = shards.get_mut(&shard).and_then(|log| log.loc_mut(id.index.0)) {
             *place = loc;
@@ -505,10 +506,10 @@ impl State {
 
     /// Writes a record into the open chunk, opening a segment first when it does not fit.
     fn record(&mut self, shard: ShardId, kind: u8, flags: u8, id: LogId, payload: &[&[u8]]) -> Loc {
-        self.record_summed(shard, (kind, flags), id, payload, crc_of(payload))
+        self.record_with_crc(shard, (kind, flags), id, payload, crc_of(payload))
     }
 
-    fn record_summed(
+    fn record_with_crc(
         &mut self,
         shard: ShardId,
         (kind, flags): (u8, u8),
@@ -517,7 +518,7 @@ impl State {
         payload_crc: u32,
     ) -> Loc {
         let len = payload.iter().map(|part| part.len()).sum::<usize>();
-        let bytes = self.make_room(len);
+        let bytes = self.rotate_if_needed(len);
         let (seq, offset) = self.head;
         let chunk = self.open_chunk();
         let record = blank(chunk.segment.generation, shard, kind, flags, id);
@@ -528,7 +529,7 @@ impl State {
 
     /// Opens another segment unless a record with a payload of `len` bytes fits into this one.
     /// Returns the record's length.
-    fn make_room(&mut self, len: usize) -> u32 {
+    fn rotate_if_needed(&mut self, len: usize) -> u32 {
         let bytes = layout::record_bytes(len) as u32;
         if self.must_rotate || self.head.1 + bytes > self.fixed.segment_bytes {
             self.rotate();
@@ -554,7 +555,7 @@ impl State {
         };
         let segment = Arc::clone(&newest.segment);
         let buf = std::mem::take(&mut self.buf);
-        let (opening, dones) = (None, Dones::default());
+        let (opening, dones) = (None, Callbacks::default());
         let chunk = Chunk {
             segment,
             base,
@@ -589,21 +590,21 @@ impl State {
         let mut buf = vec![0; layout::HEADER_BYTES];
         for (shard, log) in &self.shards {
             let mark = log.mark();
-            let record = blank(generation, *shard, kind::MARK, 0, NOWHERE);
+            let record = blank(generation, *shard, kind::MARK, 0, NO_LOG_ID);
             put(&mut buf, Record { payload_crc: crc_of(&[&mark]), ..record }, mark.len(), &[&mark]);
         }
         if self.shards.is_empty() {
             // An opening batch is never empty: its completeness shows that the segment was fully
             // opened.
-            put(&mut buf, blank(generation, ShardId(0), kind::MARK, 0, NOWHERE), 0, &[]);
+            put(&mut buf, blank(generation, ShardId(0), kind::MARK, 0, NO_LOG_ID), 0, &[]);
         }
         let place = self.fixed.place.clone();
         let salt = salt(&self.fixed.uuid, generation);
         let segment = Arc::new(Segment { seq, generation, salt, file: OnceLock::new(), place });
-        self.segments.push_back(Live::new(Arc::clone(&segment)));
+        self.segments.push_back(LiveSegment::new(Arc::clone(&segment)));
         self.head = (seq, buf.len() as u32);
         let opening = Some(Box::new(Opening { header, before }));
-        let dones = Dones::default();
+        let dones = Callbacks::default();
         let chunk = Chunk {
             segment,
             base: 0,
@@ -695,18 +696,18 @@ impl State {
     }
 
     /// Notes that `chunk` was written.
-    pub(crate) fn wrote(&mut self, chunk: &Chunk, spares: &Spares) {
+    pub(crate) fn mark_written(&mut self, chunk: &Chunk, spares: &Spares) {
         if chunk.buf.is_empty() {
             return;
         }
         self.written = (chunk.segment.seq, chunk.end());
         if chunk.sync {
-            self.synced(self.written, spares);
+            self.mark_synced(self.written, spares);
         }
     }
 
     /// Notes that everything before `position` is durable.
-    pub(crate) fn synced(&mut self, position: Position, spares: &Spares) {
+    pub(crate) fn mark_synced(&mut self, position: Position, spares: &Spares) {
         if position > self.durable {
             self.durable = position;
         }
@@ -716,15 +717,15 @@ impl State {
     }
 
     /// Records that the data from earlier runs is durable.
-    pub(crate) fn took_over(&mut self, spares: &Spares) {
+    pub(crate) fn mark_inherited_durable(&mut self, spares: &Spares) {
         if self.inherited.take().is_some() {
-            self.synced(self.inherited_to, spares);
+            self.mark_synced(self.inherited_to, spares);
         }
     }
 
     /// Takes a chunk's buffer back.
     pub(crate) fn reuse(&mut self, mut buf: Vec<u8>) {
-        if buf.capacity() <= KEEP_BUFFER && buf.capacity() > self.buf.capacity() {
+        if buf.capacity() <= RETAINED_BUFFER_BYTES && buf.capacity() > self.buf.capacity() {
             buf.clear();
             self.buf = buf;
         }
@@ -739,19 +740,19 @@ impl State {
 }
 
 /// Term and index of records that have none.
-const NOWHERE: LogId = LogId { term: Term(0), index: LogIndex(0) };
+const NO_LOG_ID: LogId = LogId { term: Term(0), index: LogIndex(0) };
 
 fn too_large(what: &'static str, len: usize, max: usize) -> LogError {
     LogError::TooLarge { what, len_bytes: len as u64, max_bytes: max as u64 }
 }
 
-fn live(segments: &mut VecDeque<Live>, loc: Loc) -> Option<&mut Live> {
+fn live(segments: &mut VecDeque<LiveSegment>, loc: Loc) -> Option<&mut LiveSegment> {
     let front = segments.front()?.segment.seq;
     segments.get_mut(loc.seq.checked_sub(front)? as usize)
 }
 
 /// Removes the entry at `loc` from its segment's counts.
-fn release(segments: &mut VecDeque<Live>, loc: Loc) {
+fn release(segments: &mut VecDeque<LiveSegment>, loc: Loc) {
     if let Some(live) = live(segments, loc) {
         live.release(loc);
     }

@@ -1,7 +1,7 @@
 //! Page cache residency of a file.
 
-use super::calls::uninterrupted;
 use super::map::{Map, Sharing};
+use super::syscalls::uninterrupted;
 use crate::layout::pool::PAGE;
 use std::fs::File;
 use std::io;
@@ -35,7 +35,7 @@ fn first_page(file: &File) -> io::Result<Map> {
 /// The file is empty, or cannot be mapped.
 pub fn is_cached(file: &File) -> io::Result<bool> {
     let mut state = [0];
-    first_page(file)?.ask_resident(0, &mut state)?;
+    first_page(file)?.query_resident(0, &mut state)?;
     Ok(state[0] & 1 == 1)
 }
 

@@ -55,7 +55,7 @@ struct State {
     /// After this many fences, all flushes and fences are ignored.
     dead_behind: u64,
     recorder: Option<Recorder>,
-    cut_off: Option<CutOff>,
+    cut_off: Option<TruncatedTail>,
 }
 
 impl State {
@@ -66,7 +66,7 @@ impl State {
 
 /// Durable bytes past a truncation point. A crash may restore them until the first fence after the
 /// medium regrows.
-struct CutOff {
+struct TruncatedTail {
     at: usize,
     bytes: Vec<u8>,
     has_grown: bool,
@@ -85,7 +85,7 @@ struct Recorder {
 
 impl Recorder {
     /// Records the changes in `range` since the last comparison.
-    fn look(&mut self, now: &[u8], range: std::ops::Range<usize>) {
+    fn record_changes(&mut self, now: &[u8], range: std::ops::Range<usize>) {
         if self.seen.len() < now.len() {
             self.seen.resize(now.len(), 0);
             self.trace.events.push(Event::Grew(now.len() as u64));
@@ -113,7 +113,7 @@ impl Recorder {
     }
 
     fn shrink(&mut self, now: &[u8], len: u64) {
-        self.look(now, 0..now.len());
+        self.record_changes(now, 0..now.len());
         self.seen.truncate(len as usize);
         self.trace.events.push(Event::Shrank(len));
     }
@@ -122,7 +122,7 @@ impl Recorder {
         self.flushes += 1;
         let range = offset as usize..(offset + len) as usize;
         let all = self.flushes.is_multiple_of(self.stride);
-        self.look(now, if all { 0..now.len() } else { range });
+        self.record_changes(now, if all { 0..now.len() } else { range });
         self.trace.events.push(Event::Flush(self.site, offset, len));
     }
 }
@@ -182,13 +182,13 @@ impl CrashMedia {
     pub fn mark(&self, first: usize, last: usize) {
         if let Some(recorder) = &mut self.lock().recorder {
             let now = self.current();
-            recorder.look(now, 0..now.len());
+            recorder.record_changes(now, 0..now.len());
             recorder.trace.events.push(Event::Mark(first, last));
         }
     }
 
     /// Stops recording and returns the trace.
-    pub fn recorded(&self) -> Trace {
+    pub fn take_trace(&self) -> Trace {
         self.lock().recorder.take().map(|recorder| recorder.trace).unwrap_or_default()
     }
 
@@ -229,7 +229,7 @@ impl CrashMedia {
         let _ = self.watcher.set(Box::new(watcher));
     }
 
-    fn tell_watcher(&self) {
+    fn notify_watcher(&self) {
         if let Some(watcher) = self.watcher.get() {
             watcher();
         }
@@ -242,19 +242,19 @@ impl CrashMedia {
 
     /// Skips the first (0) or second (1) of every two fences; a checkpoint has two. Injects a bug
     /// that the crash tests must catch.
-    pub fn lose_fence(&self, which_of_two: u64) {
+    pub fn skip_fence(&self, which_of_two: u64) {
         let mut state = self.lock();
         state.drop_fence = Some((state.fences + which_of_two) % 2);
     }
 
     /// Makes every `n`-th flush do nothing, likewise.
-    pub fn lose_flush_every(&self, n: u64) {
+    pub fn skip_flush_every(&self, n: u64) {
         self.lock().drop_flush = Some(n);
     }
 
     /// Ignores all flushes and fences after the next `fences` fences, as if the process had died;
     /// its stores remain. Lasts until [`revive`](Self::revive).
-    pub fn die_behind(&self, fences: u64) {
+    pub fn die_after(&self, fences: u64) {
         let mut state = self.lock();
         state.dead_behind = state.fences + fences;
     }
@@ -265,7 +265,7 @@ impl CrashMedia {
     }
 
     /// Stops skipping flushes and fences.
-    pub fn lose_no_more(&self) {
+    pub fn stop_skipping(&self) {
         let mut state = self.lock();
         (state.drop_fence, state.drop_flush) = (None, None);
     }
@@ -321,8 +321,8 @@ impl CrashMedia {
     }
 
     /// Fences all flushed ranges, or only those `within` a range.
-    fn synced(&self, within: Option<(u64, u64)>) {
-        self.tell_watcher();
+    fn apply_fence(&self, within: Option<(u64, u64)>) {
+        self.notify_watcher();
         let mut state = self.lock();
         let state = &mut *state;
         if state.is_dead() {
@@ -330,7 +330,7 @@ impl CrashMedia {
         }
         if let Some(recorder) = &mut state.recorder {
             let now = self.current();
-            recorder.look(now, 0..now.len());
+            recorder.record_changes(now, 0..now.len());
             recorder.trace.events.push(Event::Fence(recorder.site, within));
         }
         self.persist_point(state, "fence");
@@ -428,7 +428,7 @@ unsafe impl Media for CrashMedia {
     }
 
     fn shrink(&self, file_bytes: u64) -> Result<()> {
-        self.tell_watcher();
+        self.notify_watcher();
         let mut state = self.lock();
         let state = &mut *state;
         if let Some(recorder) = &mut state.recorder {
@@ -443,19 +443,19 @@ unsafe impl Media for CrashMedia {
             bytes.resize(bytes.len().max(before.at.saturating_sub(at)), 0);
             bytes.extend(before.bytes.into_iter().skip(at + bytes.len() - before.at));
         }
-        state.cut_off = Some(CutOff { at, bytes, has_grown: false });
+        state.cut_off = Some(TruncatedTail { at, bytes, has_grown: false });
         self.persist_point(state, "shrink");
         Ok(())
     }
 
-    fn asked_by(&self, site: Site) {
+    fn set_call_site(&self, site: Site) {
         if let Some(recorder) = &mut self.lock().recorder {
             recorder.site = site;
         }
     }
 
     fn flush(&self, offset: u64, len: u64) {
-        self.tell_watcher();
+        self.notify_watcher();
         let mut state = self.lock();
         if state.is_dead() {
             return;
@@ -472,12 +472,12 @@ unsafe impl Media for CrashMedia {
     }
 
     fn fence(&self) -> Result<()> {
-        self.synced(None);
+        self.apply_fence(None);
         Ok(())
     }
 
     fn fence_within(&self, offset: u64, len: u64) -> Result<()> {
-        self.synced(Some((offset, len)));
+        self.apply_fence(Some((offset, len)));
         Ok(())
     }
 }

@@ -4,9 +4,9 @@
 //! rename here, so an open treats a zeroed device as unused, and refuses one that holds anything
 //! but a pool.
 
-use super::calls::try_lock;
-use super::lines::{self, WriteBack};
+use super::cache_lines::{self, WriteBack};
 use super::map::{Map, Sharing};
+use super::syscalls::try_lock;
 use super::{Dax, Media, Medium};
 use crate::error::{Corrupt, Result, StoreError};
 use crate::layout::pool::{MAGIC, PAGE, SUPERBLOCK_AT};
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Default devdax alignment.
-const USUAL_ALIGN: u64 = 2 << 20;
+const DEFAULT_ALIGN_BYTES: u64 = 2 << 20;
 
 /// A mapped devdax device.
 pub struct DeviceMedia {
@@ -64,7 +64,7 @@ fn geometry(sysfs: &Path) -> io::Result<(u64, u64)> {
     };
     let bytes = number("size")?;
     let align = match number("align") {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => USUAL_ALIGN,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => DEFAULT_ALIGN_BYTES,
         align => align?,
     };
     if bytes == 0 || !align.is_power_of_two() || align < PAGE {
@@ -85,7 +85,7 @@ impl DeviceMedia {
     /// [`StoreError::Io`] when it is none, or in use; [`StoreError::Corrupt`] when it holds neither
     /// a pool nor zeros.
     pub fn open(path: &Path) -> Result<DeviceMedia> {
-        DeviceMedia::map_alone(path, true, geometry_of(path)?, Sharing::Sync)
+        DeviceMedia::map_exclusive(path, true, geometry_of(path)?, Sharing::Sync)
     }
 
     /// Maps the device at `path` read-only.
@@ -93,7 +93,7 @@ impl DeviceMedia {
     /// # Errors
     /// As [`DeviceMedia::open`].
     pub fn inspect(path: &Path) -> Result<DeviceMedia> {
-        DeviceMedia::map_alone(path, false, geometry_of(path)?, Sharing::ReadOnly)
+        DeviceMedia::map_exclusive(path, false, geometry_of(path)?, Sharing::ReadOnly)
     }
 
     /// Maps the device at `path` read-only and without locking, while a node may be using it. Only
@@ -101,12 +101,12 @@ impl DeviceMedia {
     ///
     /// # Errors
     /// [`StoreError::Io`] when it is none; [`StoreError::Corrupt`] as [`DeviceMedia::open`].
-    pub fn glance(path: &Path) -> Result<DeviceMedia> {
+    pub fn inspect_unlocked(path: &Path) -> Result<DeviceMedia> {
         DeviceMedia::map(open(path, false)?, path, geometry_of(path)?, Sharing::ReadOnly)
     }
 
     /// Locks and maps the device.
-    fn map_alone(
+    fn map_exclusive(
         path: &Path,
         write: bool,
         geometry: (u64, u64),
@@ -218,11 +218,11 @@ unsafe impl Media for DeviceMedia {
     }
 
     fn drain(&self) {
-        lines::fence();
+        cache_lines::fence();
     }
 
     fn fence(&self) -> Result<()> {
-        lines::fence();
+        cache_lines::fence();
         Ok(())
     }
 
@@ -255,7 +255,7 @@ mod tests {
     }
 
     fn opened(file: &tempfile::NamedTempFile) -> Result<DeviceMedia> {
-        DeviceMedia::map_alone(file.path(), true, (BYTES, ALIGN), Sharing::Shared)
+        DeviceMedia::map_exclusive(file.path(), true, (BYTES, ALIGN), Sharing::Shared)
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
         };
         assert!(geometry(sysfs.path()).is_err(), "no size");
         write("size", "4227858432\n");
-        assert_eq!(geometry(sysfs.path()).expect("a size"), (4_227_858_432, USUAL_ALIGN));
+        assert_eq!(geometry(sysfs.path()).expect("a size"), (4_227_858_432, DEFAULT_ALIGN_BYTES));
         write("align", "1073741824\n");
         assert_eq!(geometry(sysfs.path()).expect("both"), (3 << 30, 1 << 30));
         write("align", "3000\n");
@@ -291,16 +291,17 @@ mod tests {
                 store.put(Db(0), &store.key(&key(i)), TEXT, &[round as u8; 1000]).expect("fits");
             }
             let sealed = store.seal().expect("something new");
-            store.release(committer.commit(sealed).expect("commits"));
+            store.release(committer.checkpoint(sealed).expect("commits"));
         }
-        let media = DeviceMedia::map_alone(file.path(), false, (BYTES, ALIGN), Sharing::ReadOnly);
+        let media =
+            DeviceMedia::map_exclusive(file.path(), false, (BYTES, ALIGN), Sharing::ReadOnly);
         let mem = Arc::new(Mem::new(Box::new(media.expect("maps"))));
         let report = check(mem, true, &mut |_, _| {}).expect("is walked");
         assert!(report.is_clean() && report.keys == 3000, "{report:?}");
     }
 
     #[test]
-    fn a_device_takes_no_more_than_it_has() {
+    fn device_cannot_grow_past_its_size() {
         let media = opened(&device(&[])).expect("maps");
         assert!(matches!(media.grow(BYTES + 1, &[]), Err(StoreError::Full)));
         assert!(media.is_empty());
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pool_is_left_alone() {
+    fn foreign_data_is_not_overwritten() {
         let file = device(b"somebody's data");
         let refused = opened(&file).err().map(|e| e.to_string()).unwrap_or_default();
         assert!(refused.contains("no pool") && refused.contains("daxio"), "{refused}");
@@ -321,14 +322,14 @@ mod tests {
     }
 
     #[test]
-    fn the_superblocks_of_a_device_in_use_can_be_looked_at() {
+    fn superblocks_of_a_device_in_use_can_be_inspected() {
         let file = device(&[]);
         let mem = Arc::new(Mem::new(Box::new(opened(&file).expect("maps"))));
         let (_store, _committer, _) = Store::open(mem, &OPTIONS).expect("opens");
         let looking = open(file.path(), false).expect("opens");
         let media = DeviceMedia::map(looking, file.path(), (BYTES, ALIGN), Sharing::ReadOnly)
             .expect("maps");
-        let chosen = crate::pool::choose(&Mem::new(Box::new(media))).expect("good ones");
+        let chosen = crate::pool::choose_superblock(&Mem::new(Box::new(media))).expect("good ones");
         assert_eq!(chosen.superblock.uuid, [3; 16]);
     }
 

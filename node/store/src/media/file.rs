@@ -1,10 +1,10 @@
 //! A pool in a file: on a DAX file system, on tmpfs, or in the page cache.
 
-use super::calls::{allocate, exists, uninterrupted};
-use super::large_pages::{self, LARGE_PAGE};
-use super::lines::{self, Asked, WriteBack};
+use super::cache_lines::{self, PersistOp, WriteBack};
+use super::huge_pages::{self, HUGE_PAGE_BYTES};
 use super::map::{Map, Sharing, grants_map_sync};
-use super::page_cache::{PageCache, Seen};
+use super::page_cache::{PageCache, ResidencyCache};
+use super::syscalls::{allocate, exists, uninterrupted};
 use super::{Dax, Media, Medium};
 use crate::error::{Corrupt, Result, StoreError};
 use crate::layout::pool::PAGE;
@@ -26,13 +26,13 @@ pub struct FileMedia {
     mapped: AtomicU64,
     /// Number of truncations by this process.
     cuts: AtomicU64,
-    kind: Kind,
-    seen: Seen,
+    kind: FileKind,
+    seen: ResidencyCache,
 }
 
 /// The backing of a file's pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FileKind {
     /// Persistent memory, made durable by cache-line write-back.
     Dax(WriteBack),
     /// Kernel memory.
@@ -41,12 +41,12 @@ pub(crate) enum Kind {
     File,
 }
 
-impl Kind {
+impl FileKind {
     pub(crate) fn medium(self) -> Medium {
         match self {
-            Kind::Dax(_) => Medium::Dax,
-            Kind::Tmpfs => Medium::Tmpfs,
-            Kind::File => Medium::File,
+            FileKind::Dax(_) => Medium::Dax,
+            FileKind::Tmpfs => Medium::Tmpfs,
+            FileKind::File => Medium::File,
         }
     }
 }
@@ -54,7 +54,7 @@ impl Kind {
 const TMPFS_MAGIC: i64 = 0x0102_1994;
 const RAMFS_MAGIC: i64 = 0x8584_58f6;
 /// Zeros written per call when growing a file.
-const ZEROS: usize = 256 << 10;
+const ZERO_FILL_BYTES: usize = 256 << 10;
 
 impl FileMedia {
     /// Opens or creates `path`, reserving address space to grow to `capacity_bytes`. Also returns
@@ -67,11 +67,11 @@ impl FileMedia {
         let existed = exists(path).map_err(looking)?;
         let file = open_rw(path)?;
         let kind = kind_of(&file).map_err(|e| fail(path, "asking for the file system of", e))?;
-        if kind == Kind::File && exists(&unsynced(path)).map_err(looking)? {
-            read_anew(&file, path)
+        if kind == FileKind::File && exists(&sync_failure_marker(path)).map_err(looking)? {
+            evict_cached_pages(&file, path)
                 .map_err(|e| fail(path, "reading anew, after a failed sync,", e))?;
         }
-        let sharing = if let Kind::Dax(_) = kind { Sharing::Sync } else { Sharing::Shared };
+        let sharing = if let FileKind::Dax(_) = kind { Sharing::Sync } else { Sharing::Shared };
         Ok((FileMedia::map(file, path, capacity_bytes, kind, sharing)?, existed))
     }
 
@@ -83,14 +83,14 @@ impl FileMedia {
     #[doc(hidden)]
     pub fn open_as_dax(path: &Path, capacity_bytes: u64) -> Result<Option<FileMedia>> {
         let Some(write_back) = WriteBack::of_this_cpu() else { return Ok(None) };
-        let (file, kind) = (open_rw(path)?, Kind::Dax(write_back));
+        let (file, kind) = (open_rw(path)?, FileKind::Dax(write_back));
         FileMedia::map(file, path, capacity_bytes, kind, Sharing::Shared).map(Some)
     }
 
     /// Opens `path` as a page-cached file, whatever it is: for tests.
     #[cfg(test)]
     pub(crate) fn open_as_file(path: &Path, capacity_bytes: u64) -> Result<FileMedia> {
-        FileMedia::map(open_rw(path)?, path, capacity_bytes, Kind::File, Sharing::Shared)
+        FileMedia::map(open_rw(path)?, path, capacity_bytes, FileKind::File, Sharing::Shared)
     }
 
     /// Opens `path` for inspection. Stores go to private memory and never reach the file.
@@ -99,24 +99,24 @@ impl FileMedia {
     /// [`StoreError::Io`], naming the file.
     pub fn inspect(path: &Path) -> Result<FileMedia> {
         let file = File::open(path).map_err(|e| fail(path, "opening the pool", e))?;
-        FileMedia::map(file, path, 0, Kind::File, Sharing::Private)
+        FileMedia::map(file, path, 0, FileKind::File, Sharing::Private)
     }
 
     fn map(
         file: File,
         path: &Path,
         capacity_bytes: u64,
-        kind: Kind,
+        kind: FileKind,
         sharing: Sharing,
     ) -> Result<FileMedia> {
         let len = len_of(&file).map_err(|e| fail(path, "reading the size of the pool", e))?;
         // Map even an empty file; the pool reports what is wrong with it.
-        let reserved = capacity_bytes.max(len).max(1).next_multiple_of(LARGE_PAGE) as usize;
-        let map = Map::reserve(reserved, LARGE_PAGE as usize)
-            .map_err(|e| no_addresses(path, reserved, e))?;
+        let reserved = capacity_bytes.max(len).max(1).next_multiple_of(HUGE_PAGE_BYTES) as usize;
+        let map = Map::reserve(reserved, HUGE_PAGE_BYTES as usize)
+            .map_err(|e| reservation_error(path, reserved, e))?;
         let path = path.to_path_buf();
         let (len_now, mapped, cuts) = <(AtomicU64, AtomicU64, AtomicU64)>::default();
-        let seen = Seen::default();
+        let seen = ResidencyCache::default();
         let media = FileMedia { file, path, map, sharing, len: len_now, mapped, cuts, kind, seen };
         // Only whole pages are mapped; the pool itself refuses a file that is cut short.
         media.map_upto(len / PAGE * PAGE)?;
@@ -132,7 +132,7 @@ impl FileMedia {
             // No read-ahead around a cold key. Large pages only where nothing is written back: kernels
             // from 6.16 on give them to files too, and then write all 2 MiB for a byte that changed.
             self.map.advise(mapped, len - mapped, libc::MADV_RANDOM);
-            if !matches!(self.kind, Kind::File) {
+            if !matches!(self.kind, FileKind::File) {
                 self.map.advise(mapped, len - mapped, libc::MADV_HUGEPAGE);
             }
             self.mapped.store(len, Ordering::Release);
@@ -154,11 +154,11 @@ impl FileMedia {
 
     /// Allocates a range. On DAX this writes zeros, because the first store to each merely
     /// preallocated page would wait for the file system's journal.
-    fn back(&self, offset: u64, len: u64) -> Result<()> {
-        if !matches!(self.kind, Kind::Dax(_)) {
+    fn allocate_backing(&self, offset: u64, len: u64) -> Result<()> {
+        if !matches!(self.kind, FileKind::Dax(_)) {
             return self.allocate(offset, len);
         }
-        let zeros = vec![0; ZEROS.min(len as usize)];
+        let zeros = vec![0; ZERO_FILL_BYTES.min(len as usize)];
         let mut at = offset;
         while at < offset + len {
             let n = zeros.len().min((offset + len - at) as usize);
@@ -176,7 +176,7 @@ impl FileMedia {
 
     /// Detects external truncation before a checkpoint relies on lost data. The last page's tail
     /// past the end reads as zeros, without a signal.
-    fn check_whole(&self) -> Result<()> {
+    fn check_not_truncated(&self) -> Result<()> {
         loop {
             let (cuts, mapped) = (self.cuts.load(Ordering::Acquire), self.len());
             let len = len_of(&self.file).map_err(|e| self.fail("reading the size of", e))?;
@@ -187,12 +187,12 @@ impl FileMedia {
             // counts a truncation before making it. Given the read order above, a remaining
             // difference is external.
             if self.len() == mapped && self.cuts.load(Ordering::Acquire) == cuts {
-                return Err(self.cut_short(len));
+                return Err(self.truncated_error(len));
             }
         }
     }
 
-    fn cut_short(&self, len: u64) -> StoreError {
+    fn truncated_error(&self, len: u64) -> StoreError {
         StoreError::Corrupt(Corrupt {
             what: "the pool was cut short while the node had it open: it ends".into(),
             offset: len,
@@ -201,19 +201,19 @@ impl FileMedia {
     }
 
     /// Makes flushed ranges durable, calling `sync` for a page-cached file.
-    fn synced(&self, sync: impl FnOnce() -> std::io::Result<()>) -> Result<()> {
-        self.check_whole()?;
+    fn run_sync(&self, sync: impl FnOnce() -> std::io::Result<()>) -> Result<()> {
+        self.check_not_truncated()?;
         match self.kind {
-            Kind::Tmpfs => Ok(()),
-            Kind::Dax(_) => {
-                lines::fence();
+            FileKind::Tmpfs => Ok(()),
+            FileKind::Dax(_) => {
+                cache_lines::fence();
                 Ok(())
             }
-            Kind::File => {
-                lines::asked(Asked::Sync);
+            FileKind::File => {
+                cache_lines::asked(PersistOp::Sync);
                 sync().map_err(|e| {
                     // The marker need not be durable: a reboot also clears the stale pages.
-                    let _ = File::create(unsynced(&self.path));
+                    let _ = File::create(sync_failure_marker(&self.path));
                     self.fail("syncing the pool", e)
                 })
             }
@@ -231,26 +231,26 @@ fn len_of(file: &File) -> std::io::Result<u64> {
 
 /// Path of the marker for a file whose last sync failed. The kernel keeps the unwritten pages and
 /// marks them clean, so until they are evicted, reads may return data that is not on disk.
-fn unsynced(path: &Path) -> PathBuf {
+fn sync_failure_marker(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".unsynced");
     name.into()
 }
 
 /// Evicts a file from the page cache, so that reads come from the disk.
-fn read_anew(file: &File, path: &Path) -> std::io::Result<()> {
+fn evict_cached_pages(file: &File, path: &Path) -> std::io::Result<()> {
     // Only clean pages can be evicted.
     file.sync_data()?;
     // SAFETY: a plain system call on an owned descriptor.
     match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
-        0 => std::fs::remove_file(unsynced(path)),
+        0 => std::fs::remove_file(sync_failure_marker(path)),
         e => Err(std::io::Error::from_raw_os_error(e)),
     }
 }
 
 /// The error for a failed address reservation. It uses no memory, but counts against a process
 /// limit.
-fn no_addresses(path: &Path, bytes: usize, source: std::io::Error) -> StoreError {
+fn reservation_error(path: &Path, bytes: usize, source: std::io::Error) -> StoreError {
     let doing = format!(
         "reserving {} MiB of addresses for the pool {}: raise `ulimit -v`, which counts them though \
          they take no memory (a node needs four times --memory), or lower --memory",
@@ -278,7 +278,7 @@ fn open_rw(path: &Path) -> Result<File> {
 ///
 /// # Errors
 /// Any I/O error.
-pub(crate) fn kind_in(dir: &Path) -> std::io::Result<Kind> {
+pub(crate) fn kind_in(dir: &Path) -> std::io::Result<FileKind> {
     let unnamed = OpenOptions::new().read(true).write(true).custom_flags(libc::O_TMPFILE).open(dir);
     match unnamed {
         Ok(file) => kind_of(&file),
@@ -312,13 +312,13 @@ fn statfs(file: &File) -> std::io::Result<libc::statfs> {
 }
 
 /// Tells DAX from tmpfs from page-cached files.
-fn kind_of(file: &File) -> std::io::Result<Kind> {
+fn kind_of(file: &File) -> std::io::Result<FileKind> {
     let stat = statfs(file)?;
     if let TMPFS_MAGIC | RAMFS_MAGIC = stat.f_type as i64 {
-        return Ok(Kind::Tmpfs);
+        return Ok(FileKind::Tmpfs);
     }
     let write_back = WriteBack::of_this_cpu().filter(|_| grants_map_sync(file));
-    Ok(write_back.map_or(Kind::File, Kind::Dax))
+    Ok(write_back.map_or(FileKind::File, FileKind::Dax))
 }
 
 // SAFETY: the reservation never moves; `len` covers only pages mapped read-write onto the file,
@@ -329,7 +329,7 @@ unsafe impl Media for FileMedia {
     }
 
     fn dax(&self) -> Option<Dax> {
-        let Kind::Dax(write_back) = self.kind else { return None };
+        let FileKind::Dax(write_back) = self.kind else { return None };
         Some(Dax { map_sync: self.sharing == Sharing::Sync, instruction: write_back.name() })
     }
 
@@ -347,13 +347,13 @@ unsafe impl Media for FileMedia {
 
     fn page_cache(&self) -> Option<PageCache<'_>> {
         let FileMedia { file, map, seen, .. } = self;
-        let is_cached = self.kind == Kind::File && self.sharing == Sharing::Shared;
+        let is_cached = self.kind == FileKind::File && self.sharing == Sharing::Shared;
         is_cached.then(|| PageCache { file, map, seen, len_bytes: self.len() })
     }
 
-    fn enlarge_pages(&self, offset: u64, len: u64) {
-        if self.kind == Kind::Tmpfs && offset + len <= self.len() {
-            large_pages::ask_for(&self.map, offset, len);
+    fn request_huge_pages(&self, offset: u64, len: u64) {
+        if self.kind == FileKind::Tmpfs && offset + len <= self.len() {
+            huge_pages::collapse(&self.map, offset, len);
         }
     }
 
@@ -366,21 +366,21 @@ unsafe impl Media for FileMedia {
             return Err(StoreError::Full);
         }
         for &(offset, len) in backed {
-            self.back(offset, len)?;
+            self.allocate_backing(offset, len)?;
         }
         let now = len_of(&self.file).map_err(|e| self.fail("reading the size of", e))?;
         if now < file_bytes {
             self.file.set_len(file_bytes).map_err(|e| self.fail("growing the pool", e))?;
         }
-        if let Kind::Dax(_) = self.kind {
+        if let FileKind::Dax(_) = self.kind {
             // DAX fences do not sync metadata, so sync the new size explicitly.
-            lines::asked(Asked::Sync);
+            cache_lines::asked(PersistOp::Sync);
             self.file.sync_all().map_err(|e| self.fail("growing the pool", e))?;
         }
         self.map_upto(file_bytes)
     }
 
-    fn set_aside(&self, ahead: &[(u64, u64)]) -> Result<()> {
+    fn preallocate(&self, ahead: &[(u64, u64)]) -> Result<()> {
         ahead.iter().try_for_each(|&(offset, len)| self.allocate(offset, len))
     }
 
@@ -404,7 +404,7 @@ unsafe impl Media for FileMedia {
 
     fn flush(&self, offset: u64, len: u64) {
         // On other media the kernel tracks dirty pages, and the fence syncs them.
-        let Kind::Dax(write_back) = self.kind else { return };
+        let FileKind::Dax(write_back) = self.kind else { return };
         let mapped = self.len.load(Ordering::Acquire);
         assert!(offset.checked_add(len).is_some_and(|end| end <= mapped), "a flush out of bounds");
         // SAFETY: the range lies in the mapping (asserted), which lives as long as `self`.
@@ -412,17 +412,17 @@ unsafe impl Media for FileMedia {
     }
 
     fn drain(&self) {
-        if let Kind::Dax(_) = self.kind {
-            lines::fence();
+        if let FileKind::Dax(_) = self.kind {
+            cache_lines::fence();
         }
     }
 
     fn fence(&self) -> Result<()> {
-        self.synced(|| self.file.sync_data())
+        self.run_sync(|| self.file.sync_data())
     }
 
     fn fence_within(&self, offset: u64, len: u64) -> Result<()> {
-        self.synced(|| self.map.sync(offset, len))
+        self.run_sync(|| self.map.sync(offset, len))
     }
 
     fn path(&self) -> Option<&Path> {
@@ -446,15 +446,15 @@ mod tests {
 
     #[cairn_needs::needs(disk)]
     #[test]
-    fn after_a_failed_sync_what_is_read_is_what_the_disk_has() {
+    fn reads_come_from_disk_after_a_failed_sync() {
         let dir = tempfile::tempdir().expect("a directory");
-        assert_eq!(kind_in(dir.path()).expect("a file system"), Kind::File);
+        assert_eq!(kind_in(dir.path()).expect("a file system"), FileKind::File);
         let path = dir.path().join("pool");
         std::fs::write(&path, vec![7; 1 << 20]).expect("written");
         let open = || FileMedia::open(&path, 1 << 20).expect("opens").0;
         let media = open();
         assert!(resident(&media) > 0);
-        let failed = media.synced(|| Err(std::io::Error::other("injected")));
+        let failed = media.run_sync(|| Err(std::io::Error::other("injected")));
         assert!(failed.is_err());
         drop(media);
         assert_eq!(resident(&open()), 0, "it is read from the disk");
@@ -466,7 +466,7 @@ mod tests {
     const STEPS: u64 = 2000;
 
     #[test]
-    fn a_file_that_grows_and_shrinks_during_a_fence_is_not_taken_for_one_cut_short() {
+    fn resize_during_a_fence_is_not_reported_as_truncation() {
         let file = tempfile::NamedTempFile::new_in("/dev/shm").expect("a file");
         let (media, _) = FileMedia::open(file.path(), STEP * STEPS).expect("a pool");
         std::thread::scope(|scope| {
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_gives_back_comes_back_as_zeros() {
+    fn truncated_range_regrows_as_zeros() {
         let file = tempfile::NamedTempFile::new_in("/dev/shm").expect("a file");
         let (media, _) = FileMedia::open(file.path(), 8 * STEP).expect("a pool");
         media.grow(4 * STEP, &[(0, 4 * STEP)]).expect("it grows");

@@ -19,7 +19,7 @@ const PAGE: usize = 4096;
 
 /// Minimum allocation. Above 32 MiB glibc maps fresh pages, which cost nothing until touched;
 /// smaller allocations are reused and zeroed explicitly.
-const FRESH: usize = if cfg!(miri) { 0 } else { 33 << 20 };
+const MIN_ALLOC_BYTES: usize = if cfg!(miri) { 0 } else { 33 << 20 };
 
 // SAFETY: the buffer is owned, never moves, and is freed only on drop; access to its bytes is
 // governed by `Mem`, not by this type.
@@ -32,7 +32,7 @@ impl HeapMedia {
     pub fn new(capacity_bytes: u64) -> HeapMedia {
         let capacity = capacity_bytes.max(PAGE as u64);
         // With a larger alignment the allocator would zero every page explicitly.
-        let layout = Layout::from_size_align((capacity as usize + PAGE).max(FRESH), 8);
+        let layout = Layout::from_size_align((capacity as usize + PAGE).max(MIN_ALLOC_BYTES), 8);
         let layout = layout.expect("capacity of a test heap");
         // Bypass the global allocator: a counting one would also write the zeros.
         // SAFETY: the layout has a non-zero size.

@@ -1,7 +1,7 @@
 //! Reserved addresses, and files mapped into them: what file and device media have in common.
 
-use super::calls::uninterrupted;
 use super::sigbus::{self, Watched};
+use super::syscalls::uninterrupted;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -132,7 +132,7 @@ impl Map {
 
     /// Sets the low bit of each of `states` if the corresponding page from `offset` on is resident.
     /// On error they are unchanged.
-    pub(crate) fn ask_resident(&self, offset: u64, states: &mut [u8]) -> io::Result<()> {
+    pub(crate) fn query_resident(&self, offset: u64, states: &mut [u8]) -> io::Result<()> {
         let len = states.len() * crate::layout::pool::PAGE as usize;
         if offset.checked_add(len as u64).is_none_or(|end| end > self.bytes as u64) {
             return Err(io::ErrorKind::InvalidInput.into());

@@ -13,24 +13,22 @@
 //! * `syscalls`: system calls that retry on `EINTR`.
 //! * [`PageCache`]: page residency of a file on disk.
 
+pub(crate) mod cache_lines;
 mod cached;
-mod calls;
 mod crash;
 mod device;
 mod file;
 mod heap;
-pub(crate) mod large_pages;
-pub(crate) mod lines;
+pub(crate) mod huge_pages;
 pub(crate) mod map;
 mod page_cache;
 mod sigbus;
 pub(crate) mod streaming;
+mod syscalls;
 mod trace;
 mod writers;
 
 pub use cached::{hold_in_cache, is_cached};
-pub(crate) use calls::exists;
-pub use calls::{allocate, try_lock, uninterrupted};
 pub use crash::{CrashMedia, Granularity, Image};
 pub use device::{DeviceMedia, device_bytes, is_device};
 pub use file::FileMedia;
@@ -39,7 +37,9 @@ use file::kind_in;
 pub use heap::HeapMedia;
 pub use page_cache::PageCache;
 pub use sigbus::EXIT_CODE as MEDIUM_FAILED_EXIT_CODE;
-pub use trace::{Event, Lost, Pages, Persist, Replay, Site, Trace};
+pub(crate) use syscalls::exists;
+pub use syscalls::{allocate, try_lock, uninterrupted};
+pub use trace::{Event, Pages, Persist, Replay, Site, SkippedSite, Trace};
 pub use writers::has_writers;
 
 use crate::error::{Result, StoreError};
@@ -140,7 +140,7 @@ pub unsafe trait Media: Send + Sync {
     ///
     /// # Errors
     /// [`crate::StoreError::Io`] if out of space; existing data stays usable.
-    fn set_aside(&self, ahead: &[(u64, u64)]) -> Result<()> {
+    fn preallocate(&self, ahead: &[(u64, u64)]) -> Result<()> {
         let _ = ahead;
         Ok(())
     }
@@ -180,12 +180,12 @@ pub unsafe trait Media: Send + Sync {
     }
     /// Receives the call site before each flush and fence, so that tests can check that each is
     /// needed.
-    fn asked_by(&self, site: Site) {
+    fn set_call_site(&self, site: Site) {
         let _ = site;
     }
     /// Moves a range to huge pages, if any are readily available. Concurrent accesses stall for a
     /// millisecond or more.
-    fn enlarge_pages(&self, offset: u64, len: u64) {
+    fn request_huge_pages(&self, offset: u64, len: u64) {
         let _ = (offset, len);
     }
     /// Faults in a range in advance.
@@ -228,8 +228,8 @@ unsafe impl<M: Media + ?Sized> Media for std::sync::Arc<M> {
         (**self).grow(file_bytes, backed)
     }
 
-    fn set_aside(&self, ahead: &[(u64, u64)]) -> Result<()> {
-        (**self).set_aside(ahead)
+    fn preallocate(&self, ahead: &[(u64, u64)]) -> Result<()> {
+        (**self).preallocate(ahead)
     }
 
     fn can_shrink(&self) -> bool {
@@ -260,16 +260,16 @@ unsafe impl<M: Media + ?Sized> Media for std::sync::Arc<M> {
         (**self).fence_within(offset, len)
     }
 
-    fn asked_by(&self, site: Site) {
-        (**self).asked_by(site);
+    fn set_call_site(&self, site: Site) {
+        (**self).set_call_site(site);
     }
 
     fn warm(&self, offset: u64, len: u64) {
         (**self).warm(offset, len);
     }
 
-    fn enlarge_pages(&self, offset: u64, len: u64) {
-        (**self).enlarge_pages(offset, len);
+    fn request_huge_pages(&self, offset: u64, len: u64) {
+        (**self).request_huge_pages(offset, len);
     }
 
     fn page_cache(&self) -> Option<PageCache<'_>> {

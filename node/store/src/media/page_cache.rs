@@ -16,7 +16,7 @@ const RUN_PAGES_MAX: usize = 32;
 
 /// A lazily allocated bitmap of pages recently seen resident, to save system calls.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct ResidencyCache {
     words: OnceLock<Box<[AtomicU64]>>,
     is_scarce: AtomicBool,
 }
@@ -26,25 +26,26 @@ pub(super) struct Seen {
 pub struct PageCache<'a> {
     pub(super) file: &'a File,
     pub(super) map: &'a Map,
-    pub(super) seen: &'a Seen,
+    pub(super) seen: &'a ResidencyCache,
     pub(super) len_bytes: u64,
 }
 
 impl PageCache<'_> {
     /// Whether these bytes can be read without the disk. If not, their pages that are missing are added to `missing`.
-    pub(crate) fn has(&self, offset: u64, len_bytes: u64, missing: &mut Vec<u64>) -> bool {
+    pub(crate) fn is_resident(&self, offset: u64, len_bytes: u64, missing: &mut Vec<u64>) -> bool {
         let before = missing.len();
-        missing.extend(self.pages_of(offset, len_bytes).filter(|&page| !self.has_page(page)));
+        missing
+            .extend(self.pages_of(offset, len_bytes).filter(|&page| !self.is_page_resident(page)));
         missing.len() == before
     }
 
-    fn has_page(&self, page: u64) -> bool {
+    fn is_page_resident(&self, page: u64) -> bool {
         let (word, bit) = self.bit_of(page);
         if word.load(Ordering::Relaxed) & bit != 0 {
             return true;
         }
         let mut state = [1];
-        let _ = self.map.ask_resident(page * PAGE, &mut state);
+        let _ = self.map.query_resident(page * PAGE, &mut state);
         if state[0] & 1 == 1 {
             word.fetch_or(bit, Ordering::Relaxed);
         }
@@ -55,7 +56,7 @@ impl PageCache<'_> {
     pub fn missing(&self, offset: u64, len_bytes: u64) -> Vec<u64> {
         let pages = self.pages_of(offset, len_bytes);
         let mut states = vec![1; pages.clone().count()];
-        let _ = self.map.ask_resident(pages.start * PAGE, &mut states);
+        let _ = self.map.query_resident(pages.start * PAGE, &mut states);
         pages.zip(states).filter(|(_, state)| state & 1 == 0).map(|(page, _)| page).collect()
     }
 
@@ -77,7 +78,7 @@ impl PageCache<'_> {
     }
 
     /// Evicts pages, given in ascending order. The kernel keeps dirty ones.
-    pub fn give_up(&self, pages: &[u64]) {
+    pub fn evict(&self, pages: &[u64]) {
         for run in runs(pages) {
             // The mapping is shared, so a page that leaves it keeps its contents.
             self.map.advise(run.start, run.end - run.start, libc::MADV_DONTNEED);
@@ -93,16 +94,16 @@ impl PageCache<'_> {
     }
 
     /// Sets whether the pool exceeds memory. Only then do readers check for missing pages.
-    pub fn set_scarce(&self, is_scarce: bool) {
+    pub fn set_exceeds_memory(&self, is_scarce: bool) {
         self.seen.is_scarce.store(is_scarce, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_scarce(&self) -> bool {
+    pub(crate) fn exceeds_memory(&self) -> bool {
         self.seen.is_scarce.load(Ordering::Relaxed)
     }
 
     /// Clears the residency bitmap, since the kernel evicts pages without notice.
-    pub fn forget(&self) {
+    pub fn reset_residency(&self) {
         let Some(words) = self.seen.words.get() else { return };
         let used = (self.len_bytes / PAGE).div_ceil(64) as usize;
         words.iter().take(used).for_each(|word| word.store(0, Ordering::Relaxed));

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 pub const EXIT_CODE: i32 = 74;
 
 /// Timeout for standard error to become writable.
-const LAST_WORDS_MS: libc::c_int = 200;
+const STDERR_TIMEOUT_MS: libc::c_int = 200;
 
 /// Maximum tracked mappings. A node has a pool per shard and some log segments.
 const SLOTS: usize = 128;
@@ -40,7 +40,7 @@ static TABLE: [Slot; SLOTS] = [const {
 }; SLOTS];
 
 /// The previous signal action. Set once, on installation.
-static BEFORE: OnceLock<libc::sigaction> = OnceLock::new();
+static PREVIOUS_ACTION: OnceLock<libc::sigaction> = OnceLock::new();
 /// Set by the first thread that reports, so that one message comes out whole.
 static REPORTING: AtomicU64 = AtomicU64::new(0);
 
@@ -75,7 +75,7 @@ impl Drop for Watched {
 
 /// Installs the handler, once a process.
 fn install() {
-    BEFORE.get_or_init(|| {
+    PREVIOUS_ACTION.get_or_init(|| {
         let mut before = MaybeUninit::<libc::sigaction>::zeroed();
         // SAFETY: only reads the present action into `before`, which is writable and of that type.
         let read = unsafe { libc::sigaction(libc::SIGBUS, std::ptr::null(), before.as_mut_ptr()) };
@@ -111,14 +111,14 @@ extern "C" fn on_sigbus(
     });
     match found {
         Some(slot) => report(slot, (address - slot.base.load(Ordering::Relaxed)) as u64),
-        None => hand_back(),
+        None => restore_previous_handler(),
     }
 }
 
 /// Restores the previous handler for a foreign fault. It gets the signal when the instruction is
 /// retried.
-fn hand_back() {
-    if let Some(before) = BEFORE.get() {
+fn restore_previous_handler() {
+    if let Some(before) = PREVIOUS_ACTION.get() {
         // SAFETY: puts back an action that the system gave us; sigaction is safe in a handler.
         unsafe { libc::sigaction(libc::SIGBUS, before, std::ptr::null_mut()) };
     }
@@ -145,8 +145,8 @@ fn report(slot: &Slot, offset: u64) -> ! {
     // SAFETY: poll, write and _exit are safe in a handler; the one `pollfd` and the buffer are ours, and
     // as long as said.
     unsafe {
-        if again(|| libc::poll(&mut stderr, 1, LAST_WORDS_MS) as isize) > 0 {
-            again(|| libc::write(libc::STDERR_FILENO, text.bytes.as_ptr().cast(), text.len));
+        if retry(|| libc::poll(&mut stderr, 1, STDERR_TIMEOUT_MS) as isize) > 0 {
+            retry(|| libc::write(libc::STDERR_FILENO, text.bytes.as_ptr().cast(), text.len));
         }
         libc::_exit(EXIT_CODE)
     }
@@ -154,7 +154,7 @@ fn report(slot: &Slot, offset: u64) -> ! {
 
 /// Retries a failed system call, which a signal may have interrupted. Bounded, because the process
 /// must exit.
-fn again(mut call: impl FnMut() -> isize) -> isize {
+fn retry(mut call: impl FnMut() -> isize) -> isize {
     (0..100).map(|_| call()).find(|&outcome| outcome >= 0).unwrap_or(-1)
 }
 
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_given_back() {
+    fn slots_are_released_on_drop() {
         for _ in 0..3 {
             // Far from any mapping, so that no fault of another test is taken for theirs.
             let held: Vec<Watched> = (0..SLOTS / 2)

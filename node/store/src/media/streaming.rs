@@ -3,9 +3,9 @@
 //! copy itself.
 
 /// Minimum size of a non-temporal write. Smaller data is likely to be read again soon.
-pub(crate) const FROM_BYTES: usize = 16 << 10;
+pub(crate) const THRESHOLD_BYTES: usize = 16 << 10;
 
-const LINE: usize = super::lines::LINE as usize;
+const LINE: usize = super::cache_lines::LINE as usize;
 
 /// Copies `bytes` to `to`. All of them are stored before any store that follows.
 ///
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_length_arrives_at_any_place_and_nothing_beside_it() {
+    fn copy_is_exact_for_any_length_and_alignment() {
         const MOST: usize = 300;
         let bytes: Vec<u8> = (0..MOST).map(|at| (at % 251) as u8 + 1).collect();
         for (at, len) in (0..LINE).flat_map(|at| (0..=MOST).map(move |len| (at, len))) {

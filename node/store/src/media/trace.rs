@@ -117,12 +117,12 @@ pub enum Persist {
 }
 
 /// The flushes or fences of one call site, to be skipped in a replay.
-pub type Lost = (Persist, Site);
+pub type SkippedSite = (Persist, Site);
 
 impl Trace {
     /// Every call site in it.
-    pub fn sites(&self) -> Vec<Lost> {
-        let mut sites: Vec<Lost> = self.events.iter().filter_map(Event::site).collect();
+    pub fn sites(&self) -> Vec<SkippedSite> {
+        let mut sites: Vec<SkippedSite> = self.events.iter().filter_map(Event::site).collect();
         sites.sort_by_key(|(kind, site)| (site.file(), site.line(), site.column(), *kind));
         sites.dedup();
         sites
@@ -130,7 +130,7 @@ impl Trace {
 }
 
 impl Event {
-    fn site(&self) -> Option<Lost> {
+    fn site(&self) -> Option<SkippedSite> {
         match *self {
             Event::Flush(site, ..) => Some((Persist::Flush, site)),
             Event::Fence(site, _) => Some((Persist::Fence, site)),
@@ -157,25 +157,29 @@ struct Dirty {
 pub struct Replay<'a> {
     events: std::slice::Iter<'a, Event>,
     granularity: Granularity,
-    lost: Option<Lost>,
+    lost: Option<SkippedSite>,
     now: Pages,
     durable: Pages,
     durable_hash: u64,
     dirty: BTreeMap<u64, Dirty>,
     flushed: BTreeMap<u64, Box<[u8]>>,
-    cut_off: Option<CutOff>,
+    cut_off: Option<TruncatedTail>,
 }
 
 /// Durable pages past a truncation point.
 #[derive(Default)]
-struct CutOff {
+struct TruncatedTail {
     pages: Pages,
     has_grown: bool,
 }
 
 impl<'a> Replay<'a> {
     /// Starts at the beginning of the trace, skipping the operations of `lost`.
-    pub fn new(trace: &'a Trace, granularity: Granularity, lost: Option<Lost>) -> Replay<'a> {
+    pub fn new(
+        trace: &'a Trace,
+        granularity: Granularity,
+        lost: Option<SkippedSite>,
+    ) -> Replay<'a> {
         Replay {
             events: trace.events.iter(),
             granularity,
@@ -301,7 +305,7 @@ impl<'a> Replay<'a> {
 
     /// Restores truncated data into an image, if a crash could. Returns the hash delta, like
     /// [`put`](Self::put).
-    pub fn put_back(&self, image: &mut Pages) -> Option<u64> {
+    pub fn restore_truncated(&self, image: &mut Pages) -> Option<u64> {
         let cut_off = &self.cut_off.as_ref()?.pages;
         image.grow(cut_off.len);
         image.pages.extend(cut_off.pages.iter().map(|(at, page)| (*at, page.clone())));

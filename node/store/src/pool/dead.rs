@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 /// The queues of dead blocks.
 #[derive(Default)]
-pub(super) struct Dead {
+pub(super) struct DeadBlocks {
     /// Blocks that may still be visible, by epoch of death.
     dying: VecDeque<(u64, Vec<u64>)>,
     /// Blocks known to be visible to the oldest pin.
@@ -28,7 +28,7 @@ pub(super) struct Dead {
 
 /// The result of examining the next dead block.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum NextDead {
     /// A reusable block.
     Free(u64),
     /// A block that a pin may see.
@@ -37,7 +37,7 @@ pub(super) enum Next {
     Nothing,
 }
 
-impl Dead {
+impl DeadBlocks {
     /// Adds a checkpoint's dead blocks, by epoch of death, and frees those invisible to both
     /// `pinned` (ascending) and `fallback_epoch`. If space `is_needed`, starts a per-block scan.
     pub(super) fn release(
@@ -61,24 +61,24 @@ impl Dead {
     }
 
     /// Returns the next reusable block, examining at most one.
-    pub(super) fn next(&mut self, mem: &Mem) -> Next {
+    pub(super) fn next(&mut self, mem: &Mem) -> NextDead {
         while let Some(blocks) = self.free.front_mut() {
             match blocks.pop() {
-                Some(block) => return Next::Free(block),
+                Some(block) => return NextDead::Free(block),
                 None => drop(self.free.pop_front()),
             }
         }
-        self.look(mem)
+        self.scan_next(mem)
     }
 
     /// Peeks at the block that [`next`](Self::next) will return after `others` more, if known.
     #[inline]
-    pub(super) fn after(&self, others: usize) -> Option<u64> {
+    pub(super) fn peek(&self, others: usize) -> Option<u64> {
         let blocks = self.free.front()?;
         blocks.len().checked_sub(others + 1).map(|at| blocks[at])
     }
 
-    fn look(&mut self, mem: &Mem) -> Next {
+    fn scan_next(&mut self, mem: &Mem) -> NextDead {
         while let Some((at, passed)) = self.at {
             let Some((died, blocks)) = self.dying.get_mut(at) else { break };
             if *died > self.fallback_epoch {
@@ -97,26 +97,26 @@ impl Dead {
                     Some((epoch, stuck)) if epoch == died => stuck.push(block),
                     _ => self.stuck.push((*died, vec![block])),
                 }
-                return Next::Held;
+                return NextDead::Held;
             }
             if self.pinned.iter().any(sees) {
                 self.at = Some((at, passed + 1));
-                return Next::Held;
+                return NextDead::Held;
             }
-            return Next::Free(blocks.swap_remove(passed));
+            return NextDead::Free(blocks.swap_remove(passed));
         }
         self.at = None;
-        Next::Nothing
+        NextDead::Nothing
     }
 
     /// Whether any block may be reusable now.
-    pub(super) fn has_some(&self) -> bool {
+    pub(super) fn has_reusable(&self) -> bool {
         !self.free.is_empty() || self.at.is_some()
     }
 
     /// Whether a release with these epochs would free some.
     pub(super) fn would_free(&self, fallback_epoch: u64, pinned: &[u64]) -> bool {
-        self.holds_of(last_unseen(fallback_epoch, pinned))
+        self.holds_upto(last_unseen(fallback_epoch, pinned))
     }
 
     /// Whether any blocks are waiting for pins or the fallback root.
@@ -131,11 +131,11 @@ impl Dead {
 
     /// Whether any blocks that died up to `epoch` are not yet freed.
     pub(super) fn awaits(&self, epoch: u64) -> bool {
-        !self.free.is_empty() || self.holds_of(epoch)
+        !self.free.is_empty() || self.holds_upto(epoch)
     }
 
     /// Whether any blocks that died up to `epoch` are not yet released.
-    fn holds_of(&self, epoch: u64) -> bool {
+    fn holds_upto(&self, epoch: u64) -> bool {
         let is_old = |(died, blocks): &(u64, Vec<u64>)| *died <= epoch && !blocks.is_empty();
         self.dying.iter().chain(&self.stuck).any(is_old)
     }
@@ -153,24 +153,24 @@ mod tests {
     use crate::layout::pool::kind;
 
     #[test]
-    fn a_held_root_keeps_what_it_sees_and_nothing_else() {
+    fn pin_retains_only_blocks_visible_to_it() {
         let mut heap = heap();
         let mut born = |epoch: u64| {
             heap.epoch = epoch;
             heap.make(kind::LEAF, 0, 0, 128).expect("room")
         };
         let (old, middle, young) = (born(3), born(6), born(8));
-        let all_free = |dead: &mut Dead| {
+        let all_free = |dead: &mut DeadBlocks| {
             let mut free = Vec::new();
-            while dead.has_some() {
-                if let Next::Free(block) = dead.next(&heap.mem) {
+            while dead.has_reusable() {
+                if let NextDead::Free(block) = dead.next(&heap.mem) {
                     free.push(block);
                 }
             }
             free.sort_unstable();
             free
         };
-        let mut dead = Dead::default();
+        let mut dead = DeadBlocks::default();
         dead.release(vec![(9, vec![old, middle, young])], 8, vec![5, 7], true);
         assert!(all_free(&mut dead).is_empty(), "the root to fall back to sees them");
         dead.release(vec![], 9, vec![5, 7], false);

@@ -1,26 +1,29 @@
 //! One shard's pool: opening, sealing epochs, and recycling dead blocks.
 //!
-//! `Store` is the writer's handle and, when shared, the readers'. `Committer` makes sealed epochs
+//! `Store` is the writer's handle and, when shared, the readers'. `Checkpointer` makes sealed epochs
 //! durable in the background. The two interact only in [`Store::seal`] and [`Store::release`], both
 //! O(1) apart from handing over lists.
 
-mod commit;
+mod checkpoint;
 mod dead;
-mod room;
+mod space;
 mod superblock;
 mod tail;
 #[cfg(test)]
 mod tests;
 
-pub use commit::{Committer, Published, Sealed};
-pub use superblock::{Chosen, Copy, CopyLook, Superblock, choose, look_at_superblocks};
+pub use checkpoint::{Checkpointer, DurableEpoch, SealedEpoch};
+pub use superblock::{
+    ChosenSuperblock, Superblock, SuperblockCopy, SuperblockInfo, choose_superblock,
+    inspect_superblocks,
+};
 
-use crate::alloc::record::Committed;
+use crate::alloc::record::CheckpointedEpochs;
 use crate::alloc::{Alloc, Usage};
-use crate::blob::{LongValue, Record, Value};
-use crate::databases::Entered;
+use crate::blob::{LargeValue, Record, Value};
+use crate::compaction::FutilePass;
+use crate::databases::ActiveDb;
 use crate::error::{Corrupt, Result, StoreError};
-use crate::evacuate::Fruitless;
 use crate::heap::Heap;
 use crate::keyspace::{Db, View, check_root};
 use crate::layout::pool::{
@@ -28,11 +31,11 @@ use crate::layout::pool::{
 };
 use crate::media::{DeviceMedia, FileMedia, exists, is_device};
 use crate::persist::Mem;
-use crate::rewind::Checkpoint;
-use crate::snapshot::Chains;
-use crate::trial::Trial;
+use crate::rewind::SealState;
+use crate::snapshot::CatalogSummary;
+use crate::speculation::Speculation;
 use cairn_protocol::ids::{Epoch, LogIndex, Term};
-use dead::{Dead, Next};
+use dead::{DeadBlocks, NextDead};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -41,11 +44,11 @@ use std::sync::Arc;
 /// reused.
 pub const EPOCHS_AHEAD: u64 = 1 << 24;
 /// Retained blocks buffered in memory before they are recorded under their snapshot.
-const KEPT_AT_ONCE: usize = 512;
+const RETAINED_BATCH: usize = 512;
 /// Headroom for the largest entries and the dead blocks that they leave until a checkpoint.
-const LITTLE_BYTES: u64 = 3 << 20;
+const LOW_SPACE_BYTES: u64 = 3 << 20;
 /// Prefetch distance for the slab state of dead blocks.
-const RECYCLED_AHEAD: usize = 12;
+const PREFETCH_DISTANCE: usize = 12;
 /// Address space reserved beyond the limit, so that `--memory` can be raised while running.
 const RESERVE_FACTOR: u64 = 4;
 
@@ -82,7 +85,7 @@ pub struct Store {
     /// The snapshot catalog, or 0.
     pub(crate) catalogue: u64,
     /// Cached summary of the catalog.
-    pub(crate) chains: Chains,
+    pub(crate) chains: CatalogSummary,
     pub(crate) hash_key: [u64; 2],
     pub(crate) limit_bytes: u64,
     /// The features that the pool uses, or has used: bits of [`INCOMPAT`](crate::layout::pool::INCOMPAT).
@@ -102,9 +105,9 @@ pub struct Store {
     /// Events of the generations that ended since the last seal.
     pub(crate) sealed: Vec<(u64, Vec<u64>)>,
     /// The state at the last seal, or at the open.
-    pub(crate) last_seal: Checkpoint,
+    pub(crate) last_seal: SealState,
     /// Dead blocks awaiting reuse.
-    dead: Dead,
+    dead: DeadBlocks,
     /// Epoch of the previous checkpoint, the fallback for a corrupt superblock.
     fallback_epoch: u64,
     /// The last log entry that it contains.
@@ -126,11 +129,11 @@ pub struct Store {
     /// Reclamation is waiting for dead blocks to be freed.
     pub(crate) reclaim_waits: bool,
     /// Usage after a compaction pass that gained nothing. No pass starts until it changes.
-    pub(crate) fruitless: Option<Fruitless>,
+    pub(crate) fruitless: Option<FutilePass>,
     /// The speculative execution in progress.
-    pub(crate) trial: Option<Trial>,
+    pub(crate) trial: Option<Speculation>,
     /// The database with a root block that is being changed.
-    pub(crate) entered: Option<Entered>,
+    pub(crate) entered: Option<ActiveDb>,
 }
 
 /// Epochs that readers hold.
@@ -164,18 +167,18 @@ impl Pin {
 
     /// Returns a view of the pinned state.
     pub fn view(&self) -> View<'_> {
-        View::new(&self.mem, self.root, self.hash_key).with_catalogue(self.catalogue)
+        View::new(&self.mem, self.root, self.hash_key).with_catalog(self.catalogue)
     }
 
     /// Whether both pins are in the same pool. Offsets in different pools are unrelated.
-    pub fn is_of_the_pool_of(&self, other: &Pin) -> bool {
+    pub fn is_same_pool(&self, other: &Pin) -> bool {
         Arc::ptr_eq(&self.mem, &other.mem)
     }
 
     /// Resolves a handle found in this pin's view. Any other handle gives an error or a wrong
     /// value.
-    pub fn long_value(&self, long: LongValue) -> Value<'_> {
-        long.of(&self.mem)
+    pub fn large_value(&self, long: LargeValue) -> Value<'_> {
+        long.resolve(&self.mem)
     }
 }
 
@@ -196,19 +199,19 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Io`], [`StoreError::Corrupt`], [`StoreError::Newer`]: each names the file.
-    pub fn open_file(path: &Path, options: &PoolOptions) -> Result<(Store, Committer, Opened)> {
-        begun(Store::open_file_early(path, options)?)
+    pub fn open_file(path: &Path, options: &PoolOptions) -> Result<(Store, Checkpointer, Opened)> {
+        make_writable(Store::open_file_early(path, options)?)
     }
 
     /// Like [`Store::open_file`], without waiting for the disk. The pool is readable at once, and
-    /// writable after [`Committer::begin`].
+    /// writable after [`Checkpointer::begin`].
     ///
     /// # Errors
     /// As [`Store::open_file`].
     pub fn open_file_early(
         path: &Path,
         options: &PoolOptions,
-    ) -> Result<(Store, Committer, Opened)> {
+    ) -> Result<(Store, Checkpointer, Opened)> {
         if is_device(path) {
             let media = DeviceMedia::open(path)?;
             return Store::open_early(Arc::new(Mem::new(Box::new(media))), options);
@@ -238,27 +241,27 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Io`], [`StoreError::Corrupt`], [`StoreError::Newer`].
-    pub fn open(mem: Arc<Mem>, options: &PoolOptions) -> Result<(Store, Committer, Opened)> {
-        begun(Store::open_early(mem, options)?)
+    pub fn open(mem: Arc<Mem>, options: &PoolOptions) -> Result<(Store, Checkpointer, Opened)> {
+        make_writable(Store::open_early(mem, options)?)
     }
 
-    fn open_early(mem: Arc<Mem>, options: &PoolOptions) -> Result<(Store, Committer, Opened)> {
+    fn open_early(mem: Arc<Mem>, options: &PoolOptions) -> Result<(Store, Checkpointer, Opened)> {
         let created = mem.media().is_empty();
         if created {
             create(&mem, options)?;
         }
-        let chosen = choose(&mem)?;
+        let chosen = choose_superblock(&mem)?;
         check_length(&mem, &chosen.superblock)?;
         let superblock = chosen.superblock;
         let is_fallback = chosen.other_is_bad.is_some();
-        let committed = Committed { is_fallback, ..committed_of(&superblock) };
+        let committed = CheckpointedEpochs { is_fallback, ..checkpointed_epochs(&superblock) };
         if superblock.root | superblock.snapshots != 0 {
-            mem.distrust(superblock.epoch);
+            mem.verify_on_access(superblock.epoch);
         }
-        mem.set_now(superblock.ceiling + 1);
+        mem.set_current_epoch(superblock.ceiling + 1);
         check_root(&mem, superblock.root & OFFSET_MASK)?;
         let mut store = Store::new(mem.clone(), &superblock, &committed, options);
-        let read_only = match store.find_newest_snapshot() {
+        let read_only = match store.load_snapshot_state() {
             Err(StoreError::Corrupt(damage)) => Some(unknown_snapshots(damage)),
             found => found.map(|()| None)?,
         };
@@ -271,32 +274,42 @@ impl Store {
                 .map(|bad| format!("{bad}; opened epoch {} from the other copy", superblock.epoch)),
             read_only,
         };
-        let committer = Committer::take_over(mem, superblock, committed, chosen.copy);
+        let committer = Checkpointer::for_opened_pool(mem, superblock, committed, chosen.copy);
         Ok((store, committer, opened))
     }
 
     /// Opens a pool read-only. Also returns the checkpointed epochs, the extent count, and a note
     /// on what a normal open would repair.
-    pub(crate) fn look(mem: Arc<Mem>) -> Result<(Store, Committed, u64, Option<String>)> {
-        let chosen = choose(&mem)?;
-        let (store, committed) = Store::look_as(mem, &chosen.superblock)?;
+    pub(crate) fn open_read_only(
+        mem: Arc<Mem>,
+    ) -> Result<(Store, CheckpointedEpochs, u64, Option<String>)> {
+        let chosen = choose_superblock(&mem)?;
+        let (store, committed) = Store::open_read_only_with(mem, &chosen.superblock)?;
         Ok((store, committed, chosen.superblock.extents, chosen.other_is_bad))
     }
 
-    /// Like [`Store::look`], for a pool whose superblocks, given as `superblock`, are not written
+    /// Like [`Store::open_read_only`], for a pool whose superblocks, given as `superblock`, are not written
     /// yet.
-    pub(crate) fn look_as(mem: Arc<Mem>, superblock: &Superblock) -> Result<(Store, Committed)> {
+    pub(crate) fn open_read_only_with(
+        mem: Arc<Mem>,
+        superblock: &Superblock,
+    ) -> Result<(Store, CheckpointedEpochs)> {
         check_length(&mem, superblock)?;
         check_root(&mem, superblock.root & OFFSET_MASK)?;
-        let committed = committed_of(superblock);
+        let committed = checkpointed_epochs(superblock);
         let options = PoolOptions { capacity_bytes: 0, new_hash_key: [0; 2], new_uuid: [0; 16] };
         let mut store = Store::new(mem, superblock, &committed, &options);
         // Reading the snapshots reports any corruption.
-        let _ = store.find_newest_snapshot();
+        let _ = store.load_snapshot_state();
         Ok((store, committed))
     }
 
-    fn new(mem: Arc<Mem>, sb: &Superblock, committed: &Committed, options: &PoolOptions) -> Store {
+    fn new(
+        mem: Arc<Mem>,
+        sb: &Superblock,
+        committed: &CheckpointedEpochs,
+        options: &PoolOptions,
+    ) -> Store {
         let alloc = Alloc::new(
             mem.clone(),
             committed.clone(),
@@ -308,7 +321,7 @@ impl Store {
             heap: Heap::new(mem, alloc, sb.ceiling + 1),
             root: sb.root,
             catalogue: sb.snapshots,
-            chains: Chains::default(),
+            chains: CatalogSummary::default(),
             hash_key: sb.hash_key,
             limit_bytes: sb.limit_bytes,
             features: sb.features,
@@ -321,8 +334,8 @@ impl Store {
             ceiling: sb.ceiling + EPOCHS_AHEAD,
             is_amid_entry: false,
             sealed: Vec::new(),
-            last_seal: Checkpoint::of(sb),
-            dead: Dead::default(),
+            last_seal: SealState::of(sb),
+            dead: DeadBlocks::default(),
             fallback_epoch: sb.epoch,
             fallback_applied: sb.applied,
             committed: sb.clone(),
@@ -404,13 +417,13 @@ impl Store {
     }
 
     /// The last epoch known to be durable.
-    pub fn committed_epoch(&self) -> Epoch {
+    pub fn checkpointed_epoch(&self) -> Epoch {
         Epoch(self.committed.epoch)
     }
 
     /// The last superblock's ceiling. Before the first checkpoint, this is the last epoch that the
     /// previous process could have used.
-    pub(crate) fn committed_ceiling(&self) -> u64 {
+    pub(crate) fn checkpointed_ceiling(&self) -> u64 {
         self.committed.ceiling
     }
 
@@ -436,32 +449,32 @@ impl Store {
 
     /// Whether space is so low that writers should wait for a checkpoint to free dead blocks, or
     /// for compaction.
-    pub fn is_tight(&self) -> bool {
-        self.is_dead_needed() || self.is_cramped() && self.should_evacuate(true)
+    pub fn needs_backpressure(&self) -> bool {
+        self.needs_dead_blocks() || self.is_nearly_out_of_slabs() && self.should_compact(true)
     }
 
     /// Whether almost no free slabs are left.
-    pub fn is_cramped(&self) -> bool {
-        self.heap.alloc.free_slab_bytes() < LITTLE_BYTES
+    pub fn is_nearly_out_of_slabs(&self) -> bool {
+        self.heap.alloc.free_slab_bytes() < LOW_SPACE_BYTES
     }
 
     /// Whether space is low and an old pin prevents dead blocks from being freed.
-    pub fn is_held_back(&self) -> bool {
-        self.is_dead_needed() && self.dead.is_stuck()
+    pub fn is_blocked_by_pin(&self) -> bool {
+        self.needs_dead_blocks() && self.dead.is_stuck()
     }
 
-    fn is_dead_needed(&self) -> bool {
+    fn needs_dead_blocks(&self) -> bool {
         let usage = self.heap.alloc.usage();
-        let little = (usage.capacity_bytes / 32).max(LITTLE_BYTES.min(usage.capacity_bytes / 5));
+        let little = (usage.capacity_bytes / 32).max(LOW_SPACE_BYTES.min(usage.capacity_bytes / 5));
         let alloc = &self.heap.alloc;
         usage.dead_bytes > 0
-            && (alloc.free_bytes() < little || alloc.free_slab_bytes() < LITTLE_BYTES)
+            && (alloc.free_bytes() < little || alloc.free_slab_bytes() < LOW_SPACE_BYTES)
     }
 
     /// Whether a checkpoint would free dead blocks that take much of the pool or may retain an
     /// artifact's file. An idle pool would not checkpoint otherwise.
-    fn is_slimmed_by_commit(&self) -> bool {
-        (self.is_wasteful_with_dead() || self.has_artifacts())
+    fn would_checkpoint_free_space(&self) -> bool {
+        (self.is_fragmented_with_dead() || self.has_artifacts())
             && self.dead.would_free(self.committed.epoch, &self.pins.epochs())
     }
 
@@ -474,40 +487,40 @@ impl Store {
     /// remain.
     pub fn recycle_dead(&mut self, budget: usize) -> bool {
         self.recycle(budget);
-        self.dead.has_some()
+        self.dead.has_reusable()
     }
 
     /// Ends the current epoch for a checkpoint. Returns `None` if no checkpoint is due, or during
     /// speculative execution.
-    pub fn seal(&mut self) -> Option<Sealed> {
-        if self.is_on_trial() {
+    pub fn seal(&mut self) -> Option<SealedEpoch> {
+        if self.is_speculating() {
             return None;
         }
         // If the pool is full, the updates stay in memory for the next checkpoint.
-        let _ = self.settle_catalogue();
+        let _ = self.update_catalog();
         let is_new = self.heap.alloc.epoch_events() > 0
             || !self.sealed.is_empty()
             || self.applied != self.sealed_applied();
         // Even an empty checkpoint frees the blocks that died in the previous one. Truncating the
         // file takes two.
         let is_dead_awaited =
-            self.is_dead_needed() || self.draining || self.room_wanted || self.reclaim_waits;
+            self.needs_dead_blocks() || self.draining || self.room_wanted || self.reclaim_waits;
         // The log retains the entries that the fallback root lacks. If their space is needed, an
         // empty checkpoint advances the fallback.
         let is_log_awaited = self.room_wanted && self.fallback_applied != self.committed.applied;
         let is_due = is_new
-            || self.awaits_cut()
+            || self.awaits_truncation()
             || is_log_awaited
             || self.dead.is_held() && is_dead_awaited
-            || self.is_slimmed_by_commit();
+            || self.would_checkpoint_free_space();
         if !is_due {
             // Do not waste epoch numbers: only checkpoints raise the ceiling.
             return None;
         }
         self.end_generation();
-        self.last_seal = self.checkpoint();
+        self.last_seal = self.seal_state();
         let usage = self.heap.alloc.usage();
-        let sealed = Sealed {
+        let sealed = SealedEpoch {
             uuid: self.uuid,
             epoch: self.heap.epoch - 1,
             events: std::mem::take(&mut self.sealed),
@@ -521,26 +534,26 @@ impl Store {
             extents: self.heap.alloc.extents(),
             live_bytes: usage.live_bytes,
         };
-        self.turn_events();
+        self.switch_event_area();
         Some(sealed)
     }
 
     /// Makes all current blocks immutable; later writes copy them.
     pub(crate) fn end_generation(&mut self) {
-        assert!(!self.is_on_trial(), "what is on trial never lasts");
+        assert!(!self.is_speculating(), "what is on trial never lasts");
         // If the pool is full, the updates stay in memory for the next generation.
-        let _ = self.settle_catalogue();
+        let _ = self.update_catalog();
         if self.heap.alloc.epoch_events() > 0 {
-            self.note_events();
+            self.record_events();
             let events = self.heap.alloc.take_events();
             self.sealed.push((self.heap.epoch, events));
         }
         self.heap.epoch += 1;
-        self.heap.mem.set_now(self.heap.epoch);
+        self.heap.mem.set_current_epoch(self.heap.epoch);
     }
 
     /// Whether the pool has held anything that only engine version 3 writes.
-    pub fn needs_third_engine(&self) -> bool {
+    pub fn needs_engine_v3(&self) -> bool {
         use crate::layout::pool::{ARTIFACTS, DATABASES, DERIVED, JSON};
         self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
     }
@@ -554,26 +567,26 @@ impl Store {
 
     /// Whether entries follow the rules of engine version 4.
     #[inline]
-    pub fn has_fourth_engine(&self) -> bool {
-        self.features & crate::layout::pool::FOURTH_ENGINE != 0
+    pub fn has_engine_v4(&self) -> bool {
+        self.features & crate::layout::pool::ENGINE_V4 != 0
     }
 
-    /// Switches to engine version 4, which implies [`Store::fill_limit`].
-    pub fn begin_fourth_engine(&mut self) {
-        self.fill_limit();
-        self.features |= crate::layout::pool::FOURTH_ENGINE;
+    /// Switches to engine version 4, which implies [`Store::enable_full_limit`].
+    pub fn enable_engine_v4(&mut self) {
+        self.enable_full_limit();
+        self.features |= crate::layout::pool::ENGINE_V4;
     }
 
     /// Whether entries follow the rules of engine version 5.
     #[inline]
-    pub fn has_fifth_engine(&self) -> bool {
-        self.features & crate::layout::pool::FIFTH_ENGINE != 0
+    pub fn has_engine_v5(&self) -> bool {
+        self.features & crate::layout::pool::ENGINE_V5 != 0
     }
 
     /// Switches to engine version 5, which implies version 4.
-    pub fn begin_fifth_engine(&mut self) {
-        self.begin_fourth_engine();
-        self.features |= crate::layout::pool::FIFTH_ENGINE;
+    pub fn enable_engine_v5(&mut self) {
+        self.enable_engine_v4();
+        self.features |= crate::layout::pool::ENGINE_V5;
     }
 
     /// Pins the current state, for a long read without the lock.
@@ -586,15 +599,15 @@ impl Store {
 
     /// Returns a read snapshot of the current data, for readers during a long write. It may be read
     /// and pinned while the returned pin lives. It must not be written, and has no slab state.
-    pub fn stand_in(&mut self) -> (Store, Pin) {
+    pub fn read_snapshot(&mut self) -> (Store, Pin) {
         let pin = self.pin();
-        let heap = Heap::new(self.mem_arc(), self.heap.alloc.stand_in(), self.heap.epoch);
+        let heap = Heap::new(self.mem_arc(), self.heap.alloc.for_read_snapshot(), self.heap.epoch);
         let store = Store {
             heap: Heap { keep_upto: self.heap.keep_upto, ..heap },
             membership: self.membership.clone(),
             sealed: Vec::new(),
             last_seal: self.last_seal.clone(),
-            dead: Dead::default(),
+            dead: DeadBlocks::default(),
             committed: self.committed.clone(),
             pins: self.pins.clone(),
             fruitless: None,
@@ -611,7 +624,7 @@ impl Store {
     }
 
     /// Pins the last released checkpoint, and returns its superblock.
-    pub(crate) fn pin_committed(&self) -> (Pin, &Superblock) {
+    pub(crate) fn pin_checkpoint(&self) -> (Pin, &Superblock) {
         let Superblock { epoch, root, snapshots, .. } = self.committed;
         (self.pin_at(epoch, root, snapshots), &self.committed)
     }
@@ -631,7 +644,7 @@ impl Store {
     /// Records a durable checkpoint: blocks that died before the previous root become reusable once
     /// no reader sees them. Returns false, doing nothing, if the checkpoint belongs to a pool that
     /// this one has replaced.
-    pub fn release(&mut self, published: Published) -> bool {
+    pub fn release(&mut self, published: DurableEpoch) -> bool {
         if published.state.uuid != self.uuid {
             return false;
         }
@@ -639,19 +652,19 @@ impl Store {
         self.fallback_applied = self.committed.applied;
         let fallback_extents = self.committed.extents;
         self.committed = published.state;
-        self.follow_ceiling(self.committed.ceiling);
+        self.update_ceiling(self.committed.ceiling);
         self.heap.alloc.counted_extents = fallback_extents.max(self.committed.extents);
         self.heap.mem.note_sealed(self.committed.epoch);
         let pinned = self.pins.epochs();
-        let is_needed = self.is_dead_needed() || self.room_wanted;
+        let is_needed = self.needs_dead_blocks() || self.room_wanted;
         self.dead.release(published.dead, self.fallback_epoch, pinned, is_needed);
         true
     }
 
     /// Frees up to `budget` dead blocks. Each write frees a few, to amortize a checkpoint's worth.
     pub(crate) fn recycle(&mut self, budget: usize) {
-        if self.heap.kept.len() >= KEPT_AT_ONCE && !self.is_on_trial() {
-            let _ = self.enter_kept();
+        if self.heap.kept.len() >= RETAINED_BATCH && !self.is_speculating() {
+            let _ = self.record_retained();
         }
         self.reuse_dead(budget);
     }
@@ -666,27 +679,27 @@ impl Store {
     fn reuse_dead(&mut self, budget: usize) {
         for _ in 0..budget {
             // Slab state is scattered, so prefetch it while freeing other blocks.
-            if let Some(block) = self.dead.after(RECYCLED_AHEAD) {
+            if let Some(block) = self.dead.peek(PREFETCH_DISTANCE) {
                 self.heap.alloc.prefetch_slab(block);
             }
-            if let Some(block) = self.dead.after(RECYCLED_AHEAD / 2) {
+            if let Some(block) = self.dead.peek(PREFETCH_DISTANCE / 2) {
                 self.heap.alloc.prefetch_bits(block);
             }
             match self.dead.next(&self.heap.mem) {
-                Next::Free(block) => {
+                NextDead::Free(block) => {
                     // A wrong list could hand out live blocks. Leaking is safe, and `check` reports
                     // it.
                     drop(self.heap.alloc.reuse(block));
                 }
-                Next::Held => {}
-                Next::Nothing => return,
+                NextDead::Held => {}
+                NextDead::Nothing => return,
             }
         }
     }
 
     /// Returns a predicate for whether deleting a record frees space soon. It does not while a
     /// snapshot, fork or pin sees the record.
-    pub fn frees_room(&self, db: Db) -> impl Fn(&Record<'_>) -> bool {
+    pub fn frees_space(&self, db: Db) -> impl Fn(&Record<'_>) -> bool {
         let oldest = self.pins.held.lock().keys().next().copied().unwrap_or(0);
         let seen_upto =
             self.heap.keep_upto.max(oldest).max(self.view().shared_upto(db).unwrap_or(0));
@@ -696,7 +709,7 @@ impl Store {
     }
 }
 
-fn begun(mut pool: (Store, Committer, Opened)) -> Result<(Store, Committer, Opened)> {
+fn make_writable(mut pool: (Store, Checkpointer, Opened)) -> Result<(Store, Checkpointer, Opened)> {
     pool.1.begin()?;
     Ok(pool)
 }
@@ -715,12 +728,12 @@ fn unknown_snapshots(damage: Corrupt) -> String {
     )
 }
 
-fn committed_of(superblock: &Superblock) -> Committed {
+fn checkpointed_epochs(superblock: &Superblock) -> CheckpointedEpochs {
     let mut voids = superblock.voids.clone();
     if superblock.ceiling > superblock.epoch {
         voids.push((superblock.epoch, superblock.ceiling));
     }
-    Committed { epoch: superblock.epoch, voids, is_fallback: false }
+    CheckpointedEpochs { epoch: superblock.epoch, voids, is_fallback: false }
 }
 
 fn check_length(mem: &Mem, superblock: &Superblock) -> Result<()> {

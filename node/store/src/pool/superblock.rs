@@ -35,7 +35,7 @@ pub struct Superblock {
 
 /// The result of decoding one superblock copy.
 #[derive(Debug)]
-pub enum Copy {
+pub enum SuperblockCopy {
     /// A valid copy.
     Good(Box<Superblock>),
     /// An invalid copy, with the reason.
@@ -67,7 +67,7 @@ impl Superblock {
             (sb::INCOMPAT, self.features),
             (sb::RO_COMPAT, RO_COMPAT),
             (sb::MEMBERSHIP_LEN, self.membership.len() as u32),
-            (sb::VOID_COUNT, self.voids.len() as u32),
+            (sb::ABORTED_RANGE_COUNT, self.voids.len() as u32),
         ] {
             b[at..at + 4].copy_from_slice(&half.to_le_bytes());
         }
@@ -91,8 +91,8 @@ impl Superblock {
         }
         b[sb::MEMBERSHIP..sb::MEMBERSHIP + self.membership.len()].copy_from_slice(&self.membership);
         for (index, (after, upto)) in self.voids.iter().enumerate() {
-            put(&mut b, sb::VOIDS + index * 16, *after);
-            put(&mut b, sb::VOIDS + index * 16 + 8, *upto);
+            put(&mut b, sb::ABORTED_RANGES + index * 16, *after);
+            put(&mut b, sb::ABORTED_RANGES + index * 16 + 8, *upto);
         }
         let crc = crc32fast::hash(&b[..sb::CRC]);
         b[sb::CRC..].copy_from_slice(&crc.to_le_bytes());
@@ -103,17 +103,17 @@ impl Superblock {
     ///
     /// # Errors
     /// [`StoreError::Newer`] when it is whole but not of a format this build reads.
-    pub fn decode(b: &[u8], path: &Path) -> Result<Copy> {
+    pub fn decode(b: &[u8], path: &Path) -> Result<SuperblockCopy> {
         if b.len() != SUPERBLOCK {
-            return Ok(Copy::Bad("it is cut short".into()));
+            return Ok(SuperblockCopy::Bad("it is cut short".into()));
         }
         if b[..7] != MAGIC[..7] {
-            return Ok(Copy::Bad("it does not begin with CAIRNPL".into()));
+            return Ok(SuperblockCopy::Bad("it does not begin with CAIRNPL".into()));
         }
         if half(b, SUPERBLOCK - 8).to_le_bytes() != b[SUPERBLOCK - 8..SUPERBLOCK - 4]
             || crc32fast::hash(&b[..sb::CRC]).to_le_bytes() != b[sb::CRC..]
         {
-            return Ok(Copy::Bad("its checksum does not fit".into()));
+            return Ok(SuperblockCopy::Bad("its checksum does not fit".into()));
         }
         let newer = |found: String, known: String| StoreError::Newer {
             path: path.to_path_buf(),
@@ -132,13 +132,13 @@ impl Superblock {
             ));
         }
         let membership_len = half(b, sb::MEMBERSHIP_LEN) as usize;
-        let voids = half(b, sb::VOID_COUNT) as usize;
-        if membership_len > sb::MEMBERSHIP_MAX || voids > sb::VOIDS_MAX {
-            return Ok(Copy::Bad("its lengths cannot be".into()));
+        let voids = half(b, sb::ABORTED_RANGE_COUNT) as usize;
+        if membership_len > sb::MEMBERSHIP_MAX || voids > sb::ABORTED_RANGES_MAX {
+            return Ok(SuperblockCopy::Bad("its lengths cannot be".into()));
         }
         let mut uuid = [0; 16];
         uuid.copy_from_slice(&b[sb::UUID..sb::UUID + 16]);
-        Ok(Copy::Good(Box::new(Superblock {
+        Ok(SuperblockCopy::Good(Box::new(Superblock {
             uuid,
             sequence: word(b, sb::SEQUENCE),
             epoch: word(b, sb::EPOCH),
@@ -154,7 +154,9 @@ impl Superblock {
             features: half(b, sb::INCOMPAT),
             membership: b[sb::MEMBERSHIP..sb::MEMBERSHIP + membership_len].to_vec(),
             voids: (0..voids)
-                .map(|i| (word(b, sb::VOIDS + i * 16), word(b, sb::VOIDS + i * 16 + 8)))
+                .map(|i| {
+                    (word(b, sb::ABORTED_RANGES + i * 16), word(b, sb::ABORTED_RANGES + i * 16 + 8))
+                })
                 .collect(),
         })))
     }
@@ -202,7 +204,7 @@ impl Superblock {
 
 /// A superblock copy as stored, for display.
 #[derive(Debug)]
-pub struct CopyLook {
+pub struct SuperblockInfo {
     /// Its file offset.
     pub offset: u64,
     /// Its format version field, even if the copy is invalid.
@@ -210,32 +212,32 @@ pub struct CopyLook {
     /// Its feature masks: compat, incompat, ro_compat.
     pub features: [u32; 3],
     /// Its decoded contents.
-    pub content: Copy,
+    pub content: SuperblockCopy,
 }
 
 /// Read attempts per copy, since a running node may be writing it.
-const LOOKS: usize = 5;
+const READ_ATTEMPTS: usize = 5;
 
 /// Reads both superblock copies of the pool file or device at `path`, in O(1) and without locking,
 /// so a node may have it open.
 ///
 /// # Errors
 /// [`StoreError::Io`], [`StoreError::Newer`].
-pub fn look_at_superblocks(path: &Path) -> Result<[CopyLook; 2]> {
+pub fn inspect_superblocks(path: &Path) -> Result<[SuperblockInfo; 2]> {
     if is_device(path) {
-        let mem = Mem::new(Box::new(DeviceMedia::glance(path)?));
-        return Ok([look_at_mapped(&mem, path, 0)?, look_at_mapped(&mem, path, 1)?]);
+        let mem = Mem::new(Box::new(DeviceMedia::inspect_unlocked(path)?));
+        return Ok([inspect_mapped_copy(&mem, path, 0)?, inspect_mapped_copy(&mem, path, 1)?]);
     }
     let file = File::open(path)
         .map_err(|e| StoreError::io(format!("opening the pool {}", path.display()), e))?;
-    Ok([look_at(&file, path, 0)?, look_at(&file, path, 1)?])
+    Ok([inspect_file_copy(&file, path, 0)?, inspect_file_copy(&file, path, 1)?])
 }
 
-fn look_at(file: &File, path: &Path, copy: usize) -> Result<CopyLook> {
+fn inspect_file_copy(file: &File, path: &Path, copy: usize) -> Result<SuperblockInfo> {
     let offset = SUPERBLOCK_AT[copy];
     let mut bytes = [0; SUPERBLOCK];
-    let mut content = Copy::Bad("the file ends before it".into());
-    for _ in 0..LOOKS {
+    let mut content = SuperblockCopy::Bad("the file ends before it".into());
+    for _ in 0..READ_ATTEMPTS {
         if let Err(e) = file.read_exact_at(&mut bytes, offset) {
             if e.kind() == std::io::ErrorKind::UnexpectedEof {
                 break;
@@ -243,38 +245,38 @@ fn look_at(file: &File, path: &Path, copy: usize) -> Result<CopyLook> {
             return Err(StoreError::io(format!("reading the pool {}", path.display()), e));
         }
         content = Superblock::decode(&bytes, path)?;
-        if matches!(content, Copy::Good(_)) {
+        if matches!(content, SuperblockCopy::Good(_)) {
             break;
         }
     }
-    Ok(CopyLook::of(&bytes, offset, content))
+    Ok(SuperblockInfo::of(&bytes, offset, content))
 }
 
-fn look_at_mapped(mem: &Mem, path: &Path, copy: usize) -> Result<CopyLook> {
+fn inspect_mapped_copy(mem: &Mem, path: &Path, copy: usize) -> Result<SuperblockInfo> {
     let offset = SUPERBLOCK_AT[copy];
     let mut bytes = vec![0; SUPERBLOCK];
-    let mut content = Copy::Bad("the device is blank".into());
-    for _ in 0..LOOKS {
+    let mut content = SuperblockCopy::Bad("the device is blank".into());
+    for _ in 0..READ_ATTEMPTS {
         let Ok(mapped) = mem.bytes(offset, SUPERBLOCK) else { break };
         bytes.copy_from_slice(mapped);
         content = Superblock::decode(&bytes, path)?;
-        if matches!(content, Copy::Good(_)) {
+        if matches!(content, SuperblockCopy::Good(_)) {
             break;
         }
     }
-    Ok(CopyLook::of(&bytes, offset, content))
+    Ok(SuperblockInfo::of(&bytes, offset, content))
 }
 
-impl CopyLook {
-    fn of(bytes: &[u8], offset: u64, content: Copy) -> CopyLook {
+impl SuperblockInfo {
+    fn of(bytes: &[u8], offset: u64, content: SuperblockCopy) -> SuperblockInfo {
         let features = [sb::COMPAT, sb::INCOMPAT, sb::RO_COMPAT].map(|at| half(bytes, at));
-        CopyLook { offset, version: half(bytes, sb::VERSION), features, content }
+        SuperblockInfo { offset, version: half(bytes, sb::VERSION), features, content }
     }
 }
 
 /// The newest good superblock, which copy it is, and what is wrong with the other, if anything.
 #[derive(Debug)]
-pub struct Chosen {
+pub struct ChosenSuperblock {
     /// Its contents.
     pub superblock: Superblock,
     /// 0 or 1.
@@ -287,25 +289,25 @@ pub struct Chosen {
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] when neither is good; [`StoreError::Newer`].
-pub fn choose(mem: &Mem) -> Result<Chosen> {
+pub fn choose_superblock(mem: &Mem) -> Result<ChosenSuperblock> {
     let path = mem.media().path().map_or_else(|| PathBuf::from("(memory)"), Into::into);
     let read = |copy: usize| match mem.bytes(SUPERBLOCK_AT[copy], SUPERBLOCK) {
         Ok(bytes) => Superblock::decode(bytes, &path),
-        Err(_) => Ok(Copy::Bad("the file ends before it".into())),
+        Err(_) => Ok(SuperblockCopy::Bad("the file ends before it".into())),
     };
     match (read(0)?, read(1)?) {
-        (Copy::Good(a), Copy::Good(b)) => {
+        (SuperblockCopy::Good(a), SuperblockCopy::Good(b)) => {
             let copy = usize::from(b.sequence > a.sequence);
             let superblock = if copy == 0 { *a } else { *b };
-            Ok(Chosen { superblock, copy, other_is_bad: None })
+            Ok(ChosenSuperblock { superblock, copy, other_is_bad: None })
         }
-        (Copy::Good(good), Copy::Bad(why)) => {
-            Ok(Chosen { superblock: *good, copy: 0, other_is_bad: Some(bad(1, &why)) })
+        (SuperblockCopy::Good(good), SuperblockCopy::Bad(why)) => {
+            Ok(ChosenSuperblock { superblock: *good, copy: 0, other_is_bad: Some(bad(1, &why)) })
         }
-        (Copy::Bad(why), Copy::Good(good)) => {
-            Ok(Chosen { superblock: *good, copy: 1, other_is_bad: Some(bad(0, &why)) })
+        (SuperblockCopy::Bad(why), SuperblockCopy::Good(good)) => {
+            Ok(ChosenSuperblock { superblock: *good, copy: 1, other_is_bad: Some(bad(0, &why)) })
         }
-        (Copy::Bad(a), Copy::Bad(b)) => Err(StoreError::Corrupt(Corrupt {
+        (SuperblockCopy::Bad(a), SuperblockCopy::Bad(b)) => Err(StoreError::Corrupt(Corrupt {
             what: format!(
                 "both superblocks are damaged ({a}; the second at byte {}: {b})",
                 SUPERBLOCK_AT[1]

@@ -1,12 +1,12 @@
 //! Shrinks the file by returning free extents at its end to the file system.
 //!
-//! 1. The writer drops the free tail extents ([`Store::cut_tail`]); free means invisible to the
+//! 1. The writer drops the free tail extents ([`Store::truncate_tail`]); free means invisible to the
 //!    checkpointed root, the fallback root and all pins. Nothing is allocated there unless the pool
 //!    regrows: either over extents that a superblock still includes, whose newest records say that
 //!    they are empty, or over others, whose records it zeroes first.
 //! 2. Two checkpoints later, neither superblock includes them and the checkpointer has no events
 //!    for them. A crash until then finds a file at least as long as either superblock says.
-//! 3. The file is truncated in steps ([`Store::shrink_some`]). A crash may leave either length,
+//! 3. The file is truncated in steps ([`Store::shrink_step`]). A crash may leave either length,
 //!    since bytes past a superblock's extents are ignored.
 
 use super::Store;
@@ -14,12 +14,12 @@ use crate::error::Result;
 use crate::layout::pool::{EXTENT, file_bytes};
 
 /// Maximum bytes truncated per lock acquisition.
-const CUT_BYTES: u64 = EXTENT;
+const TRUNCATE_STEP_BYTES: u64 = EXTENT;
 
 impl Store {
     /// Drops free tail extents if the file is much longer than needed, or over capacity.
-    pub(crate) fn cut_tail(&mut self) {
-        if self.heap.alloc.cut_tail() {
+    pub(crate) fn truncate_tail(&mut self) {
+        if self.heap.alloc.truncate_tail() {
             self.cut_epoch = self.heap.epoch;
         }
     }
@@ -34,7 +34,7 @@ impl Store {
     }
 
     /// Whether truncation is waiting for up to two more checkpoints, which may be empty.
-    pub(super) fn awaits_cut(&self) -> bool {
+    pub(super) fn awaits_truncation(&self) -> bool {
         self.fallback_epoch < self.cut_epoch
             && self.cut_epoch != u64::MAX
             && self.surplus_bytes() > 0
@@ -46,17 +46,17 @@ impl Store {
     /// # Errors
     /// [`crate::StoreError::Io`] if truncation fails. That is harmless, and is not retried until
     /// more extents are freed.
-    pub fn shrink_some(&mut self) -> Result<bool> {
+    pub fn shrink_step(&mut self) -> Result<bool> {
         let surplus = self.surplus_bytes();
-        if surplus == 0 || self.fallback_epoch < self.cut_epoch || self.is_on_trial() {
+        if surplus == 0 || self.fallback_epoch < self.cut_epoch || self.is_speculating() {
             return Ok(false);
         }
-        let len = self.heap.mem.media().len() - surplus.min(CUT_BYTES);
+        let len = self.heap.mem.media().len() - surplus.min(TRUNCATE_STEP_BYTES);
         self.heap.mem.shrink(len).inspect_err(|_| self.cut_epoch = u64::MAX)?;
-        self.heap.alloc.forget_aside();
-        let has_more = surplus > CUT_BYTES;
+        self.heap.alloc.reset_preallocation();
+        let has_more = surplus > TRUNCATE_STEP_BYTES;
         if !has_more {
-            self.heap.alloc.set_aside();
+            self.heap.alloc.preallocate();
         }
         Ok(has_more)
     }

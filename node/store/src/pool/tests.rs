@@ -2,7 +2,7 @@ use super::*;
 use crate::alloc::record::read;
 use crate::blob::{Encoding, Meta, Type};
 use crate::check::check;
-use crate::evacuate::{Evacuation, Progress};
+use crate::compaction::{Compaction, CompactionProgress};
 use crate::keyspace::Db;
 use crate::layout::pool::{RECORD, SLABS_PER_EXTENT, record, record_at};
 use crate::media::HeapMedia;
@@ -11,21 +11,21 @@ const META: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms
 const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: 96 << 20, new_hash_key: [1, 2], new_uuid: [3; 16] };
 
-fn pool() -> (Arc<Mem>, Store, Committer) {
+fn pool() -> (Arc<Mem>, Store, Checkpointer) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(112 << 20))));
     let (store, committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     (mem, store, committer)
 }
 
-fn write(store: &mut Store, committer: &mut Committer, name: &[u8]) {
+fn write(store: &mut Store, committer: &mut Checkpointer, name: &[u8]) {
     let key = store.key(name);
     store.put(Db(0), &key, META, b"value").unwrap();
     let sealed = store.seal().expect("there is something to commit");
-    store.release(committer.commit(sealed).unwrap());
+    store.release(committer.checkpoint(sealed).unwrap());
 }
 
 /// Asserts that the pool reopens after a kill, has the checkpointed keys, and passes a check.
-fn reopens(mem: Arc<Mem>, names: &[&[u8]]) {
+fn assert_reopens(mem: Arc<Mem>, names: &[&[u8]]) {
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     for name in names {
         assert!(store.get(Db(0), &store.key(name)).unwrap().is_some());
@@ -46,14 +46,14 @@ fn an_idle_pool_uses_no_epochs() {
     }
     assert_eq!(store.epoch(), before);
     drop((store, committer));
-    reopens(mem, &[b"a"]);
+    assert_reopens(mem, &[b"a"]);
 }
 
 /// Checkpoints until none is due. Returns the count.
-fn settle(store: &mut Store, committer: &mut Committer) -> usize {
+fn settle(store: &mut Store, committer: &mut Checkpointer) -> usize {
     let commits = std::iter::from_fn(|| {
         let sealed = store.seal()?;
-        store.release(committer.commit(sealed).unwrap());
+        store.release(committer.checkpoint(sealed).unwrap());
         while store.recycle_dead(1000) {}
         Some(())
     });
@@ -61,11 +61,11 @@ fn settle(store: &mut Store, committer: &mut Committer) -> usize {
 }
 
 #[test]
-fn an_idle_pool_is_rid_of_what_has_died_once_nobody_sees_it() {
+fn idle_pool_frees_dead_blocks_once_unpinned() {
     let (_, mut store, mut committer) = pool();
     fill(&mut store, b'v');
     settle(&mut store, &mut committer);
-    let pin = store.pin_committed().0;
+    let pin = store.pin_checkpoint().0;
     (0..4000).for_each(|n| assert!(store.remove(Db(0), &store.key(&name(n))).unwrap()));
     assert!(settle(&mut store, &mut committer) < 5);
     assert!(store.usage().used_bytes > 4000 * 16_000, "it is seen");
@@ -75,32 +75,32 @@ fn an_idle_pool_is_rid_of_what_has_died_once_nobody_sees_it() {
 }
 
 #[test]
-fn a_commit_raises_the_ceiling_before_it_is_near() {
+fn checkpoint_raises_the_ceiling_early() {
     for ahead in [0, 1, EPOCHS_AHEAD / 2 - 1, EPOCHS_AHEAD / 2] {
         let (mem, mut store, mut committer) = pool();
         write(&mut store, &mut committer, b"a");
         // Force the epoch close to the ceiling.
         store.heap.epoch = store.committed.ceiling - ahead;
-        store.heap.mem.set_now(store.heap.epoch);
+        store.heap.mem.set_current_epoch(store.heap.epoch);
         write(&mut store, &mut committer, b"b");
         assert!(store.committed.ceiling >= store.committed.epoch + EPOCHS_AHEAD / 2);
         drop((store, committer));
-        reopens(mem, &[b"a", b"b"]);
+        assert_reopens(mem, &[b"a", b"b"]);
     }
 }
 
 #[test]
-fn no_epoch_above_the_ceiling_is_committed() {
+fn no_epoch_above_the_ceiling_is_checkpointed() {
     for beyond in [1, 5, EPOCHS_AHEAD] {
         let (mem, mut store, mut committer) = pool();
         write(&mut store, &mut committer, b"a");
         store.heap.epoch = store.committed.ceiling + beyond;
-        store.heap.mem.set_now(store.heap.epoch);
+        store.heap.mem.set_current_epoch(store.heap.epoch);
         store.put(Db(0), &store.key(b"b"), META, b"value").unwrap();
-        let refused = committer.commit(store.seal().unwrap()).err().expect("a refusal");
+        let refused = committer.checkpoint(store.seal().unwrap()).err().expect("a refusal");
         assert!(refused.to_string().contains("restart the node"), "{refused}");
         drop((store, committer));
-        reopens(mem, &[b"a"]);
+        assert_reopens(mem, &[b"a"]);
     }
 }
 
@@ -127,16 +127,16 @@ fn fill(store: &mut Store, byte: u8) {
 
 /// Fills and empties a pool, then drops its tail extents before any superblock records that.
 /// Returns the superblocks' extent count.
-fn fill_and_let_go(store: &mut Store, committer: &mut Committer) -> u64 {
+fn fill_and_drop_tail(store: &mut Store, committer: &mut Checkpointer) -> u64 {
     fill(store, b'v');
     write(store, committer, b"a");
     for n in 0..4000 {
         assert!(store.remove(Db(0), &store.key(&name(n))).unwrap());
     }
     let extents = store.heap.alloc.extents();
-    let mut pass = Evacuation::default();
+    let mut pass = Compaction::default();
     let cuts = (0..100).any(|_| {
-        while store.evacuate(&mut pass, 1000, true).unwrap() == Progress::More {}
+        while store.compact(&mut pass, 1000, true).unwrap() == CompactionProgress::More {}
         // Those at the very end were never used.
         let is_cut = store.heap.alloc.extents() < extents / 2;
         if !is_cut {
@@ -153,9 +153,9 @@ fn fill_and_let_go(store: &mut Store, committer: &mut Committer) -> u64 {
 /// Extents are dropped and restored before any checkpoint. A crash then persists writes to the
 /// newer record copies but not to the older ones.
 #[test]
-fn extents_that_come_back_within_an_epoch_bring_no_old_bitmaps_back() {
+fn regrowth_within_an_epoch_does_not_revive_old_bitmaps() {
     let (mem, mut store, mut committer) = pool();
-    let extents = fill_and_let_go(&mut store, &mut committer);
+    let extents = fill_and_drop_tail(&mut store, &mut committer);
     let before = records(&mem, extents);
     fill(&mut store, b'w');
     assert!(store.heap.alloc.extents() >= extents);
@@ -163,22 +163,22 @@ fn extents_that_come_back_within_an_epoch_bring_no_old_bitmaps_back() {
         let older = usize::from(epoch_of(&copies[1]) < epoch_of(&copies[0]));
         mem.store(record_at(slab, older as u64), &copies[older]).unwrap();
     }
-    let committed = committed_of(&store.committed);
+    let committed = checkpointed_epochs(&store.committed);
     let found = (0..extents * SLABS_PER_EXTENT).map(|slab| read(&mem, slab, &committed).unwrap());
     let full = found.flatten().filter(|record| record.bits.iter().any(|word| *word != 0)).count();
     assert!(full < 32, "{full} slabs are full again");
     drop((store, committer));
-    reopens(mem, &[b"a"]);
+    assert_reopens(mem, &[b"a"]);
 }
 
 /// Simulates a kill before retained blocks were recorded: they were counted, and would never be
 /// subtracted.
 #[test]
-fn nothing_counts_as_kept_when_no_snapshot_is_left() {
+fn retained_bytes_reset_when_no_snapshot_is_left() {
     let (mem, mut store, mut committer) = pool();
     write(&mut store, &mut committer, b"a");
     store.take_snapshot(b"s", 0).unwrap();
-    store.heap.alloc.set_kept_bytes(640_000);
+    store.heap.alloc.set_retained_bytes(640_000);
     write(&mut store, &mut committer, b"b");
     drop((store, committer));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
@@ -192,20 +192,20 @@ fn nothing_counts_as_kept_when_no_snapshot_is_left() {
     let (store, ..) = Store::open(mem.clone(), &OPTIONS).unwrap();
     assert_eq!(store.usage().kept_bytes, 0);
     drop(store);
-    reopens(mem, &[b"a", b"b", b"c", b"d"]);
+    assert_reopens(mem, &[b"a", b"b", b"c", b"d"]);
 }
 
 /// On DAX, space is allocated by writing zeros. If those covered a record, a power loss could leave
 /// only its older copy.
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
-fn growing_over_extents_that_are_taken_back_leaves_their_records_as_they_are() {
+fn restored_extents_keep_their_records() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let path = dir.path().join("a.pool");
     let media = FileMedia::open_as_dax(&path, 4 * OPTIONS.capacity_bytes).unwrap().unwrap();
     let mem = Arc::new(Mem::new(Box::new(media)));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
-    let extents = fill_and_let_go(&mut store, &mut committer);
+    let extents = fill_and_drop_tail(&mut store, &mut committer);
     let before = records(&mem, extents);
     let at_the_end = &before[before.len() / 2..];
     assert!(at_the_end.iter().flatten().filter(|copy| epoch_of(copy) > 0).count() > 100);
@@ -214,5 +214,5 @@ fn growing_over_extents_that_are_taken_back_leaves_their_records_as_they_are() {
     assert!(records(&mem, extents) == before, "no commit has come since");
     write(&mut store, &mut committer, b"b");
     drop((store, committer));
-    reopens(mem, &[b"a", b"b"]);
+    assert_reopens(mem, &[b"a", b"b"]);
 }

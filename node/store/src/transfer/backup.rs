@@ -6,7 +6,9 @@
 
 use super::chunk;
 use super::{Export, Head, TransferError, half, word};
-use crate::layout::backup::{INCOMPAT, ONE, SEVERAL, VERSION, WITH_ARTIFACTS, end, header};
+use crate::layout::backup::{
+    INCOMPAT, MULTI_SHARD, SINGLE_SHARD, VERSION, WITH_ARTIFACTS, end, header,
+};
 use crate::layout::transfer;
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
@@ -14,11 +16,11 @@ use std::fmt;
 use std::io::{self, ErrorKind, Read};
 
 /// The bytes of an artifact that a reader holds at once.
-const ARTIFACT_PIECE_BYTES: u64 = 1 << 20;
+const ARTIFACT_CHUNK_BYTES: u64 = 1 << 20;
 
 /// A backup's header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BackupAbout {
+pub struct BackupHeader {
     /// A unique random id.
     pub id: [u8; 16],
     /// The build that wrote it.
@@ -41,12 +43,12 @@ pub struct BackupAbout {
     pub artifacts: u64,
 }
 
-impl BackupAbout {
+impl BackupHeader {
     /// Builds the header for an export.
-    pub fn of(export: &Export, id: [u8; 16], written_by: &str, begun_ms: u64) -> BackupAbout {
+    pub fn of(export: &Export, id: [u8; 16], written_by: &str, begun_ms: u64) -> BackupHeader {
         let (view, state) = (export.view(), export.head().state());
         let keys = view.all_keys();
-        BackupAbout {
+        BackupHeader {
             id,
             written_by: written_by.to_owned(),
             begun_ms,
@@ -63,8 +65,8 @@ impl BackupAbout {
     /// The oldest format that can hold it.
     fn version(&self) -> u32 {
         match (self.shards, self.artifacts) {
-            (0, 0) => ONE,
-            (_, 0) => SEVERAL,
+            (0, 0) => SINGLE_SHARD,
+            (_, 0) => MULTI_SHARD,
             _ => WITH_ARTIFACTS,
         }
     }
@@ -102,17 +104,17 @@ impl BackupAbout {
     ///
     /// # Errors
     /// If it is corrupt or from a newer build.
-    pub fn decode(bytes: &[u8; header::LEN]) -> Result<BackupAbout, BackupError> {
+    pub fn decode(bytes: &[u8; header::LEN]) -> Result<BackupHeader, BackupError> {
         let mut plain = *bytes;
         plain[header::CRC..header::CRC + 4].fill(0);
         if crc32fast::hash(&plain) != half(bytes, header::CRC) {
-            return Err(BackupError::damaged("its header", 0));
+            return Err(BackupError::corrupt("its header", 0));
         }
         let by = &bytes[header::WRITTEN_BY..header::ID];
         let by = by.split(|&byte| byte == 0).next().unwrap_or_default();
         let written_by = String::from_utf8_lossy(by).into_owned();
         let (version, features) = (half(bytes, header::VERSION), word(bytes, header::INCOMPAT));
-        if !(ONE..=VERSION).contains(&version) || features & !INCOMPAT != 0 {
+        if !(SINGLE_SHARD..=VERSION).contains(&version) || features & !INCOMPAT != 0 {
             return Err(BackupError::Newer {
                 written_by,
                 found: format!("backup format {version}, features {features:#x}"),
@@ -122,7 +124,7 @@ impl BackupAbout {
         let word = |at| word(bytes, at);
         let mut id = [0; 16];
         id.copy_from_slice(&bytes[header::ID..header::ID + 16]);
-        let about = BackupAbout {
+        let about = BackupHeader {
             id,
             written_by,
             begun_ms: word(header::BEGUN_MS),
@@ -137,19 +139,19 @@ impl BackupAbout {
         if about.version() == version {
             Ok(about)
         } else {
-            Err(BackupError::damaged("its header", 0))
+            Err(BackupError::corrupt("its header", 0))
         }
     }
 }
 
 /// Running length and checksum, for the trailer.
 #[derive(Clone, Debug, Default)]
-struct Sum {
+struct RunningChecksum {
     bytes: u64,
     crc: crc32fast::Hasher,
 }
 
-impl Sum {
+impl RunningChecksum {
     fn add(&mut self, bytes: &[u8]) {
         self.crc.update(bytes);
         self.bytes += bytes.len() as u64;
@@ -171,13 +173,13 @@ impl Sum {
 #[derive(Clone, Debug)]
 pub struct BackupWriter {
     chunks: u64,
-    sum: Sum,
+    sum: RunningChecksum,
 }
 
 impl BackupWriter {
     /// Starts a backup, appending its header and the pool's head.
-    pub fn begin(about: &BackupAbout, head: &Head, out: &mut Vec<u8>) -> BackupWriter {
-        let mut writer = BackupWriter { chunks: 0, sum: Sum::default() };
+    pub fn begin(about: &BackupHeader, head: &Head, out: &mut Vec<u8>) -> BackupWriter {
+        let mut writer = BackupWriter { chunks: 0, sum: RunningChecksum::default() };
         writer.append(&about.encode(), out);
         writer.append(&head.encode(), out);
         writer
@@ -207,13 +209,14 @@ impl BackupWriter {
 #[derive(Clone, Debug)]
 pub struct FrameWriter {
     parts: u64,
-    sum: Sum,
+    sum: RunningChecksum,
 }
 
 impl FrameWriter {
     /// Starts a frame and returns its header.
-    pub fn begin(about: &BackupAbout) -> (FrameWriter, Vec<u8>) {
-        let (mut writer, header) = (FrameWriter { parts: 0, sum: Sum::default() }, about.encode());
+    pub fn begin(about: &BackupHeader) -> (FrameWriter, Vec<u8>) {
+        let (mut writer, header) =
+            (FrameWriter { parts: 0, sum: RunningChecksum::default() }, about.encode());
         writer.sum.add(&header);
         (writer, header.to_vec())
     }
@@ -234,7 +237,7 @@ impl FrameWriter {
     }
 
     /// Adds a chunk of the current pool or artifact to the running checksum.
-    pub fn pass(&mut self, piece: &[u8]) {
+    pub fn update(&mut self, piece: &[u8]) {
         self.sum.add(piece);
     }
 
@@ -276,7 +279,7 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    fn damaged(what: impl Into<String>, at: u64) -> BackupError {
+    fn corrupt(what: impl Into<String>, at: u64) -> BackupError {
         BackupError::Damaged { what: what.into(), at }
     }
 }
@@ -316,7 +319,7 @@ impl std::error::Error for BackupError {
 /// Reads a backup, in order, once: chunk by chunk, and pool by pool where there are several.
 pub struct BackupReader<R> {
     source: Source<R>,
-    about: BackupAbout,
+    about: BackupHeader,
     pool: Pool,
     chunk: Vec<u8>,
     /// Pools that were begun.
@@ -326,7 +329,7 @@ pub struct BackupReader<R> {
 /// The pool that is being read.
 struct Pool {
     shard: ShardId,
-    about: BackupAbout,
+    about: BackupHeader,
     head: Head,
     next: u64,
     is_over: bool,
@@ -338,14 +341,14 @@ impl<R: Read> BackupReader<R> {
     /// # Errors
     /// [`BackupError`]: it is no backup, or not one for this build.
     pub fn open(from: R) -> Result<BackupReader<R>, BackupError> {
-        let (frame, pool) = (None, Sum::default());
+        let (frame, pool) = (None, RunningChecksum::default());
         let mut source = Source { from, pool, frame, outer: None };
         let about = read_header(&mut source)?;
         let mut at = 0;
         if about.artifacts > 0 {
             (at, source.outer) = (source.bytes(), Some(std::mem::take(&mut source.pool)));
-            if read_inner_header(&mut source)? != (BackupAbout { artifacts: 0, ..about.clone() }) {
-                return Err(BackupError::damaged("the header of its pools", at));
+            if read_inner_header(&mut source)? != (BackupHeader { artifacts: 0, ..about.clone() }) {
+                return Err(BackupError::corrupt("the header of its pools", at));
             }
         }
         let pool = match about.shards {
@@ -359,7 +362,7 @@ impl<R: Read> BackupReader<R> {
     }
 
     /// The backup's header.
-    pub fn about(&self) -> &BackupAbout {
+    pub fn header(&self) -> &BackupHeader {
         &self.about
     }
 
@@ -392,14 +395,14 @@ impl<R: Read> BackupReader<R> {
         self.source.read(&mut len)?;
         let len = u32::from_le_bytes(len) as usize;
         if len == 0 {
-            read_end(&mut self.source, at, number, self.pool.about.chunks)?;
+            read_trailer(&mut self.source, at, number, self.pool.about.chunks)?;
             self.pool.is_over = true;
             if self.about.shards == 0 {
                 self.source.end_pools()?;
             }
             return Ok(None);
         }
-        let damaged = || BackupError::damaged(format!("chunk {number}"), at);
+        let damaged = || BackupError::corrupt(format!("chunk {number}"), at);
         // Validate before allocating.
         if len > transfer::chunk::MAX || number >= self.pool.about.chunks {
             return Err(damaged());
@@ -409,7 +412,7 @@ impl<R: Read> BackupReader<R> {
         let head = &self.pool.head;
         let slabs = chunk::parse(&self.chunk, number, head.crc(), head.epoch().0);
         let slabs = slabs.map_err(|_| damaged())?;
-        if slabs.iter().any(|slab| slab.first_unsound().is_some()) {
+        if slabs.iter().any(|slab| slab.first_corrupt().is_some()) {
             return Err(damaged());
         }
         self.pool.next += 1;
@@ -433,7 +436,7 @@ impl<R: Read> BackupReader<R> {
         }
         let at = self.source.bytes();
         self.source.pool = self.source.frame.take().unwrap_or_default();
-        read_end(&mut self.source, at, self.pools, self.about.shards)?;
+        read_trailer(&mut self.source, at, self.pools, self.about.shards)?;
         self.source.end_pools().map(|()| false)
     }
 
@@ -452,29 +455,29 @@ impl<R: Read> BackupReader<R> {
         for _ in 0..self.about.artifacts {
             let (at, mut description) = (self.source.bytes(), [0; Artifact::BYTES]);
             self.source.read(&mut description)?;
-            let damaged = || BackupError::damaged("an artifact", at);
+            let damaged = || BackupError::corrupt("an artifact", at);
             let artifact = Artifact::decode(&description).ok_or_else(damaged)?;
             let mut sum = crc32fast::Hasher::new();
-            for offset in (0..artifact.len_bytes.max(1)).step_by(ARTIFACT_PIECE_BYTES as usize) {
+            for offset in (0..artifact.len_bytes.max(1)).step_by(ARTIFACT_CHUNK_BYTES as usize) {
                 let left_bytes = artifact.len_bytes - offset;
-                self.chunk.resize(left_bytes.min(ARTIFACT_PIECE_BYTES) as usize, 0);
+                self.chunk.resize(left_bytes.min(ARTIFACT_CHUNK_BYTES) as usize, 0);
                 self.source.read(&mut self.chunk)?;
                 sum.update(&self.chunk);
-                if left_bytes <= ARTIFACT_PIECE_BYTES && sum.clone().finalize() != artifact.crc32 {
+                if left_bytes <= ARTIFACT_CHUNK_BYTES && sum.clone().finalize() != artifact.crc32 {
                     return Err(
-                        BackupError::damaged(format!("the artifact {}", artifact.id), at).into()
+                        BackupError::corrupt(format!("the artifact {}", artifact.id), at).into()
                     );
                 }
                 put(&artifact, offset, &self.chunk)?;
             }
         }
         let at = self.source.bytes();
-        read_end(&mut self.source, at, self.about.artifacts, self.about.artifacts)?;
-        Ok(self.source.read_nothing()?)
+        read_trailer(&mut self.source, at, self.about.artifacts, self.about.artifacts)?;
+        Ok(self.source.expect_eof()?)
     }
 }
 
-fn read_header<R: Read>(source: &mut Source<R>) -> Result<BackupAbout, BackupError> {
+fn read_header<R: Read>(source: &mut Source<R>) -> Result<BackupHeader, BackupError> {
     let mut first = [0; header::LEN];
     let before = source.bytes();
     let read = source.read(&mut first);
@@ -483,15 +486,15 @@ fn read_header<R: Read>(source: &mut Source<R>) -> Result<BackupAbout, BackupErr
         return Err(BackupError::Other);
     }
     read?;
-    BackupAbout::decode(&first)
+    BackupHeader::decode(&first)
 }
 
 /// Reads a nested header.
-fn read_inner_header<R: Read>(source: &mut Source<R>) -> Result<BackupAbout, BackupError> {
+fn read_inner_header<R: Read>(source: &mut Source<R>) -> Result<BackupHeader, BackupError> {
     let at = source.bytes();
     read_header(source).map_err(|error| match error {
-        BackupError::Other => BackupError::damaged("the beginning of a pool", at),
-        BackupError::Damaged { what, .. } => BackupError::damaged(what, at),
+        BackupError::Other => BackupError::corrupt("the beginning of a pool", at),
+        BackupError::Damaged { what, .. } => BackupError::corrupt(what, at),
         error => error,
     })
 }
@@ -500,7 +503,7 @@ fn read_inner_header<R: Read>(source: &mut Source<R>) -> Result<BackupAbout, Bac
 fn read_head<R: Read>(
     source: &mut Source<R>,
     shard: ShardId,
-    about: BackupAbout,
+    about: BackupHeader,
     at: u64,
 ) -> Result<Pool, BackupError> {
     let mut head = vec![0; transfer::head::LEN];
@@ -509,10 +512,10 @@ fn read_head<R: Read>(
         TransferError::Newer { found, known } => {
             BackupError::Newer { written_by: about.written_by.clone(), found, known }
         }
-        _ => BackupError::damaged("the head of its pool", at + header::LEN as u64),
+        _ => BackupError::corrupt("the head of its pool", at + header::LEN as u64),
     })?;
     if (head.chunks(), head.applied()) != (about.chunks, about.applied) {
-        return Err(BackupError::damaged("its header, which speaks of another pool,", at));
+        return Err(BackupError::corrupt("its header, which speaks of another pool,", at));
     }
     Ok(Pool { shard, about, head, next: 0, is_over: false })
 }
@@ -520,7 +523,7 @@ fn read_head<R: Read>(
 /// Begins the pool of the shard that follows `last` in a backup of several.
 fn read_pool<R: Read>(
     source: &mut Source<R>,
-    whole: &BackupAbout,
+    whole: &BackupHeader,
     last: Option<ShardId>,
 ) -> Result<Pool, BackupError> {
     let at = source.bytes();
@@ -528,20 +531,20 @@ fn read_pool<R: Read>(
     source.read(&mut number)?;
     let shard = ShardId(u32::from_le_bytes(number));
     let follows = last.map_or(shard == ShardId::FIRST, |last| last < shard);
-    let damaged = || BackupError::damaged("the beginning of a shard", at);
+    let damaged = || BackupError::corrupt("the beginning of a shard", at);
     if !follows {
         return Err(damaged());
     }
-    source.pool = Sum::default();
+    source.pool = RunningChecksum::default();
     let about = read_inner_header(source)?;
-    if about.version() != ONE || about.id != whole.id {
+    if about.version() != SINGLE_SHARD || about.id != whole.id {
         return Err(damaged());
     }
     read_head(source, shard, about, at + 4)
 }
 
 /// Reads and verifies the trailer at offset `at`, after `parts` parts.
-fn read_end<R: Read>(
+fn read_trailer<R: Read>(
     source: &mut Source<R>,
     at: u64,
     parts: u64,
@@ -552,7 +555,7 @@ fn read_end<R: Read>(
     source.read(&mut last)?;
     match parts == due && last == wanted {
         true => Ok(()),
-        false => Err(BackupError::damaged("its end mark", at)),
+        false => Err(BackupError::corrupt("its end mark", at)),
     }
 }
 
@@ -560,11 +563,11 @@ fn read_end<R: Read>(
 struct Source<R> {
     from: R,
     /// Covers the current pool, which in a single-pool backup is everything.
-    pool: Sum,
+    pool: RunningChecksum,
     /// Covers the frame of a multi-shard backup.
-    frame: Option<Sum>,
+    frame: Option<RunningChecksum>,
     /// Covers a backup with artifacts, until those are read.
-    outer: Option<Sum>,
+    outer: Option<RunningChecksum>,
 }
 
 impl<R: Read> Source<R> {
@@ -597,14 +600,14 @@ impl<R: Read> Source<R> {
 
     /// Makes sure that nothing follows the pools, unless artifacts do.
     fn end_pools(&mut self) -> Result<(), BackupError> {
-        if self.outer.is_some() { Ok(()) } else { self.read_nothing() }
+        if self.outer.is_some() { Ok(()) } else { self.expect_eof() }
     }
 
     /// Makes sure that nothing follows.
-    fn read_nothing(&mut self) -> Result<(), BackupError> {
+    fn expect_eof(&mut self) -> Result<(), BackupError> {
         match self.read(&mut [0]) {
             Err(BackupError::CutShort { .. }) => Ok(()),
-            Ok(()) => Err(BackupError::damaged("what follows its end mark", self.bytes() - 1)),
+            Ok(()) => Err(BackupError::corrupt("what follows its end mark", self.bytes() - 1)),
             Err(error) => Err(error),
         }
     }

@@ -5,7 +5,7 @@ use crate::alloc::record::{self, Bits};
 use crate::alloc::slab_at;
 use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES};
 use crate::layout::transfer::{SLABS_PER_CHUNK, chunk};
-use crate::persist::is_sound;
+use crate::persist::crc_matches;
 use std::ops::Range;
 
 /// The slabs of a chunk.
@@ -48,7 +48,7 @@ impl Builder {
         for word in bits.iter() {
             self.bytes.extend_from_slice(&word.to_le_bytes());
         }
-        for at in places(slab, class, bits) {
+        for at in block_offsets(slab, class, bits) {
             self.bytes.extend_from_slice(block(at)?);
         }
         Ok(())
@@ -67,7 +67,7 @@ impl Builder {
 }
 
 /// Offsets of the slab's blocks that are set in `bits`.
-fn places(slab: u64, class: u8, bits: &Bits) -> impl Iterator<Item = u64> + use<'_> {
+fn block_offsets(slab: u64, class: u8, bits: &Bits) -> impl Iterator<Item = u64> + use<'_> {
     let (first, bytes) = (slab_at(slab), u64::from(CLASS_BYTES[class as usize]));
     bits.iter().enumerate().flat_map(move |(index, &word)| {
         let mut word = word;
@@ -96,12 +96,12 @@ impl<'a> Slab<'a> {
     /// Its blocks, each with its offset.
     pub(super) fn blocks(&self) -> impl Iterator<Item = (u64, &'a [u8])> + use<'_, 'a> {
         let bytes = usize::from(CLASS_BYTES[self.class as usize]);
-        places(self.slab, self.class, &self.bits).zip(self.blocks.chunks_exact(bytes))
+        block_offsets(self.slab, self.class, &self.bits).zip(self.blocks.chunks_exact(bytes))
     }
 
     /// Offset of the first block with a bad checksum.
-    pub(super) fn first_unsound(&self) -> Option<u64> {
-        self.blocks().find(|(at, block)| !is_sound(*at, block)).map(|(at, _)| at)
+    pub(super) fn first_corrupt(&self) -> Option<u64> {
+        self.blocks().find(|(at, block)| !crc_matches(*at, block)).map(|(at, _)| at)
     }
 }
 
@@ -111,7 +111,7 @@ impl<'a> Slab<'a> {
 /// [`TransferError::Damaged`], naming the chunk.
 pub(super) fn parse(bytes: &[u8], number: u64, head_crc: u32, epoch: u64) -> Result<Vec<Slab<'_>>> {
     let damaged = |why: &str| {
-        TransferError::damaged(format!(
+        TransferError::corrupt(format!(
             "chunk {number} of the pool, of {} bytes ({why}),",
             bytes.len()
         ))
@@ -149,7 +149,7 @@ fn parse_slab(bytes: &[u8], number: u64, epoch: u64) -> Option<(Slab<'_>, &[u8])
     if within >= SLABS_PER_CHUNK || usize::from(class) >= CLASS_BYTES.len() {
         return None;
     }
-    let mut bits = record::no_bits(class);
+    let mut bits = record::empty_bitmap(class);
     let (bitmap, rest) = rest.split_at_checked(bits.len() * 8)?;
     for (index, bits) in bits.iter_mut().enumerate() {
         *bits = word(bitmap, index * 8);

@@ -30,7 +30,7 @@ pub struct Chunk {
 impl Store {
     /// Pins the last checkpoint for a snapshot transfer, in O(1).
     pub fn export(&self) -> Export {
-        let (pin, state) = self.pin_committed();
+        let (pin, state) = self.pin_checkpoint();
         let head = Head::of(state);
         Export { pin, head_crc: head.crc(), head }
     }
@@ -83,7 +83,7 @@ impl Export {
         let number = chunk.end / SLABS_PER_CHUNK - 1;
         let bytes = chunk.builder.finish(self.head_crc);
         for slab in chunk::parse(&bytes, number, self.head_crc, self.head.epoch().0)? {
-            if let Some(offset) = slab.first_unsound() {
+            if let Some(offset) = slab.first_corrupt() {
                 return Err(TransferError::Store(StoreError::Corrupt(Corrupt {
                     what: "a block whose checksum does not fit".into(),
                     offset,

@@ -5,7 +5,7 @@ use crate::layout::pool::{
     EXTENT, OFFSET_MASK, RECORDS_PER_EXTENT_BYTES, SLABS_PER_EXTENT, SUPERBLOCK, sb,
 };
 use crate::layout::transfer::{SLABS_PER_CHUNK, VERSION, head};
-use crate::pool::{Copy, Superblock};
+use crate::pool::{Superblock, SuperblockCopy};
 use cairn_protocol::ids::{Epoch, LogIndex, Term};
 use std::path::Path;
 
@@ -43,7 +43,7 @@ impl Head {
     /// # Errors
     /// [`TransferError::Damaged`], [`TransferError::Newer`].
     pub fn decode(bytes: &[u8]) -> Result<Head> {
-        let damaged = |why: &str| TransferError::damaged(format!("the pool's head ({why})"));
+        let damaged = |why: &str| TransferError::corrupt(format!("the pool's head ({why})"));
         if bytes.len() != head::LEN || bytes[..7] != head::MAGIC[..7] {
             return Err(damaged("it does not begin with CAIRNTR, or not as long as it has to be"));
         }
@@ -56,8 +56,8 @@ impl Head {
         }
         let superblock = &bytes[head::SUPERBLOCK..];
         let state = match Superblock::decode(superblock, Path::new("the peer's pool"))? {
-            Copy::Good(state) => *state,
-            Copy::Bad(why) => return Err(damaged(&why)),
+            SuperblockCopy::Good(state) => *state,
+            SuperblockCopy::Bad(why) => return Err(damaged(&why)),
         };
         if Head::of(&state).state != state || state.extents > OFFSET_MASK / EXTENT / 2 {
             return Err(damaged("it says what no pool can be"));

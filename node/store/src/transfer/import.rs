@@ -12,7 +12,7 @@
 use super::chunk::{self, Slab};
 use super::{Head, Result, TransferError, word};
 use crate::alloc::{record, slab_at};
-use crate::check::{self, Arrived, Report};
+use crate::check::{self, ImportedSlab, Report};
 use crate::error::{Corrupt, StoreError};
 use crate::layout::pool::{
     EXTENT, PAGE, RECORD, RECORDS_PER_EXTENT_BYTES, SLAB, SUPERBLOCK_AT, extent_at, file_bytes,
@@ -26,7 +26,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Chunks between syncs on disk, and so the most that a resume must request again.
-const CHUNKS_A_SYNC: u64 = 64;
+const CHUNKS_PER_SYNC: u64 = 64;
 
 /// A pool being received.
 pub struct Import {
@@ -53,7 +53,7 @@ impl Import {
     /// [`TransferError::NoRoom`], [`TransferError::DiskFull`]; [`TransferError::Store`] when the
     /// medium fails.
     pub fn begin(path: &Path, head: Head, options: &PoolOptions) -> Result<Import> {
-        check_room(&head, options)?;
+        check_capacity(&head, options)?;
         match std::fs::remove_file(path) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                 let doing = format!("removing an unfinished {}", path.display());
@@ -68,13 +68,13 @@ impl Import {
     }
 
     /// Resumes the import at `path` if it has valid progress for this head, or else starts over.
-    /// See [`Import::wanted`].
+    /// See [`Import::next_chunk`].
     ///
     /// # Errors
     /// As [`Import::begin`].
     pub fn resume(path: &Path, head: Head, options: &PoolOptions) -> Result<Import> {
         if path.exists() {
-            check_room(&head, options)?;
+            check_capacity(&head, options)?;
             if let Some(import) = Import::resume_on(open(path, &head)?, head.clone(), options)? {
                 return Ok(import);
             }
@@ -87,7 +87,7 @@ impl Import {
     /// # Errors
     /// As [`Import::begin`].
     pub fn begin_on(mem: Arc<Mem>, head: Head, options: &PoolOptions) -> Result<Import> {
-        check_room(&head, options)?;
+        check_capacity(&head, options)?;
         let mut backed: Vec<_> = SUPERBLOCK_AT.into_iter().map(|at| (at, PAGE)).collect();
         for extent in 0..head.state().extents {
             backed.push((records_at(extent), RECORDS_PER_EXTENT_BYTES));
@@ -95,7 +95,7 @@ impl Import {
         }
         mem.grow(file_bytes(head.state().extents), &backed)?;
         let import = Import { mem, head_crc: head.crc(), head, next: 0, uuid: options.new_uuid };
-        import.note_progress()?;
+        import.record_progress()?;
         Ok(import)
     }
 
@@ -104,7 +104,7 @@ impl Import {
     /// # Errors
     /// As [`Import::begin`].
     pub fn resume_on(mem: Arc<Mem>, head: Head, options: &PoolOptions) -> Result<Option<Import>> {
-        check_room(&head, options)?;
+        check_capacity(&head, options)?;
         if mem.media().len() != file_bytes(head.state().extents) {
             return Ok(None);
         }
@@ -114,7 +114,7 @@ impl Import {
     }
 
     /// The next expected chunk; equals the chunk count when complete.
-    pub fn wanted(&self) -> u64 {
+    pub fn next_chunk(&self) -> u64 {
         self.next
     }
 
@@ -144,7 +144,7 @@ impl Import {
             }
         }
         self.next += 1;
-        if self.mem.medium().is_memory() || self.next.is_multiple_of(CHUNKS_A_SYNC) {
+        if self.mem.medium().is_memory() || self.next.is_multiple_of(CHUNKS_PER_SYNC) {
             self.sync()?;
         }
         Ok(())
@@ -157,7 +157,7 @@ impl Import {
     /// [`TransferError::Store`] when the medium failed: final.
     pub fn sync(&self) -> Result<()> {
         self.mem.fence()?;
-        self.note_progress()
+        self.record_progress()
     }
 
     /// Stores a slab. Its record marks all received blocks until the reachable ones are known.
@@ -171,7 +171,7 @@ impl Import {
     }
 
     /// Records the progress, which the next fence makes durable.
-    fn note_progress(&self) -> Result<()> {
+    fn record_progress(&self) -> Result<()> {
         self.mem.store(SUPERBLOCK_AT[0], &progress_bytes(&self.head, self.next))?;
         self.mem.flush(SUPERBLOCK_AT[0], progress::LEN as u64);
         Ok(())
@@ -191,7 +191,7 @@ impl Import {
         }
         let walked = self.walk(seen);
         // A record torn by a crash below would look like corruption, so disable resuming first.
-        self.forget()?;
+        self.clear_progress()?;
         let (report, slabs) = walked?;
         slabs.iter().try_for_each(|slab| self.mark(slab))?;
         self.mem.fence()?;
@@ -202,8 +202,8 @@ impl Import {
     }
 
     /// Checks the received pool. Returns the slabs with unreachable blocks.
-    fn walk(&self, seen: &mut dyn FnMut(u64, u64)) -> Result<(Report, Vec<Arrived>)> {
-        let (report, slabs) = check::arrived(self.mem.clone(), self.head.state(), seen)?;
+    fn walk(&self, seen: &mut dyn FnMut(u64, u64)) -> Result<(Report, Vec<ImportedSlab>)> {
+        let (report, slabs) = check::check_imported(self.mem.clone(), self.head.state(), seen)?;
         match report.problems.first() {
             None => Ok((report, slabs)),
             Some(first) => Err(TransferError::Store(StoreError::Corrupt(Corrupt {
@@ -218,7 +218,7 @@ impl Import {
     }
 
     /// Marks only a slab's reachable blocks as in use.
-    fn mark(&self, slab: &Arrived) -> Result<()> {
+    fn mark(&self, slab: &ImportedSlab) -> Result<()> {
         if slab.needed.iter().all(|&word| word == 0) {
             return self.wipe_record(slab.number);
         }
@@ -238,7 +238,7 @@ impl Import {
     }
 
     /// Clears the progress, so that a resume starts over.
-    fn forget(&self) -> Result<()> {
+    fn clear_progress(&self) -> Result<()> {
         self.mem.store(SUPERBLOCK_AT[0], &[0; progress::LEN])?;
         self.mem.flush(SUPERBLOCK_AT[0], progress::LEN as u64);
         self.mem.fence()?;
@@ -272,7 +272,7 @@ impl Imported {
     }
 }
 
-fn check_room(head: &Head, options: &PoolOptions) -> Result<()> {
+fn check_capacity(head: &Head, options: &PoolOptions) -> Result<()> {
     let (need_bytes, have_bytes) = (head.pool_bytes(), options.capacity_bytes);
     if need_bytes > have_bytes {
         return Err(TransferError::NoRoom { need_bytes, have_bytes });

@@ -18,7 +18,7 @@ mod export;
 mod head;
 mod import;
 
-pub use backup::{BackupAbout, BackupError, BackupReader, BackupWriter, FrameWriter};
+pub use backup::{BackupError, BackupHeader, BackupReader, BackupWriter, FrameWriter};
 pub use export::{Chunk, Export};
 pub use head::Head;
 pub use import::{Import, Imported};
@@ -80,7 +80,7 @@ pub enum TransferError {
 }
 
 impl TransferError {
-    pub(crate) fn damaged(what: impl Into<String>) -> TransferError {
+    pub(crate) fn corrupt(what: impl Into<String>) -> TransferError {
         TransferError::Damaged { what: what.into() }
     }
 }

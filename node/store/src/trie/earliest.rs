@@ -11,42 +11,45 @@ use crate::persist::Mem;
 
 /// An expiry time, rounded down to a 64 ms tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Earliest(u64);
+pub(crate) struct EarliestExpiry(u64);
 
-impl Earliest {
-    pub(crate) const NEVER: Earliest = Earliest(NEVER);
+impl EarliestExpiry {
+    pub(crate) const NEVER: EarliestExpiry = EarliestExpiry(NEVER);
 
     #[inline]
-    pub(crate) fn of(deadline_ms: Option<u64>) -> Earliest {
-        deadline_ms.map_or(Earliest::NEVER, |ms| Earliest((ms >> TICK_BITS).min(NEVER - 1)))
+    pub(crate) fn of(deadline_ms: Option<u64>) -> EarliestExpiry {
+        deadline_ms
+            .map_or(EarliestExpiry::NEVER, |ms| EarliestExpiry((ms >> TICK_BITS).min(NEVER - 1)))
     }
 
     /// When its tick begins.
     pub(crate) fn ms(self) -> Option<u64> {
-        (self != Earliest::NEVER).then_some(self.0 << TICK_BITS)
+        (self != EarliestExpiry::NEVER).then_some(self.0 << TICK_BITS)
     }
 
     /// Reads it from the node at `pointer`. The node is not verified: its corruption must not fail
     /// a write to a sibling, and only hides unreadable keys.
     #[inline]
-    pub(crate) fn below(mem: &Mem, pointer: u64) -> Earliest {
+    pub(crate) fn below(mem: &Mem, pointer: u64) -> EarliestExpiry {
         let Some(Ok(head)) = (pointer != 0).then(|| head(mem, pointer & OFFSET_MASK)) else {
-            return Earliest::NEVER;
+            return EarliestExpiry::NEVER;
         };
-        Earliest(NEVER - ((u64::from(head.aux) << u32::BITS | u64::from(head.count)) >> OWN_BITS))
+        EarliestExpiry(
+            NEVER - ((u64::from(head.aux) << u32::BITS | u64::from(head.count)) >> OWN_BITS),
+        )
     }
 
     /// Reads it from a key's blob, also unverified.
     #[inline]
-    pub(crate) fn of_blob(mem: &Mem, at: Offset) -> Earliest {
+    pub(crate) fn of_blob(mem: &Mem, at: Offset) -> EarliestExpiry {
         let has_one = head(mem, at).is_ok_and(|head| head.aux & blob::DEADLINE != 0);
-        Earliest::of(has_one.then(|| mem.word(at + HEADER as u64).ok()).flatten())
+        EarliestExpiry::of(has_one.then(|| mem.word(at + HEADER as u64).ok()).flatten())
     }
 
     /// Writes it into an owned node.
     #[inline]
     pub(crate) fn write(self, heap: &mut Heap, node: Offset) -> Result<()> {
-        if Earliest::below(&heap.mem, node) == self {
+        if EarliestExpiry::below(&heap.mem, node) == self {
             return Ok(());
         }
         let (old, bits) = (head(&heap.mem, node)?, (NEVER - self.0) << OWN_BITS);
@@ -55,15 +58,15 @@ impl Earliest {
 
     /// Returns the minimum of `read` over these blocks, stopping early at the lower bound `self`.
     #[inline]
-    pub(crate) fn or_later(
+    pub(crate) fn min_over(
         self,
         mem: &Mem,
         pointers: impl Iterator<Item = u64> + Clone,
-        read: impl Fn(&Mem, Offset) -> Earliest,
-    ) -> Earliest {
+        read: impl Fn(&Mem, Offset) -> EarliestExpiry,
+    ) -> EarliestExpiry {
         let blocks = pointers.map(|pointer| pointer & OFFSET_MASK);
         blocks.clone().for_each(|block| mem.prefetch(block));
-        let mut earliest = Earliest::NEVER;
+        let mut earliest = EarliestExpiry::NEVER;
         for block in blocks {
             earliest = earliest.min(read(mem, block));
             if earliest <= self {
@@ -76,22 +79,22 @@ impl Earliest {
 
 /// A key's expiry time before and after a write.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Redating {
-    pub(crate) old: Earliest,
-    pub(crate) new: Earliest,
+pub(crate) struct ExpiryChange {
+    pub(crate) old: EarliestExpiry,
+    pub(crate) new: EarliestExpiry,
 }
 
-impl Redating {
+impl ExpiryChange {
     /// Updates an ancestor of the key. `find` recomputes the minimum from its already updated
     /// children.
     #[inline]
-    pub(crate) fn node(
+    pub(crate) fn update_node(
         self,
         heap: &mut Heap,
         node: Offset,
-        find: impl FnOnce(&Mem) -> Result<Earliest>,
+        find: impl FnOnce(&Mem) -> Result<EarliestExpiry>,
     ) -> Result<()> {
-        let was = Earliest::below(&heap.mem, node);
+        let was = EarliestExpiry::below(&heap.mem, node);
         if self.new < was {
             return self.new.write(heap, node);
         }
@@ -104,16 +107,24 @@ impl Redating {
 
     /// Updates the nodes on the path to `hash`, starting at `pointer`, with `depth` hash bits
     /// consumed.
-    pub(crate) fn way(self, heap: &mut Heap, pointer: u64, hash: u64, depth: u32) -> Result<()> {
+    pub(crate) fn update_path(
+        self,
+        heap: &mut Heap,
+        pointer: u64,
+        hash: u64,
+        depth: u32,
+    ) -> Result<()> {
         match Pointer::of(pointer)? {
             Pointer::Nothing => Ok(()),
-            Pointer::Leaf(leaf, _) => self.node(heap, leaf, |mem| of_leaf(mem, leaf, self.old)),
+            Pointer::Leaf(leaf, _) => {
+                self.update_node(heap, leaf, |mem| of_leaf(mem, leaf, self.old))
+            }
             Pointer::Directory(directory, k) => {
                 check_depth(directory, depth + k)?;
                 let below = heap.get(directory_word(directory, index_in(hash, depth, k)))?;
-                self.way(heap, below, hash, depth + k)?;
-                self.node(heap, directory, |mem| {
-                    Ok(self.old.or_later(mem, pointers(mem, directory, k)?, Earliest::below))
+                self.update_path(heap, below, hash, depth + k)?;
+                self.update_node(heap, directory, |mem| {
+                    Ok(self.old.min_over(mem, pointers(mem, directory, k)?, EarliestExpiry::below))
                 })
             }
         }
@@ -128,8 +139,8 @@ pub(crate) fn check_depth(directory: Offset, depth: u32) -> Result<()> {
 }
 
 /// Returns the earliest expiry time in a leaf, given the lower bound `least`.
-pub(super) fn of_leaf(mem: &Mem, leaf: Offset, least: Earliest) -> Result<Earliest> {
-    Ok(least.or_later(mem, leaf_words(mem, leaf)?, Earliest::of_blob))
+pub(super) fn of_leaf(mem: &Mem, leaf: Offset, least: EarliestExpiry) -> Result<EarliestExpiry> {
+    Ok(least.min_over(mem, leaf_words(mem, leaf)?, EarliestExpiry::of_blob))
 }
 
 /// The entries of a directory.

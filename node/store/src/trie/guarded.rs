@@ -12,7 +12,7 @@ use crate::persist::Mem;
 ///
 /// # Errors
 /// As [`find`](super::find).
-pub(crate) fn reach(
+pub(crate) fn find_guarded(
     mem: &Mem,
     root: u64,
     hash: u64,

@@ -12,11 +12,11 @@ mod guarded;
 mod tests;
 mod walk;
 
-pub(crate) use guarded::reach;
+pub(crate) use guarded::find_guarded;
 pub use walk::{Node, Position, node, visit_from};
-pub(crate) use walk::{entries, fetch_leaves, fetch_node, leaf_at, unshared_leaf_at};
+pub(crate) use walk::{entries, leaf_at, prefetch_leaves, prefetch_node, unshared_leaf_at};
 
-use self::earliest::Earliest;
+use self::earliest::EarliestExpiry;
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset, expect, head};
 use crate::layout::pool::earliest::OWN_MASK;
@@ -189,7 +189,7 @@ pub fn find<E: Entries>(mem: &Mem, root: u64, hash: u64, entries: &E) -> Result<
 /// # Errors
 /// [`StoreError::Corrupt`] when a node on the path is corrupt.
 #[inline(always)]
-pub fn step(mem: &Mem, hash: u64, at: &mut Step) -> Result<bool> {
+pub fn step(mem: &Mem, hash: u64, at: &mut PrefetchCursor) -> Result<bool> {
     match Pointer::of(at.word)? {
         Pointer::Nothing => Ok(false),
         Pointer::Directory(directory, k) => {
@@ -217,17 +217,17 @@ pub fn step(mem: &Mem, hash: u64, at: &mut Step) -> Result<bool> {
 
 /// The state of a stepwise descent.
 #[derive(Debug, Clone, Copy)]
-pub struct Step {
+pub struct PrefetchCursor {
     word: u64,
     depth: u32,
     k: u32,
 }
 
-impl Step {
+impl PrefetchCursor {
     /// The start of a descent from `root`, whose first line is being fetched.
     #[inline]
-    pub fn new(mem: &Mem, root: u64, hash: u64) -> Step {
-        let step = Step { word: root, depth: 0, k: 0 };
+    pub fn new(mem: &Mem, root: u64, hash: u64) -> PrefetchCursor {
+        let step = PrefetchCursor { word: root, depth: 0, k: 0 };
         step.fetch(mem, hash);
         step
     }
@@ -240,7 +240,7 @@ impl Step {
                 mem.prefetch(directory);
                 mem.prefetch(directory_word(directory, index_in(hash, self.depth, k)).at);
             }
-            Ok(Pointer::Leaf(leaf, _)) => fetch_node(mem, leaf),
+            Ok(Pointer::Leaf(leaf, _)) => prefetch_node(mem, leaf),
             _ => {}
         }
     }
@@ -421,7 +421,7 @@ fn split<E: Entries>(
             return double(heap, branch, directory, k, hash);
         }
         // At the root, or under a full directory: the leaf becomes a directory of two.
-        _ => return sprout(heap, branch, leaf, hash),
+        _ => return promote_to_directory(heap, branch, leaf, hash),
     };
     let sides = divide(heap, leaf, branch.leaf_depth(local), entries)?;
     let Some((directory, k, index)) = branch.parent else { return Ok(branch) };
@@ -436,7 +436,12 @@ fn split<E: Entries>(
 }
 
 /// Replaces a leaf by a directory of two entries that both point to it.
-fn sprout(heap: &mut Heap, branch: Branch, leaf: Offset, hash: u64) -> Result<Branch> {
+fn promote_to_directory(
+    heap: &mut Heap,
+    branch: Branch,
+    leaf: Offset,
+    hash: u64,
+) -> Result<Branch> {
     let directory = directory_for(heap, leaf, 1)?;
     for index in 0..2 {
         heap.set(directory_word(directory, index), to_leaf(leaf, 0))?;
@@ -474,7 +479,7 @@ fn divide<E: Entries>(
         words[*count] = retag(&heap.mem, word, depth, depth + 1, entries)?;
         *count += 1;
     }
-    let earliest = Earliest::below(&heap.mem, leaf);
+    let earliest = EarliestExpiry::below(&heap.mem, leaf);
     let leaves = match (sides[0].1, sides[1].1) {
         (0, _) => [0, heap.own(leaf, LEAF_LEN)?],
         (_, 0) => [heap.own(leaf, LEAF_LEN)?, 0],
@@ -485,7 +490,7 @@ fn divide<E: Entries>(
     };
     for (leaf, (words, count)) in leaves.into_iter().zip(sides).filter(|(leaf, _)| *leaf != 0) {
         fill_leaf(heap, leaf, &words[..count])?;
-        if earliest != Earliest::NEVER {
+        if earliest != EarliestExpiry::NEVER {
             earliest::of_leaf(&heap.mem, leaf, earliest)?.write(heap, leaf)?;
         }
     }
@@ -552,12 +557,12 @@ pub(crate) fn take<E: Entries>(
     }
     if count <= MERGE_BELOW {
         // Leave a corrupt sibling alone.
-        while tidy(heap, root, hash, entries).or_else(unless_corrupt)? {}
+        while shrink_once(heap, root, hash, entries).or_else(ignore_corruption)? {}
     }
     Ok(entry)
 }
 
-fn unless_corrupt(error: StoreError) -> Result<bool> {
+fn ignore_corruption(error: StoreError) -> Result<bool> {
     match error {
         StoreError::Corrupt(_) => Ok(false),
         error => Err(error),
@@ -566,21 +571,21 @@ fn unless_corrupt(error: StoreError) -> Result<bool> {
 
 /// Merges the leaf of `hash` with its sibling, or shrinks its directory. Returns whether it did. On
 /// corruption, nothing is changed.
-fn tidy<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -> Result<bool> {
+fn shrink_once<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -> Result<bool> {
     let branch = descend(heap, root, hash)?;
     let Some((directory, k, index)) = branch.parent else { return Ok(false) };
     let (leaf, local) = match Pointer::of(heap.get(branch.cell)?)? {
         Pointer::Leaf(leaf, local) => (leaf, local),
-        _ => (0, widest_nothing(heap, directory, k, index)?),
+        _ => (0, widest_empty_range(heap, directory, k, index)?),
     };
-    if local > 0 && join(heap, branch, leaf, local, entries)? {
+    if local > 0 && merge_leaves(heap, branch, leaf, local, entries)? {
         return Ok(true);
     }
     halve(heap, branch, directory, k)
 }
 
 /// The local depth that an empty entry may be taken to have: its widest aligned empty range.
-fn widest_nothing(heap: &Heap, directory: Offset, k: u32, index: usize) -> Result<u32> {
+fn widest_empty_range(heap: &Heap, directory: Offset, k: u32, index: usize) -> Result<u32> {
     let mut local = k;
     while local > 0 {
         for entry in sharers(k, index, local - 1) {
@@ -594,7 +599,7 @@ fn widest_nothing(heap: &Heap, directory: Offset, k: u32, index: usize) -> Resul
 }
 
 /// Joins a leaf (0: nothing) of `local` depth with its sibling when both are small.
-fn join<E: Entries>(
+fn merge_leaves<E: Entries>(
     heap: &mut Heap,
     branch: Branch,
     leaf: Offset,
@@ -605,7 +610,7 @@ fn join<E: Entries>(
     let sibling_index = sharers(k, index, local).start ^ (1 << (k - local));
     let sibling = match Pointer::of(heap.get(directory_word(directory, sibling_index))?)? {
         Pointer::Leaf(sibling, depth) if depth == local => sibling,
-        Pointer::Nothing if widest_nothing(heap, directory, k, sibling_index)? <= local => 0,
+        Pointer::Nothing if widest_empty_range(heap, directory, k, sibling_index)? <= local => 0,
         _ => return Ok(false),
     };
     if leaf == 0 && sibling == 0 {
@@ -627,7 +632,8 @@ fn join<E: Entries>(
     for word in &mut words[..count] {
         *word = retag(&heap.mem, *word, depth, depth - 1, entries)?;
     }
-    let earliest = Earliest::below(&heap.mem, keep).min(Earliest::below(&heap.mem, drop));
+    let earliest =
+        EarliestExpiry::below(&heap.mem, keep).min(EarliestExpiry::below(&heap.mem, drop));
     let joined = heap.own(keep, LEAF_LEN)?;
     earliest.write(heap, joined)?;
     fill_leaf(heap, joined, &words[..count])?;

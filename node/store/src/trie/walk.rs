@@ -8,7 +8,7 @@ use crate::layout::pool::{OFFSET_MASK, kind};
 use crate::persist::Mem;
 
 /// Entries of a directory whose nodes are fetched together.
-const FETCHED_LEAVES: usize = 16;
+const PREFETCH_LEAVES: usize = 16;
 
 /// The position of a walk in hash order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,11 +64,11 @@ pub(crate) fn leaf_at(
         block(at);
         true
     })?;
-    Ok((leaf, behind(hash, depth)))
+    Ok((leaf, position_after(hash, depth)))
 }
 
 /// Starts fetching the leaf whose range contains `hash`, and some that follow it in its directory.
-pub(crate) fn fetch_leaves(mem: &Mem, root: u64, hash: u64) {
+pub(crate) fn prefetch_leaves(mem: &Mem, root: u64, hash: u64) {
     let (mut word, mut depth, mut last) = (root, 0, None);
     while let Ok(Pointer::Directory(directory, k)) = Pointer::of(word)
         && depth + k <= HASH_BITS
@@ -78,14 +78,14 @@ pub(crate) fn fetch_leaves(mem: &Mem, root: u64, hash: u64) {
         (depth, last) = (depth + k, Some((directory, index..1 << k)));
     }
     let Some((directory, rest)) = last else { return };
-    for index in rest.take(FETCHED_LEAVES) {
-        fetch_node(mem, mem.word(directory_word(directory, index).at).unwrap_or(0));
+    for index in rest.take(PREFETCH_LEAVES) {
+        prefetch_node(mem, mem.word(directory_word(directory, index).at).unwrap_or(0));
     }
 }
 
 /// Starts fetching a leaf, or as much of a directory.
 #[inline]
-pub(crate) fn fetch_node(mem: &Mem, pointer: u64) {
+pub(crate) fn prefetch_node(mem: &Mem, pointer: u64) {
     mem.prefetch(pointer & OFFSET_MASK);
     mem.prefetch((pointer & OFFSET_MASK) + 64);
 }
@@ -113,12 +113,12 @@ pub(crate) fn unshared_leaf_at(
         is_shared = theirs.contains(&at);
         !is_shared
     })?;
-    Ok((leaf.filter(|_| !is_shared), behind(hash, depth)))
+    Ok((leaf.filter(|_| !is_shared), position_after(hash, depth)))
 }
 
 /// The position after all hashes that share `depth` bits with `hash`.
 #[inline]
-fn behind(hash: u64, depth: u32) -> Position {
+fn position_after(hash: u64, depth: u32) -> Position {
     let rest = if depth == 0 { u64::MAX } else { u64::MAX >> 1 >> (depth - 1) };
     (hash | rest).checked_add(1).map_or(Position::End, Position::At)
 }

@@ -4,18 +4,18 @@
 use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_protocol::ids::ShardId;
 use cairn_store::check::check_file;
-use cairn_store::layout::backup::{end, header, moment};
+use cairn_store::layout::backup::{backup_snapshot_name, end, header};
 use cairn_store::{
-    BackupAbout, BackupError, BackupReader, BackupWriter, Committer, Db, Encoding, Export,
+    BackupError, BackupHeader, BackupReader, BackupWriter, Checkpointer, Db, Encoding, Export,
     FrameWriter, Import, Meta, PoolOptions, Store, StoreError, Type,
 };
 use std::path::{Path, PathBuf};
 
-use crate::common::commit;
+use crate::common::checkpoint;
 
-const HERE: PoolOptions =
+const SOURCE: PoolOptions =
     PoolOptions { capacity_bytes: 64 << 20, new_hash_key: [7, 11], new_uuid: [3; 16] };
-const THERE: PoolOptions = PoolOptions { new_uuid: [9; 16], ..HERE };
+const TARGET: PoolOptions = PoolOptions { new_uuid: [9; 16], ..SOURCE };
 const HASH: Meta = Meta { ty: Type::Hash, encoding: Encoding::Hashtable, deadline_ms: None };
 
 fn text(deadline_ms: Option<u64>) -> Meta {
@@ -23,8 +23,8 @@ fn text(deadline_ms: Option<u64>) -> Meta {
 }
 
 /// A pool with some of everything.
-fn filled(path: &Path) -> (Store, Committer) {
-    let (mut store, mut committer, _) = Store::open_file(path, &HERE).unwrap();
+fn filled(path: &Path) -> (Store, Checkpointer) {
+    let (mut store, mut committer, _) = Store::open_file(path, &SOURCE).unwrap();
     let put = |store: &mut Store, name: &[u8], meta, value: &[u8]| {
         store.put(Db(0), &store.key(name), meta, value).unwrap();
     };
@@ -40,7 +40,7 @@ fn filled(path: &Path) -> (Store, Committer) {
     store.build(Db(3), &hash, HASH, fields).unwrap();
     store.set_limit_bytes(48 << 20);
     store.set_applied(cairn_protocol::ids::Term(2), cairn_protocol::ids::LogIndex(17), 900);
-    commit(&mut store, &mut committer);
+    checkpoint(&mut store, &mut committer);
     (store, committer)
 }
 
@@ -53,8 +53,8 @@ fn pool(path: &Path) -> (Store, Export) {
 
 const ID: [u8; 16] = [5; 16];
 
-fn about(export: &Export) -> BackupAbout {
-    BackupAbout::of(export, ID, "cairn 0.1.0", 1_700_000_000_000)
+fn about(export: &Export) -> BackupHeader {
+    BackupHeader::of(export, ID, "cairn 0.1.0", 1_700_000_000_000)
 }
 
 fn write(store: &Store, export: &Export) -> Vec<u8> {
@@ -70,23 +70,23 @@ fn write(store: &Store, export: &Export) -> Vec<u8> {
 
 /// Writes a two-shard backup: the first shard has no keys, and the other was modified after the
 /// backup's snapshot.
-fn write_spread(dir: &Path) -> Vec<u8> {
-    let (mut first, mut committer, _) = Store::open_file(&dir.join("first"), &HERE).unwrap();
+fn write_sharded(dir: &Path) -> Vec<u8> {
+    let (mut first, mut committer, _) = Store::open_file(&dir.join("first"), &SOURCE).unwrap();
     first.put(Db::STAGE, &first.key(b"map"), text(None), b"of the shards").unwrap();
     first.set_limit_bytes(1 << 20);
-    commit(&mut first, &mut committer);
+    checkpoint(&mut first, &mut committer);
     let (mut store, mut committer) = filled(&dir.join("other"));
-    store.take_snapshot(&moment(&ID), 7).unwrap();
+    store.take_snapshot(&backup_snapshot_name(&ID), 7).unwrap();
     store.put(Db(0), &store.key(b"late"), text(None), b"behind the moment").unwrap();
-    commit(&mut store, &mut committer);
+    checkpoint(&mut store, &mut committer);
     let pools = [(ShardId::FIRST, &first), (ShardId(7), &store)];
     let exports = pools.map(|(_, store)| store.export());
-    let whole = BackupAbout { shards: 2, ..about(&exports[1]) };
+    let whole = BackupHeader { shards: 2, ..about(&exports[1]) };
     let (mut frame, mut bytes) = FrameWriter::begin(&whole);
     for ((shard, store), export) in pools.iter().zip(&exports) {
         bytes.extend(frame.shard(*shard));
         let pool = write(store, export);
-        frame.pass(&pool);
+        frame.update(&pool);
         bytes.extend(pool);
     }
     bytes.extend(frame.end());
@@ -95,7 +95,7 @@ fn write_spread(dir: &Path) -> Vec<u8> {
 
 /// Reads a whole backup, optionally restoring it to `into`. Later shards get their number as the
 /// extension.
-fn read(bytes: &[u8], into: Option<&Path>) -> Result<BackupAbout, BackupError> {
+fn read(bytes: &[u8], into: Option<&Path>) -> Result<BackupHeader, BackupError> {
     let mut reader = BackupReader::open(bytes)?;
     loop {
         let (head, shard) = (reader.head().clone(), reader.shard());
@@ -103,7 +103,7 @@ fn read(bytes: &[u8], into: Option<&Path>) -> Result<BackupAbout, BackupError> {
             ShardId::FIRST => path.to_owned(),
             shard => path.with_extension(shard.to_string()),
         });
-        let mut import = path.map(|path| Import::begin(&path, head, &THERE).unwrap());
+        let mut import = path.map(|path| Import::begin(&path, head, &TARGET).unwrap());
         while let Some((number, chunk)) = reader.next_chunk()? {
             if let Some(import) = &mut import {
                 import.put(number, chunk).unwrap();
@@ -114,7 +114,7 @@ fn read(bytes: &[u8], into: Option<&Path>) -> Result<BackupAbout, BackupError> {
         }
         if !reader.next_pool()? {
             reader.read_artifacts(|_, _, _| Ok::<_, BackupError>(()))?;
-            return Ok(reader.about().clone());
+            return Ok(reader.header().clone());
         }
     }
 }
@@ -122,7 +122,7 @@ fn read(bytes: &[u8], into: Option<&Path>) -> Result<BackupAbout, BackupError> {
 fn assert_content(path: &Path) {
     let report = check_file(path, true, &mut |_, _| {}).unwrap();
     assert!(report.is_clean(), "{report:?}");
-    let (store, _, _) = Store::open_file(path, &THERE).unwrap();
+    let (store, _, _) = Store::open_file(path, &TARGET).unwrap();
     let get = |db: u64, name: &[u8]| store.get(Db(db), &store.key(name)).unwrap().expect("there");
     assert_eq!(get(0, b"before").value().to_vec().unwrap(), b"and behind it");
     assert_eq!(get(0, b"long").value().to_vec().unwrap(), [b'x'; 20_000]);
@@ -132,7 +132,7 @@ fn assert_content(path: &Path) {
     let before = pin.view().get(Db(0), &store.key(b"before")).unwrap().expect("there");
     assert_eq!(before.value().to_vec().unwrap(), b"the snapshot");
     assert_eq!((store.limit_bytes(), store.clock_ms(), store.applied().1.0), (48 << 20, 900, 17));
-    assert_eq!(store.uuid(), THERE.new_uuid, "it is a pool of its own");
+    assert_eq!(store.uuid(), TARGET.new_uuid, "it is a pool of its own");
 }
 
 /// Path of the fixture for a format version.
@@ -146,7 +146,7 @@ fn fixtures() -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn a_backup_is_the_pool_that_it_was_made_of() {
+fn backup_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let (store, export) = pool(&dir.path().join("here"));
     let bytes = write(&store, &export);
@@ -159,7 +159,7 @@ fn a_backup_is_the_pool_that_it_was_made_of() {
 /// Backups are kept for years: this one was written by the first build that made any.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
-fn a_backup_in_the_first_format_opens_for_ever() {
+fn v1_backup_stays_readable() {
     let dir = tempfile::tempdir().unwrap();
     let [bytes, _] = fixtures();
     assert_eq!(read(&bytes, Some(&dir.path().join("there"))).unwrap().keys, 4);
@@ -169,19 +169,19 @@ fn a_backup_in_the_first_format_opens_for_ever() {
 /// Reads a fixture from the first build with multi-shard backups, and a backup from this build.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
-fn a_backup_of_several_shards_holds_the_pool_of_each_for_ever() {
+fn multi_shard_backup_stays_readable() {
     let dir = tempfile::tempdir().unwrap();
     let [_, first_one] = fixtures();
-    for (number, bytes) in [first_one, write_spread(dir.path())].iter().enumerate() {
+    for (number, bytes) in [first_one, write_sharded(dir.path())].iter().enumerate() {
         let there = dir.path().join(format!("there-{number}"));
         let about = read(bytes, Some(&there)).unwrap();
         assert_eq!((about.shards, about.id), (2, ID));
-        let (first, _, _) = Store::open_file(&there, &THERE).unwrap();
+        let (first, _, _) = Store::open_file(&there, &TARGET).unwrap();
         assert_eq!((first.limit_bytes(), first.len(Db(0))), (1 << 20, 0));
         let other = there.with_extension("7");
-        let (mut store, _, _) = Store::open_file(&other, &THERE).unwrap();
+        let (mut store, _, _) = Store::open_file(&other, &TARGET).unwrap();
         assert!(store.get(Db(0), &store.key(b"late")).unwrap().is_some());
-        store.roll_back(&moment(&ID), true).unwrap();
+        store.roll_back(&backup_snapshot_name(&ID), true).unwrap();
         assert!(store.get(Db(0), &store.key(b"late")).unwrap().is_none());
         drop(store);
         assert_content(&other);
@@ -194,12 +194,12 @@ fn a_backup_of_several_shards_holds_the_pool_of_each_for_ever() {
 fn write_the_fixture() {
     let dir = tempfile::tempdir().unwrap();
     assert!(!fixture(2).exists(), "what was written stays as it is");
-    std::fs::write(fixture(2), write_spread(dir.path())).unwrap();
+    std::fs::write(fixture(2), write_sharded(dir.path())).unwrap();
 }
 
 // Promise: consistency.md#snapshots-and-backups
 #[test]
-fn a_backup_that_was_cut_short_is_none_wherever_it_ends() {
+fn truncated_backup_is_rejected_at_any_length() {
     for bytes in fixtures() {
         let near_the_end = bytes.len() - 64..bytes.len();
         for len in (0..bytes.len()).step_by(101).chain(0..300).chain(near_the_end) {
@@ -227,7 +227,7 @@ fn a_changed_byte_is_noticed_wherever_it_is() {
 }
 
 /// Recomputes the header's checksum.
-fn sign(bytes: &mut [u8]) {
+fn fix_header_crc(bytes: &mut [u8]) {
     bytes[header::CRC..header::CRC + 4].fill(0);
     let crc = crc32fast::hash(&bytes[..header::LEN]);
     bytes[header::CRC..header::CRC + 4].copy_from_slice(&crc.to_le_bytes());
@@ -239,7 +239,7 @@ fn pools_of_another_backup_or_in_another_order_are_refused() {
     let (frame, first) = both.split_at(header::LEN);
     let mut other = one.clone();
     other[header::ID] ^= 1;
-    sign(&mut other);
+    fix_header_crc(&mut other);
     for parts in [
         [&[0; 4][..], &other].concat(),
         [&[1, 0, 0, 0][..], &one].concat(),
@@ -253,12 +253,12 @@ fn pools_of_another_backup_or_in_another_order_are_refused() {
 }
 
 #[test]
-fn what_a_newer_build_wrote_is_refused_by_name_and_what_is_none_at_once() {
+fn newer_and_foreign_formats_are_rejected() {
     let [mut bytes, _] = fixtures();
     for (at, found) in [(header::VERSION, "format 65"), (header::INCOMPAT, "features 0x40")] {
         let mut newer = bytes.clone();
         newer[at] ^= 64;
-        sign(&mut newer);
+        fix_header_crc(&mut newer);
         let refused = read(&newer, None).expect_err("it is newer").to_string();
         assert!(refused.contains("cairn 0.1.0") && refused.contains(found), "{refused}");
     }
@@ -269,19 +269,19 @@ fn what_a_newer_build_wrote_is_refused_by_name_and_what_is_none_at_once() {
 }
 
 #[test]
-fn artifacts_follow_the_pools_and_no_byte_of_them_is_unguarded() {
+fn artifacts_follow_the_pools_and_are_fully_checksummed() {
     let dir = tempfile::tempdir().unwrap();
     let (store, export) = pool(&dir.path().join("pool"));
-    for pools in [write(&store, &export), write_spread(dir.path())] {
-        let whole = BackupAbout { artifacts: 2, ..read(&pools, None).unwrap() };
+    for pools in [write(&store, &export), write_sharded(dir.path())] {
+        let whole = BackupHeader { artifacts: 2, ..read(&pools, None).unwrap() };
         let (mut frame, mut bytes) = FrameWriter::begin(&whole);
-        frame.pass(&pools);
+        frame.update(&pools);
         bytes.extend(pools);
         let behind_pools = bytes.len();
         for content in [&b""[..], b"weights"] {
             let (len_bytes, crc32) = (content.len() as u64, crc32fast::hash(content));
             bytes.extend(frame.artifact(&Artifact { id: ArtifactId(ID), len_bytes, crc32 }));
-            frame.pass(content);
+            frame.update(content);
             bytes.extend(content);
         }
         bytes.extend(frame.end());

@@ -55,7 +55,7 @@ fn every_member_is_drawn_as_often_as_any_other() {
 }
 
 #[test]
-fn draws_depend_on_the_members_and_not_on_how_they_came() {
+fn sampling_is_independent_of_insertion_history() {
     let (mut one, mut other) = (store(), store());
     set_of(&mut one, 0..500);
     set_of(&mut other, (0..3000).rev());
@@ -71,7 +71,7 @@ fn draws_depend_on_the_members_and_not_on_how_they_came() {
 }
 
 #[test]
-fn a_scan_sees_all_that_stays_while_the_rest_comes_and_goes() {
+fn scan_returns_all_stable_members_under_churn() {
     let mut store = store();
     set_of(&mut store, 0..2000);
     let key = store.key(b"set");
@@ -107,7 +107,7 @@ fn a_scan_sees_all_that_stays_while_the_rest_comes_and_goes() {
 }
 
 #[test]
-fn a_packed_collection_is_short() {
+fn packed_collection_size_is_limited() {
     let mut store = store();
     let key = store.key(b"set");
     store.put(Db(0), &key, SET, &[1; 1024]).unwrap();
@@ -117,7 +117,7 @@ fn a_packed_collection_is_short() {
 
 /// Replicas on different builds must pick the same member for the same operation.
 #[test]
-fn a_seed_draws_what_it_has_always_drawn() {
+fn sampling_is_stable_across_builds() {
     let drawn = [3, 40, 5000].map(|members| {
         let mut store = store();
         set_of(&mut store, 0..members);

@@ -7,15 +7,15 @@
 //!
 //! `CAIRN_SEEDS=N` checks N times as many images, and N large histories.
 
+mod checker;
 mod content;
-mod judge;
 mod large;
-mod life;
-mod scripts;
+mod recorded_pool;
+mod scenarios;
 
-use cairn_store::media::{Granularity, Lost, Persist};
-use judge::{Effort, Judge, Outcome, Seen};
-use life::Story;
+use cairn_store::media::{Granularity, Persist, SkippedSite};
+use checker::{CheckedImages, CrashChecker, Effort, Outcome};
+use recorded_pool::Scenario;
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 
@@ -25,7 +25,7 @@ fn times() -> u64 {
 }
 
 /// Chooses how many images to check. Long scenarios are sampled.
-fn effort(story: &Story) -> Effort {
+fn effort(story: &Scenario) -> Effort {
     let times = times();
     let many = if story.trace.events.len() > 600 { 30 } else { 1 };
     Effort {
@@ -53,7 +53,7 @@ fn every_crash_on_lines_leaves_one_epoch_or_the_other_and_each_flush_and_fence_i
 }
 
 /// Crash points sampled per large history.
-const DRAWN: u64 = 60;
+const SAMPLED_POINTS: u64 = 60;
 
 // Promise: consistency.md#durability
 #[test]
@@ -63,10 +63,10 @@ fn crashes_drawn_from_large_histories_leave_one_epoch_or_the_other() {
     for seed in cairn_protocol::seeds::seeds(1) {
         let story = large::history(seed);
         for granularity in [Granularity::Page, Granularity::CacheLine] {
-            let stride = (story.trace.events.len() as u64 / DRAWN).max(1);
+            let stride = (story.trace.events.len() as u64 / SAMPLED_POINTS).max(1);
             let effort = Effort { few: 3, each: 1, random: 4, stride };
-            let seen = &mut Seen::new();
-            let found = Judge::new(&story, granularity, None, effort).run(seen);
+            let seen = &mut CheckedImages::new();
+            let found = CrashChecker::new(&story, granularity, None, effort).run(seen);
             let wrong = &found.wrong;
             assert!(wrong.is_empty(), "seed {seed}, {granularity:?}: {}", wrong[0]);
             moments += found.points;
@@ -79,18 +79,18 @@ fn crashes_drawn_from_large_histories_leave_one_epoch_or_the_other() {
 
 /// Checks all scenarios unmodified, then with each flush or fence call site removed.
 fn every_crash(granularity: Granularity) {
-    let stories = scripts::all();
-    let mut seen: Vec<Seen> = Vec::new();
+    let stories = scenarios::all();
+    let mut seen: Vec<CheckedImages> = Vec::new();
     for story in &stories {
-        let mut good = Seen::new();
+        let mut good = CheckedImages::new();
         let Outcome { points, images, wrong } =
-            Judge::new(story, granularity, None, effort(story)).run(&mut good);
+            CrashChecker::new(story, granularity, None, effort(story)).run(&mut good);
         println!("{granularity:?}, {}: {points} persist points, {images} images", story.name);
         assert!(wrong.is_empty(), "{} of {images}: {}", wrong.len(), wrong[0]);
         seen.push(good);
     }
     let met = sites(&stories);
-    assert_eq!(not_met(&met), Vec::<String>::new(), "nothing here makes these persist");
+    assert_eq!(uncovered_sites(&met), Vec::<String>::new(), "nothing here makes these persist");
     let (mut missed, mut known) = (Vec::new(), Vec::new());
     for (name, lost) in met {
         if granularity == Granularity::Page && lost.0 == Persist::Flush {
@@ -102,12 +102,12 @@ fn every_crash(granularity: Granularity) {
             continue;
         }
         // A few images expose most failures, so check all scenarios quickly before any in full.
-        let glance = |story: &Story| Effort { few: 0, each: 1, random: 0, ..effort(story) };
+        let glance = |story: &Scenario| Effort { few: 0, each: 1, random: 0, ..effort(story) };
         let caught = [glance, effort].into_iter().find_map(|effort| {
             let mut having =
                 stories.iter().zip(&seen).filter(|it| it.0.trace.sites().contains(&lost));
             having.find_map(|(story, good)| {
-                let judge = Judge::new(story, granularity, Some(lost), effort(story));
+                let judge = CrashChecker::new(story, granularity, Some(lost), effort(story));
                 judge.run(&mut good.clone()).wrong.into_iter().next()
             })
         });
@@ -139,12 +139,12 @@ const NOT_NEEDED: [(&str, &str); 3] = [
 ];
 
 /// The call sites of all scenarios, named by kind, file and source text.
-fn sites(stories: &[Story]) -> BTreeMap<String, Lost> {
+fn sites(stories: &[Scenario]) -> BTreeMap<String, SkippedSite> {
     let all = stories.iter().flat_map(|story| story.trace.sites());
     all.map(|lost| (name_of(lost), lost)).collect()
 }
 
-fn name_of((kind, site): Lost) -> String {
+fn name_of((kind, site): SkippedSite) -> String {
     let source = source(Path::new(site.file()));
     let lines = source.lines().take(site.line() as usize).map(str::trim);
     let line = lines.clone().last().unwrap_or_default();
@@ -160,8 +160,8 @@ fn source(file: &Path) -> String {
 }
 
 /// Returns the flush and fence call sites that no scenario reaches.
-fn not_met(met: &BTreeMap<String, Lost>) -> Vec<String> {
-    let at = |lost: &Lost| format!("{}:{}", lost.1.file(), lost.1.line());
+fn uncovered_sites(met: &BTreeMap<String, SkippedSite>) -> Vec<String> {
+    let at = |lost: &SkippedSite| format!("{}:{}", lost.1.file(), lost.1.line());
     let met: HashSet<String> = met.values().map(at).collect();
     let mut asking = Vec::new();
     for room in ["alloc", "pool", "keyspace", "."] {
@@ -174,7 +174,7 @@ fn not_met(met: &BTreeMap<String, Lost>) -> Vec<String> {
                 continue;
             }
             if file.extension().is_some_and(|extension| extension == "rs") {
-                asking.extend(asking_lines(&file));
+                asking.extend(persist_call_lines(&file));
             }
         }
     }
@@ -182,12 +182,12 @@ fn not_met(met: &BTreeMap<String, Lost>) -> Vec<String> {
     asking
 }
 
-fn asking_lines(file: &Path) -> Vec<String> {
-    const ASKING: [&str; 5] =
+fn persist_call_lines(file: &Path) -> Vec<String> {
+    const PERSIST_CALLS: [&str; 5] =
         ["mem.flush(", "mem.fence()", ".write_superblock()", ".put(mem, ", "Superblock::keep("];
     let source = source(file);
     let lines = (1..).zip(source.lines());
-    let asking = lines.filter(|(_, line)| ASKING.iter().any(|asking| line.contains(asking)));
+    let asking = lines.filter(|(_, line)| PERSIST_CALLS.iter().any(|asking| line.contains(asking)));
     let name = file.display().to_string().replace("/./", "/");
     asking.map(|(number, _)| format!("{name}:{number}")).collect()
 }

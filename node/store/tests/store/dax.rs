@@ -26,7 +26,7 @@ fn dax(path: &Path) -> FileMedia {
 }
 
 #[test]
-fn media_are_told_apart() {
+fn medium_kind_is_detected() {
     let shm = scratch();
     let pool = shm.path().join("a.pool");
     if cfg!(target_arch = "x86_64") {
@@ -64,7 +64,7 @@ fn growing_zeroes_what_is_new_and_keeps_what_is_there() {
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
 #[should_panic(expected = "a flush out of bounds")]
-fn a_flush_beyond_the_end_is_a_mistake_of_ours() {
+fn out_of_bounds_flush_panics() {
     let dir = scratch();
     dax(&dir.path().join("a.pool")).flush(0, 1);
 }
@@ -72,7 +72,7 @@ fn a_flush_beyond_the_end_is_a_mistake_of_ours() {
 /// Reopens a pool several times, once without a final checkpoint, and compares it with a map.
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
-fn a_pool_lives_on_dax() {
+fn pool_survives_reopens_on_dax() {
     let dir = scratch();
     let path = dir.path().join("a.pool");
     let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
@@ -101,13 +101,13 @@ fn a_pool_lives_on_dax() {
             }
             if i % 1500 == 1499 {
                 let sealed = store.seal().expect("something new");
-                store.release(committer.commit(sealed).expect("commits"));
+                store.release(committer.checkpoint(sealed).expect("commits"));
             }
         }
         let set = store.key(b"ranked");
         let meta = Meta { deadline_ms: None, ..ZSET };
         let built = store.build(Db(1), &set, meta, |edit| {
-            (0..3000).try_for_each(|i| edit.rank_put(format!("{i}").as_bytes(), i as f64).map(drop))
+            (0..3000).try_for_each(|i| edit.zset_put(format!("{i}").as_bytes(), i as f64).map(drop))
         });
         assert!(built.is_ok());
         if life == 2 {
@@ -121,7 +121,7 @@ fn a_pool_lives_on_dax() {
             continue;
         }
         let sealed = store.seal().expect("something new");
-        store.release(committer.commit(sealed).expect("commits"));
+        store.release(committer.checkpoint(sealed).expect("commits"));
         committer.close().expect("closes");
         let report = check(mem, true, &mut |_, _| {}).expect("is walked");
         assert!(report.is_clean(), "{report:?}");
@@ -131,7 +131,7 @@ fn a_pool_lives_on_dax() {
 }
 
 #[test]
-fn a_link_to_a_pool_that_is_away_is_no_reason_to_make_a_new_one() {
+fn dangling_symlink_does_not_create_a_pool() {
     let dir = scratch();
     let link = dir.path().join("a.pool");
     std::os::unix::fs::symlink(dir.path().join("device"), &link).expect("links");

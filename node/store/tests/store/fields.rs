@@ -1,14 +1,14 @@
 //! Hash field TTLs against a model, with advancing time, kills, reopens, compaction and rollbacks.
 //! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
-use crate::common::{Rng, assert_sound, seeds};
+use crate::common::{Rng, assert_consistent, seeds};
 use cairn_protocol::ids::{LogIndex, Term};
-use cairn_store::layout::pool::{FIELD_DEADLINES, NEWER_STREAMS, SUPERBLOCK_AT, sb};
+use cairn_store::layout::pool::{FIELD_TTLS, NEWER_STREAMS, SUPERBLOCK_AT, sb};
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{
-    Committer, Db, Edit, Encoding, Evacuated, Evacuation, Meta, PoolOptions, Progress, Result,
-    SnapshotOutcome, Store, Type,
+    Checkpointer, Compaction, CompactionProgress, CompactionStats, Db, Edit, Encoding, Meta,
+    PoolOptions, Result, SnapshotOutcome, Store, Type,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ type Content = BTreeMap<(u64, Vec<u8>), Fields>;
 struct Pool {
     mem: Arc<Mem>,
     store: Store,
-    committer: Committer,
+    committer: Checkpointer,
     index: u64,
     now_ms: u64,
 }
@@ -43,31 +43,31 @@ impl Pool {
         Pool { mem, store, committer, index, now_ms }
     }
 
-    fn commit(&mut self) {
+    fn checkpoint(&mut self) {
         self.index += 1;
         self.store.set_applied(Term(1), LogIndex(self.index), self.now_ms);
         let sealed = self.store.seal().unwrap();
-        self.store.release(self.committer.commit(sealed).unwrap());
+        self.store.release(self.committer.checkpoint(sealed).unwrap());
         while self.store.reclaim(100).unwrap() {}
         while self.store.recycle_dead(10_000) {}
     }
 
     /// Checkpoints, simulates a kill, and reopens.
     fn reopen(mut self) -> Pool {
-        self.commit();
+        self.checkpoint();
         let Pool { mem, store, committer, index, now_ms } = self;
         drop((store, committer));
-        assert_sound(&mem);
+        assert_consistent(&mem);
         Pool::open(mem, index, now_ms)
     }
 
-    fn evacuate(&mut self) -> Evacuated {
-        let mut pass = Evacuation::of_everything();
+    fn compact(&mut self) -> CompactionStats {
+        let mut pass = Compaction::exhaustive();
         loop {
-            match self.store.evacuate(&mut pass, 300, true).unwrap() {
-                Progress::More => {}
-                Progress::Waits => self.commit(),
-                Progress::Done => return pass.done(),
+            match self.store.compact(&mut pass, 300, true).unwrap() {
+                CompactionProgress::More => {}
+                CompactionProgress::Waits => self.checkpoint(),
+                CompactionProgress::Done => return pass.stats(),
             }
         }
     }
@@ -77,7 +77,7 @@ impl Pool {
         let (view, mut content) = (self.store.view().at(self.now_ms), Content::new());
         for db in 0..2 {
             view.scan(Db(db), 0, &mut |record| {
-                if view.is_spent(record)? {
+                if view.all_fields_expired(record)? {
                     return Ok(true);
                 }
                 let (tree, mut fields) = (view.tree(record).unwrap(), Fields::new());
@@ -100,18 +100,18 @@ impl Pool {
         for db in [Db(0), Db(1)] {
             for _ in 0..1000 {
                 let view = self.store.view().at(self.now_ms);
-                let Some(first) = view.deadline_of_fields(db, 0).unwrap() else { break };
+                let Some(first) = view.field_expiry_entry(db, 0).unwrap() else { break };
                 if first.ms() > self.now_ms {
                     break;
                 }
                 let record = view.key_of(&first).unwrap();
-                let readable = view.tree(&record).unwrap().readable_due(most);
+                let readable = view.tree(&record).unwrap().readable_expired(most);
                 assert!(readable.0 > 0 && readable.1.is_none(), "{readable:?}");
                 let (name, now_ms) = (record.key().unwrap().into_owned(), self.now_ms);
                 let key = self.store.key(&name);
                 let removed = self
                     .store
-                    .edit(db, &key, |edit| -> Result<u64> { edit.at(now_ms).remove_due(most) })
+                    .edit(db, &key, |edit| -> Result<u64> { edit.at(now_ms).remove_expired(most) })
                     .unwrap();
                 assert!(removed >= Some(readable.0), "{removed:?} {readable:?}");
             }
@@ -137,7 +137,7 @@ fn change(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
     let name = format!("hash:{}", rng.below(4)).into_bytes();
     let key = pool.store.key(&name);
     let spent = match pool.store.get(Db(db), &key).unwrap() {
-        Some(record) => pool.store.view().at(now_ms).is_spent(&record).unwrap(),
+        Some(record) => pool.store.view().at(now_ms).all_fields_expired(&record).unwrap(),
         None => false,
     };
     if spent {
@@ -150,10 +150,10 @@ fn change(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
     let mut act = |edit: &mut Edit<'_>| -> Result<()> {
         let edit = edit.at(now_ms);
         let known = fields.get(&field).cloned();
-        assert_eq!(edit.deadline_of(&field)?, known.as_ref().and_then(|(_, at)| *at));
+        assert_eq!(edit.expiry_of(&field)?, known.as_ref().and_then(|(_, at)| *at));
         match action {
             0..=3 => {
-                assert_eq!(edit.put_until(&field, &value, deadline_ms)?, known.is_none());
+                assert_eq!(edit.put_with_expiry(&field, &value, deadline_ms)?, known.is_none());
                 fields.insert(field.clone(), (value.clone(), deadline_ms));
             }
             4 | 5 => {
@@ -161,7 +161,7 @@ fn change(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
                 fields.insert(field.clone(), (value.clone(), None));
             }
             6 | 7 => {
-                assert_eq!(edit.set_deadline_of(&field, deadline_ms)?, known.is_some());
+                assert_eq!(edit.set_expiry_of(&field, deadline_ms)?, known.is_some());
                 if let Some((_, at)) = fields.get_mut(&field) {
                     *at = deadline_ms;
                 }
@@ -211,7 +211,7 @@ fn move_keys(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
             model.remove(&from);
         }
         3 => {
-            pool.store.set_deadline(Db(from.0), &here, Some(1 << 40)).unwrap();
+            pool.store.set_expiry(Db(from.0), &here, Some(1 << 40)).unwrap();
         }
         _ => {
             pool.store.swap_db(Db(0), Db(1)).unwrap();
@@ -235,13 +235,13 @@ fn expiring_fields_agree_with_a_model() {
                     forget_expired(&mut model, pool.now_ms);
                 }
                 4 | 5 => pool.reclaim_fields(1 + rng.below(20)),
-                6 => pool.commit(),
+                6 => pool.checkpoint(),
                 7 => pool = pool.reopen(),
                 8 => {
-                    pool.evacuate();
+                    pool.compact();
                 }
                 9 if kept.is_none() => {
-                    pool.commit();
+                    pool.checkpoint();
                     snapshots += 1;
                     let name = format!("kept:{snapshots}");
                     let taken = pool.store.take_snapshot(name.as_bytes(), 0).unwrap();
@@ -277,17 +277,17 @@ fn expiring_fields_agree_with_a_model() {
 
 /// Older builds would treat such fields as corruption.
 #[test]
-fn a_pool_is_marked_with_the_first_deadline_of_a_field_and_stays_so() {
+fn first_field_ttl_sets_a_persistent_feature_bit() {
     let mut pool = Pool::new();
     let is_marked = |pool: &Pool| {
         let incompat = SUPERBLOCK_AT.map(|at| pool.mem.half(at + sb::INCOMPAT as u64).unwrap());
-        incompat.iter().any(|mask| mask & FIELD_DEADLINES != 0)
+        incompat.iter().any(|mask| mask & FIELD_TTLS != 0)
     };
     let put = |pool: &mut Pool, name: &[u8], deadline_ms| {
         let key = pool.store.key(name);
-        let put = |edit: &mut Edit<'_>| edit.put_until(b"field", b"", deadline_ms).map(drop);
+        let put = |edit: &mut Edit<'_>| edit.put_with_expiry(b"field", b"", deadline_ms).map(drop);
         pool.store.build(Db(0), &key, HASH, put).unwrap();
-        pool.commit();
+        pool.checkpoint();
     };
     put(&mut pool, b"a", None);
     assert!(!is_marked(&pool));
@@ -302,7 +302,7 @@ fn a_pool_is_marked_with_the_first_deadline_of_a_field_and_stays_so() {
 
 /// Likewise for streams with metadata that older builds do not support.
 #[test]
-fn a_pool_is_marked_with_the_first_such_stream_and_stays_so() {
+fn first_newer_stream_sets_a_persistent_feature_bit() {
     let mut pool = Pool::new();
     let is_marked = |pool: &Pool| {
         let incompat = SUPERBLOCK_AT.map(|at| pool.mem.half(at + sb::INCOMPAT as u64).unwrap());
@@ -313,12 +313,12 @@ fn a_pool_is_marked_with_the_first_such_stream_and_stays_so() {
         let key = pool.store.key(name);
         let fill = |edit: &mut Edit<'_>| -> Result<()> {
             if is_newer {
-                edit.note_newer_stream();
+                edit.mark_newer_stream();
             }
             edit.list_push_back(b"entry")
         };
         pool.store.build(Db(0), &key, meta, fill).unwrap();
-        pool.commit();
+        pool.checkpoint();
         assert_eq!(is_marked(&pool), *name != *b"a");
         pool = pool.reopen();
     }
@@ -326,18 +326,18 @@ fn a_pool_is_marked_with_the_first_such_stream_and_stays_so() {
 
 /// Otherwise their slabs could never be reused for other sizes.
 #[test]
-fn deadlines_are_moved_out_of_slabs_that_are_emptied() {
+fn compaction_moves_field_expiry_trees() {
     let mut pool = Pool::new();
     let key = pool.store.key(b"h");
     let fill = |edit: &mut Edit<'_>| -> Result<()> {
         for n in 0..2000 {
-            edit.put_until(format!("{n}").as_bytes(), b"v", Some(5000 + n))?;
+            edit.put_with_expiry(format!("{n}").as_bytes(), b"v", Some(5000 + n))?;
         }
         Ok(())
     };
     pool.store.build(Db(0), &key, HASH, fill).unwrap();
-    pool.commit();
-    let done = pool.evacuate();
+    pool.checkpoint();
+    let done = pool.compact();
     assert!(done.blocks > 2000 && done.missed_slabs == 0, "{done:?}");
     assert_eq!(pool.content()[&(0, b"h".to_vec())].len(), 2000);
     drop(pool.reopen());
@@ -346,7 +346,7 @@ fn deadlines_are_moved_out_of_slabs_that_are_emptied() {
 /// Sampling is uniform over live fields, and never returns an expired one.
 #[test]
 #[ignore = "slow"]
-fn draws_pass_over_what_has_expired() {
+fn sampling_skips_expired_fields() {
     for expiring in [10, 50, 990, 999] {
         let mut pool = Pool::new();
         let key = pool.store.key(b"h");
@@ -354,7 +354,7 @@ fn draws_pass_over_what_has_expired() {
             .build(Db(0), &key, HASH, |edit| -> Result<()> {
                 for n in 0..1000 {
                     let deadline_ms = (n < expiring).then_some(2000);
-                    edit.put_until(format!("{n}").as_bytes(), b"v", deadline_ms)?;
+                    edit.put_with_expiry(format!("{n}").as_bytes(), b"v", deadline_ms)?;
                 }
                 Ok(())
             })
@@ -371,7 +371,7 @@ fn draws_pass_over_what_has_expired() {
         }
         assert_eq!(drawn.len() as u64, left);
         assert!(drawn.values().all(|times| (8..120).contains(times)), "{drawn:?}");
-        let spent = pool.store.view().at(1999).is_spent(&record).unwrap();
-        assert!(!spent && !view.is_spent(&record).unwrap());
+        let spent = pool.store.view().at(1999).all_fields_expired(&record).unwrap();
+        assert!(!spent && !view.all_fields_expired(&record).unwrap());
     }
 }

@@ -10,7 +10,7 @@ use cairn_store::layout::pool as layout;
 use cairn_store::media::{HeapMedia, Pages};
 use cairn_store::persist::Mem;
 use cairn_store::{
-    Committer, Db, Encoding, Evacuation, Meta, PoolOptions, SnapshotOutcome, Store, StoreError,
+    Checkpointer, Compaction, Db, Encoding, Meta, PoolOptions, SnapshotOutcome, Store, StoreError,
     Type,
 };
 use std::collections::BTreeMap;
@@ -43,10 +43,10 @@ fn seeds() -> Option<u64> {
 }
 
 /// A pool of keys, collections and a snapshot, three epochs old.
-fn fill() -> (Arc<Mem>, Store, Committer) {
+fn fill() -> (Arc<Mem>, Store, Checkpointer) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
-    store.fill_limit();
+    store.enable_full_limit();
     for round in 0..3u8 {
         store.put(Db(1), &store.key(&long_name()), meta(Type::String), &[round; 9]).unwrap();
         for n in 0..300 {
@@ -64,7 +64,7 @@ fn fill() -> (Arc<Mem>, Store, Committer) {
                     let member = member(n);
                     match ty {
                         Type::Hash => drop(edit.put(&member, &[round; 40])?),
-                        Type::ZSet => drop(edit.rank_put(&member, f64::from(n % 7))?),
+                        Type::ZSet => drop(edit.zset_put(&member, f64::from(n % 7))?),
                         _ => edit.list_push_back(&member)?,
                     }
                 }
@@ -77,7 +77,7 @@ fn fill() -> (Arc<Mem>, Store, Committer) {
         if round == 1 {
             store.take_snapshot(b"kept", 1).unwrap();
         }
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
     }
     (mem, store, committer)
 }
@@ -86,11 +86,11 @@ fn fill() -> (Arc<Mem>, Store, Committer) {
 fn pool() -> (Vec<u8>, Content) {
     let (mem, mut store, mut committer) = fill();
     while store.reclaim(1000).unwrap() {}
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     closed(&mem, &store, &mut committer)
 }
 
-fn closed(mem: &Mem, store: &Store, committer: &mut Committer) -> (Vec<u8>, Content) {
+fn closed(mem: &Mem, store: &Store, committer: &mut Checkpointer) -> (Vec<u8>, Content) {
     committer.close().unwrap();
     let bytes = mem.bytes(0, mem.media().len() as usize).unwrap().to_vec();
     (bytes, read_all(store).unwrap())
@@ -131,7 +131,7 @@ fn read_all(store: &Store) -> Result<Content, StoreError> {
                 }
             }
             if name == b"zset" {
-                tree.ranked(0, false, &mut |member, score| {
+                tree.visit_by_rank(0, false, &mut |member, score| {
                     values.push([member, &score.to_le_bytes()].concat());
                     Ok(true)
                 })?;
@@ -204,12 +204,12 @@ fn pool_of_everything() -> (Vec<u8>, Content) {
         store.put(Db(2), &store.key(&name), meta(Type::String), &[9; 60]).unwrap();
     }
     store.take_snapshot(b"brief", 2).unwrap();
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     store.put(Db(1), &store.key(b"long"), meta(Type::String), &[8; 40_000]).unwrap();
     store.drop_db(Db(2)).unwrap();
     assert_eq!(store.drop_snapshot(b"brief").unwrap(), SnapshotOutcome::Done);
-    committer.commit_now(&mut store).unwrap();
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     closed(&mem, &store, &mut committer)
 }
 
@@ -218,7 +218,7 @@ fn word(bytes: &[u8], at: u64) -> u64 {
 }
 
 /// A structure's name, offset and length.
-type Place = (String, u64, usize);
+type Structure = (String, u64, usize);
 
 /// Slabs that have a record, each with the offset of its newer copy.
 fn records_in_use(bytes: &[u8]) -> Vec<(u64, u64)> {
@@ -233,8 +233,8 @@ fn records_in_use(bytes: &[u8]) -> Vec<(u64, u64)> {
 }
 
 /// Both superblocks, the records of slabs in use, and of each kind of block two that are needed.
-fn structures(bytes: &[u8], is_needed: impl Fn(&(u64, usize)) -> bool) -> Vec<Place> {
-    let mut found: Vec<Place> = Vec::new();
+fn structures(bytes: &[u8], is_needed: impl Fn(&(u64, usize)) -> bool) -> Vec<Structure> {
+    let mut found: Vec<Structure> = Vec::new();
     for (copy, at) in layout::SUPERBLOCK_AT.into_iter().enumerate() {
         found.push((format!("superblock {copy}"), at, layout::SUPERBLOCK));
     }
@@ -268,14 +268,14 @@ fn structures(bytes: &[u8], is_needed: impl Fn(&(u64, usize)) -> bool) -> Vec<Pl
 }
 
 /// Changes something everywhere: under the snapshot, in place, moved, dropped and reclaimed.
-fn change_all(store: &mut Store, committer: &mut Committer) -> Result<(), StoreError> {
+fn change_all(store: &mut Store, committer: &mut Checkpointer) -> Result<(), StoreError> {
     for n in 0..300u64 {
         let name = format!("{{tag}}key:{n}").into_bytes();
         let key = store.key(&name);
         match n % 3 {
             0 => drop(store.remove(Db(0), &key)?),
             1 => store.put(Db(0), &key, meta(Type::String), &[n as u8; 100])?,
-            _ => drop(store.set_deadline(Db(0), &key, Some(5000 + n))?),
+            _ => drop(store.set_expiry(Db(0), &key, Some(5000 + n))?),
         }
     }
     for name in [&b"hash"[..], b"zset", b"list"] {
@@ -285,7 +285,7 @@ fn change_all(store: &mut Store, committer: &mut Committer) -> Result<(), StoreE
                 let member = member(n);
                 match name {
                     b"hash" if n % 2 == 0 => drop(edit.put(&member, &[77; 30])?),
-                    b"zset" => drop(edit.rank_put(&member, f64::from(n % 5))?),
+                    b"zset" => drop(edit.zset_put(&member, f64::from(n % 5))?),
                     b"list" if n % 4 == 0 => edit.list_insert(u64::from(n), &member)?,
                     _ => {}
                 }
@@ -294,24 +294,24 @@ fn change_all(store: &mut Store, committer: &mut Committer) -> Result<(), StoreE
         })?;
     }
     store.write_at(Db(1), &store.key(b"long"), Encoding::Raw, 20_000, &[5; 20])?;
-    store.set_deadline(Db(1), &store.key(&long_name()), Some(1))?;
-    committer.commit_now(store)?;
-    let mut pass = Evacuation::of_everything();
+    store.set_expiry(Db(1), &store.key(&long_name()), Some(1))?;
+    committer.checkpoint_now(store)?;
+    let mut pass = Compaction::exhaustive();
     for _ in 0..20 {
-        store.evacuate(&mut pass, 300, true)?;
+        store.compact(&mut pass, 300, true)?;
     }
     while store.reclaim(200)? {}
-    committer.commit_now(store)
+    committer.checkpoint_now(store)
 }
 
-fn opened(pages: &Pages) -> Result<(Store, Committer), StoreError> {
+fn opened(pages: &Pages) -> Result<(Store, Checkpointer), StoreError> {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(pages, CAPACITY))));
     Store::open(mem, &OPTIONS).map(|(store, committer, _)| (store, committer))
 }
 
 /// How a flip was detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Found {
+struct Detection {
     /// By a deep check.
     by_check: bool,
     /// By a failed open, read or write.
@@ -322,13 +322,13 @@ struct Found {
 ///
 /// # Errors
 /// A wrong answer, or a panic.
-fn judge(pages: &Pages, wanted: &Content, changed: &Content) -> Result<Found, String> {
-    let judged = catch_unwind(AssertUnwindSafe(|| -> Result<Found, String> {
+fn check_flipped(pages: &Pages, wanted: &Content, changed: &Content) -> Result<Detection, String> {
+    let judged = catch_unwind(AssertUnwindSafe(|| -> Result<Detection, String> {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(pages, CAPACITY))));
         let report = check(mem, true, &mut |_, _| {});
         let by_check = report.map_or(true, |report| !report.is_clean() || report.note.is_some());
         let by_use = use_all(pages, wanted, changed)?;
-        Ok(Found { by_check, by_use })
+        Ok(Detection { by_check, by_use })
     }));
     judged.unwrap_or_else(|_| Err("panics".into()))
 }
@@ -365,8 +365,8 @@ fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
     let is_needed = |&(at, len): &(u64, usize)| {
         let mut blank = bytes.clone();
         blank[at as usize..at as usize + len].fill(0xa5);
-        let nobody = Found { by_check: false, by_use: false };
-        judge(&Pages::of(&blank), &wanted, &changed) != Ok(nobody)
+        let nobody = Detection { by_check: false, by_use: false };
+        check_flipped(&Pages::of(&blank), &wanted, &changed) != Ok(nobody)
     };
     for (name, at, len) in structures(&bytes, is_needed) {
         let step = (len / (32 * times)).max(1);
@@ -379,9 +379,9 @@ fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
                 let mut pages = whole.clone();
                 pages.write(at + byte as u64, &[bytes[at as usize + byte] ^ 1 << bit]);
                 flips += 1;
-                let why = match judge(&pages, &wanted, &changed) {
-                    Ok(Found { by_check: false, .. }) => "passes a deep check".to_owned(),
-                    Ok(Found { by_use, .. }) => {
+                let why = match check_flipped(&pages, &wanted, &changed) {
+                    Ok(Detection { by_check: false, .. }) => "passes a deep check".to_owned(),
+                    Ok(Detection { by_use, .. }) => {
                         not_met += u32::from(!by_use);
                         continue;
                     }
@@ -398,13 +398,13 @@ fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
 /// A block whose birth epoch was corrupted into the current run must be verified once that epoch is
 /// checkpointed.
 #[test]
-fn a_birth_lifted_into_this_run_is_no_excuse() {
+fn corrupt_birth_epoch_does_not_bypass_verification() {
     let (mem, mut store, mut committer) = fill();
     let put = |store: &mut Store, name: &[u8]| {
         store.put(Db(0), &store.key(name), meta(Type::String), b"value").unwrap();
     };
     put(&mut store, b"lifted");
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     let (bytes, _) = closed(&mem, &store, &mut committer);
     // Epoch numbering is deterministic.
     let (store, _) = opened(&Pages::of(&bytes)).unwrap();
@@ -417,7 +417,7 @@ fn a_birth_lifted_into_this_run_is_no_excuse() {
     pages.write(at, &lifted.to_le_bytes());
     let (mut store, mut committer) = opened(&pages).unwrap();
     put(&mut store, b"another");
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     let read = store.get(Db(0), &store.key(b"lifted")).map(|_| "is read");
     assert!(matches!(read, Err(StoreError::Corrupt(_))), "{read:?}");
 }
@@ -433,14 +433,14 @@ fn blocks_of(bytes: &[u8], kind: u8) -> Vec<(u64, usize)> {
 ///
 /// # Errors
 /// Corruption that a writer would detect before logging its operation.
-fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(), StoreError> {
+fn clear_and_refill(store: &mut Store, committer: &mut Checkpointer) -> Result<(), StoreError> {
     for db in Db::fixed() {
         store.drop_db(db)?;
     }
     for snapshot in store.snapshots()? {
         store.drop_snapshot(&snapshot.name)?;
     }
-    committer.commit_now(store)?;
+    committer.checkpoint_now(store)?;
     let mut slices = 0;
     while store.reclaim(50).expect("reclaiming goes on behind what is damaged") {
         slices += 1;
@@ -452,7 +452,7 @@ fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(),
             let key = format!("new:{n}").into_bytes();
             store.put(Db(0), &store.key(&key), meta(Type::String), &[round; 1000])?;
         }
-        committer.commit_now(store)?;
+        committer.checkpoint_now(store)?;
         while store.recycle_dead(1000) {}
     }
     for n in 0..200 {
@@ -468,10 +468,10 @@ fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(),
 // Promise: failures.md#while-a-node-runs
 #[test]
 #[ignore = "slow"]
-fn damage_in_what_was_dropped_leaks_and_the_rest_is_freed() {
+fn corruption_in_dropped_trees_leaks_and_the_rest_is_freed() {
     let (bytes, _) = pool_of_everything();
     let (mut store, mut committer) = opened(&Pages::of(&bytes)).unwrap();
-    clear_and_live_on(&mut store, &mut committer).unwrap();
+    clear_and_refill(&mut store, &mut committer).unwrap();
     assert_eq!(store.leaked().pieces, 0);
     let whole = store.usage().live_bytes;
     let (mut leaks, mut told) = (0, 0);
@@ -485,7 +485,7 @@ fn damage_in_what_was_dropped_leaks_and_the_rest_is_freed() {
                 else {
                     continue;
                 };
-                let cleared = clear_and_live_on(&mut store, &mut committer);
+                let cleared = clear_and_refill(&mut store, &mut committer);
                 if found.read_only.is_some() || cleared.is_err() {
                     told += 1;
                     continue;
@@ -498,7 +498,7 @@ fn damage_in_what_was_dropped_leaks_and_the_rest_is_freed() {
                 assert!(usage.live_bytes < whole + more, "{why}: {usage:?}");
                 committer.close().unwrap();
                 let report = check(mem, false, &mut |_, _| {}).unwrap();
-                let is_list = kind >= layout::kind::CATALOGUE;
+                let is_list = kind >= layout::kind::CATALOG;
                 assert!(is_list || usage.kept_bytes == 0, "{why}: {usage:?}");
                 assert!(is_list || report.problem_count == 0, "{why}: {:?}", report.problems);
                 if store.leaked().pieces > 0 && !is_list {
@@ -514,7 +514,7 @@ fn damage_in_what_was_dropped_leaks_and_the_rest_is_freed() {
 /// After a corrupt dead-list page, retained blocks go on a new page. Nothing accumulates in memory,
 /// and snapshots can still be taken, dropped and rolled back to.
 #[test]
-fn a_damaged_page_of_kept_blocks_leaks_and_the_next_ones_are_entered() {
+fn corrupt_dead_list_page_leaks_and_later_blocks_are_recorded() {
     let (bytes, _) = pool_of_everything();
     let none_leaked = |store: &Store| assert_eq!(store.leaked().pieces, 0);
     let mut met = 0;
@@ -528,14 +528,14 @@ fn a_damaged_page_of_kept_blocks_leaks_and_the_next_ones_are_entered() {
                 store.drop_db(Db(1)).unwrap();
                 // Corrupt garbage leaks, and is reported separately.
                 while store.reclaim(1000).unwrap() {}
-                committer.commit_now(&mut store).unwrap();
+                committer.checkpoint_now(&mut store).unwrap();
                 met += u32::from(store.leaked().first_at == Some(at));
                 match step {
                     0 => drop(store.take_snapshot(b"another", 3).unwrap()),
                     1 => drop(store.drop_snapshot(b"kept").unwrap()),
                     _ => drop(store.roll_back(b"kept", true).unwrap()),
                 }
-                committer.commit_now(&mut store).unwrap();
+                committer.checkpoint_now(&mut store).unwrap();
                 let name = if step == 1 { &b"nobody"[..] } else { b"kept" };
                 if let Some(pin) = store.pin_snapshot(name).unwrap() {
                     let found = pin.view().get(Db(1), &store.key(b"long")).unwrap().unwrap();
@@ -551,7 +551,7 @@ fn a_damaged_page_of_kept_blocks_leaks_and_the_next_ones_are_entered() {
 /// A slab with a corrupt record counts as full. Other writes succeed, and its dead blocks leak.
 #[test]
 #[ignore = "slow"]
-fn a_damaged_slab_record_costs_its_slab() {
+fn corrupt_slab_record_loses_only_its_slab() {
     let (bytes, wanted) = pool_of_everything();
     let records = structures(&bytes, |_| true).into_iter();
     let records: Vec<u64> =
@@ -569,7 +569,7 @@ fn a_damaged_slab_record_costs_its_slab() {
             let key = format!("more:{n}").into_bytes();
             store.put(Db(3), &store.key(&key), meta(Type::String), &[7; 3000]).unwrap();
         }
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
         committer.close().unwrap();
         let changed = read_all(&store).unwrap();
         met += u32::from(store.leaked().pieces > 0);
@@ -578,16 +578,16 @@ fn a_damaged_slab_record_costs_its_slab() {
         assert!(report.problems.iter().any(|p| p.contains("slab record")), "{:?}", report.problems);
         let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         assert_eq!(read_all(&store).unwrap(), changed);
-        clear_and_live_on(&mut store, &mut committer).expect("it lives on after a restart");
+        clear_and_refill(&mut store, &mut committer).expect("it lives on after a restart");
     }
     assert!(met > 5, "of most slabs something dies: {met}");
 }
 
 /// A pool whose snapshots cannot be read opens for reading, and nothing of it is written over.
 #[test]
-fn damaged_snapshots_leave_the_data_readable() {
+fn corrupt_snapshots_leave_the_data_readable() {
     let (bytes, wanted) = pool_of_everything();
-    for kind in [layout::kind::CATALOGUE, layout::kind::SNAPSHOT] {
+    for kind in [layout::kind::CATALOG, layout::kind::SNAPSHOT] {
         let (at, _) = blocks_of(&bytes, kind)[0];
         let mut pages = Pages::of(&bytes);
         pages.write(at + 16, &[bytes[at as usize + 16] ^ 1]);
@@ -627,29 +627,30 @@ fn damaged_snapshots_leave_the_data_readable() {
 /// A corrupt record that looks like one from an interrupted checkpoint must not be zeroed, or the
 /// other copy would become current.
 #[test]
-fn a_damaged_record_is_not_wiped_with_those_of_an_interrupted_commit() {
-    use cairn_store::alloc::record::{Committed, no_bits, read, wipe_void, write};
+fn sweep_does_not_zero_a_corrupt_record() {
+    use cairn_store::alloc::record::{CheckpointedEpochs, empty_bitmap, read, wipe_aborted, write};
     let len = layout::file_bytes(1) as usize;
     // The epochs of both copies; the later one is the corrupt one. The pool was opened at 10, and
     // is at 2000 when it is swept.
     for (older, newer) in [(5, 7), (5, 10), (10, 1500), (1400, 1500)] {
         for copy in [0, 1] {
             let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_bytes(&vec![0; len], CAPACITY))));
-            write(&mem, 0, 1 - copy, older, 1, &no_bits(1)).unwrap();
-            write(&mem, 0, copy, newer, 1, &no_bits(1)).unwrap();
+            write(&mem, 0, 1 - copy, older, 1, &empty_bitmap(1)).unwrap();
+            write(&mem, 0, copy, newer, 1, &empty_bitmap(1)).unwrap();
             let mut bytes = mem.bytes(0, len).unwrap().to_vec();
             let at = layout::record_at(0, copy) as usize + layout::record::EPOCH;
             bytes[at..at + 8].copy_from_slice(&500u64.to_le_bytes());
             let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_bytes(&bytes, CAPACITY))));
             let voids = vec![(10, 1000)];
-            let committed = Committed { epoch: 2000, voids: voids.clone(), is_fallback: false };
+            let committed =
+                CheckpointedEpochs { epoch: 2000, voids: voids.clone(), is_fallback: false };
             assert!(read(&mem, 0, &committed).is_err());
-            assert!(wipe_void(&mem, 0, &committed, 10).unwrap());
-            let later = Committed { epoch: 3000, ..Committed::default() };
+            assert!(wipe_aborted(&mem, 0, &committed, 10).unwrap());
+            let later = CheckpointedEpochs { epoch: 3000, ..CheckpointedEpochs::default() };
             let why = format!("{older} and {newer}: what counts is lost, and must not seem there");
             assert!(read(&mem, 0, &later).is_err(), "{why}");
             // A slab that was written since the open is not loaded again.
-            let at_open = Committed { epoch: 10, voids, is_fallback: false };
+            let at_open = CheckpointedEpochs { epoch: 10, voids, is_fallback: false };
             assert!(newer > 10 || read(&mem, 0, &at_open).is_err(), "{why}");
         }
     }
@@ -658,7 +659,7 @@ fn a_damaged_record_is_not_wiped_with_those_of_an_interrupted_commit() {
 /// Likewise within the sweeping process, which opened the pool at an earlier epoch than the sweep.
 #[test]
 #[ignore = "slow"]
-fn a_damaged_record_that_a_sweep_meets_stays_damaged_for_the_run_that_swept() {
+fn swept_corrupt_record_stays_corrupt_in_the_same_run() {
     let (mem, store, committer) = fill();
     let wanted = read_all(&store).unwrap();
     // Crash, so that the run's reserved epochs are aborted.
@@ -673,7 +674,7 @@ fn a_damaged_record_that_a_sweep_meets_stays_damaged_for_the_run_that_swept() {
         let (mut store, mut committer) = opened(&pages).unwrap();
         // An empty checkpoint, so that no record is read before the sweep.
         store.set_applied(Term(1), LogIndex(1), 0);
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
         assert!(!committer.sweep(u64::MAX).unwrap());
         for n in 0..2000u32 {
             let key = format!("more:{n}").into_bytes();
@@ -681,7 +682,7 @@ fn a_damaged_record_that_a_sweep_meets_stays_damaged_for_the_run_that_swept() {
             let key = format!("small:{n}").into_bytes();
             store.put(Db(3), &store.key(&key), meta(Type::String), &[7; 60]).unwrap();
         }
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
         let found = read_all(&store);
         assert!(found.is_ok_and(|found| found == wanted), "slab {slab} is written over");
     }

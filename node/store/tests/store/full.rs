@@ -2,11 +2,13 @@
 
 use cairn_protocol::seeds::seeds;
 
-use crate::common::{Rng, assert_sound, commit};
+use crate::common::{Rng, assert_consistent, checkpoint};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::media::{HeapMedia, Media, Medium};
 use cairn_store::persist::Mem;
-use cairn_store::{Db, Demand, Encoding, Key, Meta, PoolOptions, Spare, Store, StoreError, Type};
+use cairn_store::{
+    Db, Demand, Encoding, Key, Meta, PoolOptions, SpaceReserve, Store, StoreError, Type,
+};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -45,7 +47,7 @@ fn step(store: &mut Store, model: &mut Model, rng: &mut Rng) -> bool {
     match rng.below(3) {
         0 => {
             let (key, score) = (store.key(b"zset"), rng.below(1000) as f64);
-            let put = done(store.edit(DB, &key, |edit| edit.rank_put(&name, score)));
+            let put = done(store.edit(DB, &key, |edit| edit.zset_put(&name, score)));
             if put {
                 model.zset.insert(name, score);
             }
@@ -86,7 +88,7 @@ fn compare(store: &Store, model: &Model) {
     };
     let (mut zset, mut last) = (BTreeMap::new(), f64::MIN);
     tree(b"zset")
-        .ranked(0, false, &mut |name, score| {
+        .visit_by_rank(0, false, &mut |name, score| {
             assert!(last <= score);
             last = score;
             zset.insert(name.to_vec(), score);
@@ -115,7 +117,7 @@ fn compare(store: &Store, model: &Model) {
 }
 
 #[test]
-fn what_finds_no_room_has_changed_nothing() {
+fn write_that_does_not_fit_changes_nothing() {
     for seed in seeds(40) {
         println!("seed {seed}");
         let mut rng = Rng(seed);
@@ -125,7 +127,7 @@ fn what_finds_no_room_has_changed_nothing() {
         let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
         let mut model = Model::default();
         let build = |edit: &mut cairn_store::Edit<'_>, kind| match kind {
-            0 => edit.rank_put(b"first", 0.0).map(drop),
+            0 => edit.zset_put(b"first", 0.0).map(drop),
             1 => edit.put(b"first", b"1").map(drop),
             _ => edit.list_push_back(b"first"),
         };
@@ -140,7 +142,7 @@ fn what_finds_no_room_has_changed_nothing() {
         for _ in 0..100 + rng.below(800) {
             step(&mut store, &mut model, &mut rng);
         }
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
         let mut fulls = 0;
         for n in 0..100_000u64 {
             // Fill with blocks of all sizes, and free some again.
@@ -152,7 +154,7 @@ fn what_finds_no_room_has_changed_nothing() {
             let other = format!("filler:{}", rng.below(500));
             match rng.below(8) {
                 0 => drop(done(store.rename(DB, &key, DB, &store.key(other.as_bytes())))),
-                1 => drop(done(store.set_deadline(DB, &key, Some(rng.below(1 << 40))))),
+                1 => drop(done(store.set_expiry(DB, &key, Some(rng.below(1 << 40))))),
                 2 => drop(done(store.append(DB, &key, Encoding::Raw, &vec![b'a'; 9000]))),
                 _ => {}
             }
@@ -166,21 +168,21 @@ fn what_finds_no_room_has_changed_nothing() {
                 }
             }
             if n % 50 == 0 {
-                committer.commit_now(&mut store).unwrap();
+                committer.checkpoint_now(&mut store).unwrap();
             }
             if fulls == 200 {
                 break;
             }
         }
         assert_eq!(fulls, 200);
-        committer.commit_now(&mut store).unwrap();
-        committer.commit_now(&mut store).unwrap();
-        assert_sound(&mem);
+        committer.checkpoint_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
+        assert_consistent(&mem);
     }
 }
 
 #[test]
-fn room_in_extents_that_were_not_looked_at_yet_is_found_after_an_open() {
+fn free_space_in_unloaded_extents_is_found_after_reopen() {
     const CAPACITY: u64 = 40 << 20;
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY * 2))));
     let options =
@@ -192,13 +194,13 @@ fn room_in_extents_that_were_not_looked_at_yet_is_found_after_an_open() {
     while done(store.put(DB, &store.key(&name(keys)), TEXT, &value)) {
         keys += 1;
     }
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     // The last keys are in the last extents.
     for n in keys - 200..keys {
         assert!(store.remove(DB, &store.key(&name(n))).unwrap());
     }
     for _ in 0..3 {
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
         store.set_applied(Term(1), LogIndex(store.applied().1.0 + 1), 0);
     }
     drop((store, committer));
@@ -247,7 +249,7 @@ unsafe impl Media for Disk {
         self.give(file_bytes)?;
         self.heap.grow(file_bytes, backed)
     }
-    fn set_aside(&self, ahead: &[(u64, u64)]) -> Result<(), StoreError> {
+    fn preallocate(&self, ahead: &[(u64, u64)]) -> Result<(), StoreError> {
         let upto = ahead.iter().map(|(at, len)| at + len).max().unwrap_or(0);
         self.give(upto)?;
         self.aside_upto.fetch_max(upto, Ordering::Relaxed);
@@ -262,7 +264,7 @@ unsafe impl Media for Disk {
 }
 
 #[test]
-fn a_full_disk_halts_no_write_while_extents_that_were_not_looked_at_have_room() {
+fn writes_use_unloaded_extents_on_a_full_disk() {
     const CAPACITY: u64 = 100 << 20;
     let disk = Disk::new(CAPACITY);
     let mem = Arc::new(Mem::new(Box::new(disk.clone())));
@@ -276,12 +278,12 @@ fn a_full_disk_halts_no_write_while_extents_that_were_not_looked_at_have_room() 
     for n in 0..keys {
         store.put(DB, &store.key(&name(n)), TEXT, &value).unwrap();
     }
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     for n in keys / 2..keys / 2 + 500 {
         assert!(store.remove(DB, &store.key(&name(n))).unwrap());
     }
     for _ in 0..3 {
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
         store.set_applied(Term(1), LogIndex(store.applied().1.0 + 1), 0);
     }
     drop((store, committer));
@@ -298,16 +300,16 @@ fn a_full_disk_halts_no_write_while_extents_that_were_not_looked_at_have_room() 
 
 // Promise: failures.md#a-full-disk
 #[test]
-fn what_was_agreed_on_finds_room_on_a_full_disk_and_what_comes_is_known_to_find_none() {
+fn full_disk_fits_committed_writes_and_rejects_new_demand() {
     const CAPACITY: u64 = 100 << 20;
     let disk = Disk::new(CAPACITY);
     let mem = Arc::new(Mem::new(Box::new(disk.clone())));
     let options =
         PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
     let (mut store, _, _) = Store::open(mem, &options).unwrap();
-    store.ask_medium();
+    store.preallocate();
     disk.is_full.store(true, Ordering::Relaxed);
-    store.set_agreed(true);
+    store.set_applying_committed(true);
     let value = vec![b'v'; 16_000];
     let (mut puts, mut noticed_at) = (0u64, None);
     let refused = loop {
@@ -316,22 +318,24 @@ fn what_was_agreed_on_finds_room_on_a_full_disk_and_what_comes_is_known_to_find_
             break error;
         }
         puts += 1;
-        if store.medium_refusal().is_some() {
+        if store.storage_full_error().is_some() {
             noticed_at.get_or_insert(puts);
         }
     };
     let behind = puts - noticed_at.expect("it was noticed before the last put");
     assert!(behind * 16_000 > 4 << 20, "{behind} puts behind the one that noticed it");
-    assert!(refused.is_no_room(), "{refused:?}");
+    assert!(refused.is_out_of_space(), "{refused:?}");
     let more = Demand::of_any_size(16 << 20);
-    assert!(store.refuses_to_grow() && !store.has_plenty(&more, Spare::None));
-    assert!(!store.room_left().takes(&more, Spare::None));
-    store.ask_medium();
-    assert!(store.refuses_to_grow(), "nothing has changed");
+    assert!(store.is_storage_full() && !store.fits_free_slabs(&more, SpaceReserve::None));
+    assert!(!store.free_space().fits(&more, SpaceReserve::None));
+    store.preallocate();
+    assert!(store.is_storage_full(), "nothing has changed");
 
     disk.is_full.store(false, Ordering::Relaxed);
-    store.ask_medium();
-    assert!(store.medium_refusal().is_none() && store.has_plenty(&more, Spare::None));
+    store.preallocate();
+    assert!(
+        store.storage_full_error().is_none() && store.fits_free_slabs(&more, SpaceReserve::None)
+    );
     store.put(DB, &store.key(b"another"), TEXT, &value).unwrap();
 }
 
@@ -346,7 +350,7 @@ fn a_pool_that_is_running_out_of_slabs_says_so_before_it_is_full() {
     let name = |n: u64| format!("key:{n}").into_bytes();
     while done(store.put(DB, &store.key(&name(puts)), TEXT, &[b'v'; 16_000])) {
         puts += 1;
-        if store.is_cramped() {
+        if store.is_nearly_out_of_slabs() {
             cramped_at.get_or_insert(puts);
         }
     }
@@ -358,7 +362,7 @@ fn a_pool_that_is_running_out_of_slabs_says_so_before_it_is_full() {
 
 #[test]
 #[ignore = "slow"]
-fn long_values_that_replace_each_other_use_the_same_room_again() {
+fn overwriting_large_values_reuses_space() {
     const MIB: u64 = 1 << 20;
     let piece = vec![7; MIB as usize];
     for pieces in [1, 2] {
@@ -375,9 +379,9 @@ fn long_values_that_replace_each_other_use_the_same_room_again() {
             while store.has_dropped() {
                 store.reclaim(1).unwrap();
             }
-            commit(&mut store, &mut committer);
+            checkpoint(&mut store, &mut committer);
         }
         assert!(store.usage().extents_bytes < 24 * MIB, "{pieces}: {:?}", store.usage());
-        assert_sound(&mem);
+        assert_consistent(&mem);
     }
 }

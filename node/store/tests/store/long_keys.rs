@@ -5,11 +5,12 @@ use cairn_store::layout::pool::{OVERFLOWING_KEYS, SUPERBLOCK_AT, sb};
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
 use cairn_store::{
-    Committer, Db, Edit, Encoding, Evacuation, Meta, PoolOptions, Progress, Store, StoreError, Type,
+    Checkpointer, Compaction, CompactionProgress, Db, Edit, Encoding, Meta, PoolOptions, Store,
+    StoreError, Type,
 };
 use std::sync::Arc;
 
-use crate::common::assert_sound;
+use crate::common::assert_consistent;
 
 const DB: Db = Db(0);
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
@@ -18,13 +19,13 @@ const ZSET: Meta = Meta { ty: Type::ZSet, encoding: Encoding::Skiplist, deadline
 const LENGTHS: [usize; 8] =
     [KEY_INLINE_MAX, KEY_INLINE_MAX + 1, 16_368, 16_369, 32_736, 32_737, 500_000, KEY_MAX];
 
-fn open() -> (Arc<Mem>, Store, Committer) {
+fn open() -> (Arc<Mem>, Store, Checkpointer) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(64 << 20))));
     let (store, committer) = open_again(&mem);
     (mem, store, committer)
 }
 
-fn open_again(mem: &Arc<Mem>) -> (Store, Committer) {
+fn open_again(mem: &Arc<Mem>) -> (Store, Checkpointer) {
     let options = PoolOptions { capacity_bytes: 60 << 20, new_hash_key: [3, 4], new_uuid: [5; 16] };
     let (store, committer, _) = Store::open(mem.clone(), &options).unwrap();
     (store, committer)
@@ -41,7 +42,7 @@ fn name(len: usize, last: u8) -> Vec<u8> {
 #[ignore = "slow"]
 fn keys_of_any_length_are_found_changed_and_freed() {
     let (mem, mut store, mut committer) = open();
-    store.fill_limit();
+    store.enable_full_limit();
     for len in LENGTHS {
         let live = store.usage().live_bytes;
         for last in [b'a', b'b'] {
@@ -57,30 +58,30 @@ fn keys_of_any_length_are_found_changed_and_freed() {
         assert!(*found.key().unwrap() == a[..] && !found.has_key(&b).unwrap());
         assert!(store.get(DB, &store.key(&name(len, b'c'))).unwrap().is_none());
         // Each of these writes the blob again.
-        assert!(store.set_deadline(DB, &store.key(&a), Some(7)).unwrap());
+        assert!(store.set_expiry(DB, &store.key(&a), Some(7)).unwrap());
         assert_eq!(store.next_expired(7).unwrap(), Some((DB, a.clone())));
         store.append(DB, &store.key(&b), Encoding::Raw, &[1; 20_000]).unwrap();
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
         assert!(store.rename(DB, &store.key(&b), DB, &store.key(b"short")).unwrap());
         assert!(store.copy(DB, &store.key(b"short"), DB, &store.key(&b)).unwrap());
-        committer.commit_now(&mut store).unwrap();
-        assert_sound(&mem);
+        committer.checkpoint_now(&mut store).unwrap();
+        assert_consistent(&mem);
         for name in [&a[..], &b, b"short"] {
             assert!(store.remove(DB, &store.key(name)).unwrap(), "{len}");
         }
         while store.reclaim(1000).unwrap() {}
         assert_eq!(store.content_bytes(), 0);
-        (0..3).for_each(|_| committer.commit_now(&mut store).unwrap());
+        (0..3).for_each(|_| committer.checkpoint_now(&mut store).unwrap());
         while store.recycle_dead(1000) {}
         // The root and tables of slots remain.
-        assert!(assert_sound(&mem) < 20, "{len}");
+        assert!(assert_consistent(&mem) < 20, "{len}");
     }
 }
 
 #[test]
-fn members_stand_in_the_order_of_their_bytes() {
+fn long_members_sort_bytewise() {
     let (mem, mut store, mut committer) = open();
-    store.fill_limit();
+    store.enable_full_limit();
     let mut names: Vec<Vec<u8>> =
         LENGTHS[..7].iter().flat_map(|&len| [name(len, b'a'), name(len, b'z')]).collect();
     names.extend([b"m".to_vec(), b"nn".to_vec(), b"o".to_vec(), vec![]]);
@@ -89,14 +90,14 @@ fn members_stand_in_the_order_of_their_bytes() {
     let key = store.key(b"zset");
     store
         .build(DB, &key, ZSET, |edit| {
-            names.iter().try_for_each(|name| edit.rank_put(name, 1.0).map(drop))
+            names.iter().try_for_each(|name| edit.zset_put(name, 1.0).map(drop))
         })
         .unwrap();
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     names.sort();
     let record = store.get(DB, &key).unwrap().unwrap();
     let (tree, mut seen) = (store.tree(&record).unwrap(), Vec::new());
-    tree.ranked(0, false, &mut |name, _| {
+    tree.visit_by_rank(0, false, &mut |name, _| {
         seen.push(name.to_vec());
         Ok(true)
     })
@@ -106,48 +107,48 @@ fn members_stand_in_the_order_of_their_bytes() {
         assert_eq!(tree.rank_of(1.0, name).unwrap(), Some(rank));
         assert_eq!(tree.score(name).unwrap(), Some(1.0));
     }
-    assert_sound(&mem);
+    assert_consistent(&mem);
     assert!(store.copy(DB, &key, DB, &store.key(b"other")).unwrap());
     store
         .edit(DB, &key, |edit| {
             names.iter().try_for_each(|name| -> Result<(), StoreError> {
-                assert_eq!(edit.rank_remove(name)?, Some(1.0));
+                assert_eq!(edit.zset_remove(name)?, Some(1.0));
                 Ok(())
             })
         })
         .unwrap();
-    committer.commit_now(&mut store).unwrap();
-    assert_sound(&mem);
+    committer.checkpoint_now(&mut store).unwrap();
+    assert_consistent(&mem);
 }
 
 /// Otherwise their slabs could never be reused for other sizes.
 #[test]
-fn their_chunks_are_moved_out_of_slabs_that_are_emptied() {
+fn compaction_moves_key_chunks() {
     let (mem, mut store, mut committer) = open();
-    store.fill_limit();
+    store.enable_full_limit();
     let names = [name(40_000, b'a'), name(70_000, b'b')];
     store.put(DB, &store.key(&names[0]), TEXT, b"value").unwrap();
     let set = |edit: &mut Edit<'_>| edit.put(&names[1], b"").map(drop);
     store.build(DB, &store.key(b"set"), SET, set).unwrap();
-    committer.commit_now(&mut store).unwrap();
-    let (mut pass, mut steps) = (Evacuation::of_everything(), 0..1000);
-    while store.evacuate(&mut pass, 300, true).unwrap() != Progress::Done {
+    committer.checkpoint_now(&mut store).unwrap();
+    let (mut pass, mut steps) = (Compaction::exhaustive(), 0..1000);
+    while store.compact(&mut pass, 300, true).unwrap() != CompactionProgress::Done {
         assert!(steps.next().is_some(), "it comes to no end");
         // An empty epoch would not be checkpointed.
         store.put(DB, &store.key(b"tick"), TEXT, b"").unwrap();
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
     }
-    let done = pass.done();
+    let done = pass.stats();
     assert!(done.bytes >= 110_000 && done.missed_slabs == 0, "{done:?}");
     assert!(store.get(DB, &store.key(&names[0])).unwrap().is_some());
     let record = store.get(DB, &store.key(b"set")).unwrap().unwrap();
     assert!(store.tree(&record).unwrap().member(&names[1]).unwrap().is_some());
-    committer.commit_now(&mut store).unwrap();
-    assert_sound(&mem);
+    committer.checkpoint_now(&mut store).unwrap();
+    assert_consistent(&mem);
 }
 
 #[test]
-fn a_pool_is_marked_with_the_first_of_them_and_takes_none_before_all_builds_do() {
+fn overflow_keys_need_the_full_limit_and_set_a_feature_bit() {
     let (mem, mut store, mut committer) = open();
     let is_marked = |mem: &Mem| {
         SUPERBLOCK_AT
@@ -162,18 +163,18 @@ fn a_pool_is_marked_with_the_first_of_them_and_takes_none_before_all_builds_do()
     let refused = store.build(DB, &store.key(b"set"), SET, |edit| edit.put(&long, b"").map(drop));
     assert_eq!(refused.unwrap_err().to_string(), wanted);
     assert_eq!(store.len(DB), 1);
-    store.fill_limit();
-    committer.commit_now(&mut store).unwrap();
+    store.enable_full_limit();
+    committer.checkpoint_now(&mut store).unwrap();
     assert!(!is_marked(&mem));
     store.build(DB, &store.key(b"set"), SET, |edit| edit.put(&long, b"").map(drop)).unwrap();
-    committer.commit_now(&mut store).unwrap();
+    committer.checkpoint_now(&mut store).unwrap();
     assert!(is_marked(&mem));
     drop((store, committer));
     let (mut store, mut committer) = open_again(&mem);
     // Both copies of the superblock are written again.
     for last in [b'a', b'b'] {
         store.put(DB, &store.key(&[last]), TEXT, b"").unwrap();
-        committer.commit_now(&mut store).unwrap();
+        committer.checkpoint_now(&mut store).unwrap();
     }
     assert!(is_marked(&mem), "a restart forgets it");
     let refused = store.put(DB, &store.key(&name(KEY_MAX + 1, b'a')), TEXT, b"").unwrap_err();

@@ -3,15 +3,15 @@
 mod backup;
 mod collections;
 mod common;
+mod compaction;
 mod crash;
 mod dax;
-mod evacuate;
 mod fields;
 mod flips;
 mod full;
 mod fuzz;
-mod kept;
 mod long_keys;
 mod model;
 mod resume;
+mod snapshot_space;
 mod transfer;

@@ -2,13 +2,13 @@
 //!
 //! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
-use crate::common::{Rng, assert_sound, seeds};
+use crate::common::{Rng, assert_consistent, seeds};
 use cairn_store::check::check;
 use cairn_store::layout::pool::SLABS_PER_EXTENT;
 use cairn_store::media::{CrashMedia, Granularity, HeapMedia};
 use cairn_store::persist::Mem;
 use cairn_store::{
-    Bound, Committer, Db, Encoding, Evacuation, Meta, Pin, PoolOptions, Published, Record,
+    Bound, Checkpointer, Compaction, Db, DurableEpoch, Encoding, Meta, Pin, PoolOptions, Record,
     SnapshotOutcome, Store, StoreError, Tree, Type, View,
 };
 use std::collections::BTreeMap;
@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 mod databases;
+mod speculation;
 mod streams;
 mod transfer;
-mod trial;
 
 const CAPACITY: u64 = 64 << 20;
 const OPTIONS: PoolOptions =
@@ -26,48 +26,48 @@ const OPTIONS: PoolOptions =
 
 /// A key's value in the model.
 #[derive(Debug, Clone, PartialEq)]
-enum Kept {
+enum ModelValue {
     Text(Vec<u8>),
     Members(BTreeMap<Vec<u8>, Vec<u8>>),
     Ranked(BTreeMap<Vec<u8>, i64>),
     List(Vec<Vec<u8>>),
-    Stream(streams::Kept),
+    Stream(streams::StreamModel),
 }
 
-impl Kept {
+impl ModelValue {
     fn text(&mut self) -> &mut Vec<u8> {
         match self {
-            Kept::Text(text) => text,
+            ModelValue::Text(text) => text,
             _ => panic!("a collection where a string should be"),
         }
     }
 
     fn is_text(&self) -> bool {
-        matches!(self, Kept::Text(_))
+        matches!(self, ModelValue::Text(_))
     }
 }
 
-impl Default for Kept {
-    fn default() -> Kept {
-        Kept::Text(Vec::new())
+impl Default for ModelValue {
+    fn default() -> ModelValue {
+        ModelValue::Text(Vec::new())
     }
 }
 
-type Content = BTreeMap<(u64, Vec<u8>), (Kept, Option<u64>)>;
+type Content = BTreeMap<(u64, Vec<u8>), (ModelValue, Option<u64>)>;
 
 /// Reads a stored value into the model's form.
-fn kept<'a>(view: &View<'a>, record: &Record<'a>) -> Kept {
+fn read_value<'a>(view: &View<'a>, record: &Record<'a>) -> ModelValue {
     let Some(tree) = view.tree(record) else {
-        return Kept::Text(record.value().to_vec().unwrap());
+        return ModelValue::Text(record.value().to_vec().unwrap());
     };
     if record.ty() == Type::ZSet {
-        return Kept::Ranked(ranked(&tree));
+        return ModelValue::Ranked(read_zset(&tree));
     }
     if record.ty() == Type::List {
-        return Kept::List(elements(&tree));
+        return ModelValue::List(elements(&tree));
     }
     if record.ty() == Type::Stream {
-        return Kept::Stream(streams::kept(&tree));
+        return ModelValue::Stream(streams::read_stream(&tree));
     }
     let mut members = BTreeMap::new();
     tree.for_each(&mut |member| {
@@ -79,13 +79,13 @@ fn kept<'a>(view: &View<'a>, record: &Record<'a>) -> Kept {
     })
     .unwrap();
     assert_eq!(tree.len(), members.len() as u64);
-    Kept::Members(members)
+    ModelValue::Members(members)
 }
 
 /// Reads a sorted set's members, asserting their order.
-fn ranked(tree: &Tree<'_>) -> BTreeMap<Vec<u8>, i64> {
+fn read_zset(tree: &Tree<'_>) -> BTreeMap<Vec<u8>, i64> {
     let (mut members, mut order) = (BTreeMap::new(), Vec::new());
-    tree.ranked(0, false, &mut |name, score| {
+    tree.visit_by_rank(0, false, &mut |name, score| {
         assert_eq!(tree.rank_of(score, name)?, Some(order.len() as u64));
         members.insert(name.to_vec(), score as i64);
         order.push((score as i64, name.to_vec()));
@@ -125,7 +125,7 @@ fn content(view: View<'_>) -> Content {
         loop {
             cursor = view
                 .scan(Db(db), cursor, &mut |record| {
-                    let value = (kept(&view, record), record.deadline_ms());
+                    let value = (read_value(&view, record), record.deadline_ms());
                     let old = out.insert((db, record.key()?.into_owned()), value);
                     assert!(old.is_none(), "a quiet scan shows a key once");
                     Ok(db % 2 == 0)
@@ -171,7 +171,7 @@ fn value(rng: &mut Rng) -> Vec<u8> {
     (0..len).map(|i| byte.wrapping_add(i as u8)).collect()
 }
 
-fn deadline(rng: &mut Rng) -> Option<u64> {
+fn random_expiry(rng: &mut Rng) -> Option<u64> {
     (rng.below(3) == 0).then(|| 1_000 + rng.below(50))
 }
 
@@ -195,7 +195,7 @@ fn member(rng: &mut Rng) -> Vec<u8> {
 
 /// Builds a collection, which is sometimes empty or aborted.
 fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
-    let deadline_ms = deadline(rng);
+    let deadline_ms = random_expiry(rng);
     let mut members = BTreeMap::new();
     for _ in 0..[0, 3, 20, 200][rng.below(4) as usize] {
         members.insert(member(rng), value(rng));
@@ -215,7 +215,7 @@ fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8
     if members.is_empty() {
         model.remove(&at);
     } else {
-        model.insert(at, (Kept::Members(members), deadline_ms));
+        model.insert(at, (ModelValue::Members(members), deadline_ms));
     }
 }
 
@@ -223,7 +223,7 @@ fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8
 fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
     let members = match model.get_mut(&at) {
-        Some((Kept::Members(members), _)) => Some(members),
+        Some((ModelValue::Members(members), _)) => Some(members),
         _ => None,
     };
     let is_collection = members.is_some();
@@ -253,8 +253,8 @@ fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>
 }
 
 /// Makes a key a sorted set.
-fn build_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
-    let deadline_ms = deadline(rng);
+fn build_zset(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
+    let deadline_ms = random_expiry(rng);
     let mut members = BTreeMap::new();
     for _ in 0..[3, 20, 200][rng.below(3) as usize] {
         members.insert(member(rng), rng.below(9) as i64 - 4);
@@ -262,26 +262,26 @@ fn build_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64,
     let key = store.key(&at.1);
     let done = store.build(Db(at.0), &key, Meta { deadline_ms, ..ZSET }, |edit| {
         members.iter().try_for_each(|(name, &score)| {
-            assert_eq!(edit.rank_put(name, score as f64)?, None);
+            assert_eq!(edit.zset_put(name, score as f64)?, None);
             Ok::<(), StoreError>(())
         })
     });
     done.unwrap();
-    model.insert(at, (Kept::Ranked(members), deadline_ms));
+    model.insert(at, (ModelValue::Ranked(members), deadline_ms));
 }
 
 /// Changes a sorted set member by member.
-fn edit_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
+fn edit_zset(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
-    let Some((Kept::Ranked(members), _)) = model.get_mut(&at) else { return };
+    let Some((ModelValue::Ranked(members), _)) = model.get_mut(&at) else { return };
     let adding = 1 + rng.below(3);
     let done = store.edit(Db(at.0), &key, |edit| -> Result<(), StoreError> {
         for _ in 0..rng.below(30) {
             let (name, score) = (member(rng), rng.below(9) as i64 - 4);
             let (was, old) = if rng.below(4) < adding {
-                (edit.rank_put(&name, score as f64)?, members.insert(name, score))
+                (edit.zset_put(&name, score as f64)?, members.insert(name, score))
             } else {
-                (edit.rank_remove(&name)?, members.remove(&name))
+                (edit.zset_remove(&name)?, members.remove(&name))
             };
             assert_eq!(was.map(|score| score as i64), old);
             assert_eq!(edit.len(), members.len() as u64);
@@ -298,7 +298,7 @@ fn edit_ranked(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, 
 
 /// Makes a key a list.
 fn build_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
-    let deadline_ms = deadline(rng);
+    let deadline_ms = random_expiry(rng);
     let mut elements = Vec::new();
     for _ in 0..[3, 20, 200][rng.below(3) as usize] {
         elements.push(value(rng));
@@ -308,13 +308,13 @@ fn build_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, V
         elements.iter().try_for_each(|element| edit.list_push_back(element))
     });
     done.unwrap();
-    model.insert(at, (Kept::List(elements), deadline_ms));
+    model.insert(at, (ModelValue::List(elements), deadline_ms));
 }
 
 /// Changes a list element by element, and sometimes by much.
 fn edit_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
-    let Some((Kept::List(elements), _)) = model.get_mut(&at) else { return };
+    let Some((ModelValue::List(elements), _)) = model.get_mut(&at) else { return };
     let done = store.edit(Db(at.0), &key, |edit| -> Result<(), StoreError> {
         for _ in 0..rng.below(20) {
             let index = rng.below(elements.len() as u64 + 1);
@@ -371,7 +371,7 @@ fn any_db(rng: &mut Rng) -> u64 {
 /// Applies one random operation to the store and the model.
 fn step(store: &mut Store, model: &mut Content, rng: &mut Rng, universe: u64) {
     // Enables long names.
-    store.fill_limit();
+    store.enable_full_limit();
     let db = any_db(rng);
     let name = key_name(rng, universe);
     let other = key_name(rng, universe);
@@ -379,27 +379,27 @@ fn step(store: &mut Store, model: &mut Content, rng: &mut Rng, universe: u64) {
     let at = (db, name.clone());
     match rng.below(100) {
         0..=3 => build(store, model, rng, at),
-        4..=6 => build_ranked(store, model, rng, at),
+        4..=6 => build_zset(store, model, rng, at),
         7..=8 => build_list(store, model, rng, at),
         9 => streams::build(store, model, rng, at),
         10..=29 => match model.get(&at) {
-            Some((Kept::Ranked(_), _)) => edit_ranked(store, model, rng, at),
-            Some((Kept::List(_), _)) => edit_list(store, model, rng, at),
-            Some((Kept::Stream(_), _)) => streams::edit(store, model, rng, at),
+            Some((ModelValue::Ranked(_), _)) => edit_zset(store, model, rng, at),
+            Some((ModelValue::List(_), _)) => edit_list(store, model, rng, at),
+            Some((ModelValue::Stream(_), _)) => streams::edit(store, model, rng, at),
             _ => edit(store, model, rng, at),
         },
         30..=49 => {
-            let (value, deadline_ms) = (value(rng), deadline(rng));
+            let (value, deadline_ms) = (value(rng), random_expiry(rng));
             store.put(Db(db), &key, Meta { deadline_ms, ..TEXT }, &value).unwrap();
-            model.insert(at, (Kept::Text(value), deadline_ms));
+            model.insert(at, (ModelValue::Text(value), deadline_ms));
         }
         50..=69 => {
             let was = store.remove(Db(db), &key).unwrap();
             assert_eq!(was, model.remove(&at).is_some());
         }
         70..=74 => {
-            let deadline_ms = deadline(rng);
-            let was = store.set_deadline(Db(db), &key, deadline_ms).unwrap();
+            let deadline_ms = random_expiry(rng);
+            let was = store.set_expiry(Db(db), &key, deadline_ms).unwrap();
             assert_eq!(was, model.get_mut(&at).map(|v| v.1 = deadline_ms).is_some());
         }
         75..=79 if is_text(model, &at) => {
@@ -455,13 +455,13 @@ fn step(store: &mut Store, model: &mut Content, rng: &mut Rng, universe: u64) {
             let all = std::mem::take(model).into_iter();
             *model = all.map(|((db, key), value)| ((place(Db(db)).0, key), value)).collect();
         }
-        97..=98 if !store.is_on_trial() => databases::step(store, model, rng),
+        97..=98 if !store.is_speculating() => databases::step(store, model, rng),
         94..=96 => {
             store.reclaim(20).unwrap();
         }
         _ => {
             let found = store.get(Db(db), &key).unwrap();
-            let found = found.map(|r| (kept(&store.view(), &r), r.deadline_ms()));
+            let found = found.map(|r| (read_value(&store.view(), &r), r.deadline_ms()));
             assert_eq!(found.as_ref(), model.get(&at));
         }
     }
@@ -469,40 +469,40 @@ fn step(store: &mut Store, model: &mut Content, rng: &mut Rng, universe: u64) {
 }
 
 /// Runs a few steps of exhaustive compaction, starting a pass if needed.
-fn evacuate(store: &mut Store, pass: &mut Evacuation, rng: &mut Rng) {
+fn compact(store: &mut Store, pass: &mut Compaction, rng: &mut Rng) {
     let budget = 1 + rng.below(200) as usize;
     for _ in 0..rng.below(40) {
-        store.evacuate(pass, budget, rng.below(2) == 0).unwrap();
+        store.compact(pass, budget, rng.below(2) == 0).unwrap();
     }
     store.recycle_dead(rng.below(500) as usize);
-    give_back(store, rng);
+    shrink(store, rng);
     if rng.below(50) == 0 {
-        store.stop_evacuation(pass);
+        store.stop_compaction(pass);
     }
 }
 
 /// Truncates part of the file's surplus, if allowed.
-fn give_back(store: &mut Store, rng: &mut Rng) {
+fn shrink(store: &mut Store, rng: &mut Rng) {
     let before = store.mem_arc().media().len();
     for _ in 0..rng.below(4) {
-        store.shrink_some().unwrap();
+        store.shrink_step().unwrap();
     }
-    CUT_BYTES.fetch_add(before - store.mem_arc().media().len(), Ordering::Relaxed);
+    TRUNCATED_BYTES.fetch_add(before - store.mem_arc().media().len(), Ordering::Relaxed);
 }
 
 /// Total bytes truncated by all tests here.
-static CUT_BYTES: AtomicU64 = AtomicU64::new(0);
+static TRUNCATED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-fn commit(store: &mut Store, committer: &mut Committer) {
+fn checkpoint(store: &mut Store, committer: &mut Checkpointer) {
     if let Some(sealed) = store.seal() {
-        let published = committer.commit(sealed).unwrap();
+        let published = committer.checkpoint(sealed).unwrap();
         release(store, published);
     }
 }
 
 /// Releases a checkpoint and scrubs the pool. No block may look corrupt, including dead ones still
 /// visible to pins or the fallback root.
-fn release(store: &mut Store, published: Published) {
+fn release(store: &mut Store, published: DurableEpoch) {
     store.release(published);
     for extent in 0..store.extents() {
         for within in 0..SLABS_PER_EXTENT {
@@ -536,35 +536,35 @@ fn histories_agree_with_a_map_and_survive_crashes() {
         let mut current = media;
         let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         let (mut model, mut committed) = (Content::new(), Content::new());
-        let mut pass = Evacuation::of_everything();
+        let mut pass = Compaction::exhaustive();
         let mut held = None;
         let universe = [30, 300, 3000][rng.below(3) as usize];
         for _ in 0..rng.below(1500) {
             match rng.below(200) {
                 0..=5 => {
-                    commit(&mut store, &mut committer);
+                    checkpoint(&mut store, &mut committer);
                     committed = model.clone();
                     if std::env::var_os("CAIRN_SEED").is_some() {
-                        assert_sound(&mem);
+                        assert_consistent(&mem);
                     }
                 }
                 6 => {
                     drop(store.pin());
                 }
                 29 if !seed.is_multiple_of(3) => {
-                    store.begin_fourth_engine();
+                    store.enable_engine_v4();
                     for (db, name) in model.keys().filter(|_| rng.below(2) == 0) {
                         store.unlist(Db(*db), &store.key(name)).unwrap();
                     }
                 }
                 30 => assert_next_expired(&store, &model),
-                9..=20 => evacuate(&mut store, &mut pass, &mut rng),
+                9..=20 => compact(&mut store, &mut pass, &mut rng),
                 21..=26 => {
-                    see(held.take());
-                    held = trial::try_out(&mut store, &model, &mut rng, universe);
+                    assert_pin_unchanged(held.take());
+                    held = speculation::speculate_and_undo(&mut store, &model, &mut rng, universe);
                 }
                 27..=28 => {
-                    see(held.take());
+                    assert_pin_unchanged(held.take());
                     held = rng.below(2).eq(&0).then(|| (store.pin(), model.clone()));
                     step(&mut store, &mut model, &mut rng, universe);
                     store.rewind().unwrap();
@@ -572,13 +572,13 @@ fn histories_agree_with_a_map_and_survive_crashes() {
                     assert!(content(store.view()) == model, "a rewind leaves the last epoch");
                 }
                 7..=8 => {
-                    see(held.take());
+                    assert_pin_unchanged(held.take());
                     let image = current.crash();
                     current =
                         Arc::new(CrashMedia::from_image(&image, CAPACITY, granularity, rng.next()));
                     mem = Arc::new(Mem::new(Box::new(current.clone())));
                     (store, committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
-                    pass = Evacuation::of_everything();
+                    pass = Compaction::exhaustive();
                     if rng.below(2) == 0 {
                         committer.sweep(2).unwrap();
                     }
@@ -588,21 +588,21 @@ fn histories_agree_with_a_map_and_survive_crashes() {
                 _ => step(&mut store, &mut model, &mut rng, universe),
             }
         }
-        see(held);
+        assert_pin_unchanged(held);
         assert_next_expired(&store, &model);
         assert!(content(store.view()) == model);
-        commit(&mut store, &mut committer);
+        checkpoint(&mut store, &mut committer);
         let report = check(mem, true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");
         assert_eq!(report.keys, model.len() as u64 - hidden(&model));
     }
-    let cut_mib = CUT_BYTES.load(Ordering::Relaxed) >> 20;
+    let cut_mib = TRUNCATED_BYTES.load(Ordering::Relaxed) >> 20;
     println!("{cut_mib} MiB were given back");
     assert!(cut_mib > 0 || seeds(12).count() < 12);
 }
 
 /// Asserts that a held pin still sees its original content.
-fn see(held: Option<(Pin, Content)>) {
+fn assert_pin_unchanged(held: Option<(Pin, Content)>) {
     if let Some((pin, model)) = held {
         assert!(content(pin.view()) == model, "a pin keeps what it saw");
     }
@@ -681,15 +681,15 @@ fn crash_at_every_persist_point(
     for _ in 0..60 {
         step(&mut store, &mut model, &mut rng, 40);
     }
-    commit(&mut store, &mut committer);
+    checkpoint(&mut store, &mut committer);
     break_it(&media);
     let (mut images, mut wrong) = (0, 0);
     let mut before = model.clone();
-    let mut pass = Evacuation::of_everything();
+    let mut pass = Compaction::exhaustive();
     for _ in 0..3 {
         for _ in 0..6 {
             step(&mut store, &mut model, &mut rng, 40);
-            evacuate(&mut store, &mut pass, &mut rng);
+            compact(&mut store, &mut pass, &mut rng);
         }
         let Some(sealed) = store.seal() else { continue };
         // The writer works on the next epoch during this one's checkpoint.
@@ -697,12 +697,12 @@ fn crash_at_every_persist_point(
         let mut next = model.clone();
         for _ in 0..4 {
             step(&mut store, &mut next, &mut rng, 40);
-            evacuate(&mut store, &mut pass, &mut rng);
+            compact(&mut store, &mut pass, &mut rng);
         }
         let found = Arc::new(Mutex::new(Images::default()));
         let kept = found.clone();
         media.on_persist(1, Box::new(move |image| kept.lock().unwrap().push(image.bytes)));
-        let published = committer.commit(sealed).unwrap();
+        let published = committer.checkpoint(sealed).unwrap();
         media.stop();
         release(&mut store, published);
         let mut found = std::mem::take(&mut *found.lock().unwrap()).all();
@@ -804,15 +804,15 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
         let mut current = media;
         let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
         let (mut model, mut committed) = (History::default(), History::default());
-        let mut pass = Evacuation::of_everything();
+        let mut pass = Compaction::exhaustive();
         let universe = [10, 100, 1000][rng.below(3) as usize];
         for _ in 0..rng.below(1000) {
             match rng.below(100) {
                 0..=3 => {
-                    commit(&mut store, &mut committer);
+                    checkpoint(&mut store, &mut committer);
                     committed = model.clone();
                     if std::env::var_os("CAIRN_SEED").is_some() {
-                        assert_sound(&mem);
+                        assert_consistent(&mem);
                     }
                 }
                 4 => {
@@ -822,14 +822,19 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
                     current = Arc::new(crashed);
                     mem = Arc::new(Mem::new(Box::new(current.clone())));
                     (store, committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
-                    pass = Evacuation::of_everything();
+                    pass = Compaction::exhaustive();
                     model = committed.clone();
                     assert!(history(&store) == model, "a crash leaves the committed state");
                 }
                 5..=12 => step_snapshots(&mut store, &mut model, &mut rng),
-                21..=28 => evacuate(&mut store, &mut pass, &mut rng),
+                21..=28 => compact(&mut store, &mut pass, &mut rng),
                 33..=40 => databases::step(&mut store, &mut model.live, &mut rng),
-                29..=32 => drop(trial::try_out(&mut store, &model.live, &mut rng, universe)),
+                29..=32 => drop(speculation::speculate_and_undo(
+                    &mut store,
+                    &model.live,
+                    &mut rng,
+                    universe,
+                )),
                 13..=20 => {
                     store.reclaim(rng.below(200) as usize).unwrap();
                 }
@@ -837,18 +842,18 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
             }
         }
         assert!(history(&store) == model);
-        commit(&mut store, &mut committer);
-        assert_sound(&mem);
+        checkpoint(&mut store, &mut committer);
+        assert_consistent(&mem);
         // After dropping everything, only the empty root, catalog, derived rows and table remain.
         for (name, _) in model.snapshots {
             assert_eq!(store.drop_snapshot(&name).unwrap(), SnapshotOutcome::Done);
         }
         match seed % 2 {
-            0 => store.forget_all().unwrap(),
-            _ => databases::DATABASES.into_iter().rev().for_each(|db| store.forget_db(db).unwrap()),
+            0 => store.delete_all_dbs().unwrap(),
+            _ => databases::DATABASES.into_iter().rev().for_each(|db| store.delete_db(db).unwrap()),
         }
         while store.reclaim(1000).unwrap() {}
-        commit(&mut store, &mut committer);
+        checkpoint(&mut store, &mut committer);
         let report = check(mem.clone(), true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");
         assert!(report.blocks <= 4, "{report:?}");
@@ -859,7 +864,7 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
 // Promise: consistency.md#durability
 #[test]
 #[ignore = "slow"]
-fn a_crash_at_any_persist_point_of_a_commit_leaves_one_epoch_or_the_other() {
+fn checkpoint_is_atomic_at_every_persist_point() {
     let mut total = 0;
     for seed in seeds(2) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
@@ -879,10 +884,10 @@ fn a_lost_fence_or_flush_is_caught() {
         let mut seeds = [4, 16].into_iter().chain(5..64);
         seeds.any(|seed| crash_at_every_persist_point(seed, true, break_it).1 > 0)
     };
-    assert!(caught(|media| media.lose_fence(0)), "the fence before the superblock");
-    assert!(caught(|media| media.lose_fence(1)), "the fence after the superblock");
-    assert!(caught(|media| media.lose_flush_every(2)), "every second flush");
-    assert!(caught(|media| media.lose_flush_every(7)), "every seventh flush");
+    assert!(caught(|media| media.skip_fence(0)), "the fence before the superblock");
+    assert!(caught(|media| media.skip_fence(1)), "the fence after the superblock");
+    assert!(caught(|media| media.skip_flush_every(2)), "every second flush");
+    assert!(caught(|media| media.skip_flush_every(7)), "every seventh flush");
 }
 
 /// Reads at startup must neither wait for a busy disk nor modify the file.
@@ -894,21 +899,21 @@ fn a_pool_that_is_opened_early_is_read_and_not_written() {
     let (mut store, mut committer, _) = Store::open_file(&path, &OPTIONS).unwrap();
     let key = store.key(b"key");
     store.put(Db(0), &key, text, b"value").unwrap();
-    commit(&mut store, &mut committer);
+    checkpoint(&mut store, &mut committer);
     drop((store, committer));
     let before = std::fs::read(&path).unwrap();
 
     let (store, mut committer, _) = Store::open_file_early(&path, &OPTIONS).unwrap();
     let found = store.get(Db(0), &key).unwrap().expect("it was committed");
     assert_eq!(found.value().to_vec().unwrap(), b"value");
-    assert!(!committer.is_begun() && std::fs::read(&path).unwrap() == before);
+    assert!(!committer.is_writable() && std::fs::read(&path).unwrap() == before);
     committer.begin().unwrap();
-    assert!(committer.is_begun() && std::fs::read(&path).unwrap() != before);
+    assert!(committer.is_writable() && std::fs::read(&path).unwrap() != before);
 }
 
 // Promise: failures.md#at-a-start
 #[test]
-fn a_damaged_superblock_falls_back_to_the_epoch_before_and_two_are_an_error() {
+fn one_corrupt_superblock_falls_back_and_two_are_an_error() {
     let media = Arc::new(CrashMedia::new(CAPACITY, Granularity::Page, 1));
     let mem = Arc::new(Mem::new(Box::new(media.clone())));
     let (mut store, mut committer, _) = Store::open(mem, &OPTIONS).unwrap();
@@ -918,7 +923,7 @@ fn a_damaged_superblock_falls_back_to_the_epoch_before_and_two_are_an_error() {
         for _ in 0..80 {
             step(&mut store, &mut model, &mut rng, 60);
         }
-        commit(&mut store, &mut committer);
+        checkpoint(&mut store, &mut committer);
         states.push(model.clone());
     }
     let image = media.crash();
@@ -949,14 +954,14 @@ fn overwriting_for_ever_takes_bounded_space() {
     for name in &names {
         store.put(Db(0), &store.key(name), TEXT, &[1; 100]).unwrap();
     }
-    commit(&mut store, &mut committer);
+    checkpoint(&mut store, &mut committer);
     let first = store.usage();
     for round in 0..60 {
         for _ in 0..1000 {
             let name = &names[rng.below(5000) as usize];
             store.put(Db(0), &store.key(name), TEXT, &[round; 100]).unwrap();
         }
-        commit(&mut store, &mut committer);
+        checkpoint(&mut store, &mut committer);
     }
     let last = store.usage();
     assert_eq!(first.live_bytes, last.live_bytes);
@@ -977,7 +982,7 @@ fn a_pin_keeps_what_it_saw() {
         for name in &names {
             store.put(Db(0), &store.key(name), TEXT, &[round; 50]).unwrap();
         }
-        commit(&mut store, &mut committer);
+        checkpoint(&mut store, &mut committer);
     }
     let seen = pin.view();
     for name in &names {
@@ -993,22 +998,22 @@ fn a_full_pool_says_so_and_deletes_work() {
     let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
     store.set_limit_bytes(options.capacity_bytes);
     let mut count = 0u64;
-    while store.room_for(Store::cost(16, 1000)) {
+    while store.fits_limit(Store::cost(16, 1000)) {
         store.put(Db(0), &store.key(format!("{count:016}").as_bytes()), TEXT, &[7; 1000]).unwrap();
         count += 1;
         if count.is_multiple_of(500) {
-            commit(&mut store, &mut committer);
+            checkpoint(&mut store, &mut committer);
         }
     }
     assert!(count * 1000 > 7 << 20, "{count} values of 1000 bytes fit in 16 MiB");
     for i in 0..count {
         assert!(store.remove(Db(0), &store.key(format!("{i:016}").as_bytes())).unwrap());
         if i % 500 == 0 {
-            commit(&mut store, &mut committer);
+            checkpoint(&mut store, &mut committer);
         }
     }
-    assert!(store.room_for(7 << 20));
-    commit(&mut store, &mut committer);
-    assert_sound(&mem);
+    assert!(store.fits_limit(7 << 20));
+    checkpoint(&mut store, &mut committer);
+    assert_consistent(&mem);
     assert_eq!(store.len(Db(0)), 0);
 }

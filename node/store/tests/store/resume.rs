@@ -3,7 +3,7 @@
 
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::check::check_file;
-use cairn_store::{Committer, Db, Encoding, Meta, PoolOptions, Store, Type, resume_path};
+use cairn_store::{Checkpointer, Db, Encoding, Meta, PoolOptions, Store, Type, resume_path};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,13 @@ const ALL: u64 = 900;
 
 struct Process {
     store: Store,
-    committer: Committer,
+    committer: Checkpointer,
 }
 
 impl Process {
     fn start(pool: &Path) -> Process {
         let (mut store, committer, _) = Store::open_file(pool, &OPTIONS).unwrap();
-        assert!(store.keep_resumable(BOOT), "tests run where a process can leave something");
+        assert!(store.enable_resume(BOOT), "tests run where a process can leave something");
         Process { store, committer }
     }
 
@@ -41,7 +41,7 @@ impl Process {
             self.store.end_entry();
             if index % 300 == 0 {
                 let sealed = self.store.seal().unwrap();
-                self.store.release(self.committer.commit(sealed).unwrap());
+                self.store.release(self.committer.checkpoint(sealed).unwrap());
             }
         }
     }
@@ -68,7 +68,7 @@ fn copy_of(file: &Path) -> PathBuf {
 }
 
 /// Returns the entry that the next process resumes at, or `None` if it must replay.
-fn go_on(pool: &Path, last: (Term, LogIndex)) -> Option<u64> {
+fn try_resume(pool: &Path, last: (Term, LogIndex)) -> Option<u64> {
     let (mut store, _, _) = Store::open_file(pool, &OPTIONS).unwrap();
     let resumed = store.resume(BOOT, last).unwrap();
     let (_, LogIndex(index)) = store.applied();
@@ -97,17 +97,17 @@ fn replace(from: &Path, to: &Path) {
 // Promise: consistency.md#restart
 #[test]
 #[ignore = "slow"]
-fn nothing_that_was_put_back_from_a_copy_is_taken_for_what_a_process_left() {
+fn files_restored_from_a_copy_are_never_resumed() {
     let last = (Term(2), LogIndex(ALL));
     let dir = || tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
     let whole = dir();
-    assert_eq!(go_on(&killed(whole.path()).0, last), Some(ALL));
+    assert_eq!(try_resume(&killed(whole.path()).0, last), Some(ALL));
     for put_back in [rewrite, overwrite, replace] {
         for which in [&[0][..], &[1], &[0, 1], &[1, 0]] {
             let dir = dir();
             let (pool, files) = killed(dir.path());
             which.iter().for_each(|&at| put_back(&copy_of(&files[at]), &files[at]));
-            assert_eq!(go_on(&pool, last), None, "{which:?}");
+            assert_eq!(try_resume(&pool, last), None, "{which:?}");
             let report = check_file(&pool, true, &mut |_, _| {}).unwrap();
             assert!(report.is_clean(), "{which:?}: {report:?}");
         }
@@ -115,6 +115,6 @@ fn nothing_that_was_put_back_from_a_copy_is_taken_for_what_a_process_left() {
     // The log alone.
     for last in [(Term(2), LogIndex(ALL - 1)), (Term(1), LogIndex(ALL + 9))] {
         let dir = dir();
-        assert_eq!(go_on(&killed(dir.path()).0, last), None, "{last:?}");
+        assert_eq!(try_resume(&killed(dir.path()).0, last), None, "{last:?}");
     }
 }

@@ -3,12 +3,12 @@
 //! `CAIRN_SEED=S` replays one seed. For the timing test, `CAIRN_KEYS=N` sets the number of keys and
 //! `CAIRN_TRANSFER_DIR` the directory.
 
-use crate::common::{Rng, commit};
+use crate::common::{Rng, checkpoint};
 use cairn_store::check::check_file;
 use cairn_store::layout::pool::{SUPERBLOCK_AT, sb};
 use cairn_store::layout::transfer::{chunk, head};
 use cairn_store::{
-    Committer, Db, Encoding, Export, Head, Import, Meta, PoolOptions, Store, StoreError,
+    Checkpointer, Db, Encoding, Export, Head, Import, Meta, PoolOptions, Store, StoreError,
     TransferError, Type,
 };
 use std::os::unix::fs::FileExt;
@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 const MEMORY: u64 = 64 << 20;
-const HERE: PoolOptions =
+const SOURCE: PoolOptions =
     PoolOptions { capacity_bytes: MEMORY, new_hash_key: [7, 11], new_uuid: [3; 16] };
-const THERE: PoolOptions = PoolOptions { new_hash_key: [1, 2], new_uuid: [9; 16], ..HERE };
+const TARGET: PoolOptions = PoolOptions { new_hash_key: [1, 2], new_uuid: [9; 16], ..SOURCE };
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 const HASH: Meta = Meta { ty: Type::Hash, encoding: Encoding::Hashtable, deadline_ms: None };
 
@@ -31,12 +31,12 @@ fn value(n: u64) -> Vec<u8> {
 }
 
 /// Builds a pool file with `keys` keys, a collection and a snapshot.
-fn pool(path: &Path, options: &PoolOptions, keys: u64) -> (Store, Committer) {
+fn pool(path: &Path, options: &PoolOptions, keys: u64) -> (Store, Checkpointer) {
     let (mut store, mut committer, _) = Store::open_file(path, options).unwrap();
     for n in 0..keys {
         store.put(Db(0), &store.key(&name(n)), TEXT, &value(n)).unwrap();
         if n % 50_000 == 49_999 {
-            commit(&mut store, &mut committer);
+            checkpoint(&mut store, &mut committer);
         }
     }
     let key = store.key(b"hash");
@@ -46,7 +46,7 @@ fn pool(path: &Path, options: &PoolOptions, keys: u64) -> (Store, Committer) {
     done.unwrap();
     store.take_snapshot(b"before", 5).unwrap();
     store.remove(Db(1), &key).unwrap();
-    commit(&mut store, &mut committer);
+    checkpoint(&mut store, &mut committer);
     (store, committer)
 }
 
@@ -72,7 +72,7 @@ fn chunks(export: &Export, store: &Store) -> Vec<Vec<u8>> {
 }
 
 fn put_all(import: &mut Import, chunks: &[Vec<u8>]) {
-    for number in import.wanted()..chunks.len() as u64 {
+    for number in import.next_chunk()..chunks.len() as u64 {
         import.put(number, &chunks[number as usize]).unwrap();
     }
 }
@@ -92,70 +92,70 @@ impl Dir {
 }
 
 #[test]
-fn a_transfer_goes_on_after_a_restart_and_takes_the_old_pools_place() {
+fn transfer_resumes_after_a_restart_and_replaces_the_old_pool() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &HERE, 20_000);
+    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 20_000);
     let export = store.export();
     let (head, chunks) = (export.head().clone(), chunks(&export, &store));
     assert!(chunks.len() > 4);
 
     let (there, incoming) = (dir.file("there"), dir.file("there.incoming"));
-    let (mut old, mut old_committer, _) = Store::open_file(&there, &THERE).unwrap();
+    let (mut old, mut old_committer, _) = Store::open_file(&there, &TARGET).unwrap();
     old.put(Db(0), &old.key(b"old"), TEXT, b"value").unwrap();
-    commit(&mut old, &mut old_committer);
+    checkpoint(&mut old, &mut old_committer);
 
-    let mut import = Import::resume(&incoming, head.clone(), &THERE).unwrap();
-    assert_eq!(import.wanted(), 0, "nothing was there");
+    let mut import = Import::resume(&incoming, head.clone(), &TARGET).unwrap();
+    assert_eq!(import.next_chunk(), 0, "nothing was there");
     for number in 0..3 {
         import.put(number, &chunks[number as usize]).unwrap();
     }
     drop(import);
-    let error = Store::open_file(&incoming, &THERE).err().expect("it is no pool").to_string();
+    let error = Store::open_file(&incoming, &TARGET).err().expect("it is no pool").to_string();
     assert!(error.contains("both superblocks"), "{error}");
 
-    let import = Import::resume(&incoming, head.clone(), &THERE).unwrap();
-    assert_eq!(import.wanted(), 3);
+    let import = Import::resume(&incoming, head.clone(), &TARGET).unwrap();
+    assert_eq!(import.next_chunk(), 3);
     let early = import.finish(&mut |_, _| {}).err().expect("it is not all there").to_string();
     assert!(early.contains(&format!("chunk 3 of {}", chunks.len())), "{early}");
-    let mut import = Import::resume(&incoming, head.clone(), &THERE).unwrap();
+    let mut import = Import::resume(&incoming, head.clone(), &TARGET).unwrap();
     put_all(&mut import, &chunks);
     drop(import);
-    let import = Import::resume(&incoming, head.clone(), &THERE).unwrap();
-    assert_eq!(import.wanted(), head.chunks(), "all was there");
+    let import = Import::resume(&incoming, head.clone(), &TARGET).unwrap();
+    assert_eq!(import.next_chunk(), head.chunks(), "all was there");
     import.finish(&mut |_, _| {}).unwrap().install(&there).unwrap();
 
     assert!(!incoming.exists());
-    assert_content(&there, &THERE, 20_000);
+    assert_content(&there, &TARGET, 20_000);
     let found = old.get(Db(0), &old.key(b"old")).unwrap().expect("whoever has it open keeps it");
     assert_eq!(found.value().to_vec().unwrap(), b"value");
 }
 
 #[test]
-fn another_pool_or_another_commit_begins_anew() {
+fn different_pool_or_checkpoint_restarts_the_transfer() {
     let dir = Dir::new();
-    let (mut store, mut committer) = pool(&dir.file("here"), &HERE, 3000);
+    let (mut store, mut committer) = pool(&dir.file("here"), &SOURCE, 3000);
     let export = store.export();
     let chunk = export.chunk(&store, 0).unwrap().unwrap();
     let begun = |incoming: &Path| {
-        let mut import = Import::begin(incoming, export.head().clone(), &THERE).unwrap();
+        let mut import = Import::begin(incoming, export.head().clone(), &TARGET).unwrap();
         import.put(0, &chunk).unwrap();
     };
     let wanted = |incoming: &Path, head: &Head| {
-        Import::resume(incoming, head.clone(), &THERE).unwrap().wanted()
+        Import::resume(incoming, head.clone(), &TARGET).unwrap().next_chunk()
     };
     let incoming = dir.file("incoming");
     begun(&incoming);
     assert_eq!(wanted(&incoming, store.export().head()), 1, "the same commit");
 
     store.put(Db(0), &store.key(b"more"), TEXT, b"").unwrap();
-    commit(&mut store, &mut committer);
+    checkpoint(&mut store, &mut committer);
     let later = store.export();
     assert_eq!(wanted(&incoming, later.head()), 0, "a later one");
-    let mut import = Import::begin(&incoming, later.head().clone(), &THERE).unwrap();
+    let mut import = Import::begin(&incoming, later.head().clone(), &TARGET).unwrap();
     let mixed = import.put(0, &chunk).expect_err("a chunk of the one before").to_string();
     assert!(mixed.contains("another pool"), "{mixed}");
 
-    let other = PoolOptions { new_uuid: [4; 16], ..HERE };
+    let other = PoolOptions { new_uuid: [4; 16], ..SOURCE };
     let (other, _committer) = pool(&dir.file("other"), &other, 3000);
     begun(&incoming);
     assert_eq!(wanted(&incoming, other.export().head()), 0, "another pool");
@@ -174,12 +174,12 @@ fn another_pool_or_another_commit_begins_anew() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_before_anything_is_written() {
+fn oversized_or_invalid_head_is_rejected_up_front() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &HERE, 20_000);
+    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 20_000);
     let export = store.export();
     let incoming = dir.file("incoming");
-    let small = PoolOptions { capacity_bytes: 4 << 20, ..THERE };
+    let small = PoolOptions { capacity_bytes: 4 << 20, ..TARGET };
     let error = Import::begin(&incoming, export.head().clone(), &small).err().unwrap();
     assert!(matches!(error, TransferError::NoRoom { .. }));
     assert!(error.to_string().contains("--memory"), "{error}");
@@ -191,7 +191,7 @@ fn what_does_not_fit_is_refused_before_anything_is_written() {
     superblock[sb::EXTENTS..sb::EXTENTS + 8].copy_from_slice(&((1u64 << 26) - 1).to_le_bytes());
     let crc = crc32fast::hash(&superblock[..sb::CRC]);
     superblock[sb::CRC..].copy_from_slice(&crc.to_le_bytes());
-    let huge = PoolOptions { capacity_bytes: u64::MAX, ..THERE };
+    let huge = PoolOptions { capacity_bytes: u64::MAX, ..TARGET };
     let error = Import::begin(&incoming, Head::decode(&bytes).unwrap(), &huge).err().unwrap();
     assert!(matches!(error, TransferError::DiskFull { .. }), "{error}");
     assert!(error.to_string().contains("free space there"), "{error}");
@@ -220,9 +220,9 @@ fn what_does_not_fit_is_refused_before_anything_is_written() {
 /// The sender has an unknown `compat` feature, which changes the superblock checksum that its
 /// chunks reference.
 #[test]
-fn a_feature_that_may_be_ignored_does_not_keep_a_pool_from_arriving() {
+fn unknown_compat_feature_does_not_block_a_transfer() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &HERE, 3000);
+    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 3000);
     let export = store.export();
     let mut sent = export.head().encode();
     let superblock = &mut sent[head::SUPERBLOCK..];
@@ -236,14 +236,14 @@ fn a_feature_that_may_be_ignored_does_not_keep_a_pool_from_arriving() {
         bytes[chunk::CRC..][..4].copy_from_slice(&whole.to_le_bytes());
     }
     let incoming = dir.file("incoming");
-    let mut import = Import::begin(&incoming, Head::decode(&sent).unwrap(), &THERE).unwrap();
+    let mut import = Import::begin(&incoming, Head::decode(&sent).unwrap(), &TARGET).unwrap();
     import.put(0, &chunks[0]).unwrap();
     drop(import);
-    let mut import = Import::resume(&incoming, Head::decode(&sent).unwrap(), &THERE).unwrap();
-    assert_eq!(import.wanted(), 1);
+    let mut import = Import::resume(&incoming, Head::decode(&sent).unwrap(), &TARGET).unwrap();
+    assert_eq!(import.next_chunk(), 1);
     put_all(&mut import, &chunks);
     import.finish(&mut |_, _| {}).unwrap().install(&dir.file("there")).unwrap();
-    assert_content(&dir.file("there"), &THERE, 3000);
+    assert_content(&dir.file("there"), &TARGET, 3000);
 }
 
 /// Changes some bytes of a chunk and makes its checksum fit again.
@@ -268,7 +268,7 @@ fn forge(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
 #[ignore = "slow"]
 fn forged_chunks_are_refused_or_make_no_pool() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &HERE, 3000);
+    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 3000);
     let export = store.export();
     let (head, good) = (export.head().clone(), chunks(&export, &store));
     let (mut refused, mut unsound, mut harmless) = (0, 0, 0);
@@ -277,7 +277,7 @@ fn forged_chunks_are_refused_or_make_no_pool() {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let mut rng = Rng(seed);
         let incoming = dir.file("incoming");
-        let mut import = Import::begin(&incoming, head.clone(), &THERE).unwrap();
+        let mut import = Import::begin(&incoming, head.clone(), &TARGET).unwrap();
         let bad = rng.below(good.len() as u64);
         for number in 0..good.len() as u64 {
             let bytes = &good[number as usize];
@@ -290,8 +290,8 @@ fn forged_chunks_are_refused_or_make_no_pool() {
         match import.finish(&mut |_, _| {}) {
             Err(_) => {
                 unsound += 1;
-                let again = Import::resume(&incoming, head.clone(), &THERE).unwrap();
-                assert_eq!(again.wanted(), 0, "what is not sound is not gone on with");
+                let again = Import::resume(&incoming, head.clone(), &TARGET).unwrap();
+                assert_eq!(again.next_chunk(), 0, "what is not sound is not gone on with");
             }
             Ok(imported) => {
                 harmless += 1;
@@ -307,16 +307,16 @@ fn forged_chunks_are_refused_or_make_no_pool() {
 
 #[test]
 #[ignore = "slow"]
-fn a_block_that_the_sender_has_lost_is_not_sent() {
+fn corrupt_block_is_not_sent() {
     let dir = Dir::new();
-    let (store, committer) = pool(&dir.file("here"), &HERE, 3000);
+    let (store, committer) = pool(&dir.file("here"), &SOURCE, 3000);
     drop((store, committer));
     let file = std::fs::OpenOptions::new().read(true).write(true).open(dir.file("here")).unwrap();
     let mut bytes = vec![0; file.metadata().unwrap().len() as usize];
     file.read_exact_at(&mut bytes, 0).unwrap();
     let at = bytes.windows(20).position(|at| at == name(77)).expect("the key's blob") as u64;
     file.write_all_at(b"K", at).unwrap();
-    let (store, _committer, _) = Store::open_file(&dir.file("here"), &HERE).unwrap();
+    let (store, _committer, _) = Store::open_file(&dir.file("here"), &SOURCE).unwrap();
     let export = store.export();
     let damaged: Vec<_> = (0..export.head().chunks())
         .filter_map(|number| export.chunk(&store, number).err())
@@ -327,11 +327,11 @@ fn a_block_that_the_sender_has_lost_is_not_sent() {
 }
 
 #[test]
-fn a_replaced_pool_is_not_sent_on() {
+fn export_fails_after_the_pool_is_replaced() {
     let dir = Dir::new();
-    let (store, _committer) = pool(&dir.file("here"), &HERE, 10);
+    let (store, _committer) = pool(&dir.file("here"), &SOURCE, 10);
     let export = store.export();
-    let (other, _committer) = pool(&dir.file("other"), &HERE, 10);
+    let (other, _committer) = pool(&dir.file("other"), &SOURCE, 10);
     let error = export.chunk(&other, 0).expect_err("it is another pool");
     assert!(matches!(error, TransferError::Replaced), "{error}");
 }
@@ -345,7 +345,7 @@ fn sending_many_keys_is_measured() {
         Some(dir) => Dir(tempfile::tempdir_in(dir).unwrap()),
         None => Dir::new(),
     };
-    let memory = PoolOptions { capacity_bytes: (64 << 20) + keys * 300, ..HERE };
+    let memory = PoolOptions { capacity_bytes: (64 << 20) + keys * 300, ..SOURCE };
     let (store, _committer) = pool(&dir.file("here"), &memory, keys);
     let export = store.export();
     let incoming = dir.file("incoming");

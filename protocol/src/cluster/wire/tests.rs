@@ -7,7 +7,7 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 use super::*;
 
-const STAMP: Stamp = Stamp {
+const STAMP: Addressing = Addressing {
     cluster: ClusterId([0xc1; 16]),
     from: NodeId(1),
     to: NodeId(2),
@@ -81,11 +81,8 @@ fn members() -> impl Strategy<Value = Vec<Member>> {
 fn entry() -> impl Strategy<Value = Entry> {
     let kinds = [EntryKind::Blank, EntryKind::Operations, EntryKind::Membership];
     let kind = prop::sample::select(kinds.to_vec());
-    (log_id(), kind, payload().prop_map(Summed::new)).prop_map(|(id, kind, payload)| Entry {
-        id,
-        kind,
-        payload,
-    })
+    (log_id(), kind, payload().prop_map(ChecksummedBytes::new))
+        .prop_map(|(id, kind, payload)| Entry { id, kind, payload })
 }
 
 fn cluster() -> impl Strategy<Value = ClusterId> {
@@ -119,8 +116,10 @@ fn introduce() -> impl Strategy<Value = Introduce> {
 }
 
 fn heartbeat() -> impl Strategy<Value = Heartbeat> {
-    let beat = (any::<u32>(), vote(), maybe_id(), maybe_id())
-        .prop_map(|(shard, vote, prev, commit)| Beat { shard: ShardId(shard), vote, prev, commit });
+    let beat =
+        (any::<u32>(), vote(), maybe_id(), maybe_id()).prop_map(|(shard, vote, prev, commit)| {
+            GroupHeartbeat { shard: ShardId(shard), vote, prev, commit }
+        });
     (any::<(u64, u64)>(), prop::collection::vec(beat, 0..20))
         .prop_map(|((sequence, now_ms), groups)| Heartbeat { sequence, now_ms, groups })
 }
@@ -136,7 +135,7 @@ fn append_reply() -> impl Strategy<Value = AppendReply> {
 
 fn heartbeat_reply() -> impl Strategy<Value = HeartbeatReply> {
     let answer = (any::<u32>(), prop::option::of(append_reply()))
-        .prop_map(|(shard, outcome)| BeatAnswer { shard: ShardId(shard), outcome });
+        .prop_map(|(shard, outcome)| GroupHeartbeatReply { shard: ShardId(shard), outcome });
     (any::<(u64, u64)>(), prop::collection::vec(answer, 0..20))
         .prop_map(|((sequence, now_ms), groups)| HeartbeatReply { sequence, now_ms, groups })
 }
@@ -211,11 +210,8 @@ fn request() -> impl Strategy<Value = Request> {
         vote,
         chunks,
     });
-    let found = (cluster(), any::<u32>(), members()).prop_map(|(cluster, shards, members)| Found {
-        cluster,
-        shards,
-        members,
-    });
+    let found = (cluster(), any::<u32>(), members())
+        .prop_map(|(cluster, shards, members)| BootstrapRequest { cluster, shards, members });
     let join = (member(), any::<u64>(), text(), any::<bool>());
     let join = join.prop_map(|(member, capacity_bytes, zone, kept)| Join {
         member,
@@ -267,7 +263,7 @@ fn small_replies() -> impl Strategy<Value = Reply> {
     prop_oneof![
         refused,
         joined.prop_map(Reply::Join),
-        cluster().prop_map(|cluster| Reply::Found(Founded { cluster })),
+        cluster().prop_map(|cluster| Reply::Found(BootstrapReply { cluster })),
         maybe_id().prop_map(|id| Reply::ReadIndex(ReadIndex::At(id))),
         leader().prop_map(|leader| Reply::ReadIndex(ReadIndex::NotLeader { leader })),
         leader().prop_map(|leader| Reply::Forward(Forwarded::NotLeader { leader })),
@@ -296,12 +292,12 @@ fn reply() -> impl Strategy<Value = Reply> {
         1 => progress().prop_map(Reply::SnapshotBegin),
         1 => progress().prop_map(Reply::SnapshotChunk),
         1 => progress().prop_map(Reply::SnapshotEnd),
-        1 => any::<bool>().prop_map(|in_step| Reply::Messages(MessagesTaken { in_step })),
+        1 => any::<bool>().prop_map(|in_step| Reply::Messages(MessagesAck { in_step })),
     ]
 }
 
 #[test]
-fn requests_come_back_as_they_went() {
+fn requests_round_trip() {
     runner()
         .run(&request(), |request| {
             let (envelope, body) = split(request_bytes(&request)).expect("an envelope");
@@ -314,7 +310,7 @@ fn requests_come_back_as_they_went() {
 }
 
 #[test]
-fn replies_come_back_as_they_went() {
+fn replies_round_trip() {
     runner()
         .run(&reply(), |reply| {
             let (envelope, body) = split(reply_bytes(&reply)).expect("an envelope");
@@ -361,7 +357,7 @@ fn arbitrary_bytes_never_panic() {
 /// Flips each bit of a head and fixes the checksums. Decoding must not panic, and anything that
 /// decodes must re-encode to the same bytes.
 #[test]
-fn what_reads_at_all_is_written_the_same() {
+fn the_encoding_is_canonical() {
     for (name, request) in sample_requests() {
         let (envelope, body) = split(request_bytes(&request)).expect("an envelope");
         let head_len = envelope.head_len as usize;
@@ -378,7 +374,7 @@ fn what_reads_at_all_is_written_the_same() {
 }
 
 #[test]
-fn every_cut_and_every_byte_too_many_is_noticed() {
+fn truncation_and_trailing_bytes_are_detected() {
     for (name, request) in sample_requests() {
         let (envelope, body) = split(request_bytes(&request)).expect("an envelope");
         let (head, payload) = body.split_at(envelope.head_len as usize);
@@ -397,7 +393,7 @@ fn every_cut_and_every_byte_too_many_is_noticed() {
 
 /// An overstated length fails without a large allocation.
 #[test]
-fn claimed_lengths_are_not_believed() {
+fn declared_lengths_are_not_trusted() {
     for claimed in [65, 1000, LIST_LEN_MAX as u64, LIST_LEN_MAX as u64 + 1, 1 << 40, u64::MAX] {
         let head = [&[0; 16][..], &claimed.to_le_bytes()].concat();
         let (envelope, body) = forged(Kind::Heartbeat, false, &head, b"");
@@ -409,7 +405,7 @@ fn claimed_lengths_are_not_believed() {
 }
 
 #[test]
-fn what_is_too_long_is_refused_by_the_sender() {
+fn oversized_messages_fail_to_encode() {
     let chunk = |len| SnapshotChunk {
         id: SnapshotId::default(),
         vote: Vote::default(),
@@ -428,7 +424,7 @@ fn what_is_too_long_is_refused_by_the_sender() {
 }
 
 #[test]
-fn a_reply_must_be_one_to_what_was_asked() {
+fn a_reply_must_match_its_request_kind() {
     let reply = Reply::Append(AppendReply::Success);
     let (envelope, body) = split(reply_bytes(&reply)).expect("an envelope");
     assert!(decode_reply(&envelope, Kind::Append, body.clone()).is_ok());
@@ -438,13 +434,13 @@ fn a_reply_must_be_one_to_what_was_asked() {
 }
 
 #[test]
-fn long_payload_is_sent_as_it_lies() {
+fn large_payloads_are_sent_zero_copy() {
     let big = Bytes::from(vec![7; COPY_BYTES_BELOW]);
     let small = Bytes::from_static(b"small");
     let entry = |payload: &Bytes| Entry {
         id: LogId::default(),
         kind: EntryKind::Operations,
-        payload: Summed::new(payload.clone()),
+        payload: ChecksummedBytes::new(payload.clone()),
     };
     let entries = vec![entry(&small), entry(&big), entry(&small), entry(&small)];
     let append = AppendEntries { vote: Vote::default(), prev: None, commit: None, entries };
@@ -459,9 +455,9 @@ fn a_long_append_has_the_checksum_of_all_its_bytes() {
     let entry = |len| Entry {
         id: LogId::default(),
         kind: EntryKind::Operations,
-        payload: Summed::new(vec![7; len]),
+        payload: ChecksummedBytes::new(vec![7; len]),
     };
-    let entries = [5, LONG_BYTES, 0, 3 * LONG_BYTES + 1, 9].map(entry).into();
+    let entries = [5, PRECOMPUTE_BYTES_MIN, 0, 3 * PRECOMPUTE_BYTES_MIN + 1, 9].map(entry).into();
     let request = Request::Append(AppendEntries { vote: VOTE, prev: None, commit: None, entries });
     let bytes = encode_request(&STAMP, &request).expect("fits").concat();
     let (envelope, body) = bytes.split_at(envelope::BYTES);
@@ -510,19 +506,26 @@ fn sample_introduce() -> Introduce {
 
 fn sample_entry(index: u64, payload: &'static [u8]) -> Entry {
     let id = LogId { term: Term(5), index: LogIndex(index) };
-    Entry { id, kind: EntryKind::Operations, payload: Summed::new(payload) }
+    Entry { id, kind: EntryKind::Operations, payload: ChecksummedBytes::new(payload) }
 }
 
 /// One of each request, every field set.
 fn sample_requests() -> Vec<(&'static str, Request)> {
     let snapshot = SnapshotId([0x5a; 16]);
     let vote = VoteRequest { vote: VOTE, last: id(9), leadership_transfer: true };
-    let beat = Beat { shard: ShardId(4), vote: VOTE, prev: id(8), commit: None };
+    let beat = GroupHeartbeat { shard: ShardId(4), vote: VOTE, prev: id(8), commit: None };
     let members = vec![sample_member()];
     vec![
         ("hello", Request::Hello(sample_hello())),
         ("introduce", Request::Introduce(sample_introduce())),
-        ("found", Request::Found(Found { cluster: ClusterId([0xc1; 16]), shards: 16, members })),
+        (
+            "found",
+            Request::Found(BootstrapRequest {
+                cluster: ClusterId([0xc1; 16]),
+                shards: 16,
+                members,
+            }),
+        ),
         (
             "join",
             Request::Join(Join {
@@ -602,14 +605,14 @@ fn sample_replies() -> Vec<(&'static str, Reply)> {
     let progress = SnapshotProgress { vote: VOTE, next_chunk: 11, installed: true };
     let vote = VoteReply { vote: VOTE, granted: true, last: None };
     let cluster = ClusterId([0xc1; 16]);
-    let answer = BeatAnswer { shard: ShardId(4), outcome: Some(AppendReply::Conflict) };
+    let answer = GroupHeartbeatReply { shard: ShardId(4), outcome: Some(AppendReply::Conflict) };
     let (expected, actual) = (VOTE, Vote::default());
     let leader = Some(NodeId(2));
     let payload = Bytes::from_static(b"+OK\r\n");
     vec![
         ("hello", Reply::Hello(sample_hello())),
         ("introduce", Reply::Introduce(sample_introduce())),
-        ("found", Reply::Found(Founded { cluster })),
+        ("found", Reply::Found(BootstrapReply { cluster })),
         (
             "join-accepted",
             Reply::Join(Joined::Accepted { cluster, members: vec![sample_member()] }),
@@ -642,7 +645,7 @@ fn sample_replies() -> Vec<(&'static str, Reply)> {
         ("forward-not-leader", Reply::Forward(Forwarded::NotLeader { leader })),
         ("read-index-at", Reply::ReadIndex(ReadIndex::At(id(9)))),
         ("read-index-not-leader", Reply::ReadIndex(ReadIndex::NotLeader { leader })),
-        ("messages", Reply::Messages(MessagesTaken { in_step: true })),
+        ("messages", Reply::Messages(MessagesAck { in_step: true })),
         (
             "refused",
             Reply::Refused(Refused { code: RefusedCode::Busy, text: "too much".to_owned() }),

@@ -5,10 +5,10 @@ use crate::command::id::CommandId as Id;
 use crate::command::secrets::Secret;
 use crate::command::spec::{Arg, ArgType, Flags, Group, Reply, Shards, Spec, Timing};
 
-const ANYBODY: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
-const ADMIN: Flags = Flags::ADMIN.or(ANYBODY);
+const COMMON_FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
+const ADMIN: Flags = Flags::ADMIN.or(COMMON_FLAGS);
 /// User arguments may contain passwords.
-const ABOUT_USERS: &[Secret] = &[Secret::From(2)];
+const USER_SECRETS: &[Secret] = &[Secret::From(2)];
 const USERNAME: Arg = Arg::value("username", ArgType::String);
 const BY_USERS: &str = "O(users)";
 
@@ -23,7 +23,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("See each subcommand.")
         .help(help::ACL),
     sub(Id::AclCat, "acl|cat", -2)
-        .flags(ANYBODY)
+        .flags(COMMON_FLAGS)
         .reply(Reply::Array)
         .about(Group::Server, "6.0.0")
         .summary("Names all permission categories, or the commands of one.")
@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Spec] = &[
     sub(Id::AclDelUser, "acl|deluser", -3)
         .flags(ADMIN)
         .engine_version(2)
-        .secrets(ABOUT_USERS)
+        .secrets(USER_SECRETS)
         .reply(Reply::Integer)
         .about(Group::Server, "6.0.0")
         .summary("Removes users and disconnects their clients.")
@@ -50,7 +50,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("arg", ArgType::String).optional().multiple(),
         ]),
     sub(Id::AclGenPass, "acl|genpass", -2)
-        .flags(ANYBODY)
+        .flags(COMMON_FLAGS)
         .reply(Reply::Bulk)
         .about(Group::Server, "6.0.0")
         .summary("Returns a random password in hexadecimal.")
@@ -107,7 +107,7 @@ pub(super) const ROWS: &[Spec] = &[
     sub(Id::AclSetUser, "acl|setuser", -3)
         .flags(ADMIN)
         .engine_version(2)
-        .secrets(ABOUT_USERS)
+        .secrets(USER_SECRETS)
         .reply(Reply::Simple)
         .about(Group::Server, "6.0.0")
         .summary("Applies rules to a new or existing user.")
@@ -124,7 +124,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Names every user.")
         .complexity(BY_USERS),
     sub(Id::AclWhoAmI, "acl|whoami", 2)
-        .flags(ANYBODY)
+        .flags(COMMON_FLAGS)
         .reply(Reply::Bulk)
         .about(Group::Server, "6.0.0")
         .summary("Names the user that this connection is logged in as.")

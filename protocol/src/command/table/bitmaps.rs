@@ -5,8 +5,8 @@
 use crate::command::id::CommandId as Id;
 use crate::command::newer;
 use crate::command::spec::{
-    Arg, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Reply, Shards,
-    Space, Spec, When,
+    Arg, ArgCondition, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec,
+    Reply, Shards, Space, Spec,
 };
 
 /// The range unit of BITCOUNT and BITPOS.
@@ -119,7 +119,7 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .by_option(ByOption {
             cases: &[(
-                When::Only { words: &[("GET", 2), ("OVERFLOW", 1)], from: 2 },
+                ArgCondition::Only { words: &[("GET", 2), ("OVERFLOW", 1)], from: 2 },
                 KeyFlags::RO.or(KeyFlags::ACCESS),
             )],
             otherwise: KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE),

@@ -21,22 +21,22 @@ const NUMBER: Arg = Arg::value("count", ArgType::Integer);
 const CURSOR: Arg = Arg::value("cursor", ArgType::Integer);
 const COUNT: Arg = NUMBER.token("COUNT").optional();
 const TTL: Arg = Arg::value("milliseconds", ArgType::Integer).token("TTL").optional();
-const OF_RELATIVES: &str =
+const FAMILY_COMPLEXITY: &str =
     "O(N) where N is the number of snapshots and branches, whatever the data";
 
-const fn of_container(row: Spec) -> Spec {
+const fn db_subcommand(row: Spec) -> Spec {
     let row = row.within(Id::Db).engine_version(ENGINE_VERSION).acl(Categories::KEYSPACE);
-    row.about(Group::Cairn, SINCE).complexity(OF_RELATIVES)
+    row.about(Group::Cairn, SINCE).complexity(FAMILY_COMPLEXITY)
 }
 
 const fn read(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
-    of_container(Spec::read(id, name, arity, effort, Shards::One))
+    db_subcommand(Spec::read(id, name, arity, effort, Shards::One))
 }
 
 /// Not allowed in scripts, whose speculative execution cannot retain a database state.
 const fn write(id: Id, name: &'static str, arity: i16, changes: ChangedKeys) -> Spec {
     let row = Spec::write(id, name, arity, Space::Family, Effort::Keys, Shards::One);
-    of_container(row).changes(changes).flags(Flags::NOSCRIPT).reply(Reply::Simple)
+    db_subcommand(row).changes(changes).flags(Flags::NOSCRIPT).reply(Reply::Simple)
 }
 
 pub(super) const ROWS: &[Spec] = &[
@@ -45,8 +45,10 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
         .about(Group::Cairn, SINCE)
-        .summary("Executes a command exactly once across retries; without arguments, returns the \
-               time.")
+        .summary(
+            "Executes a command exactly once across retries; without arguments, returns the \
+               time.",
+        )
         .complexity("That of the command")
         .args(&[Arg::block(
             "request",
@@ -113,7 +115,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::DANGEROUS)
         .summary("Replaces the database's keys with those of a branch or another related database.")
         .args(&[DATABASE, Arg::flag("ifunchanged", "IFUNCHANGED").optional()]),
-    of_container(Spec::write(
+    db_subcommand(Spec::write(
         Id::DbMerge,
         "cairn.db|merge",
         -3,
@@ -178,7 +180,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::flag("keeprules", "KEEPRULES").optional()])
         .acl(Categories::DANGEROUS)
         .summary("Deletes the database with its snapshots, and a family with its branches."),
-    of_container(Spec::read(
+    db_subcommand(Spec::read(
         Id::DbList,
         "cairn.db|list",
         -3,
@@ -187,8 +189,10 @@ pub(super) const ROWS: &[Spec] = &[
     ))
     .flags(Flags::NOSCRIPT)
     .reply(Reply::Array)
-    .summary("Iterates over the databases numbered 16 and up and all branches, with size and last \
-           use.")
+    .summary(
+        "Iterates over the databases numbered 16 and up and all branches, with size and last \
+           use.",
+    )
     .complexity("O(1) for every call")
     .args(&[CURSOR, Arg::value("prefix", ArgType::String).token("PREFIX").optional(), COUNT]),
     Spec::server(Id::DbHelp, "cairn.db|help", 2, Timing::InTurn, Shards::Node)

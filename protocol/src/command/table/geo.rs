@@ -72,9 +72,9 @@ const STOREDIST: Arg = Arg::key("key", 2).token("STOREDIST").optional();
 
 const RADIUS_COST: &str = "O(log(members) + members near the circle)";
 const SEARCH_COST: &str = "O(log(members) + members near the area)";
-const ANY_CAME: (&str, &str) = ("6.2.0", "New: `ANY`, `COUNT`.");
-const UPPERCASE_CAME: (&str, &str) = ("7.0.0", "Units may be in upper case.");
-const POLYGONS_CAME: (&str, &str) = ("9.0.0", "New: `BYPOLYGON`.");
+const ANY_ADDED: (&str, &str) = ("6.2.0", "New: `ANY`, `COUNT`.");
+const UPPERCASE_ADDED: (&str, &str) = ("7.0.0", "Units may be in upper case.");
+const POLYGONS_ADDED: (&str, &str) = ("9.0.0", "New: `BYPOLYGON`.");
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::GeoAdd, "geoadd", -5, Space::Elements, Effort::Short, Shards::One)
@@ -139,7 +139,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Finds the members in a circle around a point, and can store them.")
         .complexity(RADIUS_COST)
         .deprecated("6.2.0", "`GEOSEARCH BYRADIUS` or `GEOSEARCHSTORE BYRADIUS`")
-        .history(&[ANY_CAME, UPPERCASE_CAME])
+        .history(&[ANY_ADDED, UPPERCASE_ADDED])
         .args(&[
             Arg::key("key", 0),
             LONGITUDE,
@@ -174,7 +174,7 @@ pub(super) const ROWS: &[Spec] = &[
     .summary("Finds the members in a circle around a member, and can store them.")
     .complexity(RADIUS_COST)
     .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`, using `FROMMEMBER` and `BYRADIUS`")
-    .history(&[UPPERCASE_CAME])
+    .history(&[UPPERCASE_ADDED])
     .args(&[
         Arg::key("key", 0),
         MEMBER,
@@ -217,7 +217,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Finds the members in a circle around a point.")
         .complexity(RADIUS_COST)
         .deprecated("6.2.0", "`GEOSEARCH` using `BYRADIUS`")
-        .history(&[ANY_CAME])
+        .history(&[ANY_ADDED])
         .args(&[
             Arg::key("key", 0),
             LONGITUDE,
@@ -238,7 +238,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Geo, "6.2.0")
         .summary("Finds the members in a circle, rectangle or polygon.")
         .complexity(SEARCH_COST)
-        .history(&[UPPERCASE_CAME, POLYGONS_CAME])
+        .history(&[UPPERCASE_ADDED, POLYGONS_ADDED])
         .args(&[Arg::key("key", 0), FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH]),
     Spec::write(Id::GeoSearchStore, "geosearchstore", -8, Space::Made, Effort::Area, Shards::One)
         .flags(Flags::DENYOOM)
@@ -252,7 +252,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Geo, "6.2.0")
         .summary("Like GEOSEARCH, but writes the matches to a key.")
         .complexity(SEARCH_COST)
-        .history(&[UPPERCASE_CAME, POLYGONS_CAME])
+        .history(&[UPPERCASE_ADDED, POLYGONS_ADDED])
         .newer_form(3, newer::polygon_store)
         .args(&[
             Arg::key("destination", 0),

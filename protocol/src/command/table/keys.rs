@@ -223,7 +223,7 @@ pub(super) const ROWS: &[Spec] = &[
         .history(&[("3.2.0", "Both names may be equal.")])
         .args(&[Arg::key("key", 0), Arg::key("newkey", 1)]),
     Spec::write(Id::Copy, "copy", -3, Space::Copy, Effort::Keys, Shards::One)
-        .newer_form(3, |argv| databases::names_newer(Id::Copy, argv))
+        .newer_form(3, |argv| databases::references_extended_db(Id::Copy, argv))
         .flags(Flags::DENYOOM)
         .acl(Categories::KEYSPACE)
         .keys(&[
@@ -241,7 +241,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::flag("replace", "REPLACE").optional(),
         ]),
     Spec::read(Id::Touch, "touch", -2, Effort::Short, Shards::Split(Merge::Sum))
-        .about_use()
+        .uses_access_metadata()
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, -1, 1, KeyFlags::RO)])
@@ -344,7 +344,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::value("index", ArgType::Integer)]),
     Spec::write(Id::SwapDb, "swapdb", 3, Space::Tables, Effort::Short, Shards::One)
-        .newer_form(3, |argv| databases::names_newer(Id::SwapDb, argv))
+        .newer_form(3, |argv| databases::references_extended_db(Id::SwapDb, argv))
         .changes(ChangedKeys::Any)
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE.or(Categories::DANGEROUS))
@@ -354,7 +354,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(clients that watch or block on their keys)")
         .args(&[Arg::value("index1", ArgType::Integer), Arg::value("index2", ArgType::Integer)]),
     Spec::write(Id::Move, "move", 3, Space::OtherDatabase, Effort::Keys, Shards::One)
-        .newer_form(3, |argv| databases::names_newer(Id::Move, argv))
+        .newer_form(3, |argv| databases::references_extended_db(Id::Move, argv))
         .flags(Flags::FAST)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))])
@@ -379,7 +379,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)")
         .args(&[Arg::key("key", 0)]),
     Spec::read(Id::ObjectFreq, "object|freq", 3, Effort::Short, Shards::One)
-        .about_use()
+        .uses_access_metadata()
         .within(Id::Object)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
@@ -398,7 +398,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::read(Id::ObjectIdleTime, "object|idletime", 3, Effort::Short, Shards::One)
-        .about_use()
+        .uses_access_metadata()
         .within(Id::Object)
         .acl(Categories::KEYSPACE)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])

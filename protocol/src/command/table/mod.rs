@@ -7,7 +7,6 @@
 
 mod acl;
 mod artifacts;
-mod attention;
 mod bitmaps;
 mod cairn;
 mod cluster;
@@ -32,6 +31,7 @@ mod streams;
 mod strings;
 mod suggestions;
 mod tenants;
+mod tracking;
 mod transactions;
 mod vector_sets;
 mod zsets;
@@ -58,7 +58,7 @@ const FAMILIES: &[(&[Spec], ValueType)] = &[
     (streams::ROWS, ValueType::Stream),
     (pubsub::ROWS, ValueType::Any),
     (connection::ROWS, ValueType::Any),
-    (attention::ROWS, ValueType::Any),
+    (tracking::ROWS, ValueType::Any),
     (server::ROWS, ValueType::Any),
     (diagnostics::ROWS, ValueType::Any),
     (persistence::ROWS, ValueType::Any),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_on_media_do_not_move() {
+    fn persisted_command_numbers_are_stable() {
         let pinned = [
             (CommandId::Get, 1),
             (CommandId::Lcs, 22),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn subcommands_stand_under_their_container() {
+    fn subcommand_names_start_with_their_container() {
         for spec in TABLE {
             match spec.parent {
                 Some(parent) => {
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_say_what_clients_ask_for() {
+    fn public_rows_have_docs_and_an_arity() {
         for spec in TABLE.iter().filter(|s| !s.is_internal()) {
             assert!(!spec.docs.summary.is_empty(), "{} has no summary", spec.name);
             assert!(!spec.docs.since.is_empty(), "{} has no version", spec.name);
@@ -239,7 +239,7 @@ mod tests {
     /// Each multi-shard command must be routed and merged as its request and response policy tips
     /// say.
     #[test]
-    fn commands_are_spread_as_clients_are_told() {
+    fn routing_matches_the_command_tips() {
         let mut spread = 0;
         for spec in TABLE {
             let policy = |kind: &str| spec.tips.iter().find_map(|tip| tip.strip_prefix(kind));

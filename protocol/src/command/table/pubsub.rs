@@ -15,7 +15,7 @@ const SUBSCRIPTION: Flags = Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING)
 const PUBLICATION: Flags =
     Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST).or(Flags::MAY_REPLICATE);
 /// Flags of the PUBSUB subcommands.
-const QUESTION: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
+const INTROSPECTION: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
 /// Channels that are routed as keys are.
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)];
 
@@ -58,7 +58,7 @@ pub(super) const ROWS: &[Spec] = &[
         .help(help::PUBSUB),
     Spec::server(Id::PubSubChannels, "pubsub|channels", -2, Timing::InTurn, Shards::Node)
         .within(Id::PubSub)
-        .flags(QUESTION)
+        .flags(INTROSPECTION)
         .reply(Reply::Array)
         .about(Group::PubSub, "2.8.0")
         .summary("Lists the channels that have subscribers.")
@@ -66,7 +66,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::value("pattern", ArgType::Pattern).optional()]),
     Spec::server(Id::PubSubNumSub, "pubsub|numsub", -2, Timing::InTurn, Shards::Node)
         .within(Id::PubSub)
-        .flags(QUESTION)
+        .flags(INTROSPECTION)
         .reply(Reply::Array)
         .about(Group::PubSub, "2.8.0")
         .summary("Counts each given channel's subscribers.")
@@ -74,14 +74,14 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::value("channel", ArgType::String).optional().multiple()]),
     Spec::server(Id::PubSubNumPat, "pubsub|numpat", 2, Timing::InTurn, Shards::Node)
         .within(Id::PubSub)
-        .flags(QUESTION)
+        .flags(INTROSPECTION)
         .reply(Reply::Integer)
         .about(Group::PubSub, "2.8.0")
         .summary("Counts the distinct subscribed patterns.")
         .complexity("O(1)"),
     Spec::server(Id::PubSubShardChannels, "pubsub|shardchannels", -2, Timing::InTurn, Shards::Node)
         .within(Id::PubSub)
-        .flags(QUESTION)
+        .flags(INTROSPECTION)
         .reply(Reply::Array)
         .about(Group::PubSub, "7.0.0")
         .summary("Lists the shard channels that have subscribers.")
@@ -89,7 +89,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::value("pattern", ArgType::Pattern).optional()]),
     Spec::server(Id::PubSubShardNumSub, "pubsub|shardnumsub", -2, Timing::InTurn, Shards::Node)
         .within(Id::PubSub)
-        .flags(QUESTION)
+        .flags(INTROSPECTION)
         .reply(Reply::Array)
         .about(Group::PubSub, "7.0.0")
         .summary("Counts each given shard channel's subscribers.")

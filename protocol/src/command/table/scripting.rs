@@ -6,21 +6,21 @@ use crate::command::spec::{
     Arg, ArgType, Categories, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Spec, Timing,
 };
 
-const RUNS: Flags = Flags::NOSCRIPT
+const EVAL_FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::STALE)
     .or(Flags::SKIP_MONITOR)
     .or(Flags::NO_MANDATORY_KEYS)
     .or(Flags::MOVABLEKEYS);
 
-const WORST: &str = "The script may read or write any key given.";
-const WORST_READ: &str = "The script may read any key given.";
+const READ_WRITE_NOTE: &str = "The script may read or write any key given.";
+const READ_ONLY_NOTE: &str = "The script may read any key given.";
 
-const CHANGED: KeySpec =
+const WRITTEN_KEYS: KeySpec =
     KeySpec::counted(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE));
-const LOOKED_AT: KeySpec = KeySpec::counted(2, KeyFlags::RO.or(KeyFlags::ACCESS));
+const READ_KEYS: KeySpec = KeySpec::counted(2, KeyFlags::RO.or(KeyFlags::ACCESS));
 
-const DEPENDS: &str = "That of the script.";
-const FUNCTION_DEPENDS: &str = "That of the function.";
+const SCRIPT_COST: &str = "That of the script.";
+const FUNCTION_COST: &str = "That of the function.";
 
 const fn arguments(first: &'static str) -> [Arg; 4] {
     [
@@ -36,56 +36,56 @@ const ASYNC_OR_SYNC: Arg =
 
 const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
-const ONE_IS_ENOUGH: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
+const ONE_SUCCEEDED: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::script(Id::Eval, "eval", -3)
-        .flags(RUNS.or(Flags::MAY_REPLICATE))
+        .flags(EVAL_FLAGS.or(Flags::MAY_REPLICATE))
         .acl(Categories::SCRIPTING)
-        .keys(&[CHANGED.notes(WORST)])
+        .keys(&[WRITTEN_KEYS.notes(READ_WRITE_NOTE)])
         .about(Group::Scripting, "2.6.0")
         .summary("Runs Lua source code atomically.")
-        .complexity(DEPENDS)
+        .complexity(SCRIPT_COST)
         .args(&arguments("script")),
     Spec::script(Id::EvalSha, "evalsha", -3)
-        .flags(RUNS.or(Flags::MAY_REPLICATE))
+        .flags(EVAL_FLAGS.or(Flags::MAY_REPLICATE))
         .acl(Categories::SCRIPTING)
-        .keys(&[CHANGED])
+        .keys(&[WRITTEN_KEYS])
         .about(Group::Scripting, "2.6.0")
         .summary("Runs the cached script with a given SHA-1.")
-        .complexity(DEPENDS)
+        .complexity(SCRIPT_COST)
         .args(&arguments("sha1")),
     Spec::script(Id::EvalRo, "eval_ro", -3)
-        .flags(RUNS.or(Flags::READONLY))
+        .flags(EVAL_FLAGS.or(Flags::READONLY))
         .acl(Categories::SCRIPTING)
-        .keys(&[LOOKED_AT.notes(WORST_READ)])
+        .keys(&[READ_KEYS.notes(READ_ONLY_NOTE)])
         .about(Group::Scripting, "7.0.0")
         .summary("Like EVAL, but refuses writes.")
-        .complexity(DEPENDS)
+        .complexity(SCRIPT_COST)
         .args(&arguments("script")),
     Spec::script(Id::EvalShaRo, "evalsha_ro", -3)
-        .flags(RUNS.or(Flags::READONLY))
+        .flags(EVAL_FLAGS.or(Flags::READONLY))
         .acl(Categories::SCRIPTING)
-        .keys(&[LOOKED_AT])
+        .keys(&[READ_KEYS])
         .about(Group::Scripting, "7.0.0")
         .summary("Like EVALSHA, but refuses writes.")
-        .complexity(DEPENDS)
+        .complexity(SCRIPT_COST)
         .args(&arguments("sha1")),
     Spec::script(Id::FCall, "fcall", -3)
-        .flags(RUNS.or(Flags::MAY_REPLICATE))
+        .flags(EVAL_FLAGS.or(Flags::MAY_REPLICATE))
         .acl(Categories::SCRIPTING)
-        .keys(&[CHANGED.notes(WORST)])
+        .keys(&[WRITTEN_KEYS.notes(READ_WRITE_NOTE)])
         .about(Group::Scripting, "7.0.0")
         .summary("Runs a function of a loaded library.")
-        .complexity(FUNCTION_DEPENDS)
+        .complexity(FUNCTION_COST)
         .args(&arguments("function")),
     Spec::script(Id::FCallRo, "fcall_ro", -3)
-        .flags(RUNS.or(Flags::READONLY))
+        .flags(EVAL_FLAGS.or(Flags::READONLY))
         .acl(Categories::SCRIPTING)
-        .keys(&[LOOKED_AT.notes(WORST_READ)])
+        .keys(&[READ_KEYS.notes(READ_ONLY_NOTE)])
         .about(Group::Scripting, "7.0.0")
         .summary("Like FCALL, but refuses writes.")
-        .complexity(FUNCTION_DEPENDS)
+        .complexity(FUNCTION_COST)
         .args(&arguments("function")),
     Spec::server(Id::Script, "script", -2, Timing::InTurn, Shards::Node)
         .about(Group::Scripting, "2.6.0")
@@ -133,11 +133,11 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Scripting, "5.0.0")
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
-    Spec::about_scripts(Id::ScriptKill, "script|kill", 2)
+    Spec::script_control(Id::ScriptKill, "script|kill", 2)
         .within(Id::Script)
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .acl(Categories::SCRIPTING)
-        .tips(ONE_IS_ENOUGH)
+        .tips(ONE_SUCCEEDED)
         .reply(Reply::Simple)
         .about(Group::Scripting, "2.6.0")
         .summary("Aborts the running script.")
@@ -193,11 +193,11 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::Scripting, "7.0.0")
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
-    Spec::about_scripts(Id::FunctionKill, "function|kill", 2)
+    Spec::script_control(Id::FunctionKill, "function|kill", 2)
         .within(Id::Function)
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .acl(Categories::SCRIPTING)
-        .tips(ONE_IS_ENOUGH)
+        .tips(ONE_SUCCEEDED)
         .reply(Reply::Simple)
         .about(Group::Scripting, "7.0.0")
         .summary("Aborts the running function.")
@@ -249,7 +249,7 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .optional(),
         ]),
-    Spec::about_scripts(Id::FunctionStats, "function|stats", 2)
+    Spec::script_control(Id::FunctionStats, "function|stats", 2)
         .within(Id::Function)
         .flags(Flags::NOSCRIPT.or(Flags::ALLOW_BUSY))
         .acl(Categories::SCRIPTING)

@@ -44,7 +44,7 @@ const fn define(id: Id, name: &'static str, arity: i16, space: Space, effort: Ef
 }
 
 /// A command that queries an index's documents.
-const fn ask(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
+const fn query_index(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
     Spec::read(id, name, arity, effort, Shards::All(Merge::Documents))
         .acl(Categories::SEARCH)
         .engine_version(3)
@@ -89,7 +89,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Array)
         .summary("Returns the names of all indexes.")
         .complexity("O(1)"),
-    ask(Id::FtInfo, "ft.info", 2, Effort::Short)
+    query_index(Id::FtInfo, "ft.info", 2, Effort::Short)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Map)
         .summary("Returns an index's definition and indexing progress.")
@@ -138,7 +138,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Returns the synonyms of an index, each with its groups.")
         .complexity("O(N) where N is the number of synonyms.")
         .args(&[INDEX]),
-    ask(Id::FtTagVals, "ft.tagvals", 3, Effort::Documents)
+    query_index(Id::FtTagVals, "ft.tagvals", 3, Effort::Documents)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Array)
         .summary("Lists a tag field's unique values.")
@@ -166,7 +166,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("option", ArgType::String),
             Arg::value("value", ArgType::String).optional(),
         ]),
-    ask(Id::FtSearch, "ft.search", -3, Effort::Documents)
+    query_index(Id::FtSearch, "ft.search", -3, Effort::Documents)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Any)
         .summary("Returns the keys that a query matches.")
@@ -194,7 +194,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
             DIALECT,
         ]),
-    ask(Id::FtAggregate, "ft.aggregate", -3, Effort::Documents)
+    query_index(Id::FtAggregate, "ft.aggregate", -3, Effort::Documents)
         .about(Group::Search, "1.1.0")
         .reply(Reply::Any)
         .summary("Computes, groups and sorts what a query matches.")
@@ -214,7 +214,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
             DIALECT,
         ]),
-    ask(Id::FtHybrid, "ft.hybrid", -7, Effort::Documents)
+    query_index(Id::FtHybrid, "ft.hybrid", -7, Effort::Documents)
         .about(Group::Search, "8.4.0")
         .reply(Reply::Map)
         .summary("Combines full-text and vector search results into one ranking.")
@@ -225,7 +225,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::value("vector_field", ArgType::String).token("VSIM"),
             Arg::value("vector", ArgType::String),
         ]),
-    ask(Id::FtProfile, "ft.profile", -5, Effort::Documents)
+    query_index(Id::FtProfile, "ft.profile", -5, Effort::Documents)
         .about(Group::Search, "2.2.0")
         .reply(Reply::Any)
         .summary("Runs a search or an aggregation and reports its cost.")

@@ -10,7 +10,7 @@ use crate::command::spec::{
 };
 
 /// The keys after STREAMS: the first half of the remaining arguments. The second half is their ids.
-const fn behind_streams(from: i16) -> KeySpec {
+const fn streams_key_spec(from: i16) -> KeySpec {
     KeySpec {
         begin: Begin::Keyword { word: "STREAMS", from, first: 1, others: blocking::READ_OPTIONS },
         find: Find::Range { last: -1, step: 1, limit: 2 },
@@ -75,7 +75,7 @@ const ID_OR_LAST: Arg = Arg::one_of("id", &[ID, Arg::flag("new_id", "$")]);
 const ENTRIES_READ: Arg =
     Arg::value("entries_read", ArgType::Integer).token("ENTRIESREAD").optional();
 
-const REFERENCES_CAME: (&str, &str) = ("8.2.0", "New: `KEEPREF`, `DELREF`, `ACKED`.");
+const REFERENCES_ADDED: (&str, &str) = ("8.2.0", "New: `KEEPREF`, `DELREF`, `ACKED`.");
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::XAdd, "xadd", -5, Space::Elements, Effort::Short, Shards::One)
@@ -90,7 +90,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(
             "O(1 + entries trimmed)",
         )
-        .history(&[("6.2.0", "New: `NOMKSTREAM`, `MINID`, `LIMIT`."), ("7.0.0", "New: `<ms>-*`."), REFERENCES_CAME])
+        .history(&[("6.2.0", "New: `NOMKSTREAM`, `MINID`, `LIMIT`."), ("7.0.0", "New: `<ms>-*`."), REFERENCES_ADDED])
         .args(&[Arg::key("key", 0), Arg::flag("nomkstream", "NOMKSTREAM").since("6.2.0").optional(), REFERENCES, PRODUCER, TRIM.optional(), Arg::one_of("id_or_auto", &[Arg::flag("auto_id", "*"), ID]), Arg::block("field_value", &[Arg::value("field", ArgType::String), Arg::value("value", ArgType::String)]).multiple()])
         .engine_version(2)
         .newer_form(3, newer::xadd),
@@ -152,15 +152,15 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .history(&[
             ("6.2.0", "New: `MINID`, `LIMIT`."),
-            REFERENCES_CAME,
+            REFERENCES_ADDED,
         ])
         .args(&[Arg::key("key", 0), TRIM, REFERENCES])
         .engine_version(2)
-        .newer_form(3, newer::asks_groups),
+        .newer_form(3, newer::has_reference_option),
     Spec::read(Id::XRead, "xread", -4, Effort::Keys, Shards::One)
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
         .acl(Categories::STREAM)
-        .keys(&[behind_streams(1)])
+        .keys(&[streams_key_spec(1)])
         .about(Group::Stream, "5.0.0")
         .summary(
             "Reads streams after given IDs, and can block for new entries.",
@@ -176,7 +176,7 @@ pub(super) const ROWS: &[Spec] = &[
         .better_with(3)
         .flags(Flags::BLOCKING.or(Flags::MOVABLEKEYS))
         .acl(Categories::STREAM)
-        .keys(&[behind_streams(4)])
+        .keys(&[streams_key_spec(4)])
         .about(Group::Stream, "5.0.0")
         .summary(
             "Delivers entries to a group's consumer, and can block for new ones.",
@@ -395,7 +395,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("See each subcommand.")
         .help(help::XINFO),
     Spec::read(Id::XInfoConsumers, "xinfo|consumers", 4, Effort::Keys, Shards::One)
-        .about_use()
+        .uses_access_metadata()
         .engine_version(2)
         .within(Id::XInfo)
         .acl(Categories::STREAM)
@@ -427,7 +427,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Explains the subcommands.")
         .complexity("O(1)"),
     Spec::read(Id::XInfoStream, "xinfo|stream", -3, Effort::Keys, Shards::One)
-        .about_use()
+        .uses_access_metadata()
         .engine_version(2)
         .within(Id::XInfo)
         .acl(Categories::STREAM)
@@ -446,7 +446,7 @@ mod tests {
     use crate::resp::Argv;
 
     #[test]
-    fn newer_options_are_told_from_what_is_data() {
+    fn newer_options_are_distinguished_from_data() {
         for (command, version) in [
             ("XADD s * f v", 2),
             ("XADD s * DELREF ACKED", 2),

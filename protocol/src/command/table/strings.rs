@@ -3,8 +3,8 @@
 use crate::command::id::CommandId as Id;
 use crate::command::newer;
 use crate::command::spec::{
-    Arg, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec, Merge, Reply,
-    Shards, Space, Spec, When,
+    Arg, ArgCondition, ArgType, ByOption, Categories, Effort, Flags, Group, KeyFlags, KeySpec,
+    Merge, Reply, Shards, Space, Spec,
 };
 
 const IFEQ: Arg = Arg::value("ifeq-value", ArgType::String).token("IFEQ");
@@ -13,8 +13,8 @@ const IFDEQ: Arg = Arg::value("ifdeq-digest", ArgType::Integer).token("IFDEQ");
 const IFDNE: Arg = Arg::value("ifdne-digest", ArgType::Integer).token("IFDNE");
 
 /// An option of SET.
-const fn given(option: &'static str) -> When {
-    When::Given { option, from: 3 }
+const fn given(option: &'static str) -> ArgCondition {
+    ArgCondition::Given { option, from: 3 }
 }
 
 /// The common expiry options, without KEEPTTL and PERSIST.
@@ -116,7 +116,10 @@ pub(super) const ROWS: &[Spec] = &[
         )
         .by_option(ByOption {
             // Without a condition, the value is not read.
-            cases: &[(When::Only { words: &[], from: 2 }, KeyFlags::RM.or(KeyFlags::DELETE))],
+            cases: &[(
+                ArgCondition::Only { words: &[], from: 2 },
+                KeyFlags::RM.or(KeyFlags::DELETE),
+            )],
             otherwise: KeyFlags::RW.or(KeyFlags::DELETE),
         })])
         .reply(Reply::Integer)

@@ -34,7 +34,7 @@ const AGGREGATE: Arg = Arg::one_of(
 )
 .token("AGGREGATE")
 .optional();
-const COUNT_CAME: (&str, &str) = ("8.8.0", "New: `AGGREGATE COUNT`.");
+const COUNT_ADDED: (&str, &str) = ("8.8.0", "New: `AGGREGATE COUNT`.");
 const WITHSCORES: Arg = Arg::flag("withscores", "WITHSCORES").optional();
 const SORT_BY: Arg =
     Arg::one_of("sortby", &[Arg::flag("byscore", "BYSCORE"), Arg::flag("bylex", "BYLEX")]);
@@ -404,7 +404,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(
             "O(members of all inputs + results * log(results))",
         )
-        .history(&[COUNT_CAME])
+        .history(&[COUNT_ADDED])
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
@@ -420,7 +420,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::SortedSet, "6.2.0")
         .summary("Lists the members common to all inputs, combining their scores.")
         .complexity(INTER_COST)
-        .history(&[COUNT_CAME])
+        .history(&[COUNT_ADDED])
         .args(&[
             Arg::value("numkeys", ArgType::Integer),
             Arg::key("key", 0).multiple(),
@@ -451,7 +451,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity(
             "O(members of all inputs + results * log(results))",
         )
-        .history(&[COUNT_CAME])
+        .history(&[COUNT_ADDED])
         .newer_form(3, newer::counting_store)
         .args(&[
             Arg::key("destination", 0),
@@ -468,7 +468,7 @@ pub(super) const ROWS: &[Spec] = &[
         .about(Group::SortedSet, "2.0.0")
         .summary("Like ZINTER, but writes the result to a key.")
         .complexity(INTER_COST)
-        .history(&[COUNT_CAME])
+        .history(&[COUNT_ADDED])
         .newer_form(3, newer::counting_store)
         .args(&[
             Arg::key("destination", 0),

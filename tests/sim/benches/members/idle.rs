@@ -96,7 +96,7 @@ fn member(
         reads: Reads::Lease,
         timeouts: Timeouts::default(),
     };
-    let stats = [metrics.shard(), metrics.shard()];
+    let stats = [metrics.register_thread(), metrics.register_thread()];
     Replica::start(parts, config, stats, Box::new(|_| ())).expect("the group starts")
 }
 

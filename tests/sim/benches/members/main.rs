@@ -30,9 +30,9 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 /// Number of keys that are never overwritten, so that their values are known.
 const PROBES: u64 = 1000;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The log message of a follower that has installed a snapshot.
-const TOOK_POOL: &str = "took the place of this node's";
+const SNAPSHOT_INSTALLED: &str = "took the place of this node's";
 
 fn main() {
     let seed = rng::fresh_seed();
@@ -99,14 +99,14 @@ fn index(node: &Node, name: &str) -> u64 {
 /// Polls until `is_right` holds. Returns the time since `start`.
 fn until(start: Instant, mut is_right: impl FnMut() -> bool) -> Duration {
     while !is_right() {
-        assert!(start.elapsed() < PATIENCE, "it does not come back");
+        assert!(start.elapsed() < TIMEOUT, "it does not come back");
         std::thread::sleep(Duration::from_millis(1));
     }
     start.elapsed()
 }
 
 /// Reads a key locally at a follower, with READONLY.
-fn own_get(address: SocketAddr, key: &[u8]) -> std::io::Result<Option<Vec<u8>>> {
+fn local_get(address: SocketAddr, key: &[u8]) -> std::io::Result<Option<Vec<u8>>> {
     let mut conn: Conn = open(address, Duration::from_secs(1))?;
     conn.call(&["READONLY"])?;
     Ok(conn.call(&[b"GET".as_slice(), key])?.bytes().map(<[u8]>::to_vec))
@@ -140,10 +140,15 @@ fn restart(medium: Medium, seed: u64) {
             let probe = keys - 1 - round % PROBES;
             let wanted = value(probe, 0);
             let get = until(start, || {
-                own_get(node.address(), &key(probe)).is_ok_and(|got| got.as_ref() == Some(&wanted))
+                local_get(node.address(), &key(probe))
+                    .is_ok_and(|got| got.as_ref() == Some(&wanted))
             });
             let in_step = until(start, || applied(node) >= upto);
-            assert!(!node.log().contains(TOOK_POOL), "it took the leader's pool:\n{}", node.log());
+            assert!(
+                !node.log().contains(SNAPSHOT_INSTALLED),
+                "it took the leader's pool:\n{}",
+                node.log()
+            );
             let all = [ready, pong, get, in_step];
             times.iter_mut().zip(all).for_each(|(times, time)| times.push(ms(time)));
             eprintln!("{ended_by}: missed {missed:.0} writes; {all:.1?}");
@@ -191,7 +196,7 @@ fn watch(leader: &Node, during: impl FnOnce()) -> Window {
 
 fn snapshot(seed: u64) {
     /// Maximum lag, in entries, of a caught-up follower: some are always in flight.
-    const ON_THE_WAY: u64 = 200;
+    const LAG_MAX: u64 = 200;
     /// More than is written during the transfer, which does not hold back log purging.
     const LOG_KEEP: &str = "64mb";
     let (keys, dir) = (keys(1_000_000), Scratch::new(Medium::Memory));
@@ -222,16 +227,16 @@ fn snapshot(seed: u64) {
                 }
             });
             let is_gone = || index(cluster.node(leader), "purged_index") > had;
-            assert!(process::eventually(PATIENCE, is_gone), "the log still has what it missed");
+            assert!(process::eventually(TIMEOUT, is_gone), "the log still has what it missed");
             let before = watch(cluster.node(leader), || std::thread::sleep(Duration::from_secs(2)));
             let during = {
                 let options = cluster.options(follower);
                 let mut node = None;
                 let window = watch(cluster.node(leader), || {
                     let started = options.start();
-                    let in_step = process::eventually(PATIENCE, || {
-                        started.log().contains(TOOK_POOL)
-                            && applied(&started) + ON_THE_WAY >= applied(cluster.node(leader))
+                    let in_step = process::eventually(TIMEOUT, || {
+                        started.log().contains(SNAPSHOT_INSTALLED)
+                            && applied(&started) + LAG_MAX >= applied(cluster.node(leader))
                     });
                     assert!(in_step, "it does not catch up:\n{}", started.log());
                     node = Some(started);

@@ -16,7 +16,7 @@ pub struct Acknowledged(Vec<String>);
 
 impl Acknowledged {
     /// Records an acknowledged write.
-    pub fn note(&mut self, value: String) {
+    pub fn record(&mut self, value: String) {
         self.0.push(value);
     }
 
@@ -26,7 +26,7 @@ impl Acknowledged {
     }
 
     /// Returns each write's log index, in acknowledgement order.
-    pub(super) fn places(
+    pub(super) fn log_indexes(
         &self,
         chosen: &StateMachineSafety,
         entries: &LogMatching,

@@ -8,7 +8,7 @@ use cairn_node::raft::types::decode_applied_membership;
 use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
 use cairn_store::log::{Log, LogId};
 
-use super::{Look, Result, Violation};
+use super::{Observation, Result, Violation};
 use crate::machine::Machine;
 
 /// The newest entry that any member has applied, and the quorum that must have committed it.
@@ -38,7 +38,7 @@ impl Quorum {
 }
 
 impl Durability {
-    pub(super) fn note(&mut self, look: &Look<'_>) {
+    pub(super) fn record(&mut self, look: &Observation<'_>) {
         let newest = self.applied.as_ref().map_or(LogIndex(0), |(id, _)| id.index);
         if newest < look.applied.index {
             let stored = decode_applied_membership(look.group.read().store().membership());
@@ -51,7 +51,7 @@ impl Durability {
         }
     }
 
-    pub(super) fn look(&mut self, shard: ShardId, machines: &[Arc<Machine>]) -> Result {
+    pub(super) fn check(&mut self, shard: ShardId, machines: &[Arc<Machine>]) -> Result {
         let Some((applied, quorum)) = &self.applied else { return Ok(()) };
         if self.judged == Some(*applied) {
             return Ok(());
@@ -70,7 +70,7 @@ impl Durability {
         }
         // Assume that a discarded machine or a removed replica had the entry.
         let is_there = |id: &NodeId| {
-            machines.iter().any(|machine| machine.id == *id && !machine.has_given_up(shard))
+            machines.iter().any(|machine| machine.id == *id && !machine.has_removed(shard))
         };
         if !quorum.is_met(|voter| having.contains(&voter) || !is_there(&voter)) {
             return Err(violation(format!(

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::ids::NodeId;
 
-use super::{Look, Result, Violation};
+use super::{Observation, Result, Violation};
 
 /// The leader of each term.
 #[derive(Default)]
 pub(super) struct ElectionSafety(BTreeMap<u64, NodeId>);
 
 impl ElectionSafety {
-    pub(super) fn look(&mut self, look: &Look<'_>) -> Result {
+    pub(super) fn check(&mut self, look: &Observation<'_>) -> Result {
         if !look.leads {
             return Ok(());
         }

@@ -7,14 +7,14 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 
 use super::log_matching::read;
 use super::state_machine_safety::StateMachineSafety;
-use super::{Look, Result, Violation};
+use super::{Observation, Result, Violation};
 
 /// Leaders already checked. Once at election suffices, since a leader only appends.
 #[derive(Default)]
 pub(super) struct LeaderCompleteness(BTreeSet<(u64, NodeId)>);
 
 impl LeaderCompleteness {
-    pub(super) fn look(&mut self, look: &Look<'_>, chosen: &StateMachineSafety) -> Result {
+    pub(super) fn check(&mut self, look: &Observation<'_>, chosen: &StateMachineSafety) -> Result {
         if !look.leads || !self.0.insert((look.term, look.id)) {
             return Ok(());
         }
@@ -35,7 +35,7 @@ impl LeaderCompleteness {
         Ok(())
     }
 
-    fn violation(&self, look: &Look<'_>, index: LogIndex) -> Violation {
+    fn violation(&self, look: &Observation<'_>, index: LogIndex) -> Violation {
         Violation {
             invariant: "leader completeness",
             what: format!("{} leads term {} and lacks entry {index}", look.id, look.term),

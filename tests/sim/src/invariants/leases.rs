@@ -2,14 +2,14 @@
 //! lease", Ongaro, section 6.4.1).
 
 use super::{Result, Violation};
-use crate::host::Hosted;
+use crate::host::HostedReplica;
 
-pub(crate) fn look<'a>(members: impl Iterator<Item = &'a Hosted>) -> Result {
+pub(crate) fn check<'a>(members: impl Iterator<Item = &'a HostedReplica>) -> Result {
     let leaders: Vec<_> = members.filter(|m| m.group.leads()).collect();
     if leaders.len() < 2 {
         return Ok(());
     }
-    let term = |member: &Hosted| member.group.status().term;
+    let term = |member: &HostedReplica| member.group.status().term;
     let Some(newest) = leaders.iter().max_by_key(|member| term(member)) else { return Ok(()) };
     let older = leaders.iter().filter(|member| term(member) < term(newest));
     match older.filter(|member| member.group.lease().is_some()).max_by_key(|member| term(member)) {

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log::{LogId, OwnedEntry};
 
-use super::{Look, Result, Violation};
+use super::{Observation, Result, Violation};
 
 /// An entry, and the term of the one before it, where that is known.
-struct Known {
+struct KnownEntry {
     payload: Vec<u8>,
     before: Option<Term>,
 }
@@ -20,7 +20,7 @@ struct Known {
 /// All entries that were ever in a log.
 #[derive(Default)]
 pub(super) struct LogMatching {
-    known: BTreeMap<(LogIndex, Term), Known>,
+    known: BTreeMap<(LogIndex, Term), KnownEntry>,
     /// The last entry compared in each node's log.
     compared: BTreeMap<NodeId, LogId>,
 }
@@ -28,7 +28,7 @@ pub(super) struct LogMatching {
 const INVARIANT: &str = "log matching";
 
 impl LogMatching {
-    pub(super) fn look(&mut self, look: &Look<'_>) -> Result {
+    pub(super) fn check(&mut self, look: &Observation<'_>) -> Result {
         let (Some(first), Some(last)) = (look.log.first, look.log.last) else { return Ok(()) };
         let compared = self.compared.get(&look.id).copied();
         if compared == Some(last) {
@@ -53,10 +53,15 @@ impl LogMatching {
         Ok(())
     }
 
-    fn compare(&mut self, look: &Look<'_>, entry: OwnedEntry, before: Option<Term>) -> Result {
+    fn compare(
+        &mut self,
+        look: &Observation<'_>,
+        entry: OwnedEntry,
+        before: Option<Term>,
+    ) -> Result {
         let key = (entry.index, entry.term);
         let Some(known) = self.known.get_mut(&key) else {
-            self.known.insert(key, Known { payload: entry.payload, before });
+            self.known.insert(key, KnownEntry { payload: entry.payload, before });
             return Ok(());
         };
         let same_before = before.is_none() || known.before.is_none() || known.before == before;
@@ -89,7 +94,11 @@ impl LogMatching {
 }
 
 /// Reads a part of a node's log.
-pub(super) fn read(look: &Look<'_>, first: LogIndex, last: LogIndex) -> Result<Vec<OwnedEntry>> {
+pub(super) fn read(
+    look: &Observation<'_>,
+    first: LogIndex,
+    last: LogIndex,
+) -> Result<Vec<OwnedEntry>> {
     let read = look.group.log().read(look.group.shard(), first..LogIndex(last.0 + 1), usize::MAX);
     read.map_err(|error| Violation {
         invariant: INVARIANT,

@@ -4,12 +4,12 @@
 mod acknowledged;
 mod durability;
 mod election_safety;
-mod fresh_reads;
 mod leader_completeness;
 pub mod leases;
 mod log_matching;
+pub mod pool_integrity;
+mod read_freshness;
 mod state_machine_safety;
-pub mod whole_pools;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,11 +22,11 @@ use cairn_store::log::{LogId, ShardState};
 pub use self::acknowledged::Acknowledged;
 use self::durability::Durability;
 use self::election_safety::ElectionSafety;
-pub use self::fresh_reads::{FreshReads, Reading};
 use self::leader_completeness::LeaderCompleteness;
 use self::log_matching::LogMatching;
+pub use self::read_freshness::{ReadAttempt, ReadFreshness};
 use self::state_machine_safety::StateMachineSafety;
-use super::host::Hosted;
+use super::host::HostedReplica;
 use super::machine::Machine;
 use super::trace::Event;
 
@@ -48,7 +48,7 @@ impl fmt::Display for Violation {
 type Result<T = ()> = std::result::Result<T, Violation>;
 
 /// An observation of one replica.
-struct Look<'a> {
+struct Observation<'a> {
     group: &'a Replica,
     id: NodeId,
     term: u64,
@@ -58,12 +58,12 @@ struct Look<'a> {
 }
 
 /// A replica's last observed term, leadership, and last, purged and applied entries.
-type Seen = (u64, bool, Option<LogId>, Option<LogId>, LogId);
+type LastObserved = (u64, bool, Option<LogId>, Option<LogId>, LogId);
 
 /// The invariant checkers of one shard.
 #[derive(Default)]
 pub struct Invariants {
-    seen: BTreeMap<NodeId, Seen>,
+    seen: BTreeMap<NodeId, LastObserved>,
     election_safety: ElectionSafety,
     log_matching: LogMatching,
     leader_completeness: LeaderCompleteness,
@@ -72,7 +72,7 @@ pub struct Invariants {
     /// The acknowledged writes.
     pub acknowledged: Acknowledged,
     /// The states that reads were served from.
-    pub fresh_reads: FreshReads,
+    pub fresh_reads: ReadFreshness,
 }
 
 impl Invariants {
@@ -80,7 +80,7 @@ impl Invariants {
     ///
     /// # Errors
     /// The violated invariant.
-    pub fn look(&mut self, replica: &Hosted) -> Result<Option<Event>> {
+    pub fn check(&mut self, replica: &HostedReplica) -> Result<Option<Event>> {
         let (id, group) = (replica.machine.id, &*replica.group);
         let log = group.log().shard(group.shard());
         let (term, leads) = (group.status().term.0, group.leads());
@@ -90,12 +90,12 @@ impl Invariants {
         if self.seen.insert(id, seen) == Some(seen) {
             return Ok(None);
         }
-        let look = Look { group, id, term, leads, log: &log, applied };
-        self.election_safety.look(&look)?;
-        self.log_matching.look(&look)?;
-        self.state_machine_safety.look(&look)?;
-        self.leader_completeness.look(&look, &self.state_machine_safety)?;
-        self.durability.note(&look);
+        let look = Observation { group, id, term, leads, log: &log, applied };
+        self.election_safety.check(&look)?;
+        self.log_matching.check(&look)?;
+        self.state_machine_safety.check(&look)?;
+        self.leader_completeness.check(&look, &self.state_machine_safety)?;
+        self.durability.record(&look);
         let last = log.last.map_or(0, |last| last.index.0);
         Ok(Some(Event::Stands(id, group.shard(), term, leads, last, index.0)))
     }
@@ -104,8 +104,8 @@ impl Invariants {
     ///
     /// # Errors
     /// The violated invariant.
-    pub fn look_at_disks(&mut self, shard: ShardId, machines: &[Arc<Machine>]) -> Result {
-        self.durability.look(shard, machines)
+    pub fn check_disks(&mut self, shard: ShardId, machines: &[Arc<Machine>]) -> Result {
+        self.durability.check(shard, machines)
     }
 
     /// Resets the observations of a restarted replica.
@@ -119,9 +119,10 @@ impl Invariants {
     ///
     /// # Errors
     /// The violated invariant.
-    pub fn judge(&self) -> Result {
-        let places = self.acknowledged.places(&self.state_machine_safety, &self.log_matching)?;
-        self.fresh_reads.judge(&places)
+    pub fn check_replies(&self) -> Result {
+        let places =
+            self.acknowledged.log_indexes(&self.state_machine_safety, &self.log_matching)?;
+        self.fresh_reads.check(&places)
     }
 
     /// Returns the number of terms that had a leader.

@@ -9,7 +9,7 @@ use cairn_protocol::ids::{LogIndex, NodeId, Term};
 use cairn_store::log::LogId;
 
 use super::log_matching::read;
-use super::{Look, Result, Violation};
+use super::{Observation, Result, Violation};
 
 const INVARIANT: &str = "state machine safety";
 
@@ -25,7 +25,7 @@ pub(super) struct StateMachineSafety {
 }
 
 impl StateMachineSafety {
-    pub(super) fn look(&mut self, look: &Look<'_>) -> Result {
+    pub(super) fn check(&mut self, look: &Observation<'_>) -> Result {
         let before = self.applied.insert(look.id, look.applied.index);
         if before == Some(look.applied.index) {
             return Ok(());
@@ -39,7 +39,7 @@ impl StateMachineSafety {
     }
 
     /// Checks the entries that the node has applied since `before`.
-    fn compare_entries(&mut self, look: &Look<'_>, before: Option<LogIndex>) -> Result {
+    fn compare_entries(&mut self, look: &Observation<'_>, before: Option<LogIndex>) -> Result {
         let upto = look.applied.index;
         if let Some(first) = look.log.first {
             let from = before.map_or(first, |before| LogIndex(before.0 + 1).max(first));
@@ -64,7 +64,7 @@ impl StateMachineSafety {
         Err(Violation { invariant: INVARIANT, what })
     }
 
-    fn compare_states(&mut self, look: &Look<'_>) -> Result {
+    fn compare_states(&mut self, look: &Observation<'_>) -> Result {
         let (node, index) = (look.id, look.applied.index);
         let hash = state_hash(look.group.read().store().view());
         let hash = hash.map_err(|error| Violation {

@@ -1,34 +1,34 @@
 //! Wall clocks that jump by an hour.
 
-use super::{Fault, USUAL};
+use super::{DEFAULTS, Fault};
 use crate::node::NodeOptions;
-use crate::rig::scene::Scene;
+use crate::rig::scenario::Scenario;
 use crate::wall_clock::{self, available};
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "leader an hour ahead", round: |s, _| jump(s, true, "+3600"), ..CLOCKS },
     Fault { name: "leader an hour back", round: |s, _| jump(s, true, "-3600"), ..CLOCKS },
     Fault { name: "follower an hour ahead", round: |s, _| jump(s, false, "+3600"), ..CLOCKS },
-    Fault { name: "leader jumps and falls", round: jump_and_fall, ..CLOCKS },
+    Fault { name: "leader jumps and falls", round: jump_and_kill, ..CLOCKS },
 ];
 
-const CLOCKS: Fault = Fault { family: "clocks", rounds: 3, available, adapt: faked, ..USUAL };
+const CLOCKS: Fault = Fault { family: "clocks", rounds: 3, available, adapt: faked, ..DEFAULTS };
 
 fn faked(_: usize, options: NodeOptions) -> NodeOptions {
     wall_clock::faked(options)
 }
 
-fn set(scene: &Scene, at: usize, offset: &str) {
+fn set(scene: &Scenario, at: usize, offset: &str) {
     wall_clock::set(scene.cluster.options(at).dir(), offset);
 }
 
 /// Returns a node's wall clock in seconds, from TIME.
-fn clock(scene: &Scene, at: usize) -> i64 {
+fn clock(scene: &Scenario, at: usize) -> i64 {
     let reply = scene.call(at, &["TIME"]).expect("TIME is answered");
     reply.items()[0].text().parse().expect("TIME answers seconds first")
 }
 
-fn jump(scene: &mut Scene, leader: bool, offset: &str) {
+fn jump(scene: &mut Scenario, leader: bool, offset: &str) {
     let at = if leader { scene.leader() } else { scene.follower() };
     let other = (0..3).find(|other| *other != at).expect("there are three");
     scene.call(at, &["SET", "half-an-hour", "x", "EX", "1800"]).expect("a write");
@@ -47,7 +47,7 @@ fn jump(scene: &mut Scene, leader: bool, offset: &str) {
 }
 
 /// Kills a leader whose clock is skewed, so that a node with the right time takes over.
-fn jump_and_fall(scene: &mut Scene, round: u64) {
+fn jump_and_kill(scene: &mut Scenario, round: u64) {
     let leader = scene.leader();
     set(scene, leader, if round.is_multiple_of(2) { "+3600" } else { "-3600" });
     scene.pause_for(500..1000);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::{Fault, USUAL};
+use super::{DEFAULTS, Fault};
 use crate::resp::Conn;
-use crate::rig::scene::Scene;
+use crate::rig::scenario::Scenario;
 use crate::scratch::Medium;
 use crate::{process, tools};
 
@@ -22,7 +22,7 @@ pub(super) static FAULTS: &[Fault] = &[
 ];
 
 const DISKS: Fault =
-    Fault { family: "disks", medium: Medium::File, disk_mib: Some(700), available, ..USUAL };
+    Fault { family: "disks", medium: Medium::File, disk_mib: Some(700), available, ..DEFAULTS };
 
 fn available() -> Result<(), String> {
     let found = tools::find("strace", "apt-get install strace");
@@ -30,12 +30,12 @@ fn available() -> Result<(), String> {
 }
 
 /// Fills a node's disk under load, then frees the space and restarts the node.
-fn full(scene: &mut Scene, leader: bool) {
+fn full(scene: &mut Scenario, leader: bool) {
     let at = if leader { scene.leader() } else { scene.follower() };
     let other = scene.up().into_iter().find(|other| *other != at).expect("there are three");
     let ballast = scene.cluster.options(at).dir().join("ballast");
     scene.measured(|scene| {
-        take_all(&ballast);
+        fill_disk(&ballast);
         // Use up the log's preallocated segments.
         let address = scene.address(other);
         fill(address, 64, Duration::from_secs(20));
@@ -49,7 +49,7 @@ fn full(scene: &mut Scene, leader: bool) {
 }
 
 /// Every sync and write of its disk fails for a while.
-fn fails(scene: &mut Scene, leader: bool) {
+fn fails(scene: &mut Scenario, leader: bool) {
     let at = if leader { scene.leader() } else { scene.follower() };
     scene.measured(|scene| {
         let mut tracer = inject(scene.cluster.node(at).pid());
@@ -64,7 +64,7 @@ fn fails(scene: &mut Scene, leader: bool) {
     restart(scene, at);
 }
 
-pub(super) fn restart(scene: &mut Scene, at: usize) {
+pub(super) fn restart(scene: &mut Scenario, at: usize) {
     // It may have ended by itself.
     scene.cluster.kill9(at);
     scene.cluster.up(at);
@@ -86,7 +86,7 @@ fn inject(pid: u32) -> Child {
 }
 
 /// Allocates all free space.
-pub(super) fn take_all(ballast: &Path) {
+pub(super) fn fill_disk(ballast: &Path) {
     let file = File::create(ballast).expect("a file can be made yet");
     let mut len = 0;
     let mut piece = 64 << 20;

@@ -1,7 +1,7 @@
 //! Nodes are killed with `kill -9` and restarted.
 
-use super::{Fault, USUAL};
-use crate::rig::scene::Scene;
+use super::{DEFAULTS, Fault};
+use crate::rig::scenario::Scenario;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "leader", rounds: 100, round: leader, ..KILLS },
@@ -10,10 +10,10 @@ pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "all", rounds: 100, round: everybody, ..KILLS },
 ];
 
-const KILLS: Fault = Fault { family: "kills", ..USUAL };
+const KILLS: Fault = Fault { family: "kills", ..DEFAULTS };
 
 /// Kills the `fallen` nodes, and restarts them after a delay.
-fn fell(scene: &mut Scene, fallen: &[usize], away_ms: std::ops::Range<u64>) {
+fn kill_and_restart(scene: &mut Scenario, fallen: &[usize], away_ms: std::ops::Range<u64>) {
     scene.measured(|scene| {
         fallen.iter().for_each(|at| scene.cluster.kill9(*at));
         scene.pause_for(away_ms);
@@ -23,18 +23,18 @@ fn fell(scene: &mut Scene, fallen: &[usize], away_ms: std::ops::Range<u64>) {
     scene.pause_for(50..300);
 }
 
-fn leader(scene: &mut Scene, _: u64) {
+fn leader(scene: &mut Scenario, _: u64) {
     let leader = scene.leader();
-    fell(scene, &[leader], 1200..1500);
+    kill_and_restart(scene, &[leader], 1200..1500);
 }
 
-fn follower(scene: &mut Scene, _: u64) {
+fn follower(scene: &mut Scenario, _: u64) {
     let follower = scene.follower();
-    fell(scene, &[follower], 500..1000);
+    kill_and_restart(scene, &[follower], 500..1000);
 }
 
 /// The surviving minority must not make progress.
-fn majority(scene: &mut Scene, round: u64) {
+fn majority(scene: &mut Scenario, round: u64) {
     let leader = scene.leader();
     let other = scene.follower();
     let fallen = match round % 2 {
@@ -51,7 +51,7 @@ fn majority(scene: &mut Scene, round: u64) {
     scene.pause_for(50..300);
 }
 
-fn everybody(scene: &mut Scene, _: u64) {
+fn everybody(scene: &mut Scenario, _: u64) {
     let all = scene.up();
-    fell(scene, &all, 0..300);
+    kill_and_restart(scene, &all, 0..300);
 }

@@ -1,7 +1,7 @@
 //! Members that come and go, are restarted in turn, or come back with an empty disk.
 
-use super::{Fault, USUAL};
-use crate::rig::scene::Scene;
+use super::{DEFAULTS, Fault};
+use crate::rig::scenario::Scenario;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "rolling restart", rounds: 5, round: rolling, ..MEMBERS },
@@ -14,14 +14,14 @@ pub(super) static FAULTS: &[Fault] = &[
         ..MEMBERS
     },
     Fault { name: "removed, then taken in", round: removed, ..MEMBERS },
-    Fault { name: "leader taken out", rounds: 5, round: leader_taken_out, ..MEMBERS },
+    Fault { name: "leader taken out", rounds: 5, round: leader_removed, ..MEMBERS },
     Fault { name: "follower's disk wiped", rounds: 5, round: |s, _| wiped(s, false), ..MEMBERS },
     Fault { name: "leader's disk wiped", rounds: 5, round: |s, _| wiped(s, true), ..MEMBERS },
 ];
 
-const MEMBERS: Fault = Fault { family: "members", ..USUAL };
+const MEMBERS: Fault = Fault { family: "members", ..DEFAULTS };
 
-fn rolling(scene: &mut Scene, _: u64) {
+fn rolling(scene: &mut Scenario, _: u64) {
     for at in 0..3 {
         scene.measured(|scene| {
             scene.cluster.stop(at);
@@ -34,7 +34,7 @@ fn rolling(scene: &mut Scene, _: u64) {
 }
 
 /// Adds two nodes in turn, then kills the leader and a follower of the five.
-fn added(scene: &mut Scene, _: u64) {
+fn added(scene: &mut Scenario, _: u64) {
     for _ in 0..2 {
         scene.measured(|scene| {
             scene.join(1, 3);
@@ -52,7 +52,7 @@ fn added(scene: &mut Scene, _: u64) {
 }
 
 /// Removes a dead member, leaving two. It then rejoins with an empty disk.
-fn removed(scene: &mut Scene, _: u64) {
+fn removed(scene: &mut Scenario, _: u64) {
     let at = scene.follower();
     let id = scene.status(at).expect("it is up").node;
     scene.measured(|scene| {
@@ -67,7 +67,7 @@ fn removed(scene: &mut Scene, _: u64) {
 }
 
 /// The leader removes itself and keeps running for a while. It then rejoins with an empty disk.
-fn leader_taken_out(scene: &mut Scene, _: u64) {
+fn leader_removed(scene: &mut Scenario, _: u64) {
     let at = scene.leader();
     let id = scene.status(at).expect("it is up").node;
     scene.measured(|scene| {
@@ -83,7 +83,7 @@ fn leader_taken_out(scene: &mut Scene, _: u64) {
 }
 
 /// A node restarts at the same address with an empty disk, and replaces its old member.
-fn wiped(scene: &mut Scene, leader: bool) {
+fn wiped(scene: &mut Scenario, leader: bool) {
     let at = if leader { scene.leader() } else { scene.follower() };
     scene.measured(|scene| {
         scene.cluster.kill9(at);

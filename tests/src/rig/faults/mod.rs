@@ -13,7 +13,7 @@ mod snapshots;
 
 use std::time::Duration;
 
-use super::scene::{Report, Scene, Setup};
+use super::scenario::{Report, Scenario, Setup};
 use crate::node::NodeOptions;
 use crate::scratch::Medium;
 
@@ -40,10 +40,10 @@ pub struct Fault {
     /// Changes the nodes' command lines.
     pub adapt: fn(usize, NodeOptions) -> NodeOptions,
     /// Runs one round. The cluster is healthy before and after.
-    pub round: fn(&mut Scene, u64),
+    pub round: fn(&mut Scenario, u64),
 }
 
-const USUAL: Fault = Fault {
+const DEFAULTS: Fault = Fault {
     family: "",
     name: "",
     rounds: 3,
@@ -94,9 +94,9 @@ impl Fault {
         for rounds in all.chunks(if self.is_final { 1 } else { all.len().max(1) }) {
             let seed = seed.wrapping_add(rounds[0]);
             let setup = Setup { seed, nodes, spare, medium, disk_mib };
-            let mut scene = Scene::start(&setup, self.adapt)?;
+            let mut scene = Scenario::start(&setup, self.adapt)?;
             rounds.iter().for_each(|round| (self.round)(&mut scene, *round));
-            report.add(scene.judge().map_err(|why| format!("seed {seed}: {why}"))?);
+            report.add(scene.check().map_err(|why| format!("seed {seed}: {why}"))?);
         }
         Ok(report)
     }

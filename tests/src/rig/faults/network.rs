@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Fault, USUAL};
+use super::{DEFAULTS, Fault};
 use crate::process;
-use crate::rig::scene::Scene;
+use crate::rig::scenario::Scenario;
 use crate::rig::switch::Link;
 
 pub(super) static FAULTS: &[Fault] = &[
@@ -20,11 +20,11 @@ pub(super) static FAULTS: &[Fault] = &[
         round: far_apart,
         ..NETWORK
     },
-    Fault { name: "40 Mbit/s, 4 MiB values", round: long_values, ..NETWORK },
+    Fault { name: "40 Mbit/s, 4 MiB values", round: large_values, ..NETWORK },
     Fault { name: "loss 5 %, leader killed", rounds: 10, round: lossy_kill, ..NETWORK },
 ];
 
-const NETWORK: Fault = Fault { family: "network", rounds: 1, ..USUAL };
+const NETWORK: Fault = Fault { family: "network", rounds: 1, ..DEFAULTS };
 
 fn lossy(lost_in_1000: u64) -> Link {
     Link { lost_in_1000, ..Link::default() }
@@ -40,7 +40,7 @@ pub(super) fn all_at_once() -> Link {
 }
 
 /// Writes values that each occupy a link for a second, between the clients' small ones.
-fn long_values(scene: &mut Scene, _: u64) {
+fn large_values(scene: &mut Scenario, _: u64) {
     scene.switch.set_all(Link { bytes_per_ms: 5000, ..Link::default() });
     let value = "v".repeat(4 << 20);
     for at in [scene.leader(), scene.follower()] {
@@ -57,7 +57,7 @@ fn long_values(scene: &mut Scene, _: u64) {
 }
 
 /// Nodes on different continents stay with the leader they have, and elect another when it dies.
-fn far_apart(scene: &mut Scene, _: u64) {
+fn far_apart(scene: &mut Scenario, _: u64) {
     let leader = scene.leader();
     with(scene, slow(150, 50));
     assert_eq!(scene.leader(), leader, "nobody was gone");
@@ -75,7 +75,7 @@ fn far_apart(scene: &mut Scene, _: u64) {
 }
 
 /// Applies `link` to all links for fifteen seconds.
-fn with(scene: &mut Scene, link: Link) {
+fn with(scene: &mut Scenario, link: Link) {
     scene.measured(|scene| {
         scene.switch.set_all(link);
         scene.pause_for(15_000..15_001);
@@ -84,7 +84,7 @@ fn with(scene: &mut Scene, link: Link) {
     scene.steady();
 }
 
-fn lossy_kill(scene: &mut Scene, _: u64) {
+fn lossy_kill(scene: &mut Scenario, _: u64) {
     scene.switch.set_all(lossy(50));
     let leader = scene.leader();
     scene.measured(|scene| {

@@ -6,26 +6,38 @@
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::{Fault, USUAL, partitions};
-use crate::cluster::{await_spread, call_ok, open};
+use super::{DEFAULTS, Fault, partitions};
+use crate::cluster::{await_sharded, call_ok, open};
 use crate::process::eventually;
 use crate::resp::Reply;
-use crate::rig::scene::Scene;
+use crate::rig::scenario::Scenario;
 use crate::rig::switch::Link;
 
 pub(super) static FAULTS: &[Fault] = &[
-    Fault { name: "coordinator paused", round: |s, n| sweep(s, Hit::Pause, n), ..OPERATIONS },
-    Fault { name: "coordinator cut off", round: |s, n| sweep(s, Hit::Cut, n), ..OPERATIONS },
-    Fault { name: "coordinator killed", round: |s, n| sweep(s, Hit::Kill, n), ..OPERATIONS },
+    Fault {
+        name: "coordinator paused",
+        round: |s, n| sweep(s, CoordinatorFault::Pause, n),
+        ..OPERATIONS
+    },
+    Fault {
+        name: "coordinator cut off",
+        round: |s, n| sweep(s, CoordinatorFault::Cut, n),
+        ..OPERATIONS
+    },
+    Fault {
+        name: "coordinator killed",
+        round: |s, n| sweep(s, CoordinatorFault::Kill, n),
+        ..OPERATIONS
+    },
     Fault {
         name: "link cut, then killed",
-        round: |s, n| sweep(s, Hit::CutAndKill, n),
+        round: |s, n| sweep(s, CoordinatorFault::CutAndKill, n),
         ..OPERATIONS
     },
 ];
 
 const OPERATIONS: Fault =
-    Fault { family: "operations", rounds: Operation::ALL.len() as u64 * PHASES, ..USUAL };
+    Fault { family: "operations", rounds: Operation::ALL.len() as u64 * PHASES, ..DEFAULTS };
 
 /// The delay of each link during an operation. A commit takes twice as long.
 const DELAY_MS: u64 = 15;
@@ -33,7 +45,7 @@ const DELAY_MS: u64 = 15;
 const PHASES: u64 = 14;
 const SHARDS: usize = 4;
 const KEYS: usize = 24;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The operation to interrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +84,7 @@ impl Operation {
 
 /// The fault injected into the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hit {
+pub enum CoordinatorFault {
     /// Its process is stopped.
     Pause,
     /// It reaches no other node.
@@ -83,7 +95,7 @@ pub enum Hit {
     CutAndKill,
 }
 
-fn sweep(scene: &mut Scene, hit: Hit, round: u64) {
+fn sweep(scene: &mut Scenario, hit: CoordinatorFault, round: u64) {
     let count = Operation::ALL.len() as u64;
     interrupt(scene, Operation::ALL[(round % count) as usize], hit, round / count % PHASES);
 }
@@ -92,7 +104,7 @@ fn sweep(scene: &mut Scene, hit: Hit, round: u64) {
 ///
 /// # Panics
 /// If the operation is applied partly or twice, a key is not served, or a reply is wrong.
-pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) {
+pub fn interrupt(scene: &mut Scenario, operation: Operation, hit: CoordinatorFault, phase: u64) {
     let what = format!("{operation:?}, {hit:?} in phase {phase}");
     set_up(scene, operation);
     let coordinator = scene.leader();
@@ -102,10 +114,10 @@ pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) 
     let request = send(scene, coordinator, operation);
     scene.pause_for(phase * 2 * DELAY_MS..(phase + 1) * 2 * DELAY_MS);
     match hit {
-        Hit::Pause => scene.freeze(coordinator),
-        Hit::Cut => scene.switch.isolate(coordinator),
-        Hit::Kill => scene.cluster.kill9(coordinator),
-        Hit::CutAndKill => {
+        CoordinatorFault::Pause => scene.freeze(coordinator),
+        CoordinatorFault::Cut => scene.switch.isolate(coordinator),
+        CoordinatorFault::Kill => scene.cluster.kill9(coordinator),
+        CoordinatorFault::CutAndKill => {
             scene.switch.set(coordinator, other, partitions::CUT);
             scene.pause_for(10 * DELAY_MS..11 * DELAY_MS);
             scene.cluster.kill9(coordinator);
@@ -115,11 +127,11 @@ pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) 
         let mut others = scene.up().into_iter().filter(|at| *at != coordinator);
         others.any(|at| scene.status(at).is_some_and(|status| status.leads))
     };
-    assert!(eventually(PATIENCE, has_successor), "{what}: nobody takes over");
+    assert!(eventually(TIMEOUT, has_successor), "{what}: nobody takes over");
     // Give the successor time to find the unfinished operation.
     scene.pause_for(1500..1501);
     let is_idle = || scene.layout(other).is_some_and(|layout| layout["operation"].is_null());
-    assert!(eventually(PATIENCE, is_idle), "{what}: it stays unfinished");
+    assert!(eventually(TIMEOUT, is_idle), "{what}: it stays unfinished");
     let was_done = is_done(scene, other, operation, "before", &what);
     write_all(scene, other, "after");
     if operation == Operation::DeleteTenant && was_done {
@@ -127,9 +139,9 @@ pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) 
     }
     scene.switch.heal();
     match hit {
-        Hit::Pause => scene.signal(coordinator, "CONT"),
-        Hit::Cut => {}
-        Hit::Kill | Hit::CutAndKill => scene.cluster.up(coordinator),
+        CoordinatorFault::Pause => scene.signal(coordinator, "CONT"),
+        CoordinatorFault::Cut => {}
+        CoordinatorFault::Kill | CoordinatorFault::CutAndKill => scene.cluster.up(coordinator),
     }
     let reply = request.join().expect("the client does not panic");
     scene.steady();
@@ -150,12 +162,12 @@ pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) 
 }
 
 /// Leaves an empty snapshot `a`, all keys with the value `before`, and what the operation removes.
-fn set_up(scene: &mut Scene, operation: Operation) {
+fn set_up(scene: &mut Scenario, operation: Operation) {
     scene.stop_load();
     let at = scene.leader();
     if scene.layout(at).is_some_and(|layout| layout["revision"] == 0) {
-        scene.order(&["SHARDS", &SHARDS.to_string()]);
-        await_spread(scene.address(at), SHARDS, PATIENCE);
+        scene.cluster_command(&["SHARDS", &SHARDS.to_string()]);
+        await_sharded(scene.address(at), SHARDS, TIMEOUT);
     }
     scene.steady();
     call_ok(scene.address(at), &["FLUSHALL"]);
@@ -171,21 +183,21 @@ fn set_up(scene: &mut Scene, operation: Operation) {
     }
 }
 
-fn create_tenant(scene: &Scene, at: usize) {
+fn create_tenant(scene: &Scenario, at: usize) {
     call_ok(scene.address(at), &["CAIRN.TENANT", "CREATE", "ada"]);
     call_ok(scene.address(at), &["CAIRN.IN", "@ada", "SET", "own", "data"]);
 }
 
 /// Sends the operation; its reply, if one comes.
-fn send(scene: &Scene, at: usize, operation: Operation) -> JoinHandle<Option<Reply>> {
-    let mut conn = open(scene.address(at), PATIENCE).expect("the node listens");
+fn send(scene: &Scenario, at: usize, operation: Operation) -> JoinHandle<Option<Reply>> {
+    let mut conn = open(scene.address(at), TIMEOUT).expect("the node listens");
     conn.queue(operation.words());
     conn.flush().expect("the request is sent");
     std::thread::spawn(move || conn.receive().ok())
 }
 
 /// Whether the operation has taken effect since all keys were given `value`. It must have in all shards or in none.
-fn is_done(scene: &Scene, at: usize, operation: Operation, value: &str, what: &str) -> bool {
+fn is_done(scene: &Scenario, at: usize, operation: Operation, value: &str, what: &str) -> bool {
     let values = read_all(scene, at);
     let is_kept = values.iter().all(|it| it.as_deref() == Some(value));
     let is_gone = values.iter().all(Option::is_none);
@@ -202,12 +214,12 @@ fn is_done(scene: &Scene, at: usize, operation: Operation, value: &str, what: &s
     }
 }
 
-fn has_later_snapshot(scene: &Scene, at: usize) -> bool {
+fn has_later_snapshot(scene: &Scenario, at: usize) -> bool {
     call_ok(scene.address(at), &["CAIRN.SNAPSHOT", "LIST"]).items().len() == 2
 }
 
 /// Waits until the tenant is either intact or deleted with its user.
-fn is_tenant_gone(scene: &Scene, at: usize, what: &str) -> bool {
+fn is_tenant_gone(scene: &Scenario, at: usize, what: &str) -> bool {
     let (mut is_gone, mut told) = (false, None);
     let is_decided = || {
         let info = told.insert(scene.call(at, &["CAIRN.TENANT", "INFO", "ada"]).expect("answered"));
@@ -221,13 +233,13 @@ fn is_tenant_gone(scene: &Scene, at: usize, what: &str) -> bool {
     is_gone
 }
 
-fn write_all(scene: &Scene, at: usize, value: &str) {
+fn write_all(scene: &Scenario, at: usize, value: &str) {
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key:{n}")).collect();
     let pairs = keys.iter().flat_map(|key| [key.as_str(), value]);
     call_ok(scene.address(at), &["MSET"].into_iter().chain(pairs).collect::<Vec<_>>());
 }
 
-fn read_all(scene: &Scene, at: usize) -> Vec<Option<String>> {
+fn read_all(scene: &Scenario, at: usize) -> Vec<Option<String>> {
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key:{n}")).collect();
     let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     let values = call_ok(scene.address(at), &words);

@@ -1,7 +1,7 @@
 //! Network partitions.
 
-use super::{Fault, USUAL};
-use crate::rig::scene::Scene;
+use super::{DEFAULTS, Fault};
+use crate::rig::scenario::Scenario;
 use crate::rig::switch::Link;
 
 pub(super) static FAULTS: &[Fault] = &[
@@ -22,7 +22,7 @@ pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "flapping", rounds: 3, round: flapping, ..PARTITIONS },
 ];
 
-const PARTITIONS: Fault = Fault { family: "partitions", ..USUAL };
+const PARTITIONS: Fault = Fault { family: "partitions", ..DEFAULTS };
 pub(super) const CUT: Link = Link {
     cut: true,
     lost_in_1000: 0,
@@ -33,7 +33,7 @@ pub(super) const CUT: Link = Link {
 };
 
 /// Isolates `at` from its peers but not from clients, measures the write gap, and heals.
-fn cut_off(scene: &mut Scene, at: usize) {
+fn cut_off(scene: &mut Scenario, at: usize) {
     scene.measured(|scene| {
         scene.switch.isolate(at);
         scene.in_minority(&[at], |scene| scene.pause_for(2000..4000));
@@ -43,30 +43,30 @@ fn cut_off(scene: &mut Scene, at: usize) {
     scene.steady();
 }
 
-fn leader_udp(scene: &mut Scene, _: u64) {
+fn leader_udp(scene: &mut Scenario, _: u64) {
     let leader = scene.leader();
     cut_off(scene, leader);
 }
 
-fn follower(scene: &mut Scene, _: u64) {
+fn follower(scene: &mut Scenario, _: u64) {
     let follower = scene.follower();
     cut_off(scene, follower);
 }
 
-fn leader_alone(scene: &mut Scene, _: u64) {
+fn leader_alone(scene: &mut Scenario, _: u64) {
     let leader = scene.leader();
     scene.measured(|scene| {
         scene.switch.isolate(leader);
-        scene.reach(leader, false);
+        scene.set_reachable(leader, false);
         scene.pause_for(2000..4000);
-        scene.reach(leader, true);
+        scene.set_reachable(leader, true);
         scene.switch.heal();
         scene.pause_for(500..1000);
     });
     scene.steady();
 }
 
-fn everybody(scene: &mut Scene, _: u64) {
+fn everybody(scene: &mut Scenario, _: u64) {
     scene.switch.set_all(CUT);
     let all = scene.up();
     scene.in_minority(&all, |scene| scene.pause_for(1500..3000));
@@ -75,7 +75,7 @@ fn everybody(scene: &mut Scene, _: u64) {
 }
 
 /// The leader and one more on one side, three on the other.
-fn halves(scene: &mut Scene, _: u64) {
+fn halves(scene: &mut Scenario, _: u64) {
     let few = [scene.leader(), scene.follower()];
     let many: Vec<usize> = scene.up().into_iter().filter(|at| !few.contains(at)).collect();
     scene.measured(|scene| {
@@ -89,7 +89,7 @@ fn halves(scene: &mut Scene, _: u64) {
 }
 
 /// Drops all traffic from the leader, or all traffic to it.
-fn one_way(scene: &mut Scene, from_leader: bool) {
+fn one_way(scene: &mut Scenario, from_leader: bool) {
     let leader = scene.leader();
     scene.measured(|scene| {
         for other in scene.up().into_iter().filter(|at| *at != leader) {
@@ -104,7 +104,7 @@ fn one_way(scene: &mut Scene, from_leader: bool) {
 }
 
 /// Cuts the link between the leader and one follower. The third node reaches both.
-fn bridge(scene: &mut Scene, _: u64) {
+fn bridge(scene: &mut Scenario, _: u64) {
     let (leader, follower) = (scene.leader(), scene.follower());
     scene.measured(|scene| {
         scene.switch.set_both(leader, follower, CUT);
@@ -116,7 +116,7 @@ fn bridge(scene: &mut Scene, _: u64) {
 }
 
 /// Each of five nodes reaches only its two neighbours, so each sees a different majority.
-fn ring(scene: &mut Scene, _: u64) {
+fn ring(scene: &mut Scenario, _: u64) {
     scene.measured(|scene| {
         (0..5).for_each(|at| scene.switch.set_both(at, (at + 2) % 5, CUT));
         scene.pause_for(3000..5000);
@@ -127,7 +127,7 @@ fn ring(scene: &mut Scene, _: u64) {
 }
 
 /// Links flap independently for fifteen seconds.
-fn flapping(scene: &mut Scene, _: u64) {
+fn flapping(scene: &mut Scenario, _: u64) {
     scene.measured(|scene| {
         for _ in 0..50 {
             let (a, by) = (scene.rng.below(3) as usize, 1 + scene.rng.below(2) as usize);

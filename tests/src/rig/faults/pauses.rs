@@ -1,7 +1,7 @@
 //! A leader is paused without noticing, as in a suspended machine.
 
-use super::{Fault, USUAL};
-use crate::rig::scene::Scene;
+use super::{DEFAULTS, Fault};
+use crate::rig::scenario::Scenario;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "leader 1 s", rounds: 10, round: |s, _| stop(s, 1000), ..PAUSES },
@@ -10,9 +10,9 @@ pub(super) static FAULTS: &[Fault] = &[
     Fault { name: "leader, briefly", rounds: 60, round: briefly, ..PAUSES },
 ];
 
-const PAUSES: Fault = Fault { family: "pauses", ..USUAL };
+const PAUSES: Fault = Fault { family: "pauses", ..DEFAULTS };
 
-fn stop(scene: &mut Scene, ms: u64) {
+fn stop(scene: &mut Scenario, ms: u64) {
     let leader = scene.leader();
     scene.measured(|scene| {
         scene.freeze(leader);
@@ -25,7 +25,7 @@ fn stop(scene: &mut Scene, ms: u64) {
 
 /// Pauses for about a lease plus an election, so that the leader's pending replies may be stale
 /// when it resumes.
-fn briefly(scene: &mut Scene, _: u64) {
+fn briefly(scene: &mut Scenario, _: u64) {
     let leader = scene.leader();
     scene.measured(|scene| {
         scene.freeze(leader);

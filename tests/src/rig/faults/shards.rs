@@ -4,30 +4,38 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{Fault, USUAL, disks, network, partitions};
+use super::{DEFAULTS, Fault, disks, network, partitions};
 use crate::process;
-use crate::rig::scene::Scene;
+use crate::rig::scenario::Scenario;
 use crate::scratch::Medium;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault {
         name: "spread, steering node killed",
-        round: |s, _| spread(s, kill_steering),
+        round: |s, _| reshard(s, kill_coordinator),
         ..SHARDS
     },
-    Fault { name: "spread, steering node cut off", round: |s, _| spread(s, cut_off), ..SHARDS },
-    Fault { name: "spread, steering node paused", round: |s, _| spread(s, pause), ..SHARDS },
-    Fault { name: "spread, any node killed", round: |s, _| spread(s, kill_any), ..SHARDS },
-    Fault { name: "spread, bad network", round: |s, _| spread(s, bad_network), ..SHARDS },
-    Fault { name: "spread, all killed", round: |s, _| spread(s, kill_all), ..SHARDS },
+    Fault { name: "spread, steering node cut off", round: |s, _| reshard(s, cut_off), ..SHARDS },
+    Fault { name: "spread, steering node paused", round: |s, _| reshard(s, pause), ..SHARDS },
+    Fault { name: "spread, any node killed", round: |s, _| reshard(s, kill_any), ..SHARDS },
+    Fault { name: "spread, bad network", round: |s, _| reshard(s, bad_network), ..SHARDS },
+    Fault { name: "spread, all killed", round: |s, _| reshard(s, kill_all), ..SHARDS },
     Fault { name: "fourth joins, source killed", round: |s, _| joins(s, kill_source), ..JOINS },
     Fault { name: "fourth joins, target killed", round: |s, _| joins(s, kill_target), ..JOINS },
-    Fault { name: "fourth joins, steering killed", round: |s, _| joins(s, kill_steering), ..JOINS },
+    Fault {
+        name: "fourth joins, steering killed",
+        round: |s, _| joins(s, kill_coordinator),
+        ..JOINS
+    },
     Fault { name: "drain, source killed", round: |s, _| drain(s, kill_source), ..DRAINS },
     Fault { name: "drain, target killed", round: |s, _| drain(s, kill_target), ..DRAINS },
-    Fault { name: "drain, steering node killed", round: |s, _| drain(s, kill_steering), ..DRAINS },
+    Fault {
+        name: "drain, steering node killed",
+        round: |s, _| drain(s, kill_coordinator),
+        ..DRAINS
+    },
     Fault { name: "drain, all killed", round: |s, _| drain(s, kill_all), ..DRAINS },
-    Fault { name: "evened out, any node killed", round: |s, _| evened_out(s, kill_any), ..DRAINS },
+    Fault { name: "evened out, any node killed", round: |s, _| rebalance(s, kill_any), ..DRAINS },
     Fault {
         name: "only replica moves, unheard",
         rounds: 3,
@@ -40,7 +48,7 @@ pub(super) static FAULTS: &[Fault] = &[
         rounds: 20,
         nodes: 4,
         is_final: false,
-        round: come_and_go,
+        round: move_back_and_forth,
         ..DRAINS
     },
     Fault { name: "two join at once", spare: 2, round: |s, _| two_join(s), ..SHARDS },
@@ -59,7 +67,7 @@ pub(super) static FAULTS: &[Fault] = &[
     },
 ];
 
-const SHARDS: Fault = Fault { family: "shards", is_final: true, ..USUAL };
+const SHARDS: Fault = Fault { family: "shards", is_final: true, ..DEFAULTS };
 const JOINS: Fault = Fault { spare: 1, ..SHARDS };
 /// With two replicas per shard, one of three nodes can be drained.
 const DRAINS: Fault = Fault { adapt: |_, options| options.set("replicas", "2"), ..SHARDS };
@@ -70,25 +78,25 @@ const KEYS: u64 = 20_000;
 const HITS: u32 = 4;
 
 /// One shard becomes sixteen.
-fn spread(scene: &mut Scene, hit: fn(&mut Scene)) {
+fn reshard(scene: &mut Scenario, hit: fn(&mut Scenario)) {
     scene.load(KEYS);
-    scene.order(&["SHARDS", "16"]);
+    scene.cluster_command(&["SHARDS", "16"]);
     while_moving(scene, hit);
 }
 
 /// A fourth node gets its share of the replicas.
-fn joins(scene: &mut Scene, hit: fn(&mut Scene)) {
-    spread_over_six(scene);
+fn joins(scene: &mut Scenario, hit: fn(&mut Scenario)) {
+    reshard_to_six(scene);
     scene.join(1, 3);
     while_moving(scene, hit);
 }
 
 /// Drains a node.
-fn drain(scene: &mut Scene, hit: fn(&mut Scene)) {
-    spread_over_six(scene);
+fn drain(scene: &mut Scenario, hit: fn(&mut Scenario)) {
+    reshard_to_six(scene);
     let at = scene.follower();
     let id = scene.status(at).expect("it is up").node;
-    scene.order(&["DRAIN", &id]);
+    scene.cluster_command(&["DRAIN", &id]);
     while_moving(scene, hit);
     let layout = scene.layout(scene.leader()).expect("it is well");
     let is_left = layout["shards"].as_array().into_iter().flatten().skip(1).all(|shard| {
@@ -98,31 +106,31 @@ fn drain(scene: &mut Scene, hit: fn(&mut Scene)) {
 }
 
 /// Undrains a node, so that replicas are rebalanced to it.
-fn evened_out(scene: &mut Scene, hit: fn(&mut Scene)) {
+fn rebalance(scene: &mut Scenario, hit: fn(&mut Scenario)) {
     drain(scene, |_| {});
     let layout = scene.layout(scene.leader()).expect("it is well");
     let mut nodes = layout["nodes"].as_array().into_iter().flatten();
     let drained = nodes.find(|node| node["is_draining"] == true).expect("one was emptied");
-    scene.order(&["UNDRAIN", drained["node"].as_str().expect("its number")]);
+    scene.cluster_command(&["UNDRAIN", drained["node"].as_str().expect("its number")]);
     while_moving(scene, hit);
 }
 
-fn two_join(scene: &mut Scene) {
-    spread_over_six(scene);
+fn two_join(scene: &mut Scenario) {
+    reshard_to_six(scene);
     scene.measured(|scene| {
         scene.join(2, 3);
-        scene.come_to_rest();
+        scene.await_stable();
     });
 }
 
-fn spread_over_six(scene: &mut Scene) {
+fn reshard_to_six(scene: &mut Scenario) {
     scene.load(KEYS);
-    scene.order(&["SHARDS", "6"]);
-    scene.come_to_rest();
+    scene.cluster_command(&["SHARDS", "6"]);
+    scene.await_stable();
 }
 
 /// Injects faults at random times while keys or replicas move, then waits for recovery.
-fn while_moving(scene: &mut Scene, hit: fn(&mut Scene)) {
+fn while_moving(scene: &mut Scenario, hit: fn(&mut Scenario)) {
     let mut hits = 0;
     scene.measured(|scene| {
         // The coordinator observes an imbalance for a second before it acts.
@@ -134,13 +142,13 @@ fn while_moving(scene: &mut Scene, hit: fn(&mut Scene)) {
     });
     assert!(hits > 0, "nothing moved");
     scene.switch.heal();
-    scene.come_to_rest();
+    scene.await_stable();
     scene.steady();
     scene.note(format!("hit {hits} times while something moved"));
 }
 
 /// Kills nodes, and restarts them after a delay.
-fn kill(scene: &mut Scene, fallen: &[usize]) {
+fn kill(scene: &mut Scenario, fallen: &[usize]) {
     fallen.iter().for_each(|at| scene.cluster.kill9(*at));
     // A node that is down for over three seconds counts as unavailable.
     let longest_ms = if scene.rng.once_in(4) { 4000 } else { 1000 };
@@ -148,32 +156,32 @@ fn kill(scene: &mut Scene, fallen: &[usize]) {
     scene.cluster.up_all(fallen.iter().copied());
 }
 
-fn kill_steering(scene: &mut Scene) {
+fn kill_coordinator(scene: &mut Scenario) {
     let steering = scene.leader();
     kill(scene, &[steering]);
 }
 
-fn kill_any(scene: &mut Scene) {
+fn kill_any(scene: &mut Scenario) {
     let any = *scene.rng.pick(&scene.up());
     kill(scene, &[any]);
 }
 
-fn kill_all(scene: &mut Scene) {
+fn kill_all(scene: &mut Scenario) {
     let all = scene.up();
     kill(scene, &all);
 }
 
 /// Kills the leader of a shard whose replica is moving.
-fn kill_source(scene: &mut Scene) {
+fn kill_source(scene: &mut Scenario) {
     kill_moving(scene, true);
 }
 
 /// Kills the target of a replica move.
-fn kill_target(scene: &mut Scene) {
+fn kill_target(scene: &mut Scenario) {
     kill_moving(scene, false);
 }
 
-fn kill_moving(scene: &mut Scene, source: bool) {
+fn kill_moving(scene: &mut Scenario, source: bool) {
     let mut found = None;
     // No replica may be moving in this round.
     let _ = process::eventually(Duration::from_secs(3), || {
@@ -187,36 +195,36 @@ fn kill_moving(scene: &mut Scene, source: bool) {
     }
 }
 
-fn cut_off(scene: &mut Scene) {
+fn cut_off(scene: &mut Scenario) {
     let steering = scene.leader();
     scene.switch.isolate(steering);
     scene.in_minority(&[steering], |scene| scene.pause_for(1000..4000));
     scene.switch.heal();
 }
 
-fn pause(scene: &mut Scene) {
+fn pause(scene: &mut Scenario) {
     let steering = scene.leader();
     scene.freeze(steering);
     scene.pause_for(100..3000);
     scene.signal(steering, "CONT");
 }
 
-fn bad_network(scene: &mut Scene) {
+fn bad_network(scene: &mut Scenario) {
     scene.switch.set_all(network::all_at_once());
     scene.pause_for(2000..4000);
 }
 
 /// Moves single-replica shards between nodes. Once the new node leads, messages from the old one
 /// are dropped for a while: it must not leave before its removal is committed.
-fn only_replicas_move(scene: &mut Scene) {
-    spread_over_six(scene);
+fn only_replicas_move(scene: &mut Scenario) {
+    reshard_to_six(scene);
     for shard in 1..=2 {
         let layout = scene.layout(scene.leader()).expect("it is well");
         let from = layout["shards"][shard]["nodes"][0].as_str().expect("a node").to_owned();
         let at = scene.node_of(&from).expect("it is up");
         let to = (at + 1) % 3;
         let id = scene.status(to).expect("it is up").node;
-        scene.order(&["MOVE", &shard.to_string(), &from, &id]);
+        scene.cluster_command(&["MOVE", &shard.to_string(), &from, &id]);
         let leads = || {
             let layout = scene.layout(to).unwrap_or_default();
             layout["shards"][shard]["leader"] == id.as_str()
@@ -225,16 +233,16 @@ fn only_replicas_move(scene: &mut Scene) {
         scene.switch.set(at, to, partitions::CUT);
         scene.pause_for(1500..2500);
         scene.switch.heal();
-        scene.come_to_rest();
+        scene.await_stable();
     }
 }
 
 /// Moves a replica to another node and back under random faults, with clients blocked on the
 /// shard's keys on all nodes.
-fn come_and_go(scene: &mut Scene, round: u64) {
+fn move_back_and_forth(scene: &mut Scenario, round: u64) {
     if round == 0 {
-        scene.order(&["SHARDS", "6"]);
-        scene.come_to_rest();
+        scene.cluster_command(&["SHARDS", "6"]);
+        scene.await_stable();
     }
     let layout = scene.layout(scene.leader()).expect("it is well");
     let shards = layout["shards"].as_array().expect("shards").len() as u64;
@@ -250,7 +258,7 @@ fn come_and_go(scene: &mut Scene, round: u64) {
         let ordered = scene.call(scene.leader(), &order);
         assert!(ordered.is_ok(), "{ordered:?}");
         scene.pause_for(0..300);
-        let hits: [fn(&mut Scene); 4] = [|_| {}, kill_any, pause_any, cut_off_any];
+        let hits: [fn(&mut Scenario); 4] = [|_| {}, kill_any, pause_any, cut_off_any];
         scene.rng.pick(&hits)(scene);
         let is_calm = process::eventually(Duration::from_secs(60), || !scene.is_moving());
         assert!(is_calm, "shard {number} does not get from {from} to {to}");
@@ -261,14 +269,14 @@ fn strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
-fn pause_any(scene: &mut Scene) {
+fn pause_any(scene: &mut Scenario) {
     let any = *scene.rng.pick(&scene.up());
     scene.freeze(any);
     scene.pause_for(300..1500);
     scene.signal(any, "CONT");
 }
 
-fn cut_off_any(scene: &mut Scene) {
+fn cut_off_any(scene: &mut Scenario) {
     let any = *scene.rng.pick(&scene.up());
     scene.switch.isolate(any);
     scene.pause_for(300..1500);
@@ -276,12 +284,12 @@ fn cut_off_any(scene: &mut Scene) {
 }
 
 /// Reshards to sixteen shards while one node's disk is full.
-fn disk_full(scene: &mut Scene) {
+fn disk_full(scene: &mut Scenario) {
     scene.load(KEYS);
     let at = scene.follower();
     let ballast = scene.cluster.options(at).dir().join("ballast");
-    disks::take_all(&ballast);
-    scene.order(&["SHARDS", "16"]);
+    disks::fill_disk(&ballast);
+    scene.cluster_command(&["SHARDS", "16"]);
     scene.measured(|scene| scene.pause_for(5000..8000));
     let told = scene.cluster.node(at).log();
     let told = told.lines().rev().find(|line| line.contains("No space") || line.contains("ENOSPC"));
@@ -291,8 +299,8 @@ fn disk_full(scene: &mut Scene) {
 }
 
 /// Reshards while one node has little memory headroom.
-fn memory_full(scene: &mut Scene) {
+fn memory_full(scene: &mut Scenario) {
     scene.load(2 * KEYS);
-    scene.order(&["SHARDS", "16"]);
-    scene.come_to_rest();
+    scene.cluster_command(&["SHARDS", "16"]);
+    scene.await_stable();
 }

@@ -3,35 +3,39 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Fault, USUAL};
+use super::{DEFAULTS, Fault};
 use crate::process;
 use crate::resp::Conn;
-use crate::rig::scene::Scene;
+use crate::rig::scenario::Scenario;
 use crate::rig::switch::Link;
 
 pub(super) static FAULTS: &[Fault] = &[
     Fault {
         name: "receiver killed",
-        round: |s, round| interrupted(s, Breaks::Receiver, round),
+        round: |s, round| interrupted(s, FailingPart::Receiver, round),
         ..SNAPSHOTS
     },
     Fault {
         name: "sender killed",
-        round: |s, round| interrupted(s, Breaks::Sender, round),
+        round: |s, round| interrupted(s, FailingPart::Sender, round),
         ..SNAPSHOTS
     },
-    Fault { name: "link cut", round: |s, round| interrupted(s, Breaks::Link, round), ..SNAPSHOTS },
+    Fault {
+        name: "link cut",
+        round: |s, round| interrupted(s, FailingPart::Link, round),
+        ..SNAPSHOTS
+    },
 ];
 
 const SNAPSHOTS: Fault = Fault {
     family: "snapshots",
     adapt: |_, options| options.set("log-keep", "1mb").set("epoch-ms", "50"),
-    ..USUAL
+    ..DEFAULTS
 };
 
 /// The part that fails during a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Breaks {
+enum FailingPart {
     Receiver,
     Sender,
     Link,
@@ -42,7 +46,7 @@ const KEYS: u64 = 20_000;
 
 /// A follower is killed, falls behind the retained log, and restarts on a slow network. Its
 /// snapshot transfer is interrupted up to three times.
-fn interrupted(scene: &mut Scene, breaks: Breaks, round: u64) {
+fn interrupted(scene: &mut Scenario, breaks: FailingPart, round: u64) {
     let away = scene.follower();
     scene.cluster.kill9(away);
     let address = scene.address(scene.leader());
@@ -53,25 +57,25 @@ fn interrupted(scene: &mut Scene, breaks: Breaks, round: u64) {
     let mut broken = 0;
     for _ in 0..3 {
         let dir = scene.cluster.options(away).dir().to_owned();
-        if !process::eventually(Duration::from_secs(5), || is_arriving(&dir)) {
+        if !process::eventually(Duration::from_secs(5), || has_incoming_snapshot(&dir)) {
             break;
         }
         scene.pause_for(0..150);
-        broken += u64::from(is_arriving(&dir));
+        broken += u64::from(has_incoming_snapshot(&dir));
         match breaks {
-            Breaks::Receiver => {
+            FailingPart::Receiver => {
                 scene.cluster.kill9(away);
                 scene.pause_for(0..300);
                 scene.cluster.up(away);
             }
-            Breaks::Sender => {
+            FailingPart::Sender => {
                 let leader = scene.leader();
                 scene.cluster.kill9(leader);
                 scene.pause_for(0..1000);
                 scene.cluster.up(leader);
                 scene.leader();
             }
-            Breaks::Link => {
+            FailingPart::Link => {
                 scene.switch.isolate(away);
                 scene.pause_for(500..2000);
                 scene.switch.set_all(slow);
@@ -88,7 +92,7 @@ fn interrupted(scene: &mut Scene, breaks: Breaks, round: u64) {
 }
 
 /// Whether the directory contains an incoming snapshot.
-fn is_arriving(dir: &Path) -> bool {
+fn has_incoming_snapshot(dir: &Path) -> bool {
     let names = std::fs::read_dir(dir).into_iter().flatten().flatten();
     names.filter_map(|entry| entry.file_name().into_string().ok()).any(|n| n.contains("incoming"))
 }

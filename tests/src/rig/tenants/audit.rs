@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::client::{Client, Request, request};
 use super::model::{Content, Database, Family, Field, Index, document};
 use crate::artifacts;
@@ -15,7 +15,7 @@ const PIPELINE: usize = 500;
 const ALL_BYTES: &str = "8000000";
 const ALL_DOCUMENTS: &str = "1000000";
 /// Poll interval while an index is being built.
-const LOOK: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The value of a key of a flat map.
 fn field<'a>(map: &'a Reply, name: &str) -> Result<&'a Reply, String> {
@@ -64,7 +64,7 @@ pub(super) fn read_content(client: &mut Client, db: u64) -> Result<Content, Stri
         keys.items().iter().map(Reply::text).partition(|key| key.starts_with("file:"));
     for some in documents.chunks(PIPELINE) {
         let requests: Vec<Request> = some.iter().map(|key| request(&["HGETALL", key])).collect();
-        for (key, hash) in some.iter().zip(client.insist(db, &requests)?) {
+        for (key, hash) in some.iter().zip(client.send_retrying(db, &requests)?) {
             let stamp = stamp_of(&hash);
             let stamp = stamp.ok_or_else(|| format!("database {db}: {key} is {hash:?}"))?;
             content.documents.insert(key.clone(), stamp);
@@ -127,13 +127,13 @@ pub(super) fn search_all(
 ) -> Result<usize, String> {
     let mut searches = 0;
     for (name, index) in &content.indexes {
-        let (start, mut is_full) = (Instant::now(), has_filled(client, db, name)?);
+        let (start, mut is_full) = (Instant::now(), is_index_built(client, db, name)?);
         while !is_full && !is_snapshot {
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > TIMEOUT {
                 return Err(format!("database {db}: the index {name} never fills"));
             }
-            std::thread::sleep(LOOK);
-            is_full = has_filled(client, db, name)?;
+            std::thread::sleep(POLL_INTERVAL);
+            is_full = is_index_built(client, db, name)?;
         }
         let classes = |field: &Field| [*field; Field::CLASSES as usize].into_iter().zip(0..);
         for class in index.fields.iter().flat_map(classes).map(Some).chain([None]) {
@@ -147,7 +147,7 @@ pub(super) fn search_all(
     Ok(searches)
 }
 
-fn has_filled(client: &mut Client, db: u64, index: &str) -> Result<bool, String> {
+fn is_index_built(client: &mut Client, db: u64, index: &str) -> Result<bool, String> {
     Ok(number(field(&client.ask(db, &["FT.INFO", index])?, "indexing")?)? == 0)
 }
 

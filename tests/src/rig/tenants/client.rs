@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 
 /// The errors that the manual allows while nodes are down or keys move.
-const PASSING: [&str; 5] =
+const TRANSIENT_ERRORS: [&str; 5] =
     ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "LOADING", "ERR no node that answers has the file"];
-const PAUSE: Duration = Duration::from_millis(30);
+const RETRY_DELAY: Duration = Duration::from_millis(30);
 
 /// The words of a command.
 pub(super) type Request = Vec<Vec<u8>>;
@@ -54,7 +54,7 @@ impl Client {
     }
 
     /// Disconnects, so that the next commands go to a random node.
-    pub(super) fn wander(&mut self) {
+    pub(super) fn switch_node(&mut self) {
         self.conn = None;
     }
 
@@ -73,13 +73,19 @@ impl Client {
     ///
     /// # Errors
     /// If a command is refused, or on timeout.
-    pub(super) fn insist(&mut self, db: u64, requests: &[Request]) -> Result<Vec<Reply>, String> {
+    pub(super) fn send_retrying(
+        &mut self,
+        db: u64,
+        requests: &[Request],
+    ) -> Result<Vec<Reply>, String> {
         let start = Instant::now();
         let why = loop {
             match self.send(db, requests) {
                 Ok(Outcome::Done(replies)) => return Ok(replies),
-                Ok(Outcome::Unknown(_)) if start.elapsed() < PATIENCE => std::thread::sleep(PAUSE),
-                Ok(Outcome::Unknown(why)) => break format!("for {PATIENCE:?}: {why}"),
+                Ok(Outcome::Unknown(_)) if start.elapsed() < TIMEOUT => {
+                    std::thread::sleep(RETRY_DELAY)
+                }
+                Ok(Outcome::Unknown(why)) => break format!("for {TIMEOUT:?}: {why}"),
                 Ok(Outcome::Refused(why)) | Err(why) => break why,
             }
         };
@@ -89,7 +95,7 @@ impl Client {
 
     /// The same for one command.
     pub(super) fn ask(&mut self, db: u64, words: &[&str]) -> Result<Reply, String> {
-        Ok(self.insist(db, &[request(words)])?.remove(0))
+        Ok(self.send_retrying(db, &[request(words)])?.remove(0))
     }
 
     /// A connection that has selected the database.
@@ -101,7 +107,7 @@ impl Client {
                 Some((conn, _)) => Ok(conn),
                 None => {
                     let address = *self.rng.pick(&self.addresses.lock());
-                    Conn::open_within(address, PATIENCE)
+                    Conn::open_within(address, TIMEOUT)
                 }
             };
             let select = [request(&["SELECT", &db.to_string()])];
@@ -113,10 +119,10 @@ impl Client {
                 },
                 Err(error) => error.to_string(),
             };
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > TIMEOUT {
                 return Err(format!("no node takes a client: {why}"));
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_DELAY);
         }
     }
 }
@@ -125,12 +131,14 @@ fn outcome_of(replies: io::Result<Vec<Reply>>) -> Result<Outcome, String> {
     match replies {
         Ok(replies) => Ok(match first_error(&replies) {
             None => Outcome::Done(replies),
-            Some(why) if PASSING.iter().any(|code| why.starts_with(code)) => Outcome::Unknown(why),
+            Some(why) if TRANSIENT_ERRORS.iter().any(|code| why.starts_with(code)) => {
+                Outcome::Unknown(why)
+            }
             Some(why) => Outcome::Refused(why),
         }),
         Err(error) => match error.kind() {
             ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-                Err(format!("no answer within {PATIENCE:?}"))
+                Err(format!("no answer within {TIMEOUT:?}"))
             }
             ErrorKind::InvalidData => Err(error.to_string()),
             _ => Ok(Outcome::Unknown(error.to_string())),

@@ -34,7 +34,7 @@ impl Journal {
     }
 
     /// Saves the journal to a file, and returns a message with its path.
-    pub(super) fn keep(&self, seed: u64) -> String {
+    pub(super) fn save(&self, seed: u64) -> String {
         let text = format!("{}{}", self.events.lock(), self.logs.lock());
         let name = format!("cairn-tenants-{seed}-");
         let file = tempfile::Builder::new().prefix(&name).suffix(".log").tempfile();

@@ -23,10 +23,10 @@ mod audit;
 mod client;
 mod journal;
 mod model;
+mod nemesis;
 mod nodes;
 mod steps;
 mod tenant;
-mod upsets;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,21 +36,21 @@ use std::time::{Duration, Instant};
 use self::journal::Journal;
 use self::nodes::Nodes;
 use self::tenant::Tenant;
-use super::scene::Report;
+use super::scenario::Report;
 use crate::rng::Rng;
 
 /// Rounds of one cluster. Keys move only when shards are added, and shards never become fewer.
-const ROUNDS_OF_A_CLUSTER: u64 = 5;
+const ROUNDS_PER_CLUSTER: u64 = 5;
 /// Tenants with a database from 16 on. One more has database 0, and one a database from 1 to 15.
 const LATER_DATABASES: u64 = 3;
 /// How long tenants work in a round at most. On a busy machine the cluster then heals without their load.
 const WORK: Duration = Duration::from_secs(15);
 /// Timeout for a reply, an index build or the cluster's recovery.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct RigOptions {
     /// The random seed.
     pub seed: u64,
     /// Number of rounds of reconfiguration and faults.
@@ -63,16 +63,16 @@ pub struct Plan {
 ///
 /// # Errors
 /// Each failure, with the seed that starts at that cluster.
-pub fn run(plan: Plan) -> Result<Report, String> {
+pub fn run(plan: RigOptions) -> Result<Report, String> {
     let (mut report, mut failures) = (Report::default(), Vec::new());
-    for first in (0..plan.rounds).step_by(ROUNDS_OF_A_CLUSTER as usize) {
+    for first in (0..plan.rounds).step_by(ROUNDS_PER_CLUSTER as usize) {
         let (seed, journal) = (plan.seed.wrapping_add(first), Journal::new());
-        let plan = Plan { seed, rounds: ROUNDS_OF_A_CLUSTER.min(plan.rounds - first), ..plan };
+        let plan = RigOptions { seed, rounds: ROUNDS_PER_CLUSTER.min(plan.rounds - first), ..plan };
         let outcome = catch_unwind(AssertUnwindSafe(|| run_cluster(plan, &journal)));
         match outcome.unwrap_or_else(|_| Err("the panic above".to_owned())) {
             Ok(one) => report.add(one),
             Err(why) => {
-                let failure = format!("seed {seed}: {why}\n{}", journal.keep(seed));
+                let failure = format!("seed {seed}: {why}\n{}", journal.save(seed));
                 eprintln!("{failure}");
                 failures.push(failure);
             }
@@ -81,20 +81,20 @@ pub fn run(plan: Plan) -> Result<Report, String> {
     if failures.is_empty() { Ok(report) } else { Err(failures.join("\n")) }
 }
 
-fn run_cluster(plan: Plan, journal: &Journal) -> Result<Report, String> {
+fn run_cluster(plan: RigOptions, journal: &Journal) -> Result<Report, String> {
     let mut rng = Rng::new(plan.seed);
     let mut nodes = Nodes::start(journal);
     let mut roots = vec![0, 1 + rng.below(15)];
     roots.extend((0..LATER_DATABASES).map(|at| 16 + at + LATER_DATABASES * rng.below(100_000)));
     let tenant = |root| Tenant::new(root, rng.bits(), plan.documents, nodes.addresses(), journal);
     let mut tenants: Vec<Tenant<'_>> = roots.into_iter().map(tenant).collect();
-    beside(&mut tenants, Tenant::settle_in, || Ok(()))?;
+    run_concurrently(&mut tenants, Tenant::warm_up, || Ok(()))?;
     for round in 0..plan.rounds {
         journal.note("cluster", format!("round {round}"));
         run_round(&mut nodes, &mut tenants, round, Rng::new(rng.bits()))
             .map_err(|why| format!("round {round}: {why}"))?;
     }
-    nodes.judge(tenants[0].keys())?;
+    nodes.check(tenants[0].keys())?;
     let mut report = Report::default();
     tenants.iter().for_each(|tenant| report.add(tenant.report()));
     Ok(report)
@@ -113,16 +113,16 @@ fn run_round(
         let worked = tenant.work(|| goes_on() && start.elapsed() < WORK);
         worked.inspect_err(|_| is_over.store(true, Ordering::Relaxed))
     };
-    beside(tenants, work, || {
+    run_concurrently(tenants, work, || {
         let _over = SetOnDrop(&is_over);
-        upsets::upset(nodes, round, &mut rng)?;
+        nemesis::disrupt(nodes, round, &mut rng)?;
         nodes.heal(goes_on)
     })?;
-    beside(tenants, Tenant::audit_all, || Ok(()))
+    run_concurrently(tenants, Tenant::audit_all, || Ok(()))
 }
 
 /// Has each tenant do `work` in a thread of its own, while this thread does `meanwhile`. Returns all their errors.
-fn beside<'j>(
+fn run_concurrently<'j>(
     tenants: &mut [Tenant<'j>],
     work: impl Fn(&mut Tenant<'j>) -> Result<(), String> + Sync,
     meanwhile: impl FnOnce() -> Result<(), String>,
@@ -130,7 +130,9 @@ fn beside<'j>(
     let errors: Vec<String> = std::thread::scope(|scope| {
         let work = &work;
         let threads: Vec<_> = (tenants.iter_mut())
-            .map(|tenant| scope.spawn(move || work(tenant).map_err(|why| tenant.blame(&why))))
+            .map(|tenant| {
+                scope.spawn(move || work(tenant).map_err(|why| tenant.report_failure(&why)))
+            })
             .collect();
         let own = meanwhile();
         let join = |thread: ScopedJoinHandle<'_, _>| thread.join().expect("no tenant panics");

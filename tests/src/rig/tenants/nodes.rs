@@ -11,23 +11,23 @@ use cairn_protocol::ids::NodeId;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use super::client::Addresses;
 use super::journal::Journal;
 use crate::cluster::Cluster;
 use crate::node::binary;
-use crate::ports::{self, PEERS_ABOVE};
+use crate::ports::{self, PEER_PORT_OFFSET};
 use crate::resp::{Conn, Reply};
-use crate::rig::spread;
+use crate::rig::sharding;
 use crate::scratch::{Medium, Scratch};
 
 /// One more than a shard has replicas, so that a replica has somewhere to go.
 pub(super) const NODES: usize = 4;
 const REPLICAS: usize = 3;
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The cluster is stable once its placement has not changed for this long. By then all applied
 /// entries are checkpointed too.
-const CALM: Duration = Duration::from_millis(2500);
+const STABLE_PERIOD: Duration = Duration::from_millis(2500);
 
 pub(super) struct Nodes<'j> {
     cluster: Cluster,
@@ -39,12 +39,12 @@ pub(super) struct Nodes<'j> {
     _scratch: Scratch,
 }
 
-/// Repeats `attempt` until it succeeds; after [`PATIENCE`] its last error counts.
-pub(super) fn persist<T>(mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+/// Repeats `attempt` until it succeeds; after [`TIMEOUT`] its last error counts.
+pub(super) fn retry<T>(mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
     let start = Instant::now();
     loop {
         match attempt() {
-            Err(_) if start.elapsed() < PATIENCE => std::thread::sleep(LOOK),
+            Err(_) if start.elapsed() < TIMEOUT => std::thread::sleep(POLL_INTERVAL),
             outcome => return outcome,
         }
     }
@@ -111,10 +111,10 @@ impl<'j> Nodes<'j> {
         let port = ports::claim(1);
         self.note(format!("node {at} gets the port {port}"));
         self.cluster.set_for(at, "port", &port.to_string());
-        self.cluster.set_for(at, "peer-port", &(port + PEERS_ABOVE).to_string());
+        self.cluster.set_for(at, "peer-port", &(port + PEER_PORT_OFFSET).to_string());
         let mut addresses = self.addresses.lock();
         addresses[at] = (Ipv4Addr::LOCALHOST, port).into();
-        let peer = |node: &SocketAddr| format!("{}:{}", node.ip(), node.port() + PEERS_ABOVE);
+        let peer = |node: &SocketAddr| format!("{}:{}", node.ip(), node.port() + PEER_PORT_OFFSET);
         self.cluster.set("join", &addresses.iter().map(peer).collect::<Vec<_>>().join(","));
     }
 
@@ -152,11 +152,11 @@ impl<'j> Nodes<'j> {
 
     /// Waits until the cluster is healthy and all nodes are ready, or `goes_on` returns false.
     pub(super) fn heal(&self, goes_on: impl Fn() -> bool) -> Result<(), String> {
-        let healed = persist(|| {
+        let healed = retry(|| {
             if !goes_on() {
                 return Ok(());
             }
-            self.whole_layout()?;
+            self.healthy_layout()?;
             (0..NODES).try_for_each(|at| self.is_ready(at))
         });
         self.note(format!(
@@ -167,9 +167,9 @@ impl<'j> Nodes<'j> {
     }
 
     /// The layout, if nothing moves and each shard has a leader and all its replicas, on nodes that run.
-    fn whole_layout(&self) -> Result<Value, String> {
+    fn healthy_layout(&self) -> Result<Value, String> {
         let layout = self.layout()?;
-        spread::is_settled(&layout)?;
+        sharding::is_settled(&layout)?;
         let running: Vec<String> = (0..NODES).map(|at| self.id_of(at)).collect::<Result<_, _>>()?;
         let running: BTreeSet<&str> = running.iter().map(String::as_str).collect();
         if running != members(&layout).into_iter().collect() {
@@ -198,14 +198,14 @@ impl<'j> Nodes<'j> {
 
     /// Waits until the cluster is stable, kills all nodes and checks their files. Database 0 must
     /// have `keys` keys.
-    pub(super) fn judge(mut self, keys: usize) -> Result<(), String> {
+    pub(super) fn check(mut self, keys: usize) -> Result<(), String> {
         let (mut before, mut since) = (Vec::new(), Instant::now());
-        persist(|| {
-            let places = self.whole_layout().map(|layout| spread::places(&layout));
+        retry(|| {
+            let places = self.healthy_layout().map(|layout| sharding::placement(&layout));
             if places.as_ref() != Ok(&before) {
                 (since, before) = (Instant::now(), places?);
             }
-            (since.elapsed() > CALM).then_some(()).ok_or("replicas keep moving".to_owned())
+            (since.elapsed() > STABLE_PERIOD).then_some(()).ok_or("replicas keep moving".to_owned())
         })
         .map_err(|why| format!("the cluster does not come to rest: {why}"))?;
         let mut stopped = Vec::new();
@@ -218,7 +218,7 @@ impl<'j> Nodes<'j> {
             return Err(format!("a node has logged: {line}"));
         }
         stopped.iter().try_for_each(|(_, dir)| check_deeply(dir))?;
-        spread::judge_pools(&stopped, keys as i64)
+        sharding::check_pools(&stopped, keys as i64)
     }
 }
 

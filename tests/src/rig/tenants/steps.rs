@@ -66,7 +66,7 @@ impl Step {
     }
 
     /// Whether an index build may still be running after the reply.
-    pub(super) fn is_hasty(&self) -> bool {
+    pub(super) fn leaves_index_building(&self) -> bool {
         self.is_transaction
             && matches!(self.change, Change::CreateIndex(..) | Change::AlterIndex(..))
     }
@@ -180,7 +180,7 @@ impl Chooser {
     }
 
     /// Whether the next step should race with an index build.
-    pub(super) fn is_in_haste(&self) -> bool {
+    pub(super) fn races_index_build(&self) -> bool {
         self.filling.is_some()
     }
 
@@ -202,8 +202,8 @@ impl Chooser {
             _ => false,
         };
         let step = Step { db, change, is_transaction };
-        let stays = self.is_in_haste() && !matches!(step.change, Change::Forget);
-        self.filling = (step.is_hasty() || stays && self.rng.once_in(2)).then_some(db);
+        let stays = self.races_index_build() && !matches!(step.change, Change::Forget);
+        self.filling = (step.leaves_index_building() || stays && self.rng.once_in(2)).then_some(db);
         step
     }
 
@@ -213,7 +213,7 @@ impl Chooser {
             return Some(Change::Write { first: 0, count: self.documents, stamp: self.stamp() });
         }
         match self.rng.below(10) {
-            0..4 if self.is_in_haste() && !self.rng.once_in(4) => None,
+            0..4 if self.races_index_build() && !self.rng.once_in(4) => None,
             0..4 => self.change_of_keys(),
             4..7 => self.change_of_indexes(&database.content),
             // Database 0 has no snapshots or branches once it is sharded.

@@ -15,8 +15,8 @@ use super::client::{Addresses, Client, Outcome};
 use super::journal::Journal;
 use super::model::{Content, Family};
 use super::steps::{Change, Chooser, Step};
-use super::{PATIENCE, audit};
-use crate::rig::scene::Report;
+use super::{TIMEOUT, audit};
+use crate::rig::scenario::Report;
 use crate::rng::Rng;
 
 /// Steps before the first round, so that there are indexes, snapshots and branches to move.
@@ -66,7 +66,7 @@ impl<'j> Tenant<'j> {
     }
 
     /// Takes the first steps.
-    pub(super) fn settle_in(&mut self) -> Result<(), String> {
+    pub(super) fn warm_up(&mut self) -> Result<(), String> {
         (0..FIRST_STEPS).try_for_each(|_| self.step().map(drop))
     }
 
@@ -75,9 +75,9 @@ impl<'j> Tenant<'j> {
         while goes_on() {
             let db = self.step()?;
             if self.rng.once_in(4) {
-                self.client.wander();
+                self.client.switch_node();
             }
-            if self.rng.once_in(AUDITED) && !self.chooser.is_in_haste() {
+            if self.rng.once_in(AUDITED) && !self.chooser.races_index_build() {
                 self.audit(db)?;
             }
             std::thread::sleep(Duration::from_millis(self.rng.below(PAUSE_MS_MAX)));
@@ -114,8 +114,8 @@ impl<'j> Tenant<'j> {
                 Outcome::Refused(why) => return Err(why),
                 Outcome::Unknown(why) => why,
             };
-            if start.elapsed() > PATIENCE {
-                return Err(format!("for {PATIENCE:?}: {why}"));
+            if start.elapsed() > TIMEOUT {
+                return Err(format!("for {TIMEOUT:?}: {why}"));
             }
             self.unknown += 1;
             self.journal.note(&self.name, format!("the outcome is unknown: {why}"));
@@ -194,7 +194,7 @@ impl<'j> Tenant<'j> {
     }
 
     /// Journals a failure, and returns it prefixed with the tenant's name.
-    pub(super) fn blame(&self, why: &str) -> String {
+    pub(super) fn report_failure(&self, why: &str) -> String {
         self.journal.note(&self.name, format!("WRONG: {why}"));
         format!("{}: {why}", self.name)
     }

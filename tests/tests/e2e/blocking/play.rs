@@ -10,7 +10,7 @@ use cairn_tests::node::Node;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server under test.
 pub trait Server {
@@ -52,7 +52,7 @@ impl Side {
         // A blocked client of the previous script could consume elements until the server notices
         // its disconnect.
         let mut clients = || control.call(&["INFO", "clients"]).expect("answered").text();
-        assert!(eventually(PATIENCE, || clients().contains("\nblocked_clients:0\r")));
+        assert!(eventually(TIMEOUT, || clients().contains("\nblocked_clients:0\r")));
         control.call(&["FLUSHALL"]).expect("answered");
         Side { address, control, clients: BTreeMap::new(), protocol }
     }
@@ -134,7 +134,7 @@ impl Play {
         }
         assert_eq!(ours, theirs, "behind\n{}", self.lines.join("\n"));
         for client in self.waiting.clone() {
-            let waits = eventually(PATIENCE, || self.node.is_blocked(client));
+            let waits = eventually(TIMEOUT, || self.node.is_blocked(client));
             assert!(waits, "{client} does not wait behind\n{}", self.lines.join("\n"));
             assert!(!self.node.has_reply(client), "{client}, behind\n{}", self.lines.join("\n"));
         }
@@ -148,7 +148,7 @@ impl Play {
         let mut answers = Answers::new();
         let waits = |redis: &mut Side| {
             let mut waits = false;
-            let known = eventually(PATIENCE, || {
+            let known = eventually(TIMEOUT, || {
                 waits = redis.is_blocked(name);
                 waits || redis.has_reply(name)
             });

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use cairn_needs::needs;
-use cairn_tests::node::{Node, NodeOptions, lone_node};
+use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
 
@@ -31,9 +31,9 @@ fn at(program: &Path, node: &Node) -> Command {
 #[needs(redis_tools)]
 #[test]
 #[ignore = "slow"]
-fn redis_cli_talks_in_both_protocols_and_finds_its_words_after_a_kill() {
+fn redis_cli_works_in_both_protocols_and_its_writes_survive_a_kill() {
     let cli = tools::program("redis-cli");
-    let (_scratch, mut node) = lone_node();
+    let (_scratch, mut node) = standalone_node();
     for flag in ["-2", "-3"] {
         let ask = |node: &Node, words: &[&str]| printed(at(&cli, node).arg(flag).args(words));
         assert_eq!(ask(&node, &["PING"]), "PONG\n");
@@ -54,7 +54,7 @@ fn redis_cli_talks_in_both_protocols_and_finds_its_words_after_a_kill() {
 #[test]
 fn redis_cli_scans_and_takes_pipes_and_docs() {
     let cli = tools::program("redis-cli");
-    let (scratch, node) = lone_node();
+    let (scratch, node) = standalone_node();
     let lines: String = (0..500).map(|i| format!("SET key:{i} {i}\r\n")).collect();
     let input = scratch.path().join("commands.txt");
     std::fs::write(&input, lines).expect("our own directory");
@@ -110,13 +110,13 @@ fn state(node: &Node) -> Vec<(String, String)> {
 
 #[needs(python)]
 #[test]
-fn redis_py_works_in_both_protocols_and_finds_its_words_after_a_kill() {
+fn redis_py_works_in_both_protocols_and_its_writes_survive_a_kill() {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let python = tools::python_with(base, "redis");
     let script = base.join("redis_py.py");
     std::fs::write(&script, include_str!("redis_py.py")).expect("cargo's own directory");
     for protocol in ["2", "3"] {
-        let (_scratch, node) = lone_node();
+        let (_scratch, node) = standalone_node();
         let run = |node: &Node, phase: &str| {
             let port = node.address().port().to_string();
             printed(Command::new(&python).arg(&script).args([&port, protocol, phase]))
@@ -158,7 +158,7 @@ impl Script {
 fn redis_py_knows_the_collections_and_transactions_in_both_protocols_also_after_a_kill() {
     let script = Script::find("redis_py_collections.py");
     for protocol in ["2", "3"] {
-        let (_scratch, node) = lone_node();
+        let (_scratch, node) = standalone_node();
         script.run(&node, &[protocol, "methods"]);
         script.run(&node, &[protocol, "leave"]);
         let node = node.kill9().start();
@@ -170,7 +170,7 @@ fn redis_py_knows_the_collections_and_transactions_in_both_protocols_also_after_
 #[test]
 fn redis_py_publishes_and_subscribes_in_both_protocols() {
     let script = Script::find("redis_py_pubsub.py");
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     ["2", "3"].iter().for_each(|protocol| script.run(&node, &[protocol]));
 }
 
@@ -190,7 +190,7 @@ fn web_sessions_survive_a_kill() {
 #[test]
 fn conversations_survive_a_kill() {
     let script = Script::find("chat_history.py");
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     script.run(&node, &["leave"]);
     let node = node.kill9().start();
     script.run(&node, &["find"]);

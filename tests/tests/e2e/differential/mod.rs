@@ -75,7 +75,7 @@ impl Run {
         match step {
             Step::Call(args) => {
                 if args[0].to_ascii_uppercase().starts_with(b"SORT") {
-                    self.pending.push(forget_errno());
+                    self.pending.push(clear_errno_command());
                     self.sorted = true;
                 }
                 self.pending.push(args.clone());
@@ -95,7 +95,7 @@ impl Run {
                 self.pop(key, &step.pop())
             }
             Step::Pause => {
-                self.settle()?;
+                self.flush_and_compare()?;
                 self.owes_pause = !self.queued.is_empty();
                 std::thread::sleep(Duration::from_millis(6));
                 Ok(())
@@ -106,7 +106,7 @@ impl Run {
     /// Discards any open transaction, for a step that needs its replies immediately.
     fn leave_transaction(&mut self) -> Result<(), Mismatch> {
         self.pending.push(vec![b"DISCARD".to_vec()]);
-        self.settle()
+        self.flush_and_compare()
     }
 
     /// Runs SPOP on both servers, then adjusts redis-server's set to match the node's random
@@ -130,7 +130,7 @@ impl Run {
     }
 
     /// Sends the pending pipeline to both servers and compares the replies.
-    fn settle(&mut self) -> Result<(), Mismatch> {
+    fn flush_and_compare(&mut self) -> Result<(), Mismatch> {
         let requests = std::mem::take(&mut self.pending);
         let node = self.node.call_all(&requests);
         let redis = self.redis.call_all(&requests).expect("redis-server answers");
@@ -197,7 +197,7 @@ impl Run {
 
 /// Returns a command that clears Redis's `errno`. SORT would mistake a stale value for its own
 /// error.
-fn forget_errno() -> Vec<Vec<u8>> {
+fn clear_errno_command() -> Vec<Vec<u8>> {
     ["INCRBYFLOAT", "nosuch", "x"].map(|word| word.as_bytes().to_vec()).to_vec()
 }
 
@@ -221,10 +221,10 @@ fn show_all(requests: &[Vec<Vec<u8>>]) -> String {
 }
 
 /// The elements of a full scan, or its error.
-type Found = Result<BTreeSet<Vec<Reply>>, String>;
+type ScanResult = Result<BTreeSet<Vec<Reply>>, String>;
 
 /// Runs a full scan. HSCAN and ZSCAN yield pairs.
-fn scan(conn: &mut Conn, command: &[Vec<u8>], options: &[Vec<u8>]) -> Found {
+fn scan(conn: &mut Conn, command: &[Vec<u8>], options: &[Vec<u8>]) -> ScanResult {
     let width = if matches!(command[0].first(), Some(b'H' | b'Z')) { 2 } else { 1 };
     let mut all = BTreeSet::new();
     let mut cursor = b"0".to_vec();
@@ -246,7 +246,7 @@ fn scan(conn: &mut Conn, command: &[Vec<u8>], options: &[Vec<u8>]) -> Found {
     }
 }
 
-fn same(step: &Step, node: &Found, redis: &Found) -> Result<(), Mismatch> {
+fn same(step: &Step, node: &ScanResult, redis: &ScanResult) -> Result<(), Mismatch> {
     if node == redis {
         return Ok(());
     }
@@ -260,10 +260,10 @@ fn run(pair: &Pair, protocol: u8, seed: u64, steps: &[Step]) -> Result<(), Misma
     for step in steps {
         run.step(step)?;
         if rng.once_in(8) {
-            run.settle()?;
+            run.flush_and_compare()?;
         }
     }
-    run.settle()
+    run.flush_and_compare()
 }
 
 /// Removes steps for as long as the stream still fails.
@@ -287,7 +287,7 @@ fn shrink(pair: &Pair, protocol: u8, seed: u64, mut steps: Vec<Step>) -> Vec<Ste
 }
 
 /// Fails with a shrunk stream when the two servers answer differently.
-fn judge(pair: &Pair, protocol: u8, seed: u64) {
+fn check_seed(pair: &Pair, protocol: u8, seed: u64) {
     let steps = stream(seed, STEPS);
     let Err(first) = run(pair, protocol, seed, &steps) else { return };
     let steps = shrink(pair, protocol, seed, steps);
@@ -314,7 +314,7 @@ fn replies_are_those_of_redis() {
     let seeds = seeds(40);
     eprintln!("differential: {} seeds from {}", seeds.len(), seeds[0]);
     for seed in seeds {
-        judge(&pair, 2, seed);
-        judge(&pair, 3, seed);
+        check_seed(&pair, 2, seed);
+        check_seed(&pair, 3, seed);
     }
 }

@@ -34,7 +34,7 @@ impl Proxy {
         let own = proxy.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(own.clone().pass_on(client, node));
+                tokio::spawn(own.clone().forward(client, node));
             }
         });
         proxy
@@ -51,7 +51,7 @@ impl Proxy {
         );
     }
 
-    async fn pass_on(self, mut client: TcpStream, node: SocketAddr) -> Option<()> {
+    async fn forward(self, mut client: TcpStream, node: SocketAddr) -> Option<()> {
         let mut node = TcpStream::connect(node).await.ok()?;
         let (mut up, mut down) = ([0; 4096], [0; 4096]);
         loop {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_needs::needs;
 use cairn_tests::balancer::Balancer;
 use cairn_tests::cluster::Cluster;
-use cairn_tests::node::lone_node;
+use cairn_tests::node::standalone_node;
 use cairn_tests::peer::Peer;
 use cairn_tests::process;
 use cairn_tests::process::setting;
@@ -23,7 +23,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
 
 /// How long a program may take with the usual number of tasks.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 #[needs(python)]
 #[test]
@@ -81,7 +81,7 @@ fn socket_io_reaches_clients_of_other_servers() {
 
 #[needs(python)]
 #[test]
-fn limits_are_kept() {
+fn rate_limits_are_enforced() {
     work("limits_windows.py");
 }
 
@@ -105,7 +105,7 @@ fn work(name: &str) {
 }
 
 fn on_a_node(program: &Program) {
-    let (_scratch, node) = lone_node();
+    let (_scratch, node) = standalone_node();
     program.run(node.address(), "calm", || {});
 }
 
@@ -181,7 +181,7 @@ impl Program {
         if is_half_way {
             trouble();
         }
-        let status = process::wait(&mut running.0, PATIENCE);
+        let status = process::wait(&mut running.0, TIMEOUT);
         drop(running);
         let errors = collector.join().expect("the collector does not panic");
         let is_well = is_half_way && status.is_some_and(|status| status.success());

@@ -5,7 +5,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Store, Value};
 
 use crate::base::failure::{Failure, Outcome};
-use crate::keyspace::{PIECE_BYTES, WriteContext};
+use crate::keyspace::{WRITE_CHUNK_BYTES, WriteContext};
 use crate::values::bits::BitOp;
 use crate::values::string;
 
@@ -31,12 +31,12 @@ pub(crate) fn bitop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     }
     if len == 0 {
         cx.remove(&target)?;
-    } else if len <= PIECE_BYTES {
+    } else if len <= WRITE_CHUNK_BYTES {
         let result = op.result(&sources(cx, argv)?, 0..len)?;
         cx.put_string(&target, &result, Encoding::Raw, None)?;
     } else {
         cx.reserve(Store::cost(target.bytes.len(), len))?;
-        cx.put_pieces(&target, len, |cx, piece| Ok(op.result(&sources(cx, argv)?, piece)?))?;
+        cx.put_chunked(&target, len, |cx, piece| Ok(op.result(&sources(cx, argv)?, piece)?))?;
     }
     w.int(len as i64);
     Ok(())
@@ -57,11 +57,11 @@ mod tests {
     use cairn_store::Db;
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn combines() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.run(&[b"SET", b"a", b"\xff\x0f\xaa"]);
         bench.run(&[b"SET", b"b", b"\x0f\xff", b"EX", b"10"]);
         for (command, wanted) in [
@@ -111,9 +111,9 @@ mod tests {
     }
 
     #[test]
-    fn long_results_are_made_in_pieces() {
-        let mut bench = Bench::new();
-        let len = 2 * PIECE_BYTES as usize + 1000;
+    fn large_results_are_built_in_chunks() {
+        let mut bench = TestEngine::new();
+        let len = 2 * WRITE_CHUNK_BYTES as usize + 1000;
         let a: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();
         let b: Vec<u8> = (0..len / 2).map(|n| (n % 241) as u8).collect();
         bench.run(&[b"SET", b"a", &a]);

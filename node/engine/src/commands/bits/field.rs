@@ -8,16 +8,16 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::layout::pool::CHUNK_BYTES;
 use cairn_store::{Key, Value};
 
-use super::{BITS_MAX, NO_OFFSET, offset};
+use super::{BITS_MAX, INVALID_OFFSET, parse_offset};
 use crate::base::failure::{Failure, Outcome};
-use crate::commands::strings::Stored;
+use crate::commands::strings::StoredString;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
-use crate::values::bitfield::{Canvas, Field, Kind, Overflow, WORD_BYTES};
+use crate::values::bitfield::{Field, IntType, Overflow, WORD_BYTES, WordOverlay};
 use crate::values::string;
 
 /// One BITFIELD subcommand.
 #[derive(Clone, Copy)]
-pub(super) struct Operation {
+pub(super) struct BitfieldOp {
     field: Field,
     action: Action,
 }
@@ -34,15 +34,15 @@ pub(crate) fn bitfield(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     let operations = parse(argv)?;
     let key = cx.key(&argv[1]);
     let found = cx.find(&key, |record| {
-        let old = Stored::of(record)?;
+        let old = StoredString::of(record)?;
         Ok((old, execute(record.value(), &operations, w)?))
     })?;
     let (old, done) = match found {
         Some(found) => found,
-        None => (Stored::default(), execute(Value::Inline(&[]), &operations, w)?),
+        None => (StoredString::default(), execute(Value::Inline(&[]), &operations, w)?),
     };
     // The string grows to cover every write, even one that failed on overflow.
-    let len = reach(&operations);
+    let len = required_len(&operations);
     if len > old.len || done.has_changed {
         write(cx, &key, old, len.max(old.len), done.words)?;
     } else if len > 0 && !old.is_raw {
@@ -54,7 +54,7 @@ pub(crate) fn bitfield(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
 /// BITFIELD_RO key [GET type offset ...]
 pub(crate) fn bitfield_ro(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let operations = parse(argv)?;
-    if reach(&operations) > 0 {
+    if required_len(&operations) > 0 {
         return Err(Failure::reply("ERR BITFIELD_RO only supports the GET subcommand"));
     }
     let record = cx.find(&argv[1], Touch::Use)?;
@@ -64,7 +64,7 @@ pub(crate) fn bitfield_ro(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
     Ok(())
 }
 
-pub(super) fn parse(argv: Argv<'_>) -> Outcome<Vec<Operation>> {
+pub(super) fn parse(argv: Argv<'_>) -> Outcome<Vec<BitfieldOp>> {
     let (mut args, mut operations) = (Args::new(argv, 2), Vec::new());
     let mut overflow = Overflow::default();
     while !args.is_empty() {
@@ -79,20 +79,20 @@ pub(super) fn parse(argv: Argv<'_>) -> Outcome<Vec<Operation>> {
         if !is_known {
             return Err(WireError::Syntax.into());
         }
-        let kind = Kind::parse(args.take()?).ok_or(Failure::reply(
+        let kind = IntType::parse(args.take()?).ok_or(Failure::reply(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported \
              but i64 is.",
         ))?;
-        let field = Field { offset: place(args.take()?, kind)?, kind };
+        let field = Field { offset: parse_field_offset(args.take()?, kind)?, kind };
         if !is_get && field.end() > BITS_MAX {
-            return Err(Failure::reply(NO_OFFSET));
+            return Err(Failure::reply(INVALID_OFFSET));
         }
         let action = match is_set {
             _ if is_get => Action::Get,
             true => Action::Set(args.int()?, overflow),
             false => Action::Add(args.int()?, overflow),
         };
-        operations.push(Operation { field, action });
+        operations.push(BitfieldOp { field, action });
     }
     Ok(operations)
 }
@@ -104,36 +104,40 @@ fn overflow_named(word: &[u8]) -> Outcome<Overflow> {
 }
 
 /// Parses a field's bit offset. `#2` means twice the field's width.
-fn place(text: &[u8], kind: Kind) -> Outcome<u64> {
-    let Some(number) = text.strip_prefix(b"#") else { return offset(text) };
-    let first = offset(number)? * u64::from(kind.bits);
-    if first < BITS_MAX { Ok(first) } else { Err(Failure::reply(NO_OFFSET)) }
+fn parse_field_offset(text: &[u8], kind: IntType) -> Outcome<u64> {
+    let Some(number) = text.strip_prefix(b"#") else { return parse_offset(text) };
+    let first = parse_offset(number)? * u64::from(kind.bits);
+    if first < BITS_MAX { Ok(first) } else { Err(Failure::reply(INVALID_OFFSET)) }
 }
 
 /// Returns the string length in bytes that the writes need, or 0 if there are only reads.
-pub(super) fn reach(operations: &[Operation]) -> u64 {
+pub(super) fn required_len(operations: &[BitfieldOp]) -> u64 {
     let written = operations.iter().filter(|operation| !matches!(operation.action, Action::Get));
     written.map(|operation| operation.field.end().div_ceil(8)).max().unwrap_or(0)
 }
 
 /// The words that the operations modified, to be written back.
-struct Done {
+struct PendingWrites {
     words: BTreeMap<u64, u64>,
     has_changed: bool,
 }
 
 /// Executes operations one after the other, and writes the reply.
-fn execute(value: Value<'_>, operations: &[Operation], w: &mut Writer<'_>) -> Outcome<Done> {
-    let (mut canvas, mut has_changed) = (Canvas::new(value), false);
+fn execute(
+    value: Value<'_>,
+    operations: &[BitfieldOp],
+    w: &mut Writer<'_>,
+) -> Outcome<PendingWrites> {
+    let (mut canvas, mut has_changed) = (WordOverlay::new(value), false);
     w.array(operations.len());
-    for &Operation { field, action } in operations {
+    for &BitfieldOp { field, action } in operations {
         let old = canvas.get(field)?;
         let (exact, overflow) = match action {
             Action::Get => {
                 w.int(old);
                 continue;
             }
-            Action::Set(value, overflow) => (field.kind.given(value), overflow),
+            Action::Set(value, overflow) => (field.kind.set_operand(value), overflow),
             Action::Add(by, overflow) => (i128::from(old) + i128::from(by), overflow),
         };
         let new = field.kind.fit(exact, overflow);
@@ -145,7 +149,7 @@ fn execute(value: Value<'_>, operations: &[Operation], w: &mut Writer<'_>) -> Ou
             (Some(new), _) => w.int(new),
         }
     }
-    Ok(Done { words: canvas.into_words(), has_changed })
+    Ok(PendingWrites { words: canvas.into_words(), has_changed })
 }
 
 /// Writes `words` into the string, touching each chunk once. `len` is the resulting length in
@@ -153,7 +157,7 @@ fn execute(value: Value<'_>, operations: &[Operation], w: &mut Writer<'_>) -> Ou
 fn write(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
-    old: Stored,
+    old: StoredString,
     len: u64,
     words: BTreeMap<u64, u64>,
 ) -> Outcome {
@@ -187,7 +191,7 @@ mod tests {
     use cairn_protocol::resp::Proto;
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const NO_TYPE: &str = "-ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not \
                            supported but i64 is.";
@@ -195,7 +199,7 @@ mod tests {
 
     #[test]
     fn fields_are_read_set_and_added_to() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("BITFIELD k", "*0"),
             ("BITFIELD k GET u8 0", "*1|:0"),
@@ -214,13 +218,13 @@ mod tests {
             ("STRLEN k", ":16"),
             ("BITFIELD k SET u63 0 -1 GET u63 0", "*2|:4617878467915022336|:9223372036854775807"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("BITFIELD k OVERFLOW FAIL INCRBY u63 0 1 SET u8 0 256", "*2|_|_")]);
     }
 
     #[test]
-    fn a_string_reaches_to_the_last_field_though_nothing_was_written() {
-        let mut bench = Bench::new();
+    fn failed_write_still_extends_the_string() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("BITFIELD k OVERFLOW FAIL SET u4 12 16 GET u8 1000", "*2|$-1|:0"),
             ("GET k", "$2|\0\0"),
@@ -239,8 +243,8 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_changes_nothing() {
-        let mut bench = Bench::new();
+    fn invalid_arguments_change_nothing() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("BITFIELD k SET u8 0 1 GET u64 0", NO_TYPE),
             ("BITFIELD k SET i65 0 1", NO_TYPE),
@@ -270,8 +274,8 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_string_only_chunks_with_fields_are_written() {
-        let mut bench = Bench::new();
+    fn large_string_is_updated_by_chunk() {
+        let mut bench = TestEngine::new();
         let mut bytes: Vec<u8> = (0..100_000u32).map(|n| (n % 251) as u8).collect();
         bench.run(&[b"SET", b"k", &bytes]);
         // The second lies across two chunks, the last beyond the end.

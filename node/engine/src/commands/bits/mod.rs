@@ -2,13 +2,13 @@
 
 mod combine;
 mod field;
-mod one;
 mod range;
+mod single;
 
 pub(super) use combine::bitop;
 pub(super) use field::{bitfield, bitfield_ro};
-pub(super) use one::{getbit, setbit};
 pub(super) use range::{bitcount, bitpos};
+pub(super) use single::{getbit, setbit};
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::number::parse_i64;
@@ -19,21 +19,21 @@ use crate::values::string;
 
 /// Maximum string length in bits.
 const BITS_MAX: u64 = string::LEN_BYTES_MAX * 8;
-const NO_OFFSET: &str = "ERR bit offset is not an integer or out of range";
+const INVALID_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 
 /// Parses a bit offset. As in Redis, `proto-max-bulk-len` bounds it.
-fn offset(text: &[u8]) -> Outcome<u64> {
+fn parse_offset(text: &[u8]) -> Outcome<u64> {
     let offset = parse_i64(text).and_then(|offset| u64::try_from(offset).ok());
-    offset.filter(|offset| *offset < BITS_MAX).ok_or(Failure::reply(NO_OFFSET))
+    offset.filter(|offset| *offset < BITS_MAX).ok_or(Failure::reply(INVALID_OFFSET))
 }
 
 /// Returns the string length in bytes that a SETBIT or BITFIELD needs, or 0 if it writes nothing.
-pub(crate) fn reach(op: &OpRef<'_>) -> u64 {
+pub(crate) fn required_len(op: &OpRef<'_>) -> u64 {
     let argv = op.argv();
     match op.command {
         CommandId::SetBit => {
-            argv.get(2).and_then(|text| offset(text).ok()).map_or(0, |bit| bit / 8 + 1)
+            argv.get(2).and_then(|text| parse_offset(text).ok()).map_or(0, |bit| bit / 8 + 1)
         }
-        _ => field::parse(argv).map_or(0, |operations| field::reach(&operations)),
+        _ => field::parse(argv).map_or(0, |operations| field::required_len(&operations)),
     }
 }

@@ -29,10 +29,10 @@ pub(crate) fn bitcount(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
         // Indexes are clamped to the start, so without this case "-1 -5" on a short string would
         // select its first byte. BITPOS does behave that way.
         Some((start, end, _)) if start < 0 && end < 0 && start > end => 0..0,
-        Some((start, end, unit)) => span(start, end, len, unit),
+        Some((start, end, unit)) => bit_range(start, end, len, unit),
     };
     let bytes = bits::bytes_of(&range);
-    cx.may_read(bytes.end - bytes.start)?;
+    cx.check_scan_budget(bytes.end - bytes.start)?;
     w.int(bits::count_ones(record.value(), &range)? as i64);
     Ok(())
 }
@@ -45,8 +45,8 @@ pub(crate) fn bitpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         _ => return Err(Failure::reply("ERR The bit argument must be 1 or 0.")),
     };
     let (start, end, unit) = match argv.len() {
-        3 => (0, -1, BYTE),
-        4 => (int(&argv[3])?, -1, BYTE),
+        3 => (0, -1, BYTE_BITS),
+        4 => (int(&argv[3])?, -1, BYTE_BITS),
         5 | 6 => {
             let (start, unit) = (int(&argv[3])?, unit(argv.get(5))?);
             (start, int(&argv[4])?, unit)
@@ -60,7 +60,7 @@ pub(crate) fn bitpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     };
     string::require(&record)?;
     let (value, len) = (record.value(), record.value().len());
-    let range = span(start, end, len, unit);
+    let range = bit_range(start, end, len, unit);
     if range.is_empty() {
         w.int(-1);
         return Ok(());
@@ -69,7 +69,7 @@ pub(crate) fn bitpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let near = range.start..range.end.min(range.start + READ_BYTES_MAX * 8);
     let mut found = bits::first_bit(value, &near, ones)?;
     if found.is_none() && near.end < range.end {
-        cx.may_read(range.end / 8 - range.start / 8)?;
+        cx.check_scan_budget(range.end / 8 - range.start / 8)?;
         found = bits::first_bit(value, &(near.end..range.end), ones)?;
     }
     // Without an explicit end, the string counts as zero-padded.
@@ -83,21 +83,21 @@ fn int(text: &[u8]) -> Outcome<i64> {
 }
 
 /// Bits per byte, the default index unit.
-const BYTE: u64 = 8;
+const BYTE_BITS: u64 = 8;
 
 /// Parses BYTE or BIT into the number of bits per index.
 fn unit(word: Option<&[u8]>) -> Outcome<u64> {
     match word {
-        None => Ok(BYTE),
-        Some(word) if word.eq_ignore_ascii_case(b"byte") => Ok(BYTE),
+        None => Ok(BYTE_BITS),
+        Some(word) if word.eq_ignore_ascii_case(b"byte") => Ok(BYTE_BITS),
         Some(word) if word.eq_ignore_ascii_case(b"bit") => Ok(1),
         Some(_) => Err(WireError::Syntax.into()),
     }
 }
 
 /// Converts inclusive indexes to a bit range. Negative indexes count from the end.
-fn span(start: i64, end: i64, len_bytes: u64, unit: u64) -> Range<u64> {
-    let len = len_bytes * (BYTE / unit);
+fn bit_range(start: i64, end: i64, len_bytes: u64, unit: u64) -> Range<u64> {
+    let len = len_bytes * (BYTE_BITS / unit);
     let from_start = |place: i64| match u64::try_from(place) {
         Ok(place) => place,
         Err(_) => len.saturating_sub(place.unsigned_abs()),
@@ -108,14 +108,14 @@ fn span(start: i64, end: i64, len_bytes: u64, unit: u64) -> Range<u64> {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const SYNTAX: &str = "-ERR syntax error";
     const NOT_INTEGER: &str = "-ERR value is not an integer or out of range";
 
     #[test]
     fn counts() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("BITCOUNT k", ":0"),
             ("BITCOUNT k 0", SYNTAX),
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn finds() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("BITPOS k 0", ":0"),
             ("BITPOS k 1 0 -1", ":-1"),
@@ -177,8 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn long_strings_are_put_off_where_much_of_them_is_read() {
-        let mut bench = Bench::new();
+    fn large_scans_are_deferred() {
+        let mut bench = TestEngine::new();
         bench.check(&[("SETRANGE k 999999 x", ":1000000")]);
         for (command, is_put_off) in [
             ("BITCOUNT k", true),

@@ -6,34 +6,35 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Record, Value};
 
-use super::states::{key_in, other_state};
-use super::{bulk_or_null, field, unsigned};
+use super::compare::{parse_comparison_target, peek_key};
+use super::{bulk_or_null, field, parse_unsigned};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::values::changes::each_change;
-use crate::values::typed::Typed;
+use crate::values::typed::TypedValue;
 
 /// Default number of changes per page, and the size at which a page ends regardless of LIMIT.
-const COUNT: u64 = 1000;
+const COUNT_DEFAULT: u64 = 1000;
 const PAGE_BYTES: usize = 64 << 20;
 
 /// CAIRN.DB CHANGES key (SNAPSHOT name | DB db | BASE) [LIMIT offset count] [MAXLEN bytes]
 pub(crate) fn changes(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut args = Args::new(argv, 3);
-    let (other, mut wanted, mut len_max) = (other_state(cx, &mut args)?, 0..COUNT, u64::MAX);
+    let (other, mut wanted, mut len_max) =
+        (parse_comparison_target(cx, &mut args)?, 0..COUNT_DEFAULT, u64::MAX);
     while !args.is_empty() {
         if let Some(offset) = args.keyword_with_value("LIMIT") {
-            let offset = unsigned(offset)?;
-            wanted = offset..offset + unsigned(args.take()?)?;
+            let offset = parse_unsigned(offset)?;
+            wanted = offset..offset + parse_unsigned(args.take()?)?;
         } else {
-            len_max = unsigned(args.keyword_with_value("MAXLEN").ok_or(WireError::Syntax)?)?;
+            len_max = parse_unsigned(args.keyword_with_value("MAXLEN").ok_or(WireError::Syntax)?)?;
         }
     }
-    let records = [key_in(cx, other, &argv[2])?, key_in(cx, cx.db, &argv[2])?];
+    let records = [peek_key(cx, other, &argv[2])?, peek_key(cx, cx.db, &argv[2])?];
     let records = records.each_ref().map(Option::as_ref);
     for record in records.into_iter().flatten() {
-        cx.may_read(record.bytes())?;
-        cx.may_take(Typed::of(&cx.view, record)?.len())?;
+        cx.check_scan_budget(record.bytes())?;
+        cx.check_element_budget(TypedValue::of(&cx.view, record)?.len())?;
     }
     let (mut page, mut listed, mut count) = (Vec::new(), 0, 0);
     let mut rows = Writer::new(&mut page, w.proto());
@@ -41,7 +42,7 @@ pub(crate) fn changes(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         if wanted.contains(&count) && rows.position() < PAGE_BYTES {
             rows.array(3);
             bulk_or_null(&mut rows, part);
-            values.into_iter().try_for_each(|value| reply_cut(value, len_max, &mut rows))?;
+            values.into_iter().try_for_each(|value| reply_truncated(value, len_max, &mut rows))?;
             listed += 1;
         }
         count += 1;
@@ -67,7 +68,7 @@ fn describe(records: [Option<&Record<'_>>; 2], w: &mut Writer<'_>) {
     }
 }
 
-fn reply_cut(value: Option<Value<'_>>, len_max: u64, w: &mut Writer<'_>) -> Outcome {
+fn reply_truncated(value: Option<Value<'_>>, len_max: u64, w: &mut Writer<'_>) -> Outcome {
     let Some(value) = value else {
         w.null();
         return Ok(());

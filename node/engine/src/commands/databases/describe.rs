@@ -1,27 +1,27 @@
 //! Commands that describe databases. None of them counts as an access.
 
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Facts, Role, StoreError, View};
+use cairn_store::{Db, DbInfo, Role, StoreError, View};
 
 use super::{field, snapshot_named, snapshots_of};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::census::Census;
+use crate::keyspace::key_counts::KeyCounts;
 use crate::keyspace::names::name_of;
 use crate::keyspace::policy::EvictionPolicy;
 use crate::keyspace::rules::check_exists;
-use crate::keyspace::tenants::held_bytes;
+use crate::keyspace::tenants::quota_usage_bytes;
 
 /// Begins the map that describes a database; `more` fields follow.
 pub(super) fn describe(view: &View<'_>, db: Db, now_ms: u64, more: usize, w: &mut Writer<'_>) {
     w.map(3 + more);
     field(w, "db", db.0);
-    field(w, "keys", Census::of(view, db, now_ms).keys);
-    field(w, "bytes", view.whole_bytes(db));
+    field(w, "keys", KeyCounts::of(view, db, now_ms).keys);
+    field(w, "bytes", view.bytes_with_derived(db));
 }
 
 /// Writes the database's kind, last access time and TTL.
-pub(super) fn describe_use(facts: &Facts, w: &mut Writer<'_>) {
+pub(super) fn describe_use(facts: &DbInfo, w: &mut Writer<'_>) {
     w.bulk(b"kind");
     w.bulk(match facts.role {
         Role::Plain => b"database",
@@ -33,10 +33,10 @@ pub(super) fn describe_use(facts: &Facts, w: &mut Writer<'_>) {
 }
 
 /// Returns the fully qualified name of a database or branch, which any client can select.
-pub(super) fn whole_name(
+pub(super) fn qualified_name(
     view: &View<'_>,
     db: Db,
-    facts: &Facts,
+    facts: &DbInfo,
 ) -> Result<Option<Vec<u8>>, StoreError> {
     if db.member() == 0 {
         return name_of(view, db);
@@ -59,7 +59,7 @@ pub(crate) fn snapshots(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Write
     let all = snapshots_of(&cx.view, cx.db)?;
     w.array(all.len());
     for (db, facts) in &all {
-        describe(&cx.view.knowing(*db), *db, cx.now_ms, 2, w);
+        describe(&cx.view.with_cached_db(*db), *db, cx.now_ms, 2, w);
         w.bulk(b"name");
         w.bulk(&facts.name);
         field(w, "made-ms", facts.made_ms);
@@ -70,12 +70,12 @@ pub(crate) fn snapshots(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Write
 /// CAIRN.DB INFO
 pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (view, db) = (&cx.view, cx.db);
-    let (facts, family) = (view.facts(db)?.unwrap_or_default(), view.family(db)?);
-    let rules = view.facts(db.family())?.unwrap_or_default().rules;
+    let (facts, family) = (view.db_info(db)?.unwrap_or_default(), view.family(db)?);
+    let rules = view.db_info(db.family())?.unwrap_or_default().rules;
     describe(view, db, cx.now_ms, 18, w);
     describe_use(&facts, w);
     field(w, "origin", if facts.role == Role::Plain { db } else { db.relative(facts.origin) }.0);
-    field(w, "family-bytes", held_bytes(view, db)?);
+    field(w, "family-bytes", quota_usage_bytes(view, db)?);
     field(w, "maxmemory", rules.limit_bytes);
     w.bulk(b"policy");
     w.bulk(EvictionPolicy::of_number(rules.policy).name().as_bytes());
@@ -90,7 +90,7 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     of_role(Role::Branch).for_each(|(branch, _)| w.int(branch.0 as i64));
     w.bulk(b"name");
     // Released clients do not accept a null name.
-    w.bulk(&whole_name(view, db, &facts)?.unwrap_or_default());
+    w.bulk(&qualified_name(view, db, &facts)?.unwrap_or_default());
     w.bulk(b"branch-names");
     w.array(of_role(Role::Branch).count());
     of_role(Role::Branch).for_each(|(_, branch)| w.bulk(&branch.name));

@@ -6,33 +6,33 @@ use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Record;
 
-use super::count;
-use super::states::{alive, differ, other_state};
+use super::compare::{differ, filter_live, parse_comparison_target};
+use super::parse_count;
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 
 /// Budget of tree nodes and keys to visit per requested key.
-const STEPS_A_KEY: u64 = 40;
+const STEPS_PER_KEY: u64 = 40;
 
 /// CAIRN.DB DIFF cursor (SNAPSHOT name | DB db | BASE) [COUNT count]
 pub(crate) fn diff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_u64(&argv[2]).filter(|cursor| cursor >> 63 == 0);
     let (cursor, mut args) = (cursor.ok_or(WireError::InvalidCursor)?, Args::new(argv, 3));
-    let other = other_state(cx, &mut args)?;
-    let most = count(&mut args)?;
-    cx.may_take(most * 10)?;
+    let other = parse_comparison_target(cx, &mut args)?;
+    let most = parse_count(&mut args)?;
+    cx.check_element_budget(most * 10)?;
     let (mut found, view) = (Vec::new(), cx.view);
     let next =
-        view.differences(cx.db, (view, other), cursor, most * STEPS_A_KEY, &mut |new, old| {
+        view.differences(cx.db, (view, other), cursor, most * STEPS_PER_KEY, &mut |new, old| {
             found.push([new.copied(), old.copied()]);
             Ok((found.len() as u64) < most)
         })?;
     // Values present on both sides are compared in full.
     let bytes = |pair: &[Option<Record<'_>>; 2]| Some(pair[0]?.bytes().min(pair[1]?.bytes()));
-    cx.may_read(found.iter().filter_map(bytes).sum())?;
+    cx.check_scan_budget(found.iter().filter_map(bytes).sum())?;
     let mut names = [Vec::new(), Vec::new(), Vec::new()];
     for [new, old] in found {
-        match (alive(cx, new)?, alive(cx, old)?) {
+        match (filter_live(cx, new)?, filter_live(cx, old)?) {
             (Some(new), None) => names[0].push(new.key()?.into_owned()),
             (Some(new), Some(old)) if differ(&view, &new, &old)? => {
                 names[1].push(new.key()?.into_owned());

@@ -3,15 +3,15 @@
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::database::MEMBERS;
-use cairn_protocol::database_name::{NAME_BYTES_MAX, is_of_branch};
+use cairn_protocol::database_name::{NAME_BYTES_MAX, is_valid_branch_name};
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::layout::pool::state::NAME_MAX;
-use cairn_store::{Db, Facts, Role, Rules};
+use cairn_store::{Db, DbInfo, Role, Rules};
 
-use super::states::{base_between, existing, has_changed_since};
-use super::{refusal, snapshot_named, snapshots_of, unsigned};
+use super::compare::{base_between, has_changed_since, require_exists};
+use super::{custom_error, parse_unsigned, snapshot_named, snapshots_of};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::FOURTH_ENGINE;
+use crate::base::version::ENGINE_V4;
 use crate::keyspace::WriteContext;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::names::branch_named;
@@ -27,12 +27,12 @@ pub(crate) fn snapshot(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
         return Err(WireError::Syntax.into());
     }
     if name.is_empty() || name.len() > NAME_MAX {
-        return Err(refusal(format!("ERR the name of a snapshot has 1 to {NAME_MAX} bytes")));
+        return Err(custom_error(format!("ERR the name of a snapshot has 1 to {NAME_MAX} bytes")));
     }
     let mut same = snapshots_of(&cx.store.view(), cx.db)?;
     same.retain(|(_, it)| it.name == name);
     if !same.is_empty() && !replaces {
-        return Err(refusal(format!(
+        return Err(custom_error(format!(
             "SNAPSHOTEXISTS this database has a snapshot '{}' already: choose another name, or add REPLACE",
             name.escape_ascii()
         )));
@@ -47,14 +47,14 @@ pub(super) fn take_snapshot(
     name: &[u8],
     mut going: Vec<Db>,
 ) -> Outcome<Db> {
-    if let Some(kept) = cx.facts(cx.db.family())?.rules.keep.checked_sub(1) {
+    if let Some(kept) = cx.db_meta(cx.db.family())?.rules.keep.checked_sub(1) {
         let mut others = snapshots_of(&cx.store.view(), cx.db)?;
         others.retain(|(db, _)| !going.contains(db));
         going.extend(others.into_iter().skip(kept.into()).map(|(db, _)| db));
     }
-    let facts = Facts { role: Role::Snapshot, name: name.to_vec(), ..Facts::default() };
-    let made = make(cx, cx.db, facts, going.len() as u64)?;
-    going.into_iter().try_for_each(|db| cx.forget_one(db))?;
+    let facts = DbInfo { role: Role::Snapshot, name: name.to_vec(), ..DbInfo::default() };
+    let made = create_member(cx, cx.db, facts, going.len() as u64)?;
+    going.into_iter().try_for_each(|db| cx.delete_single_db(db))?;
     Ok(made)
 }
 
@@ -65,42 +65,42 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     while !args.is_empty() {
         if let Some(name) = args.keyword_with_value("SNAPSHOT") {
             from = snapshot_named(&view, cx.db, name)?;
-        } else if cx.version >= FOURTH_ENGINE
+        } else if cx.version >= ENGINE_V4
             && let Some(wanted) = args.keyword_with_value("NAME")
         {
-            name = free_name(cx, wanted)?;
+            name = validate_branch_name(cx, wanted)?;
         } else {
-            ttl_ms = unsigned(args.keyword_with_value("TTL").ok_or(WireError::Syntax)?)?;
+            ttl_ms = parse_unsigned(args.keyword_with_value("TTL").ok_or(WireError::Syntax)?)?;
         }
     }
     let branches = view.family(from)?.iter().filter(|(_, it)| it.role == Role::Branch).count();
-    if let Some(most) = cx.facts(from.family())?.rules.branches_below.checked_sub(1)
+    if let Some(most) = cx.db_meta(from.family())?.rules.branches_below.checked_sub(1)
         && branches >= usize::from(most)
     {
-        return Err(refusal(format!(
+        return Err(custom_error(format!(
             "BRANCHLIMIT this database may have {most} branches: delete one first (CAIRN.DB FORGET)"
         )));
     }
-    let facts = Facts {
+    let facts = DbInfo {
         role: Role::Branch,
         name,
-        inherited_bytes: view.whole_bytes(from),
+        inherited_bytes: view.bytes_with_derived(from),
         rules: Rules { ttl_ms, ..Rules::default() },
-        ..Facts::default()
+        ..DbInfo::default()
     };
-    w.int(make(cx, from, facts, 0)?.0 as i64);
+    w.int(create_member(cx, from, facts, 0)?.0 as i64);
     Ok(())
 }
 
 /// Checks that `name` is a valid, unused branch name, and returns it.
-fn free_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
-    if !is_of_branch(name) {
-        return Err(refusal(format!(
+fn validate_branch_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
+    if !is_valid_branch_name(name) {
+        return Err(custom_error(format!(
             "ERR the name of a branch has 1 to {NAME_BYTES_MAX} letters, digits and signs of _-.:@+="
         )));
     }
     if branch_named(&cx.store.view(), cx.db, name)?.is_some() {
-        return Err(refusal(format!(
+        return Err(custom_error(format!(
             "BRANCHEXISTS this database has a branch '{}' already: choose another name, or forget that branch",
             name.escape_ascii()
         )));
@@ -109,41 +109,41 @@ fn free_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
 }
 
 /// Forks `from` into a new snapshot or branch. `going` is the number of others about to be deleted.
-fn make(cx: &mut WriteContext<'_>, from: Db, facts: Facts, going: u64) -> Outcome<Db> {
+fn create_member(cx: &mut WriteContext<'_>, from: Db, facts: DbInfo, going: u64) -> Outcome<Db> {
     cx.may_fork()?;
     let view = cx.store.view();
     if view.relatives(from)?.0 >= RELATIVES_MAX + going {
-        return Err(refusal(format!(
+        return Err(custom_error(format!(
             "SNAPSHOTLIMIT this database has {RELATIVES_MAX} snapshots and branches, as many as there may be: drop \
              one first, or set a rule (CAIRN.DB SET KEEP)"
         )));
     }
     if going == 0 {
-        cx.admit_relative(from, facts.role)?;
+        cx.admit_fork(from, facts.role)?;
     }
-    let mut first = cx.facts(from.family())?;
-    let has_base = facts.role == Role::Branch && cx.version >= FOURTH_ENGINE;
-    let member = free_member(cx, from, first.next_member, has_base.into())?;
+    let mut first = cx.db_meta(from.family())?;
+    let has_base = facts.role == Role::Branch && cx.version >= ENGINE_V4;
+    let member = find_free_member(cx, from, first.next_member, has_base.into())?;
     first.next_member = (member + 1 + u64::from(has_base)) % MEMBERS;
     let (made, made_ms) = (from.relative(member), cx.now_ms);
-    cx.note_numbers(from, first.next_member)?;
-    cx.put_facts(from.family(), &first)?;
-    cx.put_facts(made, &Facts { origin: from.member(), made_ms, used_ms: made_ms, ..facts })?;
-    cx.fork_unseen(from, made)?;
+    cx.record_member_numbers(from, first.next_member)?;
+    cx.put_db_meta(from.family(), &first)?;
+    cx.put_db_meta(made, &DbInfo { origin: from.member(), made_ms, used_ms: made_ms, ..facts })?;
+    cx.fork_silently(from, made)?;
     if has_base {
-        let source = cx.facts(from)?;
+        let source = cx.db_meta(from)?;
         let origin = if source.role == Role::Snapshot { source.origin } else { from.member() };
         let base = from.relative(member + 1);
-        cx.put_facts(base, &Facts { role: Role::Base, origin, made_ms, ..Facts::default() })?;
-        cx.fork_unseen(made, base)?;
+        cx.put_db_meta(base, &DbInfo { role: Role::Base, origin, made_ms, ..DbInfo::default() })?;
+        cx.fork_silently(made, base)?;
     }
     Ok(made)
 }
 
 /// Finds a free member number in `db`'s family, followed by `more` (0 or 1) free numbers. `own` is
 /// the counter in the family's root block.
-fn free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u64> {
-    let (view, is_final) = (cx.store.view(), cx.version >= FOURTH_ENGINE);
+fn find_free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u64> {
+    let (view, is_final) = (cx.store.view(), cx.version >= ENGINE_V4);
     let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };
     let mut member = next.max(Db::CLASSIC);
     // The last number is reserved, so that the counter never wraps to 0. The one before it holds a
@@ -155,7 +155,7 @@ fn free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u6
         }
         member = ((member + 1) % MEMBERS).max(Db::CLASSIC);
     }
-    Err(refusal(format!(
+    Err(custom_error(format!(
         "SNAPSHOTLIMIT database {} has used up its numbers for snapshots and branches, and none is given twice: go \
          on in a database with another number or name",
         db.family().0
@@ -164,7 +164,7 @@ fn free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u6
 
 /// CAIRN.DB DROP name
 pub(crate) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.forget_one(snapshot_named(&cx.store.view(), cx.db, &argv[2])?)?;
+    cx.delete_single_db(snapshot_named(&cx.store.view(), cx.db, &argv[2])?)?;
     w.ok();
     Ok(())
 }
@@ -172,7 +172,7 @@ pub(crate) fn drop_one(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
 /// CAIRN.DB ROLLBACK name
 pub(crate) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let from = snapshot_named(&cx.store.view(), cx.db, &argv[2])?;
-    cx.admit_states(&[(cx.db, from)])?;
+    cx.admit_replacements(&[(cx.db, from)])?;
     cx.fork(from, cx.db)?;
     w.ok();
     Ok(())
@@ -189,18 +189,18 @@ pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         ));
     }
     let reader = cx.as_reader();
-    existing(&reader.view, from)?;
+    require_exists(&reader.view, from)?;
     if is_guarded && has_changed_since(&reader, base_between(&reader.view, cx.db, from)?)? {
         return Err(Failure::reply(
             "CONFLICT this database has changes that the branch lacks, so it was not adopted: CAIRN.DB MERGE keeps \
              those of both",
         ));
     }
-    cx.admit_states(&[(cx.db, from)])?;
+    cx.admit_replacements(&[(cx.db, from)])?;
     cx.fork(from, cx.db)?;
     // Either of the two may be a branch of the other.
-    cx.renew_base(from, cx.db)?;
-    cx.renew_base(cx.db, from)?;
+    cx.advance_merge_base(from, cx.db)?;
+    cx.advance_merge_base(cx.db, from)?;
     w.ok();
     Ok(())
 }
@@ -208,9 +208,9 @@ pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 /// CAIRN.DB FORGET [KEEPRULES]
 pub(crate) fn forget(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut args = Args::new(argv, 2);
-    let keeps_rules = cx.version >= FOURTH_ENGINE && args.keyword("KEEPRULES");
+    let keeps_rules = cx.version >= ENGINE_V4 && args.keyword("KEEPRULES");
     args.expect_end()?;
-    cx.forget_but_rules(cx.db, keeps_rules)?;
+    cx.delete_db_keeping_rules(cx.db, keeps_rules)?;
     w.ok();
     Ok(())
 }

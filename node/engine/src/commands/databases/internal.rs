@@ -6,13 +6,13 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::database::MEMBERS;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Facts, Role, Rules, Schedule};
+use cairn_store::{Db, DbInfo, Role, Rules, Schedule};
 
 use crate::base::failure::Outcome;
-use crate::base::version::FOURTH_ENGINE;
+use crate::base::version::ENGINE_V4;
 use crate::keyspace::WriteContext;
 use crate::keyspace::member_numbers::MemberNumbers;
-use crate::keyspace::rules::deadline_ms;
+use crate::keyspace::rules::db_expiry_ms;
 
 /// A change of one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum DatabaseChange {
     /// schedule and sets the next due time.
     Tend,
     /// Sets the metadata in the root block.
-    Put(Facts),
+    Put(DbInfo),
     /// Replaces the contents with a fork of this family member.
     Fork(u64),
     /// Deletes the database.
@@ -53,7 +53,7 @@ impl DatabaseChange {
             DatabaseChange::TendHome => (vec![7], b""),
             DatabaseChange::Weighed { bytes, at } => (vec![8, *bytes, *at], b""),
             DatabaseChange::Put(facts) => {
-                let Facts { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
+                let DbInfo { role, origin, made_ms, used_ms, inherited_bytes, next_member, .. } =
                     *facts;
                 let Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule } =
                     facts.rules;
@@ -70,7 +70,7 @@ impl DatabaseChange {
         encode_op(out, CommandId::InternalDatabase, db.0, Argv::from(&argv));
     }
 
-    pub(crate) fn read(argv: Argv<'_>) -> Option<DatabaseChange> {
+    pub(crate) fn decode(argv: Argv<'_>) -> Option<DatabaseChange> {
         let words = argv.get(1)?.as_chunks().0.iter();
         let numbers: Vec<u64> = words.map(|word| u64::from_le_bytes(*word)).collect();
         Some(match numbers[..] {
@@ -87,7 +87,7 @@ impl DatabaseChange {
                 let branches_below = branches_below.try_into().ok()?;
                 let schedule = Schedule::from_bits(more.first().map_or(0, |bits| *bits as u32));
                 let roles = [Role::Plain, Role::Branch, Role::Snapshot, Role::Base];
-                DatabaseChange::Put(Facts {
+                DatabaseChange::Put(DbInfo {
                     role: roles.into_iter().find(|known| *known as u64 == role)?,
                     name: argv.get(2)?.to_vec(),
                     origin: origin % MEMBERS,
@@ -109,42 +109,42 @@ impl DatabaseChange {
 /// _DATABASE numbers name
 pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let db = cx.db;
-    match DatabaseChange::read(argv).filter(|_| db != Db::STAGE).ok_or(WireError::Syntax)? {
-        DatabaseChange::Use => cx.note_use(db)?,
-        DatabaseChange::Tend => tend(cx, false)?,
-        DatabaseChange::TendHome => tend(cx, true)?,
-        DatabaseChange::Weighed { bytes, at } => cx.note_weight(bytes, at)?,
-        DatabaseChange::Put(facts) => cx.put_facts(db, &facts)?,
+    match DatabaseChange::decode(argv).filter(|_| db != Db::STAGE).ok_or(WireError::Syntax)? {
+        DatabaseChange::Use => cx.record_db_access(db)?,
+        DatabaseChange::Tend => run_maintenance(cx, false)?,
+        DatabaseChange::TendHome => run_maintenance(cx, true)?,
+        DatabaseChange::Weighed { bytes, at } => cx.record_history_size(bytes, at)?,
+        DatabaseChange::Put(facts) => cx.put_db_meta(db, &facts)?,
         DatabaseChange::Fork(member) => cx.fork(db.relative(member), db)?,
-        DatabaseChange::Forget if db.member() == 0 => cx.forget(db)?,
-        DatabaseChange::Forget => cx.forget_one(db)?,
-        DatabaseChange::Numbers(rows) => take_over_numbers(cx, &MemberNumbers::decode(&rows))?,
+        DatabaseChange::Forget if db.member() == 0 => cx.delete_db(db)?,
+        DatabaseChange::Forget => cx.delete_single_db(db)?,
+        DatabaseChange::Numbers(rows) => import_member_numbers(cx, &MemberNumbers::decode(&rows))?,
     }
     w.ok();
     Ok(())
 }
 
-fn take_over_numbers(cx: &mut WriteContext<'_>, rows: &MemberNumbers) -> Outcome {
-    let name = rows.name().filter(|_| cx.version >= FOURTH_ENGINE).ok_or(WireError::Syntax)?;
+fn import_member_numbers(cx: &mut WriteContext<'_>, rows: &MemberNumbers) -> Outcome {
+    let name = rows.name().filter(|_| cx.version >= ENGINE_V4).ok_or(WireError::Syntax)?;
     let mut numbers = MemberNumbers::at(&cx.store.view(), &name)?;
-    numbers.take_over(rows);
+    numbers.import(rows);
     cx.put_numbers(&numbers)
 }
 
-fn tend(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
-    let (db, mut facts) = (cx.db, cx.facts(cx.db)?);
-    if deadline_ms(facts.used_ms, facts.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
+fn run_maintenance(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
+    let (db, mut facts) = (cx.db, cx.db_meta(cx.db)?);
+    if db_expiry_ms(facts.used_ms, facts.rules.ttl_ms).is_none_or(|at_ms| at_ms > cx.now_ms) {
         if cx.has_unit {
-            super::schedule::follow(cx)?;
+            super::schedule::take_if_due(cx)?;
         }
-        return cx.renew_tended(db);
+        return cx.reschedule_after_maintenance(db);
     }
     if !cx.has_unit {
         // Accesses to a migrating database are recorded on the other shard.
         facts.used_ms = cx.now_ms;
-        return cx.put_facts(db, &facts);
+        return cx.put_db_meta(db, &facts);
     }
-    cx.forget_but_rules(db, is_home)?;
+    cx.delete_db_keeping_rules(db, is_home)?;
     if is_home && facts.rules.schedule.seconds == 0 {
         // The next write restarts the TTL.
         cx.set_due(db, None)?;

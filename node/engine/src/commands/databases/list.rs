@@ -9,19 +9,19 @@ use cairn_protocol::slot::SlotId;
 use cairn_protocol::slot_map::Unit;
 use cairn_protocol::{WireError, database, database_name};
 use cairn_store::databases::{cursor_of, unit_at};
-use cairn_store::{Db, Facts, Role, View, cursor_at};
+use cairn_store::{Db, DbInfo, Role, View, cursor_at};
 
-use super::count;
-use super::describe::{describe, describe_use, whole_name};
+use super::describe::{describe, describe_use, qualified_name};
+use super::parse_count;
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::names::{Directory, number_of};
-use crate::keyspace::units::Holding;
+use crate::keyspace::units::UnitState;
 
 /// Budget of snapshots and directories to skip per requested database.
-const PASSED_OVER: u64 = 10;
+const STEPS_PER_DATABASE: u64 = 10;
 /// Bytes of names that can be searched in the time of one step.
-const NAME_BYTES_A_STEP: usize = 256;
+const NAME_BYTES_PER_STEP: usize = 256;
 
 /// A page that is being filled. Its methods return the cursor of the next page, if they know it.
 struct Page<'a> {
@@ -31,12 +31,12 @@ struct Page<'a> {
     own: Range<u64>,
     most: u64,
     steps: u64,
-    found: Vec<(Db, Facts, Option<Vec<u8>>)>,
+    found: Vec<(Db, DbInfo, Option<Vec<u8>>)>,
 }
 
 impl Page<'_> {
     fn is_full(&self) -> bool {
-        self.found.len() as u64 >= self.most || self.steps >= self.most * PASSED_OVER
+        self.found.len() as u64 >= self.most || self.steps >= self.most * STEPS_PER_DATABASE
     }
 
     fn add_range(&mut self, cursors: Range<u64>) -> Outcome<Option<u64>> {
@@ -47,13 +47,13 @@ impl Page<'_> {
                 return Ok(false);
             }
             self.steps += 1;
-            let is_listed = |it: &Facts| {
+            let is_listed = |it: &DbInfo| {
                 db.is_in_table()
                     && !database::is_hidden(db.0)
                     && matches!(it.role, Role::Plain | Role::Branch)
             };
-            let Some(facts) = view.facts(db)?.filter(is_listed) else { return Ok(true) };
-            let name = whole_name(view, db, &facts)?;
+            let Some(facts) = view.db_info(db)?.filter(is_listed) else { return Ok(true) };
+            let name = qualified_name(view, db, &facts)?;
             if self
                 .prefix
                 .is_none_or(|prefix| name.as_ref().is_some_and(|it| it.starts_with(prefix)))
@@ -85,7 +85,7 @@ impl Page<'_> {
                 // Vacant names cost a step too, but a page must advance past its cursor.
                 self.steps += u64::from(cursor_of(entry.db) > self.own.start);
             }
-            self.steps += 1 + (directory.bytes.len() / NAME_BYTES_A_STEP) as u64;
+            self.steps += 1 + (directory.bytes.len() / NAME_BYTES_PER_STEP) as u64;
         }
         Ok(Some(0))
     }
@@ -108,9 +108,10 @@ impl Page<'_> {
 pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_u64(&argv[2]).ok_or(WireError::InvalidCursor)?;
     let (unit, mut args) = (unit_at(cursor).ok_or(WireError::InvalidCursor)?, Args::new(argv, 3));
-    let (prefix, most) = (args.keyword_with_value("PREFIX"), count(&mut args)?);
-    cx.may_take(if prefix.is_some() { most * PASSED_OVER } else { most })?;
-    let own = cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == Holding::Own);
+    let (prefix, most) = (args.keyword_with_value("PREFIX"), parse_count(&mut args)?);
+    cx.check_element_budget(if prefix.is_some() { most * STEPS_PER_DATABASE } else { most })?;
+    let own =
+        cx.units.runs().find(|(run, holding)| run.contains(unit) && *holding == UnitState::Own);
     let (run, _) = own.ok_or(WireError::Elsewhere)?;
     let end = cursor_at(u64::from(run.last.get() + 1), 0);
     let mut page =
@@ -126,7 +127,7 @@ pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     );
     w.array(page.found.len());
     for (db, facts, name) in &page.found {
-        describe(&cx.view.knowing(*db), *db, cx.now_ms, 4, w);
+        describe(&cx.view.with_cached_db(*db), *db, cx.now_ms, 4, w);
         describe_use(facts, w);
         w.bulk(b"name");
         w.bulk(name.as_deref().unwrap_or_default());

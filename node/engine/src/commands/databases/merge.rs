@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_store::{Db, Facts, Record, Role};
+use cairn_store::{Db, DbInfo, Record, Role};
 
-use super::definitions::{self, Redefined};
-use super::states::{base_between, key_in};
-use super::{bulk_or_null, field, refusal};
+use super::compare::{base_between, peek_key};
+use super::definitions::{self, CatalogChange};
+use super::{bulk_or_null, custom_error, field};
 use crate::base::expiry::has_passed;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::values::merging::{self, Conflict, Conflicts, Edit, Merged, Side};
+use crate::values::merging::{self, Conflict, Conflicts, MergeEdit, MergedKey, Side};
 
 /// Maximum number of conflicts listed in an error, and of bytes shown per name.
-const NAMED_MAX: usize = 5;
+const LISTED_CONFLICTS_MAX: usize = 5;
 const SHOWN_BYTES: usize = 100;
 
 /// CAIRN.DB MERGE branch [OURS | THEIRS] [ALLOWEQUAL] [DRYRUN] [FORGET]
@@ -34,56 +34,61 @@ pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         }
     }
     let base = base_between(&cx.store.view(), cx.db, branch)?;
-    let plan = Plan::of(&cx.as_reader(), base, branch, &mut conflicts)?;
+    let plan = MergePlan::of(&cx.as_reader(), base, branch, &mut conflicts)?;
     plan.reply(&conflicts, w);
     if is_dry {
         return Ok(());
     }
     if conflicts.count > 0 && conflicts.preferred.is_none() {
-        return Err(refusal_for(&conflicts));
+        return Err(conflict_error(&conflicts));
     }
     let going_bytes =
-        forgets.then(|| cx.store.view().tally(branch)).transpose()?.map(|it| it.bytes);
+        forgets.then(|| cx.store.view().db_totals(branch)).transpose()?.map(|it| it.bytes);
     cx.admit_merge(plan.growth_bytes(), going_bytes)?;
     plan.apply(cx, branch)?;
     match forgets {
-        true => forget(cx, branch),
-        false if cx.store.is_on_trial() => renew_base_on_trial(cx, base, branch),
-        false => cx.renew_base(branch, cx.db),
+        true => delete_merged_branch(cx, branch),
+        false if cx.store.is_speculating() => update_base_speculatively(cx, base, branch),
+        false => cx.advance_merge_base(branch, cx.db),
     }
 }
 
 /// Deletes a merged branch and reparents its branches to the origin, which now has all its changes.
-fn forget(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
+fn delete_merged_branch(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
     for (db, facts) in cx.store.view().family(branch)? {
         if facts.role == Role::Base && facts.origin == branch.member() {
-            cx.put_facts(db, &Facts { origin: cx.db.member(), ..facts })?;
+            cx.put_db_meta(db, &DbInfo { origin: cx.db.member(), ..facts })?;
         }
     }
-    cx.forget(branch)
+    cx.delete_db(branch)
 }
 
 /// Speculative execution cannot fork, so this updates the base by merging into it. Later commands
 /// of the same run then see the same values.
-fn renew_base_on_trial(cx: &mut WriteContext<'_>, base: Db, branch: Db) -> Outcome {
+fn update_base_speculatively(cx: &mut WriteContext<'_>, base: Db, branch: Db) -> Outcome {
     let origin = std::mem::replace(&mut cx.db, base);
-    let plan = Plan::of(&cx.as_reader(), base, branch, &mut Conflicts::default());
+    let plan = MergePlan::of(&cx.as_reader(), base, branch, &mut Conflicts::default());
     let applied = plan.and_then(|plan| plan.apply(cx, branch));
     cx.db = origin;
     applied
 }
 
 /// The changes to apply to the selected database.
-struct Plan {
+struct MergePlan {
     /// Changed keys, sorted by name.
-    keys: Vec<(Vec<u8>, Merged)>,
+    keys: Vec<(Vec<u8>, MergedKey)>,
     /// Number of new keys.
     added: usize,
-    definitions: Vec<(Vec<u8>, Redefined)>,
+    definitions: Vec<(Vec<u8>, CatalogChange)>,
 }
 
-impl Plan {
-    fn of(cx: &ReadContext<'_>, base: Db, branch: Db, conflicts: &mut Conflicts) -> Outcome<Plan> {
+impl MergePlan {
+    fn of(
+        cx: &ReadContext<'_>,
+        base: Db,
+        branch: Db,
+        conflicts: &mut Conflicts,
+    ) -> Outcome<MergePlan> {
         let (view, sides, mut names) = (cx.view, [base, cx.db, branch], BTreeSet::new());
         view.differences(branch, (view, base), 0, u64::MAX, &mut |new, old| {
             names.extend(new.or(old).map(|record| record.key()).transpose()?);
@@ -91,13 +96,13 @@ impl Plan {
         })?;
         let (mut keys, mut added) = (Vec::new(), 0);
         for name in names {
-            let [old, own, new] = sides.map(|db| key_in(cx, db, &name));
+            let [old, own, new] = sides.map(|db| peek_key(cx, db, &name));
             let mut records = [old?, own?, new?];
             // The key has expired in the base but exists on both sides. Each side may have extended
             // the TTL or recreated the key.
             let mut has_lapsed = false;
             if let [old @ None, Some(_), Some(_)] = &mut records {
-                *old = lapsed(cx, base, &name)?;
+                *old = expired_since_fork(cx, base, &name)?;
                 has_lapsed = old.is_some();
             }
             let records = records.each_ref().map(Option::as_ref);
@@ -106,7 +111,7 @@ impl Plan {
                 keys.push((name.into_owned(), merged));
             }
         }
-        Ok(Plan { keys, added, definitions: definitions::merge(&view, sides, conflicts)? })
+        Ok(MergePlan { keys, added, definitions: definitions::merge(&view, sides, conflicts)? })
     }
 
     fn growth_bytes(&self) -> u64 {
@@ -118,11 +123,12 @@ impl Plan {
     fn apply(&self, cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
         definitions::apply(cx, &self.definitions)?;
         self.keys.iter().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
-        Ok(cx.settle()?)
+        Ok(cx.update_derived()?)
     }
 
     fn reply(&self, conflicts: &Conflicts, w: &mut Writer<'_>) {
-        let removed = self.keys.iter().filter(|(_, it)| matches!(it.edit, Edit::Remove)).count();
+        let removed =
+            self.keys.iter().filter(|(_, it)| matches!(it.edit, MergeEdit::Remove)).count();
         w.map(5);
         field(w, "added", self.added as u64);
         field(w, "changed", (self.keys.len() - self.added - removed) as u64);
@@ -140,21 +146,26 @@ impl Plan {
 }
 
 /// Returns a key of the base that has expired since the fork. A hash must have an unexpired field.
-fn lapsed<'a>(cx: &ReadContext<'a>, base: Db, name: &[u8]) -> Outcome<Option<Record<'a>>> {
+fn expired_since_fork<'a>(
+    cx: &ReadContext<'a>,
+    base: Db,
+    name: &[u8],
+) -> Outcome<Option<Record<'a>>> {
     let Some(record) = cx.view.get(base, &cx.view.key(name))? else { return Ok(None) };
-    let made_ms = cx.view.facts(base)?.map_or(0, |facts| facts.made_ms);
-    let is_lapsed = !has_passed(record.deadline_ms(), made_ms) && !cx.view.is_spent(&record)?;
+    let made_ms = cx.view.db_info(base)?.map_or(0, |facts| facts.made_ms);
+    let is_lapsed =
+        !has_passed(record.deadline_ms(), made_ms) && !cx.view.all_fields_expired(&record)?;
     Ok(is_lapsed.then_some(record))
 }
 
-fn refusal_for(conflicts: &Conflicts) -> Failure {
+fn conflict_error(conflicts: &Conflicts) -> Failure {
     let quoted = |name: &[u8]| format!("'{}'", name[..name.len().min(SHOWN_BYTES)].escape_ascii());
     let text = |Conflict { name, kind, part }: &Conflict| match part {
         Some(part) => format!("{} {kind} {}", quoted(name), quoted(part).replace("\\\"", "\"")),
         None => format!("{kind} {}", quoted(name)),
     };
-    let named: Vec<String> = conflicts.listed.iter().take(NAMED_MAX).map(text).collect();
-    refusal(format!(
+    let named: Vec<String> = conflicts.listed.iter().take(LISTED_CONFLICTS_MAX).map(text).collect();
+    custom_error(format!(
         "CONFLICT {} conflict{}, so nothing was merged: {}. DRYRUN lists them; OURS or THEIRS lets one side win",
         conflicts.count,
         if conflicts.count == 1 { "" } else { "s" },

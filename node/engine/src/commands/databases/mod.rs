@@ -2,6 +2,7 @@
 //! in the same family.
 
 mod changes;
+mod compare;
 mod definitions;
 mod describe;
 mod diff;
@@ -12,7 +13,6 @@ mod merge;
 pub(crate) mod names;
 mod rules;
 mod schedule;
-mod states;
 pub(crate) mod tenants;
 #[cfg(test)]
 mod tests;
@@ -29,16 +29,16 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::Writer;
-use cairn_store::{Db, Facts, Role, View};
+use cairn_store::{Db, DbInfo, Role, View};
 
 use crate::base::failure::{Failure, Outcome};
 
 /// Default and maximum page size, in entries.
-const COUNT: u64 = 100;
+const COUNT_DEFAULT: u64 = 100;
 const COUNT_MAX: u64 = 10_000;
 
 /// The snapshots of a database, the newest first.
-fn snapshots_of(view: &View<'_>, db: Db) -> Outcome<Vec<(Db, Facts)>> {
+fn snapshots_of(view: &View<'_>, db: Db) -> Outcome<Vec<(Db, DbInfo)>> {
     let mut all = view.family(db)?;
     all.retain(|(_, facts)| facts.role == Role::Snapshot && facts.origin == db.member());
     all.sort_unstable_by_key(|(db, facts)| std::cmp::Reverse((facts.made_ms, *db)));
@@ -50,25 +50,25 @@ fn snapshot_named(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db> {
     let found = snapshots_of(view, db)?.into_iter().find(|(_, facts)| facts.name == name);
     found.map(|(snapshot, _)| snapshot).ok_or_else(|| {
         let name = name[..name.len().min(64)].escape_ascii();
-        refusal(format!(
+        custom_error(format!(
             "NOSUCHSNAPSHOT this database has no snapshot '{name}': CAIRN.DB SNAPSHOTS lists those it has"
         ))
     })
 }
 
-fn refusal(text: String) -> Failure {
+fn custom_error(text: String) -> Failure {
     WireError::Custom(text).into()
 }
 
 /// Parses a non-negative integer that fits a RESP integer.
-fn unsigned(text: &[u8]) -> Outcome<u64> {
+fn parse_unsigned(text: &[u8]) -> Outcome<u64> {
     let number = parse_u64(text).filter(|number| i64::try_from(*number).is_ok());
     Ok(number.ok_or(WireError::NotInteger)?)
 }
 
 /// Parses the optional COUNT, which must come last.
-fn count(args: &mut Args<'_>) -> Outcome<u64> {
-    let count = args.keyword_with_value("COUNT").map_or(Ok(COUNT), unsigned)?;
+fn parse_count(args: &mut Args<'_>) -> Outcome<u64> {
+    let count = args.keyword_with_value("COUNT").map_or(Ok(COUNT_DEFAULT), parse_unsigned)?;
     match args.is_empty() && count > 0 {
         true => Ok(count.min(COUNT_MAX)),
         false => Err(WireError::Syntax.into()),

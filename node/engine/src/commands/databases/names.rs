@@ -12,7 +12,7 @@ use cairn_store::Db;
 
 use crate::base::failure::Outcome;
 use crate::keyspace::names::{Directory, Entry, branch_or_none, swept};
-use crate::keyspace::units::Holding;
+use crate::keyspace::units::UnitState;
 use crate::keyspace::{ReadContext, WriteContext};
 
 /// The reply for a name without a number.
@@ -49,7 +49,7 @@ fn entry_of<'a>(directory: &'a Directory<'_>, db: Db, name: &[u8]) -> Option<Ent
 
 /// _NAME (name | /branch)
 pub(crate) fn find(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    if cx.units.of(Unit::of_family(cx.db.0)) != Holding::Own {
+    if cx.units.of(Unit::of_family(cx.db.0)) != UnitState::Own {
         return Err(WireError::Elsewhere.into());
     }
     if let Some(branch) = argv[1].strip_prefix(b"/") {
@@ -71,7 +71,7 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     let slot = database::slot(cx.db.0);
     let (changed, db) = match &argv[1] {
-        b"give" => give(cx, &argv[2])?,
+        b"give" => assign_number(cx, &argv[2])?,
         b"sweep" => (swept(&cx.store, slot, cx.now_ms)?, None),
         b"put" => (Some(Directory { slot, bytes: argv[2].into() }), None),
         _ => return Err(WireError::Syntax.into()),
@@ -82,12 +82,15 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 }
 
 /// Returns the updated directory, if it changes, and the name's database.
-fn give(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<(Option<Directory<'static>>, Option<Db>)> {
+fn assign_number(
+    cx: &WriteContext<'_>,
+    name: &[u8],
+) -> Outcome<(Option<Directory<'static>>, Option<Db>)> {
     let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
     if let Some(Entry { db, is_vacant, .. }) = entry_of(&directory, cx.db, name) {
         return Ok((is_vacant.then(|| directory.unmarked(db)), Some(db)));
     }
-    if !database_name::is_of_database(name) {
+    if !database_name::is_valid_database_name(name) {
         return Ok((None, None));
     }
     if database_name::tenant_in(name).is_some() {

@@ -1,18 +1,18 @@
 //! Scheduled database snapshots: at most one per period, with periods aligned to the Unix epoch.
 
+use super::compare::has_changed_since;
 use super::history::take_snapshot;
 use super::snapshots_of;
-use super::states::has_changed_since;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
-use crate::query::expression::calendar::{self, Moment};
+use crate::query::expression::calendar::{self, UtcTime};
 
 /// Name prefix of scheduled snapshots. A timestamp follows it.
 const PREFIX: &[u8] = b"auto-";
 
 /// Takes this period's snapshot, unless nothing has changed since the last one.
-pub(super) fn follow(cx: &mut WriteContext<'_>) -> Outcome {
-    let schedule = cx.facts(cx.db)?.rules.schedule;
+pub(super) fn take_if_due(cx: &mut WriteContext<'_>) -> Outcome {
+    let schedule = cx.db_meta(cx.db)?.rules.schedule;
     let Some(next_ms) = schedule.next_after(cx.now_ms) else { return Ok(()) };
     let mut own = snapshots_of(&cx.store.view(), cx.db)?;
     own.retain(|(_, facts)| facts.name.starts_with(PREFIX));
@@ -21,7 +21,7 @@ pub(super) fn follow(cx: &mut WriteContext<'_>) -> Outcome {
         Some((last, _)) => has_changed_since(&cx.as_reader(), *last)?,
         None => !cx.store.is_empty(cx.db),
     };
-    let moment = Moment::at((cx.now_ms / 1000) as f64).filter(|_| is_due);
+    let moment = UtcTime::at((cx.now_ms / 1000) as f64).filter(|_| is_due);
     let Some(time) = moment.and_then(|it| calendar::format(it, b"%Y%m%dT%H%M%SZ")) else {
         return Ok(());
     };

@@ -4,14 +4,14 @@
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, database, database_name};
-use cairn_store::{Db, Facts};
+use cairn_store::{Db, DbInfo};
 
 use super::rules;
 use crate::base::failure::Outcome;
-use crate::base::version::FIFTH_ENGINE;
+use crate::base::version::ENGINE_V5;
 use crate::keyspace::WriteContext;
 use crate::keyspace::names::Directory;
-use crate::keyspace::tenants::held_bytes;
+use crate::keyspace::tenants::quota_usage_bytes;
 
 /// _TENANT PUT @name [rule ...] | _TENANT DELETE @name [number]. The reply is the family's number, or 0 if there was
 /// none.
@@ -21,7 +21,8 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     let mut args = Args::new(argv, 2);
     let name = args.take()?;
-    let is_name = database_name::is_of_database(name) && database_name::tenant_in(name).is_some();
+    let is_name =
+        database_name::is_valid_database_name(name) && database_name::tenant_in(name).is_some();
     let db = match &argv[1] {
         b"put" if is_name => put(cx, name, args)?,
         b"delete" if is_name => delete(cx, name, args)?,
@@ -41,11 +42,11 @@ fn put(cx: &mut WriteContext<'_>, name: &[u8], args: Args<'_>) -> Outcome<Db> {
             directory.allocate(name).map(|(longer, db)| (Some(longer), db))?
         }
     };
-    let mut facts = Facts { used_ms: cx.now_ms, ..cx.facts(db)? };
-    rules::change(cx, &mut facts.rules, args)?;
+    let mut facts = DbInfo { used_ms: cx.now_ms, ..cx.db_meta(db)? };
+    rules::apply_options(cx, &mut facts.rules, args)?;
     longer.iter().try_for_each(|longer| cx.put_directory(longer))?;
-    cx.put_facts(db, &facts)?;
-    if (1..held_bytes(&cx.store.view(), db)?).contains(&facts.rules.limit_bytes) {
+    cx.put_db_meta(db, &facts)?;
+    if (1..quota_usage_bytes(&cx.store.view(), db)?).contains(&facts.rules.limit_bytes) {
         // The leader evicts down to the lower limit.
         cx.set_due(db, Some(cx.now_ms))?;
     }
@@ -56,11 +57,11 @@ fn delete(cx: &mut WriteContext<'_>, name: &[u8], mut args: Args<'_>) -> Outcome
     let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
     let Some(db) = directory.named(name).map(|entry| entry.db) else { return Ok(Db(0)) };
     // Numbers are never reused, so a delayed step cannot delete a new tenant of the same name.
-    if cx.version >= FIFTH_ENGINE && args.uint().is_ok_and(|number| number != db.0) {
+    if cx.version >= ENGINE_V5 && args.uint().is_ok_and(|number| number != db.0) {
         return Ok(Db(0));
     }
     let shorter = directory.without(db);
-    cx.forget(db)?;
+    cx.delete_db(db)?;
     cx.put_directory(&shorter)?;
     Ok(db)
 }

@@ -4,39 +4,39 @@ mod numbers;
 
 use cairn_protocol::op::operations;
 use cairn_protocol::seeds::seeds;
-use cairn_protocol::slot_map::Run;
+use cairn_protocol::slot_map::UnitRange;
 use cairn_store::{Db, Pin};
 
 use super::internal::DatabaseChange;
-use crate::base::seed::Draws;
-use crate::commands::test::Bench;
-use crate::{Bodies, ENGINE_VERSION, encode_families, state_hash};
+use crate::base::seed::SeededRng;
+use crate::commands::test::TestEngine;
+use crate::{ENGINE_VERSION, MigrationSink, encode_families, state_hash};
 
 const DB: Db = Db(42);
 
-fn bench() -> Bench {
-    let mut bench = Bench::new();
+fn bench() -> TestEngine {
+    let mut bench = TestEngine::new();
     bench.engine.begin_entry(ENGINE_VERSION);
     bench.db = DB;
     bench
 }
 
-fn say(bench: &mut Bench, line: &str) -> String {
+fn reply_text(bench: &mut TestEngine, line: &str) -> String {
     String::from_utf8_lossy(&bench.run_line(line)).trim_end().replace("\r\n", "|")
 }
 
-fn made(bench: &mut Bench, line: &str) -> Db {
-    let reply = say(bench, line);
+fn create_db(bench: &mut TestEngine, line: &str) -> Db {
+    let reply = reply_text(bench, line);
     Db(reply.strip_prefix(':').expect(&reply).parse().unwrap())
 }
 
 #[track_caller]
-fn refuses(bench: &mut Bench, line: &str, begins: &str) {
-    let reply = say(bench, line);
+fn assert_error(bench: &mut TestEngine, line: &str, begins: &str) {
+    let reply = reply_text(bench, line);
     assert!(reply.starts_with(begins), "{line}: {reply}");
 }
 
-fn apply(bench: &mut Bench, mut ops: &[u8]) {
+fn apply(bench: &mut TestEngine, mut ops: &[u8]) {
     while let Some(len) = ops.first_chunk().map(|len| u32::from_le_bytes(*len) as usize) {
         let reply = bench.internal(|out| out.extend_from_slice(&ops[..len]));
         let command = operations(ops).flatten().next().unwrap().command;
@@ -46,7 +46,7 @@ fn apply(bench: &mut Bench, mut ops: &[u8]) {
 }
 
 /// Runs one round of the leader's maintenance.
-fn tick(bench: &mut Bench) {
+fn tick(bench: &mut TestEngine) {
     let (now_ms, mut ops) = (bench.now_ms(), Vec::new());
     for db in bench.engine.recency().take_databases() {
         bench.internal(|out| DatabaseChange::Use.encode(out, db));
@@ -65,23 +65,23 @@ fn tick(bench: &mut Bench) {
 
 // Promise: databases.md#snapshots
 #[test]
-fn a_rollback_brings_back_one_database_and_leaves_later_snapshots() {
+fn rollback_restores_one_database_and_keeps_later_snapshots() {
     for db in [Db(0), Db(3), DB, DB.relative(1)] {
         let mut bench = bench();
         bench.db = db;
         bench.check(&[("MSET a 1 b 1", "+OK"), ("RPUSH l x", ":1")]);
-        let first = made(&mut bench, "CAIRN.DB SNAPSHOT first");
+        let first = create_db(&mut bench, "CAIRN.DB SNAPSHOT first");
         bench.check(&[("INCR a", ":2"), ("DEL b", ":1"), ("SET c 1", "+OK")]);
-        made(&mut bench, "CAIRN.DB SNAPSHOT second");
-        refuses(&mut bench, "CAIRN.DB SNAPSHOT second", "-SNAPSHOTEXISTS");
+        create_db(&mut bench, "CAIRN.DB SNAPSHOT second");
+        assert_error(&mut bench, "CAIRN.DB SNAPSHOT second", "-SNAPSHOTEXISTS");
         bench.check(&[("CAIRN.DB DIFF 0 SNAPSHOT first", "*4|$1|0|*1|$1|c|*1|$1|a|*1|$1|b")]);
         bench.db = Db(7);
         bench.check(&[("SET other 1", "+OK")]);
         bench.db = first;
         bench.check(&[("MGET a b c", "*3|$1|1|$1|1|$-1")]);
-        refuses(&mut bench, "SET a 5", "-ERR this database is a snapshot");
+        assert_error(&mut bench, "SET a 5", "-ERR this database is a snapshot");
         bench.db = db;
-        refuses(
+        assert_error(
             &mut bench,
             &format!("COPY a z DB {}", first.0),
             "-ERR this database is a snapshot",
@@ -93,10 +93,10 @@ fn a_rollback_brings_back_one_database_and_leaves_later_snapshots() {
             ("MGET a b c", "*3|$1|2|$-1|$1|1"),
             ("CAIRN.DB DROP first", "+OK"),
         ]);
-        refuses(&mut bench, "CAIRN.DB ROLLBACK first", "-NOSUCHSNAPSHOT");
+        assert_error(&mut bench, "CAIRN.DB ROLLBACK first", "-NOSUCHSNAPSHOT");
         bench.db = first;
-        refuses(&mut bench, "GET a", "-NOSUCHDB");
-        refuses(&mut bench, "SET a 1", "-NOSUCHDB");
+        assert_error(&mut bench, "GET a", "-NOSUCHDB");
+        assert_error(&mut bench, "SET a 1", "-NOSUCHDB");
         bench.db = Db(7);
         bench.check(&[("GET other", "$1|1")]);
     }
@@ -107,22 +107,22 @@ fn a_rule_keeps_the_newest_snapshots() {
     let mut bench = bench();
     bench.check(&[("CAIRN.DB SET KEEP 2 BRANCHES 1", "+OK")]);
     let all: Vec<Db> =
-        (0..5).map(|n| made(&mut bench, &format!("CAIRN.DB SNAPSHOT s{n}"))).collect();
-    refuses(&mut bench, "CAIRN.DB NUMBER s2", "-NOSUCHSNAPSHOT");
-    assert_eq!(made(&mut bench, "CAIRN.DB NUMBER s3"), all[3]);
-    assert!(made(&mut bench, "CAIRN.DB SNAPSHOT s3 REPLACE") > all[4]);
+        (0..5).map(|n| create_db(&mut bench, &format!("CAIRN.DB SNAPSHOT s{n}"))).collect();
+    assert_error(&mut bench, "CAIRN.DB NUMBER s2", "-NOSUCHSNAPSHOT");
+    assert_eq!(create_db(&mut bench, "CAIRN.DB NUMBER s3"), all[3]);
+    assert!(create_db(&mut bench, "CAIRN.DB SNAPSHOT s3 REPLACE") > all[4]);
     assert_eq!(bench.engine.store().view().totals().snapshots, 2);
-    made(&mut bench, "CAIRN.DB BRANCH");
-    refuses(&mut bench, "CAIRN.DB BRANCH", "-BRANCHLIMIT");
+    create_db(&mut bench, "CAIRN.DB BRANCH");
+    assert_error(&mut bench, "CAIRN.DB BRANCH", "-BRANCHLIMIT");
 }
 
 // Promise: databases.md#branches
 #[test]
-fn branches_go_their_own_ways_with_their_indexes() {
+fn branches_have_independent_indexes() {
     let mut bench = bench();
     bench.check(&[("HSET doc:1 t red", ":1"), ("FT.CREATE i PREFIX 1 doc: SCHEMA t TAG", "+OK")]);
     tick(&mut bench);
-    let branch = made(&mut bench, "CAIRN.DB BRANCH");
+    let branch = create_db(&mut bench, "CAIRN.DB BRANCH");
     let search = "FT.SEARCH i @t:{red} NOCONTENT";
     bench.db = branch;
     bench.check(&[
@@ -139,15 +139,15 @@ fn branches_go_their_own_ways_with_their_indexes() {
         ("CAIRN.DB FORGET", "+OK"),
     ]);
     assert_eq!(bench.engine.store().view().totals(), cairn_store::TableSums::default());
-    refuses(&mut bench, "CAIRN.DB ADOPT 43", "-ERR only a branch");
+    assert_error(&mut bench, "CAIRN.DB ADOPT 43", "-ERR only a branch");
 }
 
 // Promise: databases.md#a-deadline
 #[test]
-fn a_database_stays_while_it_is_read_and_goes_whole_when_it_is_not() {
+fn database_expires_only_when_idle() {
     let mut bench = bench();
     bench.check(&[("SET k v", "+OK"), ("CAIRN.DB SET TTL 1000", "+OK")]);
-    let snapshot = made(&mut bench, "CAIRN.DB SNAPSHOT s");
+    let snapshot = create_db(&mut bench, "CAIRN.DB SNAPSHOT s");
     // The first of these reads is too early to be noted.
     for (db, pause_ms) in [(DB, 49), (DB, 1000), (snapshot, 1000), (DB, 1000)] {
         bench.advance_ms(pause_ms);
@@ -157,7 +157,7 @@ fn a_database_stays_while_it_is_read_and_goes_whole_when_it_is_not() {
         tick(&mut bench);
     }
     bench.advance_ms(1099);
-    say(&mut bench, "CAIRN.DB INFO");
+    reply_text(&mut bench, "CAIRN.DB INFO");
     tick(&mut bench);
     assert_eq!(bench.engine.store().len(DB), 1);
     bench.advance_ms(1);
@@ -166,7 +166,7 @@ fn a_database_stays_while_it_is_read_and_goes_whole_when_it_is_not() {
 }
 
 #[test]
-fn keys_and_fields_expire_in_any_database_and_the_last_takes_it_along() {
+fn database_is_removed_when_its_last_key_expires() {
     let mut bench = bench();
     bench.check(&[("SET late v PX 500", "+OK"), ("SET soon v PX 10", "+OK"), ("HSET h f v", ":1")]);
     bench.check(&[("HPEXPIRE h 100 FIELDS 1 f", "*1|:1")]);
@@ -181,22 +181,22 @@ fn keys_and_fields_expire_in_any_database_and_the_last_takes_it_along() {
 
 // Promise: databases.md#a-limit
 #[test]
-fn a_limit_holds_for_the_family_alone_and_outlives_it() {
+fn memory_limit_is_per_family_and_survives_deletion() {
     let mut bench = bench();
     let set = |n: u32| format!("SET k{n} {}", "x".repeat(1000));
     bench.check(&[("CAIRN.DB SET MAXMEMORY 20000 TTL 100", "+OK")]);
-    let taken = (0..40).filter(|n| say(&mut bench, &set(*n)) == "+OK").count();
+    let taken = (0..40).filter(|n| reply_text(&mut bench, &set(*n)) == "+OK").count();
     assert!((15..20).contains(&taken), "{taken}");
     bench.stage(1, &[7; 5000]);
     assert!(bench.run_staged(&[b"SET", b"long", b""], &[(2, 1)]).starts_with(b"-OOM"));
     bench.db = Db(43);
     bench.check(&[(&set(99), "+OK")]);
-    refuses(&mut bench, "MOVE k99 42", "-OOM this database");
-    refuses(&mut bench, "COPY k99 z DB 42", "-OOM this database");
+    assert_error(&mut bench, "MOVE k99 42", "-OOM this database");
+    assert_error(&mut bench, "COPY k99 z DB 42", "-OOM this database");
     bench.db = DB;
-    for relative in [made(&mut bench, "CAIRN.DB BRANCH"), DB.relative(1)] {
+    for relative in [create_db(&mut bench, "CAIRN.DB BRANCH"), DB.relative(1)] {
         bench.db = relative;
-        refuses(&mut bench, &set(99), "-OOM this database");
+        assert_error(&mut bench, &set(99), "-OOM this database");
     }
     bench.db = DB;
     bench.check(&[("CAIRN.DB FORGET", "+OK"), (&set(1), "+OK")]);
@@ -204,13 +204,13 @@ fn a_limit_holds_for_the_family_alone_and_outlives_it() {
     tick(&mut bench);
     assert!(bench.engine.due_databases(u64::MAX, 9).is_empty());
     bench.check(&[("DBSIZE", ":0")]);
-    assert_eq!((0..40).filter(|n| say(&mut bench, &set(*n)) == "+OK").count(), taken);
+    assert_eq!((0..40).filter(|n| reply_text(&mut bench, &set(*n)) == "+OK").count(), taken);
     bench.check(&[("CAIRN.DB SET RESET", "+OK"), ("FLUSHDB", "+OK")]);
     assert_eq!(bench.engine.store().view().role(DB).unwrap(), None);
 }
 
 #[test]
-fn a_database_gives_up_its_own_unused_keys() {
+fn database_evicts_only_its_own_cold_keys() {
     let mut bench = bench();
     bench.db = Db(43);
     bench.check(&[("SET k0 other", "+OK")]);
@@ -221,20 +221,20 @@ fn a_database_gives_up_its_own_unused_keys() {
         bench.check(&[(&format!("SET k{n} {}", "x".repeat(1000)), "+OK"), ("GET hot", "$1|v")]);
         tick(&mut bench);
         assert!(bench.engine.store().view().family_bytes(DB).unwrap() <= 20_000);
-        assert!(!bench.engine.is_crowded());
+        assert!(!bench.engine.has_family_over_quota());
     }
     assert_eq!(bench.engine.store().len(Db(43)), 1);
 }
 
 #[test]
-fn entries_of_older_builds_reach_no_other_database() {
-    let mut bench = Bench::before_the_switch();
+fn legacy_entries_are_limited_to_16_databases() {
+    let mut bench = TestEngine::before_upgrade();
     bench.check(&[("SET k v", "+OK"), ("MOVE k 16", "-ERR DB index is out of range")]);
 }
 
 struct Sent(Vec<u8>);
 
-impl Bodies for Sent {
+impl MigrationSink for Sent {
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
@@ -244,10 +244,11 @@ impl Bodies for Sent {
 }
 
 /// Migrates the changes since `before`, and returns the pinned state that was sent.
-fn send(from: &mut Bench, to: &mut Bench, before: Option<&Pin>) -> Pin {
+fn migrate(from: &mut TestEngine, to: &mut TestEngine, before: Option<&Pin>) -> Pin {
     let (now, mut sent) = (from.engine.store_mut().pin(), Sent(Vec::new()));
-    encode_families(&now.view(), before.map(Pin::view).as_ref(), Run::ALL, &mut sent).unwrap();
-    to.engine.puts = Some(Run::ALL);
+    encode_families(&now.view(), before.map(Pin::view).as_ref(), UnitRange::ALL, &mut sent)
+        .unwrap();
+    to.engine.puts = Some(UnitRange::ALL);
     apply(to, &sent.0);
     let hashes = [now.view(), to.engine.store().view()].map(|view| state_hash(view).unwrap());
     assert_eq!(hashes[0], hashes[1]);
@@ -256,10 +257,11 @@ fn send(from: &mut Bench, to: &mut Bench, before: Option<&Pin>) -> Pin {
 
 // Promise: databases.md#in-a-cluster
 #[test]
-fn families_arrive_as_they_are_whatever_changes_on_the_way() {
+fn families_migrate_under_concurrent_changes() {
     for seed in seeds(50) {
         println!("seed {seed}");
-        let (mut here, mut there, mut draws, mut sent) = (bench(), bench(), Draws::new(seed), None);
+        let (mut here, mut there, mut draws, mut sent) =
+            (bench(), bench(), SeededRng::new(seed), None);
         for _ in 0..150 {
             here.db =
                 Db(42 + draws.below(2)).relative([0, 0, 0, 1, 16, 17, 18][draws.below(7) as usize]);
@@ -276,26 +278,26 @@ fn families_arrive_as_they_are_whatever_changes_on_the_way() {
                 19 => format!("CAIRN.DB SET KEEP {n}"),
                 20 => "FLUSHDB".to_owned(),
                 _ => {
-                    sent = Some(send(&mut here, &mut there, sent.as_ref()));
+                    sent = Some(migrate(&mut here, &mut there, sent.as_ref()));
                     continue;
                 }
             };
-            say(&mut here, &line);
+            reply_text(&mut here, &line);
             here.advance_ms(draws.below(2));
         }
     }
 }
 
 #[test]
-fn a_family_shares_its_keys_where_it_arrives_too() {
+fn migration_preserves_block_sharing() {
     let (mut here, mut there) = (bench(), bench());
-    (0..2000).for_each(|n| drop(say(&mut here, &format!("SET k{n} {}", "x".repeat(500)))));
+    (0..2000).for_each(|n| drop(reply_text(&mut here, &format!("SET k{n} {}", "x".repeat(500)))));
     for round in 0..10 {
-        made(&mut here, &format!("CAIRN.DB SNAPSHOT s{round}"));
-        say(&mut here, &format!("SET k{round} changed"));
+        create_db(&mut here, &format!("CAIRN.DB SNAPSHOT s{round}"));
+        reply_text(&mut here, &format!("SET k{round} changed"));
     }
-    made(&mut here, "CAIRN.DB BRANCH SNAPSHOT s3");
-    send(&mut here, &mut there, None);
+    create_db(&mut here, "CAIRN.DB BRANCH SNAPSHOT s3");
+    migrate(&mut here, &mut there, None);
     let [here, there] = [here, there].map(|bench| bench.engine.store().usage().live_bytes);
     assert!(there < here + here / 20, "{there} beside {here}");
 }

@@ -6,12 +6,12 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::take_position;
 use crate::base::failure::Outcome;
-use crate::commands::zsets::add::{Options, add_scored};
+use crate::commands::zsets::add::{ZAddOptions, add_scored};
 use crate::keyspace::WriteContext;
 
 /// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]
 pub(crate) fn geoadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (mut args, mut options) = (Args::new(argv, 2), Options::default());
+    let (mut args, mut options) = (Args::new(argv, 2), ZAddOptions::default());
     loop {
         if args.keyword("NX") {
             options.nx = true;
@@ -36,11 +36,11 @@ pub(crate) fn geoadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn members_get_positions() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", ":2"),
             ("ZSCORE g Palermo", "$16|3479099956230698"),
@@ -56,9 +56,9 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
+    fn errors() {
         let syntax = "-ERR syntax error";
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET s v", "+OK"),
             (

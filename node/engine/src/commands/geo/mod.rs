@@ -8,7 +8,7 @@ mod search;
 
 pub(super) use add::geoadd;
 pub(super) use read::{geodist, geohash, geopos};
-pub(crate) use search::members_in_reach;
+pub(crate) use search::count_candidates;
 pub(super) use search::{
     georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore,
 };
@@ -23,17 +23,17 @@ use crate::values::long_double::LongDouble;
 
 /// A unit of distance.
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Unit {
+struct DistanceUnit {
     metres: f64,
 }
 
-impl Unit {
-    const METRE: Unit = Unit { metres: 1.0 };
+impl DistanceUnit {
+    const METRE: DistanceUnit = DistanceUnit { metres: 1.0 };
 
-    fn parse(word: &[u8]) -> Outcome<Unit> {
+    fn parse(word: &[u8]) -> Outcome<DistanceUnit> {
         let units = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
         let meant = units.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-        let unit = meant.map(|(_, metres)| Unit { metres: *metres });
+        let unit = meant.map(|(_, metres)| DistanceUnit { metres: *metres });
         unit.ok_or(Failure::reply("ERR unsupported unit provided. please use M, KM, FT, MI"))
     }
 }

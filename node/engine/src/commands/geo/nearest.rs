@@ -11,7 +11,7 @@ const DEPTH_MAX: u32 = 64;
 /// Ties are ordered as in Redis. That order results from the swaps of Bentley and McIlroy's
 /// quicksort ("Engineering a Sort Function", 1993), and decides which of several members at the
 /// same position are among the `COUNT` nearest.
-pub(super) fn sort_first<T>(
+pub(super) fn partial_sort<T>(
     items: &mut [T],
     wanted: usize,
     compare: &mut impl FnMut(&T, &T) -> Ordering,
@@ -31,7 +31,7 @@ fn sort_part<T>(
 ) {
     while wanted > 0 {
         if items.len() < 7 {
-            return insert_each(items, compare);
+            return insertion_sort(items, compare);
         }
         let Some(left) = depth_left.checked_sub(1) else { return items.sort_by(compare) };
         depth_left = left;
@@ -43,7 +43,7 @@ fn sort_part<T>(
     }
 }
 
-fn insert_each<T>(items: &mut [T], compare: &mut impl FnMut(&T, &T) -> Ordering) {
+fn insertion_sort<T>(items: &mut [T], compare: &mut impl FnMut(&T, &T) -> Ordering) {
     for end in 1..items.len() {
         let mut at = end;
         while at > 0 && compare(&items[at - 1], &items[at]).is_gt() {
@@ -55,7 +55,7 @@ fn insert_each<T>(items: &mut [T], compare: &mut impl FnMut(&T, &T) -> Ordering)
 
 /// Three-way partition. Returns the numbers of items less than and greater than the pivot.
 fn partition<T>(items: &mut [T], compare: &mut impl FnMut(&T, &T) -> Ordering) -> (usize, usize) {
-    let (len, middle) = (items.len(), middle_of(items, compare));
+    let (len, middle) = (items.len(), choose_pivot(items, compare));
     items.swap(0, middle);
     // Items equal to the pivot first collect at both ends: before `less_from` and after
     // `greater_to`.
@@ -104,7 +104,7 @@ fn swap_ends<T>(items: &mut [T], count: usize) {
 }
 
 /// Returns the pivot's index: the median of three, or of three medians for large inputs.
-fn middle_of<T>(items: &[T], compare: &mut impl FnMut(&T, &T) -> Ordering) -> usize {
+fn choose_pivot<T>(items: &[T], compare: &mut impl FnMut(&T, &T) -> Ordering) -> usize {
     let (len, middle) = (items.len(), items.len() / 2);
     let mut median = |a: usize, b: usize, c: usize| {
         let mut is = |a: usize, b: usize| compare(&items[a], &items[b]);
@@ -133,19 +133,19 @@ fn middle_of<T>(items: &[T], compare: &mut impl FnMut(&T, &T) -> Ordering) -> us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::Draws;
+    use crate::base::seed::SeededRng;
 
     #[test]
-    fn the_first_are_those_of_a_whole_sort() {
+    fn prefix_matches_a_full_sort() {
         for seed in 0..2000 {
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             let len = [6, 7, 8, 41, 300][draws.below(5) as usize] + draws.below(40) as usize;
             let kinds = 1 + draws.below(2 * len as u64);
             let mut items: Vec<u64> = (0..len).map(|_| draws.below(kinds)).collect();
             let mut sorted = items.clone();
             sorted.sort_unstable();
             let wanted = draws.below(len as u64 + 2) as usize;
-            sort_first(&mut items, wanted, &mut u64::cmp);
+            partial_sort(&mut items, wanted, &mut u64::cmp);
             let first = wanted.min(len);
             assert_eq!(items[..first], sorted[..first], "seed {seed}");
             items.sort_unstable();
@@ -161,7 +161,7 @@ mod tests {
         let (mut values, mut solid, mut candidate) = (vec![usize::MAX; LEN], 0, 0);
         let mut comparisons = 0u64;
         let mut items: Vec<usize> = (0..LEN).collect();
-        sort_first(&mut items, LEN - 1, &mut |&a: &usize, &b: &usize| {
+        partial_sort(&mut items, LEN - 1, &mut |&a: &usize, &b: &usize| {
             comparisons += 1;
             if values[a] == usize::MAX && values[b] == usize::MAX {
                 values[if a == candidate { a } else { b }] = solid;

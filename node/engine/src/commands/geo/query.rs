@@ -4,7 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::Argv;
 
-use super::{Unit, take_position};
+use super::{DistanceUnit, take_position};
 use crate::base::failure::{Failure, Outcome};
 use crate::commands::zsets::find;
 use crate::keyspace::ReadContext;
@@ -12,16 +12,16 @@ use crate::values::geo::{Area, Position, Shape};
 use crate::values::zset::ZSet;
 
 /// A parsed geo search and its output options.
-pub(super) struct Query<'a, 'v> {
+pub(super) struct GeoQuery<'a, 'v> {
     /// The set to search, or `None` if the key does not exist.
     pub(super) set: Option<ZSet<'a>>,
     pub(super) area: Area,
-    pub(super) unit: Unit,
+    pub(super) unit: DistanceUnit,
     pub(super) order: Option<Direction>,
     pub(super) count: Option<u64>,
     /// ANY: stop as soon as there are enough matches.
     pub(super) any: bool,
-    pub(super) with: With,
+    pub(super) with: ReplyFields,
     /// The key to store the result in.
     pub(super) destination: Option<&'v [u8]>,
     /// Distances become the scores.
@@ -36,13 +36,13 @@ pub(super) enum Direction {
 
 /// The WITHDIST, WITHHASH and WITHCOORD options.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct With {
+pub(super) struct ReplyFields {
     pub(super) distance: bool,
     pub(super) hash: bool,
     pub(super) position: bool,
 }
 
-impl With {
+impl ReplyFields {
     pub(super) fn count(self) -> usize {
         [self.distance, self.hash, self.position].into_iter().filter(|wanted| *wanted).count()
     }
@@ -50,7 +50,7 @@ impl With {
 
 /// A command's positional arguments and allowed options.
 #[derive(Clone, Copy)]
-struct Form {
+struct CommandSyntax {
     /// The argument that names the set.
     source: usize,
     centre: Centre,
@@ -65,8 +65,8 @@ enum Centre {
     Options,
 }
 
-impl Form {
-    fn of(command: CommandId) -> Form {
+impl CommandSyntax {
+    fn of(command: CommandId) -> CommandSyntax {
         let (source, centre, may_store) = match command {
             CommandId::GeoRadius => (1, Centre::Position, true),
             CommandId::GeoRadiusRo => (1, Centre::Position, false),
@@ -75,42 +75,42 @@ impl Form {
             CommandId::GeoSearchStore => (2, Centre::Options, false),
             _ => (1, Centre::Options, false),
         };
-        Form { source, centre, may_store }
+        CommandSyntax { source, centre, may_store }
     }
 }
 
 /// The options parsed so far.
 #[derive(Default)]
-struct Draft<'v> {
+struct QueryBuilder<'v> {
     centre: Option<Position>,
-    from: Option<From>,
+    from: Option<CentreSource>,
     shape: Option<Shape>,
-    unit: Option<Unit>,
+    unit: Option<DistanceUnit>,
     order: Option<Direction>,
     count: Option<u64>,
     any: bool,
-    with: With,
+    with: ReplyFields,
     destination: Option<&'v [u8]>,
     stores_distances: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum From {
+enum CentreSource {
     Member,
     Position,
 }
 
-impl<'a, 'v> Query<'a, 'v> {
+impl<'a, 'v> GeoQuery<'a, 'v> {
     /// Looks up the set and parses the arguments. Reports errors in the same order as Redis.
     pub(super) fn parse(
         cx: &mut ReadContext<'a>,
         command: CommandId,
         argv: Argv<'v>,
-    ) -> Outcome<Query<'a, 'v>> {
-        let form = Form::of(command);
+    ) -> Outcome<GeoQuery<'a, 'v>> {
+        let form = CommandSyntax::of(command);
         let set = find(cx, &argv[form.source])?;
         let mut args = Args::new(argv, form.source + 1);
-        let mut draft = Draft::default();
+        let mut draft = QueryBuilder::default();
         match form.centre {
             Centre::Position => {
                 draft.centre = Some(take_position(&mut args)?);
@@ -137,11 +137,11 @@ impl<'a, 'v> Query<'a, 'v> {
             Some(Shape::Polygon(vertices)) => Area::polygon(vertices),
             shape => Area { centre, shape: shape.unwrap_or(Shape::Circle { radius: 0.0 }) },
         };
-        let Draft { order, count, any, with, destination, stores_distances, .. } = draft;
-        Ok(Query {
+        let QueryBuilder { order, count, any, with, destination, stores_distances, .. } = draft;
+        Ok(GeoQuery {
             set,
             area,
-            unit: draft.unit.unwrap_or(Unit::METRE),
+            unit: draft.unit.unwrap_or(DistanceUnit::METRE),
             // To choose the nearest they must be sorted.
             order: order.or((count.is_some() && !any).then_some(Direction::Nearest)),
             count,
@@ -153,13 +153,13 @@ impl<'a, 'v> Query<'a, 'v> {
     }
 }
 
-impl<'v> Draft<'v> {
+impl<'v> QueryBuilder<'v> {
     /// Takes one option.
     fn take(
         &mut self,
         args: &mut Args<'v>,
         command: CommandId,
-        form: Form,
+        form: CommandSyntax,
         set: Option<&ZSet<'_>>,
     ) -> Outcome {
         let (searches, left) = (form.centre == Centre::Options, args.left());
@@ -200,17 +200,17 @@ impl<'v> Draft<'v> {
             // A polygon excludes a centre and any other shape.
             return Err(WireError::Syntax.into());
         } else if searches
-            && self.from != Some(From::Position)
+            && self.from != Some(CentreSource::Position)
             && let Some(member) = args.keyword_with_value("FROMMEMBER")
         {
-            self.from = Some(From::Member);
+            self.from = Some(CentreSource::Member);
             self.centre = position_of(set, member)?;
         } else if searches
-            && self.from != Some(From::Member)
+            && self.from != Some(CentreSource::Member)
             && left > 2
             && args.keyword("FROMLONLAT")
         {
-            self.from = Some(From::Position);
+            self.from = Some(CentreSource::Position);
             self.centre = Some(take_position(args)?);
         } else if searches
             && !matches!(self.shape, Some(Shape::Box { .. }))
@@ -235,7 +235,7 @@ impl<'v> Draft<'v> {
         if radius < 0.0 {
             return Err(Failure::reply("ERR radius cannot be negative"));
         }
-        let unit = Unit::parse(args.take()?)?;
+        let unit = DistanceUnit::parse(args.take()?)?;
         (self.unit, self.shape) =
             (Some(unit), Some(Shape::Circle { radius: radius * unit.metres }));
         Ok(())
@@ -247,7 +247,7 @@ impl<'v> Draft<'v> {
         if width < 0.0 || height < 0.0 {
             return Err(Failure::reply("ERR height or width cannot be negative"));
         }
-        let unit = Unit::parse(args.take()?)?;
+        let unit = DistanceUnit::parse(args.take()?)?;
         let (width, height) = (width * unit.metres, height * unit.metres);
         (self.unit, self.shape) = (Some(unit), Some(Shape::Box { width, height }));
         Ok(())
@@ -261,15 +261,15 @@ impl<'v> Draft<'v> {
             return Err(Failure::reply("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"));
         }
         let vertices = (0..count).map(|_| take_position(args)).collect::<Outcome<Vec<_>>>()?;
-        (self.unit, self.shape) = (Some(Unit::METRE), Some(Shape::Polygon(vertices)));
+        (self.unit, self.shape) = (Some(DistanceUnit::METRE), Some(Shape::Polygon(vertices)));
         Ok(())
     }
 
     /// Checks that the options are compatible.
-    fn check(&self, command: CommandId, form: Form, name: &[u8]) -> Outcome {
+    fn check(&self, command: CommandId, form: CommandSyntax, name: &[u8]) -> Outcome {
         let searches = form.centre == Centre::Options;
         let is_polygon = matches!(self.shape, Some(Shape::Polygon(_)));
-        let text = if self.destination.is_some() && self.with != With::default() {
+        let text = if self.destination.is_some() && self.with != ReplyFields::default() {
             let what = match command {
                 CommandId::GeoSearchStore => "GEOSEARCHSTORE",
                 _ => "STORE option in GEORADIUS",

@@ -3,7 +3,7 @@
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{Unit, reply_distance, reply_position};
+use super::{DistanceUnit, reply_distance, reply_position};
 use crate::base::failure::Outcome;
 use crate::commands::zsets::find;
 use crate::keyspace::ReadContext;
@@ -12,8 +12,8 @@ use crate::values::geo::Position;
 /// GEODIST key member1 member2 [M | KM | FT | MI]
 pub(crate) fn geodist(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let unit = match argv.len() {
-        4 => Unit::METRE,
-        5 => Unit::parse(&argv[4])?,
+        4 => DistanceUnit::METRE,
+        5 => DistanceUnit::parse(&argv[4])?,
         _ => return Err(WireError::Syntax.into()),
     };
     let scores = match find(cx, &argv[1])? {
@@ -65,11 +65,11 @@ fn each_position(
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn positions_distances_and_geohashes() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", ":2"),
             ("GEODIST g Palermo Catania", "$11|166274.1516"),
@@ -85,7 +85,7 @@ mod tests {
             ("GEOPOS none x", "*1|*-1"),
             ("GEOPOS g", "*0"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[
             ("GEOPOS g x Palermo", "*2|_|*2|,13.36138933897018433|,38.11555639549629859"),
             ("GEODIST g Palermo Catania km", "$8|166.2742"),
@@ -94,8 +94,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
-        let mut bench = Bench::new();
+    fn errors() {
+        let mut bench = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         bench.check(&[
             ("SET s v", "+OK"),

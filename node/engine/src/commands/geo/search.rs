@@ -7,13 +7,13 @@ use std::ops::Range;
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::nearest::sort_first;
-use super::query::{Direction, Query};
+use super::nearest::partial_sort;
+use super::query::{Direction, GeoQuery};
 use super::{reply_distance, reply_position};
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::values::geo::{Area, Position, Side};
-use crate::values::zset::{ScoreEnd, ScoreRange, ZSet};
+use crate::values::zset::{ScoreBound, ScoreRange, ZSet};
 
 /// GEOSEARCH key <<FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius unit |
 /// BYBOX width height unit> | BYPOLYGON vertices longitude latitude ...> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
@@ -68,18 +68,18 @@ pub(crate) fn georadiusbymember(
 }
 
 /// Returns the number of members that the search would scan.
-pub(crate) fn members_in_reach(
+pub(crate) fn count_candidates(
     cx: &mut ReadContext<'_>,
     command: CommandId,
     argv: Argv<'_>,
 ) -> Outcome<u64> {
-    let query = Query::parse(cx, command, argv)?;
+    let query = GeoQuery::parse(cx, command, argv)?;
     let spans = query.set.as_ref().map_or(Ok(Vec::new()), |set| spans(set, &query.area))?;
     Ok(count_of(&spans))
 }
 
 /// A member in the area.
-struct Found<'a> {
+struct GeoMatch<'a> {
     name: Cow<'a, [u8]>,
     score: f64,
     /// Distance from the centre; 0 unless the query needs it.
@@ -87,9 +87,9 @@ struct Found<'a> {
 }
 
 /// Number of scores that can be tested in the time it takes to read and return one member.
-const SCORES_A_MEMBER: u64 = 4;
+const SCORES_PER_MEMBER: u64 = 4;
 /// Scores tested between checks of the work budget for reads under the lock.
-const STEP: u64 = 512;
+const BATCH_SCORES: u64 = 512;
 
 fn reply(
     cx: &mut ReadContext<'_>,
@@ -97,7 +97,7 @@ fn reply(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    let query = Query::parse(cx, command, argv)?;
+    let query = GeoQuery::parse(cx, command, argv)?;
     let found = search(cx, &query)?;
     reply_found(&found, &query, w);
     Ok(())
@@ -110,14 +110,14 @@ fn reply_or_store(
     w: &mut Writer<'_>,
 ) -> Outcome {
     let mut source = cx.as_reader();
-    let query = Query::parse(&mut source, command, argv)?;
+    let query = GeoQuery::parse(&mut source, command, argv)?;
     let found = search(&source, &query)?;
     let Some(destination) = query.destination else {
         reply_found(&found, &query, w);
         cx.effects += source.effects;
         return Ok(());
     };
-    let score = |found: &Found<'_>| match query.stores_distances {
+    let score = |found: &GeoMatch<'_>| match query.stores_distances {
         true => found.metres / query.unit.metres,
         false => found.score,
     };
@@ -132,7 +132,7 @@ fn reply_or_store(
 }
 
 /// Returns the members in the area, in the requested order.
-fn search<'a>(cx: &ReadContext<'_>, query: &Query<'a, '_>) -> Outcome<Vec<Found<'a>>> {
+fn search<'a>(cx: &ReadContext<'_>, query: &GeoQuery<'a, '_>) -> Outcome<Vec<GeoMatch<'a>>> {
     let Some(set) = &query.set else { return Ok(Vec::new()) };
     let spans = spans(set, &query.area)?;
     let enough = query.count.filter(|_| query.any).unwrap_or(u64::MAX);
@@ -147,25 +147,25 @@ fn search<'a>(cx: &ReadContext<'_>, query: &Query<'a, '_>) -> Outcome<Vec<Found<
         }
     };
     if !query.any {
-        cx.may_take(count_of(&spans) / SCORES_A_MEMBER)?;
+        cx.check_element_budget(count_of(&spans) / SCORES_PER_MEMBER)?;
     }
     for span in spans {
-        for from in span.clone().step_by(STEP as usize) {
+        for from in span.clone().step_by(BATCH_SCORES as usize) {
             if found.len() as u64 >= enough {
                 break;
             }
-            let step = from..span.end.min(from + STEP);
+            let step = from..span.end.min(from + BATCH_SCORES);
             judged += step.end - step.start;
-            set.chosen(step, choose, |name, score, metres| {
-                found.push(Found { name, score, metres });
+            set.visit_filtered(step, choose, |name, score, metres| {
+                found.push(GeoMatch { name, score, metres });
                 (found.len() as u64) < enough
             })?;
-            cx.may_take(judged / SCORES_A_MEMBER + found.len() as u64)?;
+            cx.check_element_budget(judged / SCORES_PER_MEMBER + found.len() as u64)?;
         }
     }
     let wanted = query.count.map_or(found.len(), |count| found.len().min(count as usize));
     if let Some(direction) = query.order {
-        sort_first(&mut found, wanted, &mut |a: &Found<'_>, b: &Found<'_>| {
+        partial_sort(&mut found, wanted, &mut |a: &GeoMatch<'_>, b: &GeoMatch<'_>| {
             let order = a.metres.partial_cmp(&b.metres).unwrap_or(Ordering::Equal);
             if direction == Direction::Farthest { order.reverse() } else { order }
         });
@@ -177,8 +177,8 @@ fn search<'a>(cx: &ReadContext<'_>, query: &Query<'a, '_>) -> Outcome<Vec<Found<
 /// Returns the rank ranges of the geohash cells that cover `area`.
 fn spans(set: &ZSet<'_>, area: &Area) -> Outcome<Vec<Range<u64>>> {
     let span = |(from, to): (f64, f64)| {
-        let min = ScoreEnd { score: from, exclusive: false };
-        let max = ScoreEnd { score: to, exclusive: true };
+        let min = ScoreBound { score: from, exclusive: false };
+        let max = ScoreBound { score: to, exclusive: true };
         set.span_by_score(&ScoreRange { min, max })
     };
     area.cells().into_iter().map(|cell| span(cell.scores())).collect()
@@ -188,9 +188,9 @@ fn count_of(spans: &[Range<u64>]) -> u64 {
     spans.iter().map(|span| span.end - span.start).sum()
 }
 
-fn reply_found(found: &[Found<'_>], query: &Query<'_, '_>, w: &mut Writer<'_>) {
+fn reply_found(found: &[GeoMatch<'_>], query: &GeoQuery<'_, '_>, w: &mut Writer<'_>) {
     w.array(found.len());
-    for Found { name, score, metres } in found {
+    for GeoMatch { name, score, metres } in found {
         match query.with.count() {
             0 => {}
             count => w.array(count + 1),
@@ -212,12 +212,12 @@ fn reply_found(found: &[Found<'_>], query: &Query<'_, '_>, w: &mut Writer<'_>) {
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const SYNTAX: &str = "-ERR syntax error";
 
-    fn sicily() -> Bench {
-        let mut bench = Bench::new();
+    fn sicily() -> TestEngine {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("GEOADD s 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", ":2"),
             ("GEOADD s 12.758489 38.788135 edge1 17.241510 38.788135 edge2", ":2"),
@@ -249,7 +249,7 @@ mod tests {
             ),
             ("GEORADIUS_RO s 15 37 200 km ASC COUNT 1 ANY", "*1|$7|Palermo"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[(
             "GEORADIUSBYMEMBER_RO s Catania 1 m WITHCOORD WITHDIST",
             "*1|*3|$7|Catania|$6|0.0000|*2|,15.08726745843887329|,37.50266842333162032",
@@ -258,7 +258,7 @@ mod tests {
 
     /// Expected replies are from valkey-server 9.1.
     #[test]
-    fn polygons_say_where_they_are() {
+    fn polygon_search_needs_no_centre() {
         let mut bench = sicily();
         let few = "-ERR GEOSEARCH BYPOLYGON must have at least 3 vertices";
         let square = "BYPOLYGON 4 12 37 16 37 16 39 12 39";
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_is_stored() {
+    fn results_are_stored() {
         let mut bench = sicily();
         bench.check(&[
             ("SET d x PX 1000", "+OK"),
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
+    fn errors() {
         let mut bench = sicily();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let member = "-ERR could not decode requested zset member";
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn only_the_cells_around_the_centre_are_looked_at() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..3000 {
             let longitude = format!("{}", -170.0 + f64::from(n) / 10.0);
             let name = format!("m{n}");

@@ -25,8 +25,8 @@ pub(crate) fn hincrby(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         |hash| {
             let old = hash.read(|hash| hash.get(field)?.map_or(Ok(0), integer))?;
             let sum = old.checked_add(increment).ok_or(WireError::Overflow)?;
-            hash.put_keeping(field, IntText::signed(sum).as_bytes())?;
-            hash::settle_encoding(limit, hash, limit.is_long(field));
+            hash.put_keep_ttl(field, IntText::signed(sum).as_bytes())?;
+            hash::update_encoding(limit, hash, limit.is_long(field));
             Ok((sum, true))
         },
     )?;
@@ -61,8 +61,8 @@ pub(crate) fn hincrbyfloat(
             let old =
                 hash.read(|hash| hash.get(field)?.map_or(Ok(LongDouble::from_i64(0)), float))?;
             let sum = old.add(increment).ok_or(WireError::NanOrInfinity)?.to_human();
-            hash.put_keeping(field, &sum)?;
-            hash::settle_encoding(limit, hash, limit.is_long(field) || limit.is_long(&sum));
+            hash.put_keep_ttl(field, &sum)?;
+            hash::update_encoding(limit, hash, limit.is_long(field) || limit.is_long(&sum));
             Ok((sum, true))
         },
     )?;
@@ -81,11 +81,11 @@ fn float(value: Value<'_>) -> Outcome<LongDouble> {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn integers() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let not_integer = "-ERR hash value is not an integer";
         let overflow = "-ERR increment or decrement would overflow";
         bench.check(&[
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn floats() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let not_float = "-ERR hash value is not a float";
         bench.check(&[
             ("HINCRBYFLOAT h n 10.50", "$4|10.5"),

@@ -6,7 +6,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Store, Type};
 
 use crate::base::failure::Outcome;
-use crate::keyspace::{Plan, WriteContext};
+use crate::keyspace::{MembersPlan, WriteContext};
 use crate::values::hash;
 
 /// HSET key field value [field value ...]
@@ -46,15 +46,15 @@ fn set_fields(cx: &mut WriteContext<'_>, argv: Argv<'_>, command: CommandId) -> 
             for (field, value) in pairs() {
                 added += i64::from(hash.put(field, value)?);
             }
-            hash::settle_encoding(limit, hash, large);
+            hash::update_encoding(limit, hash, large);
             Ok((added, true))
         },
     )
 }
 
 /// Describes a hash write that adds at most `cost` bytes, including how to create a missing hash.
-pub(super) fn plan(cost: u64) -> Plan {
-    Plan { ty: Type::Hash, fresh: Encoding::Listpack, cost }
+pub(super) fn plan(cost: u64) -> MembersPlan {
+    MembersPlan { ty: Type::Hash, fresh: Encoding::Listpack, cost }
 }
 
 /// HSETNX key field value
@@ -73,7 +73,7 @@ pub(crate) fn hsetnx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
             }
             hash.put(field, value)?;
             let large = limit.is_long(field) || limit.is_long(value);
-            hash::settle_encoding(limit, hash, large);
+            hash::update_encoding(limit, hash, large);
             Ok((true, true))
         },
     )?;
@@ -91,13 +91,13 @@ pub(crate) fn hdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
     fn fields_are_set_and_counted() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("HSET h a 1 b 2", ":2"),
             ("HSET h a 3 c 4", ":1"),
@@ -123,8 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_stay() {
-        let mut bench = Bench::new();
+    fn edits_keep_the_key_ttl() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("HSET h a 1", ":1"),
             ("EXPIRE h 10", ":1"),
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_large_hash_answers_as_a_small_one() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..3000 {
             let (field, value) = (format!("field:{n}"), format!("value:{n}"));
             assert_eq!(bench.run(&[b"HSET", b"h", field.as_bytes(), value.as_bytes()]), b":1\r\n");
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_value_may_be_long_and_a_field_may_not_be_too_long() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let (long, too_long) = (vec![b'v'; 100_000], vec![b'f'; 4_000_001]);
         assert_eq!(bench.run(&[b"HSET", b"h", b"a", &long, b"b", b"2"]), b":2\r\n");
         assert_eq!(
@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     fn encodings_are_those_of_redis_and_stay() {
-        let mut bench = Bench::new();
-        let encoding = |bench: &mut Bench, wanted: &str| {
+        let mut bench = TestEngine::new();
+        let encoding = |bench: &mut TestEngine, wanted: &str| {
             bench.check(&[("OBJECT ENCODING h", wanted)]);
         };
         for long in [&[&b"h"[..], &[b'f'; 65], b"v"], &[b"h", b"f", &[b'v'; 65]]] {
@@ -214,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_noted_and_only_a_change() {
-        let mut bench = Bench::new();
+    fn only_real_changes_are_counted() {
+        let mut bench = TestEngine::new();
         let fields: Vec<String> = (0..400).map(|n| format!("field:{n}")).collect();
         for key in ["small", "large"] {
             let many = if key == "large" { &fields[..] } else { &fields[..2] };
@@ -239,8 +239,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_store_sets_no_field_and_deletes_them() {
-        let mut bench = Bench::full_at(256 * 1024);
+    fn full_store_rejects_hset_but_allows_hdel() {
+        let mut bench = TestEngine::full_at(256 * 1024);
         let value = vec![b'x'; 1000];
         let refused = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n";
         let mut set = 0;

@@ -9,14 +9,14 @@ use super::edit::plan;
 use crate::base::expiry::has_passed;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::observe::events::Named;
-use crate::values::fields::{self, NamedFields};
+use crate::observe::events::EventName;
+use crate::values::fields::{self, FieldsClause};
 use crate::values::members::Members;
 
 /// Reply for a missing field.
 const NO_FIELD: i64 = -2;
 /// Reply for a field without a TTL.
-const NO_DEADLINE: i64 = -1;
+const NO_TTL: i64 = -1;
 const CONDITION_NOT_MET: i64 = 0;
 const DONE: i64 = 1;
 /// Reply for a field whose new expiry time is in the past.
@@ -26,17 +26,17 @@ pub(super) const SECOND_MS: i64 = 1000;
 
 /// HTTL key FIELDS numfields field [field ...]
 pub(crate) fn httl(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    report(cx, argv, w, |deadline, now| (deadline - now).div_ceil(1000))
+    reply_expiry(cx, argv, w, |deadline, now| (deadline - now).div_ceil(1000))
 }
 
 /// HPTTL key FIELDS numfields field [field ...]
 pub(crate) fn hpttl(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    report(cx, argv, w, |deadline, now| deadline - now)
+    reply_expiry(cx, argv, w, |deadline, now| deadline - now)
 }
 
 /// HEXPIRETIME key FIELDS numfields field [field ...]
 pub(crate) fn hexpiretime(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    report(cx, argv, w, |deadline, _| deadline.div_ceil(1000))
+    reply_expiry(cx, argv, w, |deadline, _| deadline.div_ceil(1000))
 }
 
 /// HPEXPIRETIME key FIELDS numfields field [field ...]
@@ -45,25 +45,25 @@ pub(crate) fn hpexpiretime(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    report(cx, argv, w, |deadline, _| deadline)
+    reply_expiry(cx, argv, w, |deadline, _| deadline)
 }
 
 /// Replies with `f(expiry time, now)` for each field.
-fn report(
+fn reply_expiry(
     cx: &mut ReadContext<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
     f: impl Fn(u64, u64) -> u64,
 ) -> Outcome {
     let hash = cx.members(&argv[1], Type::Hash)?;
-    let fields = NamedFields::alone(argv)?;
-    cx.may_take(fields.len() as u64)?;
+    let fields = FieldsClause::parse_exact(argv)?;
+    cx.check_element_budget(fields.len() as u64)?;
     w.array(fields.len());
     for field in fields.names() {
-        let deadline = hash.as_ref().map(|hash| hash.deadline_of(field)).transpose()?.flatten();
+        let deadline = hash.as_ref().map(|hash| hash.expiry_of(field)).transpose()?.flatten();
         w.int(match deadline {
             None => NO_FIELD,
-            Some(None) => NO_DEADLINE,
+            Some(None) => NO_TTL,
             Some(Some(deadline_ms)) => f(deadline_ms, cx.now_ms) as i64,
         });
     }
@@ -99,9 +99,9 @@ fn expire(
 ) -> Outcome {
     let key = cx.key(&argv[1]);
     check_type(cx, &key)?;
-    let deadline_ms = fields::deadline_ms(&argv[2], unit_ms, from_ms, command.spec().name)?;
+    let deadline_ms = fields::parse_expiry_ms(&argv[2], unit_ms, from_ms, command.spec().name)?;
     let (only_if, fields) = parse_expire(argv)?;
-    let replies = change_deadlines(cx, &key, fields, Some(deadline_ms), only_if)?;
+    let replies = set_field_expiry(cx, &key, fields, Some(deadline_ms), only_if)?;
     w.array(replies.len());
     replies.into_iter().for_each(|reply| w.int(reply));
     Ok(())
@@ -109,12 +109,12 @@ fn expire(
 
 /// Checks the key's type. As in Redis, WRONGTYPE takes precedence over argument errors.
 pub(super) fn check_type(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome {
-    cx.look_at_members(key, Type::Hash, |_| Ok(())).map(|_| ())
+    cx.read_members(key, Type::Hash, |_| Ok(())).map(|_| ())
 }
 
 /// The condition for changing a field's TTL.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnlyIf {
+pub(super) enum ExpireCondition {
     Always,
     /// NX: the field has no TTL.
     None,
@@ -126,27 +126,27 @@ pub(super) enum OnlyIf {
     Earlier,
 }
 
-impl OnlyIf {
+impl ExpireCondition {
     fn holds(self, old: Option<u64>, new: u64) -> bool {
         match self {
-            OnlyIf::Always => true,
-            OnlyIf::None => old.is_none(),
-            OnlyIf::Some => old.is_some(),
-            OnlyIf::Later => old.is_some_and(|old| new > old),
-            OnlyIf::Earlier => old.is_none_or(|old| new < old),
+            ExpireCondition::Always => true,
+            ExpireCondition::None => old.is_none(),
+            ExpireCondition::Some => old.is_some(),
+            ExpireCondition::Later => old.is_some_and(|old| new > old),
+            ExpireCondition::Earlier => old.is_none_or(|old| new < old),
         }
     }
 }
 
 /// Options may come before or after the fields.
-fn parse_expire(argv: Argv<'_>) -> Outcome<(OnlyIf, NamedFields<'_>)> {
-    let (mut only_if, mut fields, mut conditions) = (OnlyIf::Always, None, 0u8);
+fn parse_expire(argv: Argv<'_>) -> Outcome<(ExpireCondition, FieldsClause<'_>)> {
+    let (mut only_if, mut fields, mut conditions) = (ExpireCondition::Always, None, 0u8);
     let mut at = 3;
     while at < argv.len() {
         let (condition, bit) = match &argv[at] {
             word if word.eq_ignore_ascii_case(b"FIELDS") => {
                 if fields.is_some() {
-                    return Err(twice());
+                    return Err(duplicate_fields_error());
                 }
                 if at + 2 >= argv.len() {
                     return Err(Failure::reply(
@@ -154,53 +154,53 @@ fn parse_expire(argv: Argv<'_>) -> Outcome<(OnlyIf, NamedFields<'_>)> {
                     ));
                 }
                 let not_positive = "ERR Parameter `numFields` should be greater than 0";
-                at = fields.insert(NamedFields::at(argv, at, 1, not_positive)?).end();
+                at = fields.insert(FieldsClause::parse_at(argv, at, 1, not_positive)?).end();
                 continue;
             }
-            word if word.eq_ignore_ascii_case(b"NX") => (OnlyIf::None, 1),
-            word if word.eq_ignore_ascii_case(b"XX") => (OnlyIf::Some, 2),
-            word if word.eq_ignore_ascii_case(b"GT") => (OnlyIf::Later, 4),
-            word if word.eq_ignore_ascii_case(b"LT") => (OnlyIf::Earlier, 8),
-            other => return Err(unknown(other)),
+            word if word.eq_ignore_ascii_case(b"NX") => (ExpireCondition::None, 1),
+            word if word.eq_ignore_ascii_case(b"XX") => (ExpireCondition::Some, 2),
+            word if word.eq_ignore_ascii_case(b"GT") => (ExpireCondition::Later, 4),
+            word if word.eq_ignore_ascii_case(b"LT") => (ExpireCondition::Earlier, 8),
+            other => return Err(unknown_argument_error(other)),
         };
         only_if = condition;
         conditions |= bit;
         at += 1;
     }
-    let fields = fields.ok_or(missing())?;
+    let fields = fields.ok_or(missing_fields_error())?;
     if conditions.count_ones() > 1 {
         return Err(Failure::reply("ERR Multiple condition flags specified"));
     }
     Ok((only_if, fields))
 }
 
-pub(super) fn twice() -> Failure {
+pub(super) fn duplicate_fields_error() -> Failure {
     Failure::reply("ERR FIELDS keyword specified multiple times")
 }
 
-pub(super) fn missing() -> Failure {
+pub(super) fn missing_fields_error() -> Failure {
     Failure::reply("ERR missing FIELDS argument")
 }
 
-pub(super) fn unknown(argument: &[u8]) -> Failure {
+pub(super) fn unknown_argument_error(argument: &[u8]) -> Failure {
     let shown = argument.split(|&b| b == 0).next().unwrap_or_default();
     let text = String::from_utf8_lossy(shown);
     Failure::Reply(WireError::Custom(format!("ERR unknown argument: {text}")))
 }
 
 /// Sets or clears the fields' expiry times, and returns each field's reply code.
-pub(super) fn change_deadlines(
+pub(super) fn set_field_expiry(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
-    fields: NamedFields<'_>,
+    fields: FieldsClause<'_>,
     deadline_ms: Option<u64>,
-    only_if: OnlyIf,
+    only_if: ExpireCondition,
 ) -> Outcome<Vec<i64>> {
     let is_past = has_passed(deadline_ms, cx.now_ms);
-    cx.name_changes(match deadline_ms {
-        None => Named::HPERSIST,
-        Some(_) if is_past => Named::HDEL,
-        Some(_) => Named::HEXPIRE,
+    cx.set_event(match deadline_ms {
+        None => EventName::HPERSIST,
+        Some(_) if is_past => EventName::HDEL,
+        Some(_) => EventName::HEXPIRE,
     });
     let cost = if deadline_ms.is_some() && !is_past { cost_of(cx, key, fields)? } else { 0 };
     let none_is_there = |hash: &Members<'_>| {
@@ -214,16 +214,16 @@ pub(super) fn change_deadlines(
     cx.change_members(key, plan(cost), none_is_there, |hash| {
         let (mut replies, mut changed) = (Vec::with_capacity(fields.len()), false);
         for field in fields.names() {
-            let reply = match (hash.read(|hash| hash.deadline_of(field))?, deadline_ms) {
+            let reply = match (hash.read(|hash| hash.expiry_of(field))?, deadline_ms) {
                 (None, _) => NO_FIELD,
-                (Some(None), None) => NO_DEADLINE,
+                (Some(None), None) => NO_TTL,
                 (Some(old), Some(new)) if !only_if.holds(old, new) => CONDITION_NOT_MET,
                 (Some(_), Some(_)) if is_past => {
                     hash.remove(field)?;
                     DELETED
                 }
                 (Some(_), new) => {
-                    hash.set_deadline_of(field, new)?;
+                    hash.set_expiry_of(field, new)?;
                     DONE
                 }
             };
@@ -235,8 +235,8 @@ pub(super) fn change_deadlines(
 }
 
 /// Returns an upper bound on the bytes that adding TTLs to the fields takes.
-fn cost_of(cx: &mut WriteContext<'_>, key: &Key<'_>, fields: NamedFields<'_>) -> Outcome<u64> {
-    let cost = cx.look_at_members(key, Type::Hash, |hash| {
+fn cost_of(cx: &mut WriteContext<'_>, key: &Key<'_>, fields: FieldsClause<'_>) -> Outcome<u64> {
+    let cost = cx.read_members(key, Type::Hash, |hash| {
         let mut cost = 0;
         for field in fields.names() {
             if let Some(value) = hash.get(field)? {
@@ -254,7 +254,13 @@ fn cost_of(cx: &mut WriteContext<'_>, key: &Key<'_>, fields: NamedFields<'_>) ->
 pub(crate) fn hpersist(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
     check_type(cx, &key)?;
-    let replies = change_deadlines(cx, &key, NamedFields::alone(argv)?, None, OnlyIf::Always)?;
+    let replies = set_field_expiry(
+        cx,
+        &key,
+        FieldsClause::parse_exact(argv)?,
+        None,
+        ExpireCondition::Always,
+    )?;
     w.array(replies.len());
     replies.into_iter().for_each(|reply| w.int(reply));
     Ok(())

@@ -7,7 +7,7 @@ use cairn_store::{Key, Type};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::values::fields::NamedFields;
+use crate::values::fields::FieldsClause;
 use crate::values::string;
 
 /// HGET key field
@@ -23,7 +23,7 @@ pub(crate) fn hget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 
 /// HMGET key field [field ...]
 pub(crate) fn hmget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.may_take(argv.len() as u64)?;
+    cx.check_element_budget(argv.len() as u64)?;
     let hash = cx.members(&argv[1], Type::Hash)?;
     w.array(argv.len() - 2);
     for field in argv.iter().skip(2) {
@@ -63,12 +63,12 @@ pub(crate) fn hstrlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 pub(super) fn reply_values(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
-    fields: NamedFields<'_>,
+    fields: FieldsClause<'_>,
     goes: bool,
     w: &mut Writer<'_>,
 ) -> Outcome {
     w.array(fields.len());
-    let found = cx.look_at_members(key, Type::Hash, |hash| {
+    let found = cx.read_members(key, Type::Hash, |hash| {
         let mut named = BTreeSet::new();
         for field in fields.names() {
             match hash.get(field)? {
@@ -87,8 +87,8 @@ pub(super) fn reply_values(
 /// HGETDEL key FIELDS numfields field [field ...]
 pub(crate) fn hgetdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
-    cx.look_at_members(&key, Type::Hash, |_| Ok(()))?;
-    let fields = NamedFields::alone(argv)?;
+    cx.read_members(&key, Type::Hash, |_| Ok(()))?;
+    let fields = FieldsClause::parse_exact(argv)?;
     reply_values(cx, &key, fields, true, w)?;
     cx.remove_members(&key, Type::Hash, fields.names())?;
     Ok(())
@@ -96,11 +96,11 @@ pub(crate) fn hgetdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
-    fn absent_keys_and_fields_are_told() {
-        let mut bench = Bench::new();
+    fn missing_keys_and_fields() {
+        let mut bench = TestEngine::new();
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         bench.check(&[
             ("HSET h a 1 empty-next 2", ":2"),
@@ -126,8 +126,8 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_of_a_key_hides_nothing() {
-        let mut bench = Bench::new();
+    fn works_with_a_long_key() {
+        let mut bench = TestEngine::new();
         let long = vec![b'k'; 15_000];
         for n in 0..60 {
             bench.run(&[b"HSET", &long, format!("field:{n}").as_bytes(), b"v"]);

@@ -5,8 +5,8 @@ mod edit;
 mod expire;
 mod get;
 mod random;
-mod until;
-mod walk;
+mod scan;
+mod with_ttl;
 
 pub(super) use counter::{hincrby, hincrbyfloat};
 pub(super) use edit::{hdel, hmset, hset, hsetnx};
@@ -15,5 +15,5 @@ pub(super) use expire::{
 };
 pub(super) use get::{hexists, hget, hgetdel, hlen, hmget, hstrlen};
 pub(super) use random::hrandfield;
-pub(super) use until::{hgetex, hsetex};
-pub(super) use walk::{hgetall, hkeys, hscan, hvals};
+pub(super) use scan::{hgetall, hkeys, hscan, hvals};
+pub(super) use with_ttl::{hgetex, hsetex};

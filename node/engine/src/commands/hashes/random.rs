@@ -5,15 +5,15 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Type, Value};
 
 use crate::base::failure::Outcome;
-use crate::base::seed::Draws;
-use crate::commands::iterate::{check_repeats, invertible};
+use crate::base::seed::SeededRng;
+use crate::commands::iterate::{check_sample_count, parse_negatable};
 use crate::keyspace::ReadContext;
 use crate::values::string;
 
 /// HRANDFIELD key [count [WITHVALUES]]
 pub(crate) fn hrandfield(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if argv.len() == 2 {
-        return one(cx, argv, w);
+        return reply_single_field(cx, argv, w);
     }
     let (count, with_values) = options(argv)?;
     let Some(hash) = cx.members(&argv[1], Type::Hash)? else {
@@ -22,12 +22,12 @@ pub(crate) fn hrandfield(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
     };
     let repeats = count < 0;
     let wanted = if repeats { count.unsigned_abs() } else { hash.len().min(count as u64) };
-    check_repeats(wanted)?;
+    check_sample_count(wanted)?;
     // Sampling many fields of a large hash scans all of it.
-    cx.may_take(wanted + hash.expired())?;
+    cx.check_element_budget(wanted + hash.expired_len())?;
     let nested = with_values && w.proto() == Proto::Resp3;
     w.array(wanted as usize * if with_values && !nested { 2 } else { 1 });
-    let mut draws = Draws::new(cx.seed);
+    let mut draws = SeededRng::new(cx.seed);
     let mut visit = |field: &[u8], value: Value<'_>| {
         if nested {
             w.array(2);
@@ -44,20 +44,20 @@ pub(crate) fn hrandfield(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
     (0..wanted).try_for_each(|_| hash.random(&mut draws, &mut visit))
 }
 
-fn one(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+fn reply_single_field(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let Some(hash) = cx.members(&argv[1], Type::Hash)? else {
         w.null();
         return Ok(());
     };
-    cx.may_take(hash.expired())?;
-    hash.random(&mut Draws::new(cx.seed), &mut |field, _| {
+    cx.check_element_budget(hash.expired_len())?;
+    hash.random(&mut SeededRng::new(cx.seed), &mut |field, _| {
         w.bulk(field);
         Ok(true)
     })
 }
 
 fn options(argv: Argv<'_>) -> Outcome<(i64, bool)> {
-    let count = invertible(&argv[2])?;
+    let count = parse_negatable(&argv[2])?;
     let with_values = match argv.len() {
         3 => false,
         4 if argv[3].eq_ignore_ascii_case(b"WITHVALUES") => true,
@@ -75,7 +75,7 @@ mod tests {
 
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     /// The bulk strings of a reply.
     fn words(reply: &[u8]) -> Vec<String> {
@@ -87,8 +87,8 @@ mod tests {
             .collect()
     }
 
-    fn filled(fields: usize) -> Bench {
-        let mut bench = Bench::new();
+    fn filled(fields: usize) -> TestEngine {
+        let mut bench = TestEngine::new();
         for n in 0..fields {
             bench.run(&[b"HSET", b"h", format!("f{n}").as_bytes(), format!("v{n}").as_bytes()]);
         }
@@ -107,7 +107,7 @@ mod tests {
             ("HRANDFIELD h -2", "*2|$2|f0|$2|f0"),
             ("HRANDFIELD h -2 WITHVALUES", "*4|$2|f0|$2|v0|$2|f0|$2|v0"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[
             ("HRANDFIELD x", "_"),
             ("HRANDFIELD x 5", "*0"),
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn draws_follow_the_seed_and_reach_every_field_equally() {
+    fn sampling_is_deterministic_and_uniform() {
         for fields in [10, 300] {
             let mut bench = filled(fields);
             let mut counts = BTreeMap::new();

@@ -6,11 +6,11 @@ use std::ops::Range;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::nested::Format;
-use super::{NO_ARRAY, bytes_of, edit, path_at, reply_each, reply_len};
+use super::nested::ReplyFormat;
+use super::{NO_ARRAY, checked_total_bytes, edit, path_at, reply_each, reply_len};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
-use crate::values::json::{Kind, Node, Parsed, Path, parse};
+use crate::values::json::{EncodedValue, JsonType, Node, Path, parse};
 
 /// JSON.ARRAPPEND key path value [value ...]
 pub(crate) fn arrappend(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -29,7 +29,7 @@ fn insert(
     w: &mut Writer<'_>,
 ) -> Outcome {
     let texts = argv.iter().skip(3 + usize::from(index.is_some()));
-    let values = Parsed::joined(texts.map(|text| parse(text, None)))?;
+    let values = EncodedValue::joined(texts.map(|text| parse(text, None)))?;
     let (path, count) = (path_at(argv, 2)?, argv.len() - 3 - usize::from(index.is_some()));
     edit(cx, &argv[1], &path, |nodes, edits| {
         let mut lengths = BTreeMap::new();
@@ -40,7 +40,7 @@ fn insert(
                 return Err(Failure::reply("ERR index out of bounds"));
             }
             edits.insert(array, index as usize, &values, count)?;
-            let len = lengths.entry(array.place()).or_insert(array.len());
+            let len = lengths.entry(array.offset()).or_insert(array.len());
             *len += count;
             Ok(*len)
         })?;
@@ -56,19 +56,19 @@ fn insert(
 pub(crate) fn arrpop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut args = Args::new(argv, 2);
     let format = match args.left() > 1 && args.keyword("FORMAT") {
-        true => Format::named(args.take()?, "STRINGS")?,
-        false => Format::Text,
+        true => ReplyFormat::named(args.take()?, "STRINGS")?,
+        false => ReplyFormat::Text,
     };
     let path = Path::parse(args.take().unwrap_or(b"."))?;
     let index = if args.is_empty() { -1 } else { args.int()? };
-    if path.is_legacy() && format != Format::Text {
+    if path.is_legacy() && format != ReplyFormat::Text {
         return Err(Failure::reply("ERR legacy paths are supported only with FORMAT STRINGS"));
     }
     edit(cx, &argv[1], &path, |nodes, edits| {
         // Repeated pops at the same index remove a contiguous range.
         let mut gaps = BTreeMap::<usize, Range<usize>>::new();
         let results = each_array(&nodes, true, |array| {
-            let gap = gaps.entry(array.place()).or_insert(0..0);
+            let gap = gaps.entry(array.offset()).or_insert(0..0);
             let Some(last) = (array.len() - gap.len()).checked_sub(1) else { return Ok(None) };
             let index = clamped(index, last);
             let index = if index < gap.start { index } else { index + gap.len() };
@@ -98,7 +98,7 @@ pub(crate) fn arrtrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     edit(cx, &argv[1], &path, |nodes, edits| {
         let mut kept = BTreeMap::new();
         let results = each_array(&nodes, true, |array| {
-            let (_, range) = kept.entry(array.place()).or_insert((*array, 0..array.len()));
+            let (_, range) = kept.entry(array.offset()).or_insert((*array, 0..array.len()));
             *range = match range.len().checked_sub(1) {
                 Some(last)
                     if start <= last as i64 && clamped(start, last) <= clamped(stop, last) =>
@@ -123,9 +123,9 @@ fn each_array<'d, T>(
     walks: bool,
     mut change: impl FnMut(&Node<'d>) -> Outcome<T>,
 ) -> Outcome<Vec<Option<T>>> {
-    let is_array = |node: &Node<'_>| node.kind() == Kind::Array;
+    let is_array = |node: &Node<'_>| node.kind() == JsonType::Array;
     if walks {
-        bytes_of(nodes.iter().filter(|node| is_array(node)))?;
+        checked_total_bytes(nodes.iter().filter(|node| is_array(node)))?;
     }
     nodes.iter().map(|node| is_array(node).then(|| change(node)).transpose()).collect()
 }

@@ -6,8 +6,8 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::nested::Format;
-use super::{NO_PATH, bytes_of, find};
+use super::nested::ReplyFormat;
+use super::{NO_PATH, checked_total_bytes, find};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};
 use crate::values::json::{Document, Layout, Node, Path, escape};
@@ -27,17 +27,17 @@ pub(crate) fn get(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) 
         paths.push(b".");
     }
     let mut text = Vec::new();
-    if let ([path], Format::Text) = (&paths[..], format) {
+    if let ([path], ReplyFormat::Text) = (&paths[..], format) {
         let path = Path::parse(path)?;
         let nodes = find(cx, &document, &path)?;
-        may_print(cx, bytes_of(&nodes)?, &layout)?;
+        check_print_budget(cx, checked_total_bytes(&nodes)?, &layout)?;
         print(&nodes, path.is_legacy(), &layout, 0, &mut text)?;
         w.bulk(&text);
         return Ok(());
     }
     let (found, is_legacy) = find_all(cx, &document, &paths)?;
-    may_print(cx, bytes_of(found.iter().flatten())?, &layout)?;
-    if format != Format::Text {
+    check_print_budget(cx, checked_total_bytes(found.iter().flatten())?, &layout)?;
+    if format != ReplyFormat::Text {
         w.array(found.len());
         return found.iter().try_for_each(|nodes| {
             w.array(nodes.len());
@@ -71,11 +71,11 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             continue;
         };
         let nodes = find(cx, &document, path)?;
-        matched_bytes += bytes_of(&nodes)?;
+        matched_bytes += checked_total_bytes(&nodes)?;
         // The traversal that finds the matches counts too.
-        passed_bytes += if path.is_single() { 0 } else { document.len_bytes() as u64 };
-        cx.may_copy(matched_bytes + passed_bytes)?;
-        cairn_protocol::fuel::hold(matched_bytes as usize);
+        passed_bytes += if path.is_static() { 0 } else { document.len_bytes() as u64 };
+        cx.check_copy_budget(matched_bytes + passed_bytes)?;
+        cairn_protocol::fuel::check_size(matched_bytes as usize);
         if matched_bytes > MGET_BYTES_MAX {
             return Err(Failure::reply(
                 "ERR the matches of JSON.MGET have more than 1 GiB together: ask for fewer keys at a time",
@@ -94,14 +94,14 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 
 struct Options<'a> {
     layout: Layout<'a>,
-    format: Format,
+    format: ReplyFormat,
     paths: Vec<&'a [u8]>,
 }
 
 impl<'a> Options<'a> {
     fn parse(argv: Argv<'a>) -> Outcome<Options<'a>> {
         let mut options =
-            Options { layout: Layout::default(), format: Format::Text, paths: Vec::new() };
+            Options { layout: Layout::default(), format: ReplyFormat::Text, paths: Vec::new() };
         let mut args = Args::new(argv, 2);
         let value =
             |args: &mut Args<'a>| args.take().map_err(|_| WireError::WrongArity("json.get"));
@@ -113,7 +113,7 @@ impl<'a> Options<'a> {
             } else if args.keyword("SPACE") {
                 options.layout.space = value(&mut args)?;
             } else if args.keyword("FORMAT") {
-                options.format = Format::named(value(&mut args)?, "STRING")?;
+                options.format = ReplyFormat::named(value(&mut args)?, "STRING")?;
             } else if !args.keyword("NOESCAPE") {
                 // Old clients send NOESCAPE. It is ignored, since escaping is always minimal.
                 options.paths.push(args.take()?);
@@ -142,8 +142,8 @@ fn find_all<'d>(
     Ok((found, is_legacy))
 }
 
-fn may_print(cx: &ReadContext<'_>, bytes: u64, layout: &Layout<'_>) -> Outcome {
-    cx.may_copy(bytes.saturating_mul(1 + layout.bytes() as u64))
+fn check_print_budget(cx: &ReadContext<'_>, bytes: u64, layout: &Layout<'_>) -> Outcome {
+    cx.check_copy_budget(bytes.saturating_mul(1 + layout.bytes() as u64))
 }
 
 /// Appends an array of the matches; for a legacy path the first of them.

@@ -3,19 +3,21 @@
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::{NO_ARRAY, NO_KEY, NO_PATH, NO_STRING, bytes_of, find, nested, path_at, reply_len};
+use super::{
+    NO_ARRAY, NO_KEY, NO_PATH, NO_STRING, checked_total_bytes, find, nested, path_at, reply_len,
+};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
-use crate::values::json::{Document, Kind, Node, Path, parse};
+use crate::values::json::{Document, JsonType, Node, Path, parse};
 
 const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 
 /// The matches that an inspection command applies to, and its error messages. Where a message is
 /// `None`, the command replies null.
 #[derive(Clone, Copy, Default)]
-struct Asked {
+struct InspectSpec {
     /// The JSON type that the command applies to; `None` for all.
-    kind: Option<Kind>,
+    kind: Option<JsonType>,
     /// Whether the command reads the contents of its matches.
     reads_matches: bool,
     /// Error for a missing key, with a JSONPath.
@@ -24,8 +26,8 @@ struct Asked {
     legacy: [Option<&'static str>; 3],
 }
 
-impl Asked {
-    fn answer(
+impl InspectSpec {
+    fn reply(
         self,
         cx: &mut ReadContext<'_>,
         key: &[u8],
@@ -45,7 +47,7 @@ impl Asked {
         let nodes = find(cx, &document, path)?;
         let is_meant = |node: &&Node<'_>| self.kind.is_none_or(|kind| kind == node.kind());
         if self.reads_matches {
-            cx.may_read(bytes_of(nodes.iter().filter(is_meant))?)?;
+            cx.check_scan_budget(checked_total_bytes(nodes.iter().filter(is_meant))?)?;
         }
         if !path.is_legacy() {
             w.array(nodes.len());
@@ -65,18 +67,18 @@ pub(crate) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     let path = match path_at(argv, 2) {
         // An invalid legacy path counts as having no match.
-        Err(_) if Path::spells_legacy(&argv[2]) => return cx.document(&argv[1]).map(|_| w.null()),
+        Err(_) if Path::is_legacy_text(&argv[2]) => return cx.document(&argv[1]).map(|_| w.null()),
         path => path?,
     };
-    Asked::default().answer(cx, &argv[1], &path, w, |node, w| {
+    InspectSpec::default().reply(cx, &argv[1], &path, w, |node, w| {
         w.bulk(match node.kind() {
-            Kind::Null => b"null",
-            Kind::Boolean => b"boolean",
-            Kind::Integer => b"integer",
-            Kind::Float => b"number",
-            Kind::String => b"string",
-            Kind::Array => b"array",
-            Kind::Object => b"object",
+            JsonType::Null => b"null",
+            JsonType::Boolean => b"boolean",
+            JsonType::Integer => b"integer",
+            JsonType::Float => b"number",
+            JsonType::String => b"string",
+            JsonType::Array => b"array",
+            JsonType::Object => b"object",
         });
         Ok(())
     })
@@ -84,33 +86,37 @@ pub(crate) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 
 /// JSON.STRLEN key [path]: bytes, not characters
 pub(crate) fn strlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (kind, legacy) = (Some(Kind::String), [None, Some(NO_PATH), Some(NO_STRING)]);
-    let asked = Asked { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
-    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
+    let (kind, legacy) = (Some(JsonType::String), [None, Some(NO_PATH), Some(NO_STRING)]);
+    let asked = InspectSpec { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
+    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
         reply_len(node.string()?.unwrap_or_default().len(), w)
     })
 }
 
 /// JSON.ARRLEN key [path]
 pub(crate) fn arrlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (kind, legacy) = (Some(Kind::Array), [None, Some(NO_ARRAY), Some(NO_ARRAY)]);
-    let asked = Asked { kind, reads_matches: false, no_key: Some(NO_KEY), legacy };
-    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
+    let (kind, legacy) = (Some(JsonType::Array), [None, Some(NO_ARRAY), Some(NO_ARRAY)]);
+    let asked = InspectSpec { kind, reads_matches: false, no_key: Some(NO_KEY), legacy };
+    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
 }
 
 /// JSON.OBJLEN key [path]
 pub(crate) fn objlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let legacy = [None, None, Some("WRONGTYPE wrong type of path value - expected object")];
-    let asked =
-        Asked { kind: Some(Kind::Object), reads_matches: false, no_key: Some(NO_OBJECT), legacy };
-    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
+    let asked = InspectSpec {
+        kind: Some(JsonType::Object),
+        reads_matches: false,
+        no_key: Some(NO_OBJECT),
+        legacy,
+    };
+    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| reply_len(node.len(), w))
 }
 
 /// JSON.OBJKEYS key [path]
 pub(crate) fn objkeys(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (kind, legacy) = (Some(Kind::Object), [None, None, Some(NO_OBJECT)]);
-    let asked = Asked { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
-    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
+    let (kind, legacy) = (Some(JsonType::Object), [None, None, Some(NO_OBJECT)]);
+    let asked = InspectSpec { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
+    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, |node, w| {
         w.array(node.len());
         node.entries().try_for_each(|entry| Ok(entry.map(|(name, _)| w.bulk(&name))?))
     })
@@ -118,9 +124,12 @@ pub(crate) fn objkeys(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 
 /// JSON.RESP key [path]
 pub(crate) fn resp(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let asked =
-        Asked { reads_matches: true, legacy: [None, Some(NO_PATH), None], ..Asked::default() };
-    asked.answer(cx, &argv[1], &path_at(argv, 2)?, w, nested::bracketed)
+    let asked = InspectSpec {
+        reads_matches: true,
+        legacy: [None, Some(NO_PATH), None],
+        ..InspectSpec::default()
+    };
+    asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, nested::bracketed)
 }
 
 /// JSON.DEBUG MEMORY key [path]: bytes of the binary form
@@ -145,9 +154,13 @@ pub(crate) fn arrindex(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let wanted = wanted.root()?;
     let legacy =
         [NO_PATH, NO_PATH, "WRONGTYPE wrong type of path value - expected array"].map(Some);
-    let asked =
-        Asked { kind: Some(Kind::Array), reads_matches: true, no_key: Some(NO_PATH), legacy };
-    asked.answer(cx, &argv[1], &path, w, |array, w| {
+    let asked = InspectSpec {
+        kind: Some(JsonType::Array),
+        reads_matches: true,
+        no_key: Some(NO_PATH),
+        legacy,
+    };
+    asked.reply(cx, &argv[1], &path, w, |array, w| {
         let len = array.len() as i64;
         let start = if start < 0 { len + start } else { start.min(len - 1) }.max(0);
         let stop = if stop <= 0 { len + stop } else { stop.min(len) };

@@ -52,7 +52,7 @@ fn find<'d>(
 }
 
 /// Returns the total size of `nodes`, or an error if it exceeds the per-command limit.
-fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> Outcome<u64> {
+fn checked_total_bytes<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> Outcome<u64> {
     match json::bytes_of(nodes) {
         bytes if bytes <= MATCHED_BYTES_MAX as u64 => Ok(bytes),
         _ => Err(Failure::reply("ERR the matches of the path have more than 256 MiB together")),
@@ -61,8 +61,8 @@ fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> Outcome<u64> {
 
 /// Removes duplicate matches and those nested in another match.
 fn outermost(mut nodes: Vec<Node<'_>>) -> Vec<Node<'_>> {
-    nodes.sort_unstable_by_key(Node::place);
-    nodes.dedup_by(|later, earlier| later.place() < earlier.range().end);
+    nodes.sort_unstable_by_key(Node::offset);
+    nodes.dedup_by(|later, earlier| later.offset() < earlier.range().end);
     nodes
 }
 

@@ -3,11 +3,11 @@
 use cairn_protocol::resp::Writer;
 
 use crate::base::failure::{Failure, Outcome};
-use crate::values::json::{Kind, Node, Number};
+use crate::values::json::{JsonType, Node, Number};
 
 /// How a command answers with a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
+pub(super) enum ReplyFormat {
     /// As JSON text.
     Text,
     /// Numbers, booleans and null as such, all else as text.
@@ -16,24 +16,29 @@ pub(super) enum Format {
     Expand,
 }
 
-impl Format {
+impl ReplyFormat {
     /// Parses the argument of FORMAT. `text` is the command's name for the default format.
-    pub(super) fn named(name: &[u8], text: &str) -> Outcome<Format> {
-        let all = [(text, Format::Text), ("EXPAND1", Format::Expand1), ("EXPAND", Format::Expand)];
+    pub(super) fn named(name: &[u8], text: &str) -> Outcome<ReplyFormat> {
+        let all = [
+            (text, ReplyFormat::Text),
+            ("EXPAND1", ReplyFormat::Expand1),
+            ("EXPAND", ReplyFormat::Expand),
+        ];
         let found = all.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         found.map(|(_, format)| format).ok_or(Failure::reply("ERR wrong reply format"))
     }
 
     pub(super) fn reply(self, node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
         match (self, node.kind()) {
-            (Format::Text, _) | (Format::Expand1, Kind::String | Kind::Array | Kind::Object) => {
+            (ReplyFormat::Text, _)
+            | (ReplyFormat::Expand1, JsonType::String | JsonType::Array | JsonType::Object) => {
                 text(node, w)?
             }
-            (_, Kind::Array) => {
+            (_, JsonType::Array) => {
                 w.array(node.len());
                 node.children().try_for_each(|child| self.reply(&child?, w))?;
             }
-            (_, Kind::Object) => {
+            (_, JsonType::Object) => {
                 w.map(node.len());
                 for entry in node.entries() {
                     let (name, value) = entry?;
@@ -41,7 +46,7 @@ impl Format {
                     self.reply(&value, w)?;
                 }
             }
-            (_, Kind::Boolean) => w.bool(node.as_bool() == Some(true)),
+            (_, JsonType::Boolean) => w.bool(node.as_bool() == Some(true)),
             _ => scalar(node, w)?,
         }
         Ok(())
@@ -58,12 +63,12 @@ fn text(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
 /// The form of JSON.RESP: a container is an array that begins with its bracket.
 pub(super) fn bracketed(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
     match node.kind() {
-        Kind::Array => {
+        JsonType::Array => {
             w.array(1 + node.len());
             w.simple("[");
             node.children().try_for_each(|child| bracketed(&child?, w))?;
         }
-        Kind::Object => {
+        JsonType::Object => {
             w.array(1 + 2 * node.len());
             w.simple("{");
             for entry in node.entries() {
@@ -72,7 +77,7 @@ pub(super) fn bracketed(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
                 bracketed(&value, w)?;
             }
         }
-        Kind::Boolean => w.simple(if node.as_bool() == Some(true) { "true" } else { "false" }),
+        JsonType::Boolean => w.simple(if node.as_bool() == Some(true) { "true" } else { "false" }),
         _ => scalar(node, w)?,
     }
     Ok(())

@@ -6,7 +6,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::{edit, outermost, path_at, reply_len};
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
-use crate::values::json::{Edits, Kind, Node, Number};
+use crate::values::json::{Edits, JsonType, Node, Number};
 
 /// JSON.DEL key [path], JSON.FORGET key [path]
 pub(crate) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -41,11 +41,11 @@ pub(crate) fn clear(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         let outer = outermost(nodes.clone());
         for node in &outer {
             match node.kind() {
-                Kind::Array | Kind::Object => edits.clear(node)?,
+                JsonType::Array | JsonType::Object => edits.clear(node)?,
                 _ => edits.set_number(node, Number::Signed(0))?,
             }
         }
-        nodes.retain(|node| outer.binary_search_by_key(&node.place(), Node::place).is_ok());
+        nodes.retain(|node| outer.binary_search_by_key(&node.offset(), Node::offset).is_ok());
         reply_len(nodes.len(), w)
     })
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::{NO_STRING, bytes_of, edit, nested, path_at, reply_each, reply_len};
+use super::{NO_STRING, checked_total_bytes, edit, nested, path_at, reply_each, reply_len};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
-use crate::values::json::{Document, Kind, Number, Path, parse, print_number};
+use crate::values::json::{Document, JsonType, Number, Path, parse, print_number};
 
 /// An operation on two integers, which gives None on overflow, and the same on two floats.
-type Operation = (fn(i64, i64) -> Option<i64>, fn(f64, f64) -> f64);
+type ArithmeticOp = (fn(i64, i64) -> Option<i64>, fn(f64, f64) -> f64);
 
 /// JSON.NUMINCRBY key path number
 pub(crate) fn numincrby(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -31,7 +31,7 @@ pub(crate) fn numpowby(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
 fn compute(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
-    operation: Operation,
+    operation: ArithmeticOp,
     w: &mut Writer<'_>,
 ) -> Outcome {
     let path = path_at(argv, 2)?;
@@ -43,8 +43,8 @@ fn compute(
             let mut latest = BTreeMap::new();
             for (node, result) in nodes.iter().zip(&mut results) {
                 let Some(stored) = node.number() else { continue };
-                let (_, number) = latest.entry(node.place()).or_insert((node, stored));
-                *number = computed(*number, operand, operation)?;
+                let (_, number) = latest.entry(node.offset()).or_insert((node, stored));
+                *number = apply_arithmetic(*number, operand, operation)?;
                 *result = Some(*number);
             }
             latest.into_values().try_for_each(|(node, number)| edits.set_number(node, number))?;
@@ -53,7 +53,11 @@ fn compute(
     })
 }
 
-fn computed(number: Number, operand: Number, (whole, float): Operation) -> Outcome<Number> {
+fn apply_arithmetic(
+    number: Number,
+    operand: Number,
+    (whole, float): ArithmeticOp,
+) -> Outcome<Number> {
     if let (Number::Signed(number), Number::Signed(operand)) = (number, operand) {
         return whole(number, operand)
             .map(Number::Signed)
@@ -102,7 +106,7 @@ pub(crate) fn toggle(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     edit(cx, &argv[1], &path, |nodes, edits| {
         let mut latest = BTreeMap::new();
         let results = nodes.iter().map(|node| {
-            let (_, value) = latest.entry(node.place()).or_insert((node, node.as_bool()?));
+            let (_, value) = latest.entry(node.offset()).or_insert((node, node.as_bool()?));
             *value = !*value;
             Some(*value)
         });
@@ -135,7 +139,7 @@ pub(crate) fn strappend(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         None => None,
     };
     edit(cx, &argv[1], &path, |nodes, edits| {
-        bytes_of(nodes.iter().filter(|node| node.kind() == Kind::String))?;
+        checked_total_bytes(nodes.iter().filter(|node| node.kind() == JsonType::String))?;
         let (mut lengths, mut results) = (BTreeMap::new(), Vec::new());
         for node in &nodes {
             let Some(string) = node.string()? else {
@@ -145,7 +149,7 @@ pub(crate) fn strappend(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
             let (value, more) =
                 more.ok_or_else(|| mistake.take().unwrap_or(Failure::reply(NO_STRING)))?;
             edits.append(node, value)?;
-            let len = lengths.entry(node.place()).or_insert(string.len());
+            let len = lengths.entry(node.offset()).or_insert(string.len());
             *len += more;
             results.push(Some(*len));
         }

@@ -9,10 +9,11 @@ use cairn_store::Key;
 
 use super::{MATCHED_BYTES_MAX, outermost};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::FOURTH_ENGINE;
-use crate::keyspace::{Planned, WriteContext};
+use crate::base::version::ENGINE_V4;
+use crate::keyspace::{PlannedChange, WriteContext};
 use crate::values::json::{
-    self, Change, Document, Edits, Kind, Parsed, Path, Precision, Turn, parse,
+    self, Document, DocumentChange, Edits, EncodedValue, JsonType, Path, Precision, StaticStep,
+    parse,
 };
 
 const ONLY_AT_ROOT: &str = "ERR new objects must be created at the root";
@@ -22,7 +23,7 @@ const FREE_PASSES: usize = 16;
 
 /// The way in which a value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
+enum WriteMode {
     Set,
     /// NX
     Add,
@@ -33,12 +34,12 @@ enum Mode {
 
 /// JSON.SET key path value [NX | XX] [FPHA BF16 | FP16 | FP32 | FP64]
 pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (mut args, mut mode, mut precision) = (Args::new(argv, 4), Mode::Set, None);
+    let (mut args, mut mode, mut precision) = (Args::new(argv, 4), WriteMode::Set, None);
     while !args.is_empty() {
-        if mode == Mode::Set && args.keyword("NX") {
-            mode = Mode::Add;
-        } else if mode == Mode::Set && args.keyword("XX") {
-            mode = Mode::Replace;
+        if mode == WriteMode::Set && args.keyword("NX") {
+            mode = WriteMode::Add;
+        } else if mode == WriteMode::Set && args.keyword("XX") {
+            mode = WriteMode::Replace;
         } else if args.keyword("FPHA") {
             let named = Precision::named(args.take()?);
             precision = Some(named.ok_or(Failure::reply("ERR invalid FPHA type"))?);
@@ -55,7 +56,7 @@ pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     while !args.is_empty() {
         read_format(&mut args)?;
     }
-    write(cx, argv, Mode::Merge, None, w)
+    write(cx, argv, WriteMode::Merge, None, w)
 }
 
 /// JSON.MSET key path value [key path value ...]
@@ -63,7 +64,7 @@ pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     if !(argv.len() - 1).is_multiple_of(3) {
         return Err(WireError::WrongArity("json.mset").into());
     }
-    let changes = match cx.version >= FOURTH_ENGINE {
+    let changes = match cx.version >= ENGINE_V4 {
         true => plan_by_key(cx, argv)?,
         false => plan_one_by_one(cx, argv)?,
     };
@@ -73,7 +74,10 @@ pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 }
 
 /// The changes of JSON.MSET. All values of a key are planned together.
-fn plan_by_key<'a>(cx: &mut WriteContext<'_>, argv: Argv<'a>) -> Outcome<Vec<(Key<'a>, Planned)>> {
+fn plan_by_key<'a>(
+    cx: &mut WriteContext<'_>,
+    argv: Argv<'a>,
+) -> Outcome<Vec<(Key<'a>, PlannedChange)>> {
     let words: Vec<&[u8]> = argv.iter().skip(1).collect();
     let (mut by_key, mut places) = (Vec::<Vec<_>>::new(), BTreeMap::new());
     for triple in words.as_chunks::<3>().0 {
@@ -95,7 +99,11 @@ fn plan_by_key<'a>(cx: &mut WriteContext<'_>, argv: Argv<'a>) -> Outcome<Vec<(Ke
 
 /// Parses a path and value of JSON.MSET. As in RedisJSON, a non-root path requires that the key
 /// existed before the command.
-fn read_set(stored: Option<&Document<'_>>, path: &[u8], value: &[u8]) -> Outcome<(Path, Parsed)> {
+fn read_set(
+    stored: Option<&Document<'_>>,
+    path: &[u8],
+    value: &[u8],
+) -> Outcome<(Path, EncodedValue)> {
     let path = match (Path::parse(path), stored) {
         (Ok(path), _) if path.is_root() => path,
         (path, Some(_)) => path?,
@@ -108,12 +116,12 @@ fn read_set(stored: Option<&Document<'_>>, path: &[u8], value: &[u8]) -> Outcome
 /// other path needs its own pass, since it may depend on all earlier sets.
 fn plan_all(
     stored: Option<&Document<'_>>,
-    sets: impl Iterator<Item = Outcome<(Path, Parsed)>>,
-) -> Outcome<Option<Change>> {
+    sets: impl Iterator<Item = Outcome<(Path, EncodedValue)>>,
+) -> Outcome<Option<DocumentChange>> {
     let (mut sets, mut latest) = (sets.peekable(), None::<Vec<u8>>);
     let (mut passes, mut passed_bytes) = (0, 0);
     let is_single =
-        |set: &Outcome<(Path, Parsed)>| set.as_ref().is_ok_and(|(path, _)| path.is_single());
+        |set: &Outcome<(Path, EncodedValue)>| set.as_ref().is_ok_and(|(path, _)| path.is_static());
     while let Some(set) = sets.next() {
         let (shares, mut last, mut run) = (is_single(&set), set?, Vec::new());
         while shares && let Some(next) = sets.next_if(is_single) {
@@ -135,7 +143,7 @@ fn plan_all(
                 run.push(last);
                 json::set_all(document, &run)?
             }
-            _ => plan(document, &last.0, last.1, Mode::Set)?,
+            _ => plan(document, &last.0, last.1, WriteMode::Set)?,
         };
         match change {
             // One value changes only the parts that it touches.
@@ -146,28 +154,29 @@ fn plan_all(
             None => {}
         }
     }
-    Ok(latest.map(Change::Whole))
+    Ok(latest.map(DocumentChange::Whole))
 }
 
 /// The changes of JSON.MSET before engine version 4. Each value copies its document.
 fn plan_one_by_one<'a>(
     cx: &mut WriteContext<'_>,
     argv: Argv<'a>,
-) -> Outcome<Vec<(Key<'a>, Planned)>> {
+) -> Outcome<Vec<(Key<'a>, PlannedChange)>> {
     let words: Vec<&[u8]> = argv.iter().skip(1).collect();
-    let (mut changes, mut places) = (Vec::<(_, Planned)>::new(), BTreeMap::<&[u8], usize>::new());
+    let (mut changes, mut places) =
+        (Vec::<(_, PlannedChange)>::new(), BTreeMap::<&[u8], usize>::new());
     for &[key, path, value] in words.as_chunks::<3>().0 {
         let key = cx.key(key);
         let mut earlier = places.get(key.bytes).map(|place| &mut changes[*place].1.change);
         let planned = cx.plan_document(&key, |stored| {
             let (path, value) = read_set(stored, path, value)?;
             match (&mut earlier, stored) {
-                (None, _) => plan(stored, &path, value, Mode::Set),
+                (None, _) => plan(stored, &path, value, WriteMode::Set),
                 (Some(earlier), Some(stored)) => {
                     plan_again(earlier, stored, &path, value).map(|()| None)
                 }
                 (Some(earlier), None) => {
-                    **earlier = Change::Whole(value.bytes);
+                    **earlier = DocumentChange::Whole(value.bytes);
                     Ok(None)
                 }
             }
@@ -181,10 +190,15 @@ fn plan_one_by_one<'a>(
 }
 
 /// Folds another set into the `earlier` change to the same key.
-fn plan_again(earlier: &mut Change, stored: &Document<'_>, path: &Path, value: Parsed) -> Outcome {
-    let bytes = std::mem::replace(earlier, Change::Whole(Vec::new())).into_whole(stored)?;
-    let change = plan(Some(&Document::of(&bytes)), path, value, Mode::Set)?;
-    *earlier = change.unwrap_or(Change::Whole(bytes));
+fn plan_again(
+    earlier: &mut DocumentChange,
+    stored: &Document<'_>,
+    path: &Path,
+    value: EncodedValue,
+) -> Outcome {
+    let bytes = std::mem::replace(earlier, DocumentChange::Whole(Vec::new())).into_whole(stored)?;
+    let change = plan(Some(&Document::of(&bytes)), path, value, WriteMode::Set)?;
+    *earlier = change.unwrap_or(DocumentChange::Whole(bytes));
     Ok(())
 }
 
@@ -203,7 +217,7 @@ fn read_format(args: &mut Args<'_>) -> Outcome {
 fn write(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
-    mode: Mode,
+    mode: WriteMode,
     precision: Option<Precision>,
     w: &mut Writer<'_>,
 ) -> Outcome {
@@ -224,43 +238,52 @@ fn write(
 fn plan(
     document: Option<&Document<'_>>,
     path: &Path,
-    value: Parsed,
-    mode: Mode,
-) -> Outcome<Option<Change>> {
+    value: EncodedValue,
+    mode: WriteMode,
+) -> Outcome<Option<DocumentChange>> {
     let document = match (document, mode) {
-        (None, Mode::Replace) => return Ok(None),
+        (None, WriteMode::Replace) => return Ok(None),
         (None, _) if !path.is_root() => return Err(Failure::reply(ONLY_AT_ROOT)),
-        (Some(_), Mode::Add) if path.is_root() => return Ok(None),
-        (Some(document), _) if !path.is_root() || mode == Mode::Merge => document,
-        _ => return Ok(Some(Change::Whole(value.bytes))),
+        (Some(_), WriteMode::Add) if path.is_root() => return Ok(None),
+        (Some(document), _) if !path.is_root() || mode == WriteMode::Merge => document,
+        _ => return Ok(Some(DocumentChange::Whole(value.bytes))),
     };
     let (nodes, mut edits) = (path.find(document.root()?)?, Edits::default());
     match mode {
-        Mode::Set | Mode::Replace => {
+        WriteMode::Set | WriteMode::Replace => {
             outermost(nodes.clone()).iter().try_for_each(|node| edits.set(node, &value))?
         }
-        Mode::Merge => json::merge(&mut edits, &nodes, &value)?,
-        Mode::Add if path.is_single() && !nodes.is_empty() => return Ok(None),
-        Mode::Add => {}
+        WriteMode::Merge => json::merge(&mut edits, &nodes, &value)?,
+        WriteMode::Add if path.is_static() && !nodes.is_empty() => return Ok(None),
+        WriteMode::Add => {}
     }
-    if mode == Mode::Add || nodes.is_empty() && mode != Mode::Replace {
+    if mode == WriteMode::Add || nodes.is_empty() && mode != WriteMode::Replace {
         add(document, path, &value, &mut edits)?;
     }
     match edits.finish(document)? {
         // A patch that changes nothing still succeeds.
-        None if mode == Mode::Merge && !nodes.is_empty() => Ok(Some(Change::nothing(document))),
+        None if mode == WriteMode::Merge && !nodes.is_empty() => {
+            Ok(Some(DocumentChange::noop(document)))
+        }
         change => Ok(change),
     }
 }
 
 /// Adds the member that a path names, if its object exists.
-fn add(document: &Document<'_>, path: &Path, value: &Parsed, edits: &mut Edits<'_>) -> Outcome {
+fn add(
+    document: &Document<'_>,
+    path: &Path,
+    value: &EncodedValue,
+    edits: &mut Edits<'_>,
+) -> Outcome {
     match path.split_last() {
-        Some((parent, Turn::Name(name))) => match parent.find(document.root()?)?.first() {
-            Some(object) if object.kind() == Kind::Object => edits.add_member(object, name, value),
+        Some((parent, StaticStep::Name(name))) => match parent.find(document.root()?)?.first() {
+            Some(object) if object.kind() == JsonType::Object => {
+                edits.add_member(object, name, value)
+            }
             _ => Ok(()),
         },
-        Some((_, Turn::Index(_))) => Err(json::out_of_range()),
+        Some((_, StaticStep::Index(_))) => Err(json::out_of_range()),
         None => Err(Failure::reply(
             "ERR wrong static path: a new member needs a path that names one place",
         )),

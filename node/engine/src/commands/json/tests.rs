@@ -7,23 +7,23 @@ mod sets;
 
 use cairn_store::Db;
 
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 use crate::values::rdb::{modules, payload};
 use crate::{ENGINE_VERSION, state_hash, value_hash};
 
-fn run(bench: &mut Bench, words: &[&str]) -> String {
+fn run(bench: &mut TestEngine, words: &[&str]) -> String {
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     String::from_utf8(bench.run(&words)).expect("text")
 }
 
-fn text_of(bench: &mut Bench, key: &str, path: &str) -> String {
+fn text_of(bench: &mut TestEngine, key: &str, path: &str) -> String {
     let reply = run(bench, &["JSON.GET", key, path]);
     reply.split("\r\n").nth(1).expect("a bulk string").to_owned()
 }
 
 /// Asserts that a command answers an error with these words, and changes nothing.
 #[track_caller]
-fn refuses(bench: &mut Bench, words: &[&str], why: &str) {
+fn assert_error(bench: &mut TestEngine, words: &[&str], why: &str) {
     let before = state_hash(bench.engine.store().view()).unwrap();
     let reply = run(bench, words);
     assert!(reply.starts_with('-') && reply.contains(why), "{reply:.200}");
@@ -39,7 +39,7 @@ fn checkpoint() -> String {
 
 #[test]
 fn a_small_change_to_a_long_document_writes_little() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     run(&mut bench, &["JSON.SET", "k", "$", &checkpoint()]);
     let rows: [&[&str]; 4] = [
         &["JSON.MERGE", "k", "$", r#"{"has_writes":true}"#],
@@ -52,7 +52,7 @@ fn a_small_change_to_a_long_document_writes_little() {
         assert!(
             !run(&mut bench, &["CAIRN.SNAPSHOT", "CREATE", &format!("s{number}")]).starts_with('-')
         );
-        let held = |bench: &Bench| {
+        let held = |bench: &TestEngine| {
             let usage = bench.engine.store().usage();
             usage.live_bytes + usage.kept_bytes
         };
@@ -69,7 +69,7 @@ fn a_small_change_to_a_long_document_writes_little() {
 
 #[test]
 fn vectors_take_the_bytes_of_their_numbers() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     let vector = |of: fn(f64) -> f64| {
         let numbers: Vec<String> =
             (1..=1536).map(|n| format!("{:?}", of(1.0 / f64::from(n)))).collect();
@@ -102,29 +102,29 @@ fn vectors_take_the_bytes_of_their_numbers() {
 #[test]
 #[ignore = "slow"]
 fn depth_length_and_work_are_bounded() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
     run(&mut bench, &["JSON.SET", "k", "$", &format!(r#"{{"a":{}}}"#, nested(126))]);
     let innermost = format!("$.a{}", "[0]".repeat(125));
-    refuses(&mut bench, &["JSON.SET", "k", "$", &"[".repeat(1 << 20)], "127 levels");
-    refuses(&mut bench, &["JSON.SET", "k", "$.a", &nested(127)], "127 levels");
-    refuses(&mut bench, &["JSON.SET", "k", "$.b", &nested(127)], "127 levels");
-    refuses(&mut bench, &["JSON.MERGE", "k", &innermost, "[[]]"], "127 levels");
-    refuses(&mut bench, &["JSON.ARRAPPEND", "k", &innermost, "[]"], "127 levels");
-    refuses(&mut bench, &["JSON.GET", "k", "$..*..*..*..*..*..*"], "the path");
-    refuses(
+    assert_error(&mut bench, &["JSON.SET", "k", "$", &"[".repeat(1 << 20)], "127 levels");
+    assert_error(&mut bench, &["JSON.SET", "k", "$.a", &nested(127)], "127 levels");
+    assert_error(&mut bench, &["JSON.SET", "k", "$.b", &nested(127)], "127 levels");
+    assert_error(&mut bench, &["JSON.MERGE", "k", &innermost, "[[]]"], "127 levels");
+    assert_error(&mut bench, &["JSON.ARRAPPEND", "k", &innermost, "[]"], "127 levels");
+    assert_error(&mut bench, &["JSON.GET", "k", "$..*..*..*..*..*..*"], "the path");
+    assert_error(
         &mut bench,
         &["JSON.DEL", "k", "$..[?(@..[?(@..[?(@..[?(@..*)])])])]"],
         "too much work",
     );
-    refuses(
+    assert_error(
         &mut bench,
         &["JSON.GET", "k", &format!("$[?{}", "(".repeat(50_000))],
         "nested 32 deep",
     );
-    refuses(&mut bench, &["JSON.GET", "k", &".a".repeat(40_000)], "65536 bytes");
+    assert_error(&mut bench, &["JSON.GET", "k", &".a".repeat(40_000)], "65536 bytes");
     run(&mut bench, &["JSON.SET", "k", "$", &format!("[{}0]", "0,".repeat(1000))]);
-    refuses(
+    assert_error(
         &mut bench,
         &["JSON.SET", "k", "$[*]", &format!("\"{}\"", "x".repeat(70_000))],
         "64 MiB",
@@ -133,32 +133,36 @@ fn depth_length_and_work_are_bounded() {
 
 #[test]
 fn a_command_that_fails_late_changes_nothing() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     bench.check(&[(r#"JSON.SET k $ {"a":1,"b":9223372036854775807,"c":[1,2],"d":[]}"#, "+OK")]);
-    refuses(&mut bench, &["JSON.NUMINCRBY", "k", "$.*", "1"], "overflow");
-    refuses(&mut bench, &["JSON.ARRINSERT", "k", "$.*", "1", "0"], "out of bounds");
-    refuses(
+    assert_error(&mut bench, &["JSON.NUMINCRBY", "k", "$.*", "1"], "overflow");
+    assert_error(&mut bench, &["JSON.ARRINSERT", "k", "$.*", "1", "0"], "out of bounds");
+    assert_error(
         &mut bench,
         &["JSON.MSET", "new", "$", "1", "k", "$.a", "2", "k", "$.c[5]", "3"],
         "out of range",
     );
-    bench.admit_no_more_than(100_000);
-    refuses(&mut bench, &["JSON.MSET", "new", "$", "1", "k", "$.a", &checkpoint()], "OOM");
-    refuses(&mut bench, &["JSON.ARRAPPEND", "k", "$.c", &checkpoint()], "OOM");
+    bench.limit_free_space(100_000);
+    assert_error(&mut bench, &["JSON.MSET", "new", "$", "1", "k", "$.a", &checkpoint()], "OOM");
+    assert_error(&mut bench, &["JSON.ARRAPPEND", "k", "$.c", &checkpoint()], "OOM");
 }
 
 // Promise: json.md#limits
 #[test]
 #[ignore = "slow"]
-fn a_long_document_cannot_be_asked_for_without_end() {
-    let mut bench = Bench::new();
+fn mget_reply_size_is_bounded() {
+    let mut bench = TestEngine::new();
     run(&mut bench, &["JSON.SET", "k", "$", &format!(r#""{}""#, "x".repeat(4 << 20))]);
-    refuses(&mut bench, &[&["JSON.MGET"][..], &["k"; 300], &["$"]].concat(), "more than 1 GiB");
+    assert_error(
+        &mut bench,
+        &[&["JSON.MGET"][..], &["k"; 300], &["$"]].concat(),
+        "more than 1 GiB",
+    );
 }
 
 #[test]
 fn a_key_that_is_named_twice_gets_both_values() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     run(&mut bench, &["JSON.SET", "k", "$", &checkpoint()]);
     bench.check(&[("JSON.MSET k $.x {} other $ 1 k $.x.y 2 other $ 3 k $.has_writes 4", "+OK")]);
     assert_eq!(text_of(&mut bench, "k", "$['x','has_writes']"), r#"[{"y":2},4]"#);
@@ -166,10 +170,10 @@ fn a_key_that_is_named_twice_gets_both_values() {
 }
 
 #[test]
-fn a_document_lies_beside_a_key_of_any_length() {
+fn documents_work_with_long_keys() {
     let (text, long) = (format!(r#"{{"a":"{}"}}"#, "x".repeat(9000)), "k".repeat(14_000));
     for command in ["RENAME", "COPY"] {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         run(&mut bench, &["JSON.SET", "k", "$", &text]);
         bench.check(&[("EXPIRE k 100", ":1")]);
         assert!(!run(&mut bench, &[command, "k", &long]).starts_with('-'));
@@ -186,7 +190,7 @@ fn a_document_lies_beside_a_key_of_any_length() {
 
 #[test]
 fn a_staged_text_is_a_document_like_any_other() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     bench.stage(7, checkpoint().as_bytes());
     assert_eq!(bench.run_staged(&[b"JSON.SET", b"k", b"$", b""], &[(3, 7)]), b"+OK\r\n");
     assert_eq!(text_of(&mut bench, "k", "."), checkpoint());
@@ -194,9 +198,9 @@ fn a_staged_text_is_a_document_like_any_other() {
 }
 
 #[test]
-fn a_document_is_restored_once_all_replicas_know_how() {
-    let mut bench = Bench::before_the_switch();
-    let restore = |bench: &mut Bench, text: &[u8]| {
+fn restore_requires_a_recent_engine_version() {
+    let mut bench = TestEngine::before_upgrade();
+    let restore = |bench: &mut TestEngine, text: &[u8]| {
         let payload =
             payload::seal([&[modules::KIND][..], &modules::json(text)].concat(), payload::VERSION);
         bench.run(&[b"RESTORE", b"k", b"0", &payload])

@@ -5,13 +5,13 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
-use crate::values::dumped::Dumped;
+use crate::values::dumped::RdbValue;
 use crate::values::rdb::{Crc64, Target, payload};
-use crate::values::typed::Piece;
+use crate::values::typed::RdbChunk;
 
 /// Larger vector sets are dumped without a graph, because building it would block a transaction too
 /// long.
-const LINKED_MAX: u64 = 10_000;
+const GRAPH_VECTORS_MAX: u64 = 10_000;
 
 /// DUMP key
 pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -19,24 +19,24 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         w.null();
         return Ok(());
     };
-    let value = Dumped::of(&cx.view, &record)?;
-    cx.may_take(value.len())?;
-    cx.may_copy(record.bytes())?;
-    let value = match value.vectors().filter(|set| set.len() <= LINKED_MAX) {
+    let value = RdbValue::of(&cx.view, &record)?;
+    cx.check_element_budget(value.len())?;
+    cx.check_copy_budget(record.bytes())?;
+    let value = match value.vectors().filter(|set| set.len() <= GRAPH_VECTORS_MAX) {
         Some(set) => {
-            cx.may_take(
+            cx.check_element_budget(
                 set.len().pow(2) + (set.format.dimensions * set.format.input_dimensions) as u64,
             )?;
             value.with_graph()?
         }
-        None => value.for_target(Target::Redis)?.0.ready()?,
+        None => value.for_target(Target::Redis)?.0.materialize()?,
     };
     // First pass: compute the length for the bulk header.
     let mut bytes = 1;
-    value.each_piece(&mut |piece| {
+    value.for_each_chunk(&mut |piece| {
         bytes += match piece {
-            Piece::Short(bytes) => bytes.len() as u64,
-            Piece::Long(value) => value.len(),
+            RdbChunk::Short(bytes) => bytes.len() as u64,
+            RdbChunk::Long(value) => value.len(),
         };
         Ok(())
     })?;
@@ -47,12 +47,12 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         w.raw(bytes);
     };
     put(&[value.kind()]);
-    value.each_piece(&mut |piece| match piece {
-        Piece::Short(bytes) => {
+    value.for_each_chunk(&mut |piece| match piece {
+        RdbChunk::Short(bytes) => {
             put(bytes);
             Ok(())
         }
-        Piece::Long(value) => value.read(0..value.len(), &mut put),
+        RdbChunk::Long(value) => value.read(0..value.len(), &mut put),
     })?;
     w.raw(&payload::footer(sum, value.version()));
     w.end_bulk();
@@ -61,11 +61,11 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn the_bytes_are_those_of_the_format() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET n 10", "+OK"),
             ("SET s abc", "+OK"),
@@ -88,8 +88,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_is_put_off() {
-        let mut bench = Bench::new();
+    fn large_dumps_are_deferred() {
+        let mut bench = TestEngine::new();
         bench.run(&[b"SET", b"s", &vec![b'v'; 300_000]]);
         bench.run(&[b"RPUSH", b"l", &vec![b'v'; 300_000]]);
         bench.run(&[b"RPUSH", b"short", &vec![b'v'; 3000]]);

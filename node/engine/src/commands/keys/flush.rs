@@ -44,11 +44,11 @@ fn check_mode(argv: Argv<'_>, len: usize) -> Outcome {
 mod tests {
     use cairn_store::Db;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn flushdb_empties_one_and_flushall_every_database() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for db in [0, 1, 15] {
             bench.db = Db(db);
             bench.check(&[("SET k v EX 10", "+OK")]);
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn staged_arguments_outlive_a_flush() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.stage(7, b"value");
         bench.check(&[("FLUSHALL SYNC", "+OK")]);
         assert_eq!(bench.run_staged(&[b"SET", b"k", b""], &[(2, 7)]), b"+OK\r\n");
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn other_modes_are_errors() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k v", "+OK"),
             ("FLUSHALL foo", "-ERR syntax error"),

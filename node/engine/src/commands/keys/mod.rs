@@ -2,30 +2,30 @@
 
 mod dump;
 mod flush;
-mod moving;
+mod renaming;
 mod restore;
 mod scan;
 mod slots;
 
 pub(super) use dump::dump;
 pub(super) use flush::{flushall, flushdb};
-pub(super) use moving::{copy, move_key, rename, renamenx, swapdb};
-pub(crate) use restore::Survey;
+pub(super) use renaming::{copy, move_key, rename, renamenx, swapdb};
+pub(crate) use restore::PayloadSummary;
 pub(super) use restore::restore;
 pub(super) use scan::{clusterscan, keys, scan};
+pub use slots::parse_slots_reply;
 pub(super) use slots::slots;
-pub use slots::slots_in;
 
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Record;
 
 use crate::base::failure::Outcome;
 use crate::base::seed::mix;
-use crate::keyspace::census::Census;
+use crate::keyspace::key_counts::KeyCounts;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
 /// Number of samples that RANDOMKEY tries before it falls back to the first live key.
-const DRAWS_MAX: u64 = 32;
+const SAMPLES_MAX: u64 = 32;
 
 /// DEL key [key ...], and UNLINK: both leave large values to be freed later
 pub(super) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -76,7 +76,7 @@ pub(super) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 
 /// RANDOMKEY
 pub(super) fn randomkey(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    match draw(cx)? {
+    match sample_key(cx)? {
         Some(record) => w.bulk(&record.key()?),
         None => match first_existing(cx)? {
             Some(name) => w.bulk(&name),
@@ -87,11 +87,11 @@ pub(super) fn randomkey(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_
 }
 
 /// Picks a key using the seed. Returns `None` if no sample hit a live key.
-fn draw<'a>(cx: &ReadContext<'a>) -> Outcome<Option<Record<'a>>> {
-    for attempt in 0..DRAWS_MAX {
+fn sample_key<'a>(cx: &ReadContext<'a>) -> Outcome<Option<Record<'a>>> {
+    for attempt in 0..SAMPLES_MAX {
         match cx.view.random(cx.db, mix(cx.seed.wrapping_add(attempt)))? {
             None => return Ok(None),
-            Some(record) if cx.shows(&record)? => return Ok(Some(record)),
+            Some(record) if cx.is_visible(&record)? => return Ok(Some(record)),
             Some(_) => {}
         }
     }
@@ -101,7 +101,7 @@ fn draw<'a>(cx: &ReadContext<'a>) -> Outcome<Option<Record<'a>>> {
 fn first_existing(cx: &ReadContext<'_>) -> Outcome<Option<Vec<u8>>> {
     let mut first = None;
     cx.view.scan(cx.db, 0, &mut |record| {
-        if first.is_none() && cx.shows(record)? {
+        if first.is_none() && cx.is_visible(record)? {
             first = Some(record.key()?.into_owned());
         }
         Ok(first.is_none())
@@ -111,11 +111,11 @@ fn first_existing(cx: &ReadContext<'_>) -> Outcome<Option<Vec<u8>>> {
 
 /// DBSIZE: counts only live keys, whereas Redis counts expired keys until it reclaims them
 pub(super) fn dbsize(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let hidden = if cx.units.has_all() { 0 } else { cx.units.hidden_keys(&cx.view, cx.db) };
-    let mut census = Census::of(&cx.view, cx.db, cx.now_ms);
+    let hidden = if cx.units.owns_all() { 0 } else { cx.units.hidden_keys(&cx.view, cx.db) };
+    let mut census = KeyCounts::of(&cx.view, cx.db, cx.now_ms);
     if census.is_rough {
-        cx.may_take(census.expires)?;
-        census = Census::within(&cx.view, cx.db, cx.now_ms, u64::MAX);
+        cx.check_element_budget(census.expires)?;
+        census = KeyCounts::within(&cx.view, cx.db, cx.now_ms, u64::MAX);
     }
     let keys = census.keys.saturating_sub(hidden);
     w.int(i64::try_from(keys).unwrap_or(i64::MAX));
@@ -128,11 +128,11 @@ mod tests {
 
     use std::collections::BTreeSet;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn keys_are_counted_and_deleted() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("MSET a 1 b 2 c 3", "+OK"),
             ("EXISTS a b a x", ":3"),
@@ -148,8 +148,8 @@ mod tests {
     }
 
     #[test]
-    fn expired_keys_are_not_there_for_anyone() {
-        let mut bench = Bench::new();
+    fn expired_keys_are_invisible() {
+        let mut bench = TestEngine::new();
         bench.check(&[("SET a 1 PX 10", "+OK"), ("SET b 1 PX 10", "+OK")]);
         bench.advance_ms(10);
         bench.check(&[
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn randomkey_follows_the_seed_and_reaches_every_key() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..20 {
             bench.check(&[(&format!("SET key{n} x"), "+OK")]);
         }

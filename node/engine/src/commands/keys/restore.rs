@@ -7,28 +7,28 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::list::listpack_len;
 use cairn_store::{Edit, Encoding, Key, Meta, Store, Type};
 
-use crate::base::expiry::Time;
+use crate::base::expiry::ExpiryFormat;
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::FOURTH_ENGINE;
+use crate::base::version::ENGINE_V4;
 use crate::commands::streams::cost_of_name;
 use crate::keyspace::WriteContext;
 use crate::values::hash::check_name;
-use crate::values::json::{self, Change};
+use crate::values::json::{self, DocumentChange};
 use crate::values::limits::Limits;
 use crate::values::list::LISTPACK_EMPTY_BYTES;
-use crate::values::members::Stop;
+use crate::values::members::EditError;
 use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, entry_bytes};
 use crate::values::rdb::{
-    self, Part, Refused, StreamPart, entries, fields, modules, payload, read_value,
+    self, Part, RdbError, StreamPart, entries, fields, modules, payload, read_value,
 };
-use crate::values::stream::serial::Maker;
-use crate::values::stream::{self, StreamEdit, TOTALS_BYTES, entry};
-use crate::values::zset::{self, kept_score};
+use crate::values::stream::serial::StreamBuilder;
+use crate::values::stream::{self, STREAM_META_BYTES, StreamEdit, entry};
+use crate::values::zset::{self, stored_score};
 use crate::values::{set, string};
 
 const BAD_FORMAT: &str = "ERR Bad data format";
 /// The engine version that restores JSON documents.
-const WITH_JSON: u16 = 3;
+const JSON_RESTORE_VERSION: u16 = 3;
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -38,23 +38,23 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         return Err(Failure::reply("BUSYKEY Target key name already exists."));
     }
     let deadline_ms = options.deadline_ms(&argv[2], cx.now_ms)?;
-    let content = open(&argv[3], cx.store.fills_limit())?;
+    let content = open(&argv[3], cx.store.uses_full_limit())?;
     // Replicas of older builds refuse a module's value, or its newer forms.
     if let [modules::KIND, value @ ..] = content
         && cx.version
             < if modules::is_cbor(value) || entries::are_entries(value) {
-                FOURTH_ENGINE
+                ENGINE_V4
             } else {
-                WITH_JSON
+                JSON_RESTORE_VERSION
             }
     {
-        return Err(Refused::Unknown("a module's type").into());
+        return Err(RdbError::Unknown("a module's type").into());
     }
-    let survey = Survey::of(content, cx.limits, &cx.store)?;
-    if cx.is_too_late(deadline_ms) {
+    let survey = PayloadSummary::of(content, cx.limits, &cx.store)?;
+    if cx.expires_immediately(deadline_ms) {
         cx.remove(&key)?;
     } else {
-        let hash = crate::observe::recency::in_db(cx.db, key.hash);
+        let hash = crate::observe::recency::db_scoped_hash(cx.db, key.hash);
         put(cx, &key, content, &survey, deadline_ms)?;
         cx.recency.backdate(hash, cx.now_ms, options.idle_seconds, options.uses);
     }
@@ -70,7 +70,7 @@ fn open(given: &[u8], all_know: bool) -> Outcome<&[u8]> {
     let content = payload::open_up_to(given, version_max)
         .ok_or(Failure::reply("ERR DUMP payload version or checksum are wrong"))?;
     match content.first() {
-        Some(kind) if fields::is_kind(*kind) && !all_know => Err(Refused::Malformed.into()),
+        Some(kind) if fields::is_kind(*kind) && !all_know => Err(RdbError::Malformed.into()),
         _ => Ok(content),
     }
 }
@@ -108,23 +108,27 @@ impl Options {
     }
 
     fn deadline_ms(&self, ttl: &[u8], now_ms: u64) -> Outcome<Option<u64>> {
-        let time = if self.is_moment { Time::UNIX_MILLISECONDS } else { Time::MILLISECONDS };
+        let time = if self.is_moment {
+            ExpiryFormat::UNIX_MILLISECONDS
+        } else {
+            ExpiryFormat::MILLISECONDS
+        };
         match parse_i64(ttl) {
             None => Err(WireError::NotInteger.into()),
             Some(0) => Ok(None),
             Some(..0) => Err(Failure::reply("ERR Invalid TTL value, must be >= 0")),
             // Overflow is an error here. In Redis the time wraps around and the key expires
             // immediately.
-            Some(_) => time.positive_deadline(ttl, now_ms, "restore").map(Some),
+            Some(_) => time.parse_positive(ttl, now_ms, "restore").map(Some),
         }
     }
 }
 
-impl From<Refused> for Failure {
-    fn from(refused: Refused) -> Failure {
+impl From<RdbError> for Failure {
+    fn from(refused: RdbError) -> Failure {
         match refused {
-            Refused::Malformed => Failure::reply(BAD_FORMAT),
-            Refused::Unknown(what) => {
+            RdbError::Malformed => Failure::reply(BAD_FORMAT),
+            RdbError::Unknown(what) => {
                 let text = format!("ERR the payload holds {what}, which cannot be restored yet");
                 WireError::Custom(text).into()
             }
@@ -133,7 +137,7 @@ impl From<Refused> for Failure {
 }
 
 /// The type and size of a payload's value, which are needed before it is stored.
-pub(crate) struct Survey {
+pub(crate) struct PayloadSummary {
     pub(crate) ty: Type,
     /// Number of elements.
     pub(crate) len: u64,
@@ -144,15 +148,15 @@ pub(crate) struct Survey {
     encoding: Encoding,
 }
 
-impl Survey {
+impl PayloadSummary {
     /// Scans a payload's content. It may decompress to many times its length, so the scan fails as
     /// soon as it exceeds the memory limit.
-    pub(crate) fn of(content: &[u8], limits: &Limits, store: &Store) -> Outcome<Survey> {
+    pub(crate) fn of(content: &[u8], limits: &Limits, store: &Store) -> Outcome<PayloadSummary> {
         let most = match store.limit_bytes() {
             0 => u64::MAX,
             limit => store.admitted_bytes(limit),
         };
-        let mut survey = Survey {
+        let mut survey = PayloadSummary {
             ty: Type::String,
             len: 0,
             packed_bytes: 2,
@@ -258,10 +262,10 @@ impl Survey {
         let (packed_bytes, cost) = match part {
             StreamPart::Entry(_, strings) => {
                 let lengths = strings.iter().map(|string| string.len() as u64);
-                let len = entry::bytes_at_most(lengths);
+                let len = entry::max_encoded_len(lengths);
                 (entry_bytes(len as usize), Store::element_cost(len))
             }
-            StreamPart::Totals { .. } => (entry_bytes(TOTALS_BYTES as usize), 0),
+            StreamPart::Totals { .. } => (entry_bytes(STREAM_META_BYTES as usize), 0),
             StreamPart::Group { name, .. } | StreamPart::Consumer { name, .. } => {
                 Store::check_name(name)?;
                 (usize::MAX, cost_of_name(name))
@@ -282,7 +286,7 @@ impl Survey {
     pub(crate) fn content_bytes(&self, key_len: usize) -> u64 {
         match (self.ty, self.is_tree()) {
             (Type::String, _) => Store::cost(key_len, self.bytes),
-            (Type::Json, _) => Change::cost_of_whole(key_len, self.bytes),
+            (Type::Json, _) => DocumentChange::cost_of_whole(key_len, self.bytes),
             (_, false) => Store::cost(key_len, self.packed_bytes as u64),
             (ty, true) => {
                 let is_listed = matches!(ty, Type::List | Type::Stream);
@@ -293,8 +297,8 @@ impl Survey {
     }
 }
 
-fn read(mut content: &[u8], each: &mut rdb::Each<'_, Failure>) -> Outcome {
-    let (kind, value) = content.split_first().ok_or(Refused::Malformed)?;
+fn read(mut content: &[u8], each: &mut rdb::PartVisitor<'_, Failure>) -> Outcome {
+    let (kind, value) = content.split_first().ok_or(RdbError::Malformed)?;
     content = value;
     read_value(*kind, &mut content, each)
 }
@@ -305,10 +309,10 @@ fn put(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
     content: &[u8],
-    survey: &Survey,
+    survey: &PayloadSummary,
     deadline_ms: Option<u64>,
 ) -> Outcome {
-    let Survey { ty, encoding, .. } = *survey;
+    let PayloadSummary { ty, encoding, .. } = *survey;
     if ty == Type::String {
         return read(content, &mut |part| match part {
             Part::String(value) => cx.put_string(key, value, encoding, deadline_ms),
@@ -320,7 +324,7 @@ fn put(
         return read(content, &mut |part| match part {
             Part::Json(text) => cx.write_document(
                 key,
-                &Change::Whole(json::parse_restored(text)?.bytes),
+                &DocumentChange::Whole(json::parse_restored(text)?.bytes),
                 deadline_ms,
             ),
             _ => Err(Failure::reply(BAD_FORMAT)),
@@ -344,17 +348,17 @@ fn put_stream(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
     content: &[u8],
-    survey: &Survey,
+    survey: &PayloadSummary,
     meta: Meta,
 ) -> Outcome {
     let version = cx.version;
     let fill = |edit: &mut StreamEdit<'_, '_>| {
-        let mut maker = Maker::new(version);
+        let mut maker = StreamBuilder::new(version);
         read(content, &mut |part| match part {
-            Part::Stream(part) => maker.add(edit, part).map_err(Stop::into_failure),
+            Part::Stream(part) => maker.add(edit, part).map_err(EditError::into_failure),
             _ => Err(Failure::reply(BAD_FORMAT)),
         })?;
-        maker.end(edit).map_err(Stop::into_failure)
+        maker.end(edit).map_err(EditError::into_failure)
     };
     cx.reserve(survey.content_bytes(key.bytes.len()))?;
     if survey.is_tree() {
@@ -376,10 +380,10 @@ fn add_to_tree(edit: &mut Edit<'_>, part: Part<'_>, encoding: Encoding) -> Outco
         Part::Member(member) => edit.put(member, b"")?,
         Part::Field(field, value) => edit.put(field, value)?,
         Part::Expiring(field, value, deadline_ms) => {
-            edit.put_until(field, value, Some(deadline_ms))?
+            edit.put_with_expiry(field, value, Some(deadline_ms))?
         }
         Part::Scored(member, score) => {
-            edit.rank_put(member, kept_score(score, encoding))?.is_none()
+            edit.zset_put(member, stored_score(score, encoding))?.is_none()
         }
     };
     if is_new { Ok(()) } else { Err(Failure::reply(BAD_FORMAT)) }
@@ -397,7 +401,7 @@ fn pack(content: &[u8], ty: Type, encoding: Encoding) -> Outcome<PackedBuf> {
             Part::Element(name) | Part::Member(name) => packed.push(name),
             Part::Field(field, value) => packed.push(field) && packed.push(value),
             Part::Scored(member, score) => {
-                scored.push((member.to_vec(), kept_score(score, encoding)));
+                scored.push((member.to_vec(), stored_score(score, encoding)));
                 true
             }
         };
@@ -426,8 +430,8 @@ fn pack(content: &[u8], ty: Type, encoding: Encoding) -> Outcome<PackedBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::Draws;
-    use crate::commands::test::Bench;
+    use crate::base::seed::SeededRng;
+    use crate::commands::test::TestEngine;
     use crate::values::rdb::tests::{CONTENTS, PAYLOADS, mutated};
     use crate::values::rdb::write;
 
@@ -441,8 +445,8 @@ mod tests {
     }
 
     /// Keys of all types, small and large.
-    fn filled() -> (Bench, Vec<String>) {
-        let mut bench = Bench::new();
+    fn filled() -> (TestEngine, Vec<String>) {
+        let mut bench = TestEngine::new();
         let mut keys = Vec::new();
         for (len, size) in [(1, 1), (5, 40), (100, 8), (600, 3), (3000, 10), (20, 500)] {
             for command in ["SET", "RPUSH", "SADD", "HSET", "ZADD"] {
@@ -496,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dumped_is_restored() {
+    fn dump_and_restore_round_trip() {
         let (mut bench, keys) = filled();
         for key in &keys {
             let key = key.as_bytes();
@@ -522,8 +526,8 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_wrote_is_restored() {
-        let mut bench = Bench::new();
+    fn restores_redis_payloads() {
+        let mut bench = TestEngine::new();
         for (payload, _) in PAYLOADS {
             assert_eq!(bench.run(&[b"RESTORE", b"k", b"0", payload, b"replace"]), b"+OK\r\n");
         }
@@ -536,8 +540,8 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_of_redis_is_as_it_was_there() {
-        let mut bench = Bench::new();
+    fn restores_redis_stream_state() {
+        let mut bench = TestEngine::new();
         let (stream, _) = PAYLOADS.iter().find(|(_, shown)| shown.starts_with("5-1")).expect("one");
         assert_eq!(bench.run(&[b"RESTORE", b"s", b"0", stream]), b"+OK\r\n");
         bench.check(&[
@@ -555,9 +559,9 @@ mod tests {
 
     #[test]
     fn options() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let payload = PAYLOADS[0].0;
-        let restore = |bench: &mut Bench, key: &str, ttl: &str, options: &str| {
+        let restore = |bench: &mut TestEngine, key: &str, ttl: &str, options: &str| {
             let mut words = vec![&b"RESTORE"[..], key.as_bytes(), ttl.as_bytes(), payload];
             words.extend(options.split(' ').filter(|word| !word.is_empty()).map(str::as_bytes));
             String::from_utf8(bench.run(&words)).expect("text").trim_end().to_owned()
@@ -595,8 +599,8 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_changes_nothing() {
-        let mut bench = Bench::new();
+    fn invalid_payloads_change_nothing() {
+        let mut bench = TestEngine::new();
         let member = vec![b'm'; 4_000_001];
         let mut long = vec![2, 1, 0x80, 0x00, 0x3d, 0x09, 0x01];
         long.extend_from_slice(&member);
@@ -635,8 +639,8 @@ mod tests {
     }
 
     #[test]
-    fn unpacking_ends_where_there_could_be_no_room() {
-        let mut bench = Bench::full_at(1 << 20);
+    fn decompression_stops_at_the_memory_limit() {
+        let mut bench = TestEngine::full_at(1 << 20);
         // A hundred compressed elements, each a megabyte of one repeated byte.
         let piece = 2 + 1 + (1 << 20) / 264 * 264;
         let mut element = vec![0x01, b'a', b'a', 0x00, b'a'];
@@ -655,7 +659,7 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn damaged_payloads_leave_a_sound_engine() {
+    fn corrupt_payloads_leave_the_engine_consistent() {
         let (mut bench, keys) = filled();
         let mut contents: Vec<Vec<u8>> =
             CONTENTS.iter().map(|(content, _)| content.to_vec()).collect();
@@ -664,14 +668,14 @@ mod tests {
             let payload = bulk(&bench.run(&[b"DUMP", key.as_bytes()]));
             contents.push(payload::open(&payload).unwrap().to_vec());
         }
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let (mut restored, mut refused) = (0, 0);
         for seed in 0..6000 {
             if seed % 100 == 0 {
                 // Without checkpoints, replaced values are never freed.
-                bench = Bench::new();
+                bench = TestEngine::new();
             }
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             let content = &contents[draws.below(contents.len() as u64) as usize];
             let payload = sealed(&mutated(&mut draws, content));
             let key = [b'0' + draws.below(5) as u8];

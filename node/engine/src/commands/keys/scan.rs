@@ -12,16 +12,16 @@ use cairn_protocol::slot::{SlotId, slot_of, tag_of};
 use cairn_store::{CURSOR_HASH_BITS, Db, cursor_at};
 
 use crate::base::failure::{Failure, Outcome};
-use crate::commands::iterate::{Options, parse_cursor, reply_with_cursor};
+use crate::commands::iterate::{ScanOptions, parse_cursor, reply_with_cursor};
 use crate::keyspace::ReadContext;
-use crate::values::gathered::Gathered;
+use crate::values::string_list::StringList;
 
 /// KEYS pattern
 pub(crate) fn keys(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let pattern = &argv[1];
-    let mut found = Gathered::default();
+    let mut found = StringList::default();
     cx.view.scan(cx.db, 0, &mut |record| {
-        if cx.shows(record)? {
+        if cx.is_visible(record)? {
             let key = record.key()?;
             if pattern == b"*" || glob::matches(pattern, &key, false) {
                 found.push(&key);
@@ -37,20 +37,20 @@ pub(crate) fn keys(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
 pub(crate) fn scan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_cursor(&argv[1])?;
-    let options = Options::of_scan(Args::new(argv, 2))?;
-    let (next, found) = step(cx, cursor, &options, None)?;
+    let options = ScanOptions::of_scan(Args::new(argv, 2))?;
+    let (next, found) = scan_page(cx, cursor, &options, None)?;
     reply_with_cursor(next, &found, w);
     Ok(())
 }
 
 /// Scans one page from `cursor`, optionally within one slot. Returns the next cursor and the keys.
-fn step(
+fn scan_page(
     cx: &mut ReadContext<'_>,
     cursor: u64,
-    options: &Options<'_>,
+    options: &ScanOptions<'_>,
     only: Option<SlotId>,
-) -> Outcome<(u64, Gathered)> {
-    cx.may_take(options.count.min(cx.view.len(cx.db)))?;
+) -> Outcome<(u64, StringList)> {
+    cx.check_element_budget(options.count.min(cx.view.len(cx.db)))?;
     let of_type = |name: &str| options.ty.is_none_or(|ty| ty.eq_ignore_ascii_case(name.as_bytes()));
     // The cursor must stop at the next slot that another shard owns.
     let slot = u16::try_from(cursor >> CURSOR_HASH_BITS).unwrap_or(u16::MAX);
@@ -58,15 +58,15 @@ fn step(
     if gap == Some(slot) {
         return Err(WireError::Elsewhere.into());
     }
-    let (mut found, mut seen) = (Gathered::default(), 0);
+    let (mut found, mut seen) = (StringList::default(), 0);
     let next = cx.view.scan(cx.db, cursor, &mut |record| {
         seen += 1;
-        if cx.shows(record)? && of_type(record.ty().name(record.encoding())) {
+        if cx.is_visible(record)? && of_type(record.ty().name(record.encoding())) {
             let key = record.key()?;
             if only.is_some_and(|only| slot_of(&key) != only) {
                 return Ok(false);
             }
-            if options.fits(&key) {
+            if options.matches(&key) {
                 found.push(&key);
             }
         }
@@ -94,12 +94,12 @@ pub(crate) fn clusterscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
             others.extend(args.take().ok());
         }
     }
-    let options = Options::of_scan(Args::new(Argv::from(&others[..]), 0))?;
-    let (next, found) = match place_of(&argv[1])? {
+    let options = ScanOptions::of_scan(Args::new(Argv::from(&others[..]), 0))?;
+    let (next, found) = match parse_cluster_cursor(&argv[1])? {
         // The first call only returns a cursor that the client can route.
         None => (Some(cursor_at(u64::from(only.unwrap_or_default().get()), 0)), None),
         Some(cursor) => {
-            let (next, found) = step(cx, cursor, &options, only)?;
+            let (next, found) = scan_page(cx, cursor, &options, only)?;
             let is_over = |next: &u64| only.is_some_and(|only| slot_at(*next) != only);
             (Some(next).filter(|next| *next != 0 && !is_over(next)), Some(found))
         }
@@ -125,7 +125,7 @@ fn slot_at(cursor: u64) -> SlotId {
 }
 
 /// Parses a CLUSTERSCAN cursor. Returns `None` for the initial cursor.
-fn place_of(text: &[u8]) -> Outcome<Option<u64>> {
+fn parse_cluster_cursor(text: &[u8]) -> Outcome<Option<u64>> {
     if text == b"0" {
         return Ok(None);
     }
@@ -142,11 +142,11 @@ fn place_of(text: &[u8]) -> Outcome<Option<u64>> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn keys_matches_and_hides_the_expired() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("KEYS *", "*0"),
             ("MSET one 1 two 2", "+OK"),
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn refuses_what_redis_refuses() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SCAN x", "-ERR invalid cursor"),
             ("SCAN 0 COUNT 0", "-ERR syntax error"),
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn scan_sees_every_key_that_stays_and_bounds_each_step() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let names: BTreeSet<String> = (0..500).map(|n| format!("key:{n}")).collect();
         for name in &names {
             bench.run(&[b"SET", name.as_bytes(), b"v"]);
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn scan_sees_what_stays_while_other_keys_come_and_go() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let stay: BTreeSet<String> = (0..200).map(|n| format!("stay:{n}")).collect();
         for name in &stay {
             bench.run(&[b"SET", name.as_bytes(), b"v"]);
@@ -219,8 +219,8 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_gone_through_by_slots() {
-        let mut bench = Bench::new();
+    fn clusterscan_iterates_by_slot() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("MSET foo 1 {foo}b 2 a 3 b 4", "+OK"),
             ("CLUSTERSCAN 0", "*2|$9|0-{06S}-0|*0"),
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn scan_filters_by_type_and_pattern() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("MSET a 1 b 2", "+OK"),
             ("SCAN 0 TYPE string MATCH a", "*2|$1|0|*1|$1|a"),
@@ -258,7 +258,7 @@ mod tests {
         ]);
     }
 
-    fn walk(bench: &mut Bench, count: u64) -> (BTreeSet<String>, usize) {
+    fn walk(bench: &mut TestEngine, count: u64) -> (BTreeSet<String>, usize) {
         let (mut cursor, mut seen, mut steps) = (b"0".to_vec(), BTreeSet::new(), 0);
         loop {
             let reply = bench.run(&[b"SCAN", &cursor, b"COUNT", count.to_string().as_bytes()]);

@@ -5,18 +5,18 @@ use cairn_protocol::slot::SLOTS;
 
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
-use crate::keyspace::units::Holding;
+use crate::keyspace::units::UnitState;
 
 /// `_slots`: replies with a string of slot ranges, each a first and a last slot of two bytes.
 pub(crate) fn slots(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let own = cx.units.runs().filter(|(run, held)| *held == Holding::Own && run.first.db() == 0);
+    let own = cx.units.runs().filter(|(run, held)| *held == UnitState::Own && run.first.db() == 0);
     let ends = own.flat_map(|(run, _)| [run.first.get(), run.last.get().min(SLOTS - 1)]);
     w.bulk(&ends.flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
     Ok(())
 }
 
 /// Parses the inclusive slot ranges of a `_slots` reply. Returns `None` for any other reply.
-pub fn slots_in(reply: &[u8]) -> Option<Vec<(u16, u16)>> {
+pub fn parse_slots_reply(reply: &[u8]) -> Option<Vec<(u16, u16)>> {
     let line = reply.strip_prefix(b"$")?.iter().position(|&byte| byte == b'\n')?;
     let runs = reply.get(line + 2..)?.strip_suffix(b"\r\n")?.chunks_exact(4);
     let slot = |low, high| u16::from_le_bytes([low, high]);

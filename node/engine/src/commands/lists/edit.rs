@@ -6,22 +6,22 @@ use cairn_store::Key;
 
 use super::{int, range};
 use crate::base::failure::{Failure, Outcome};
-use crate::commands::iterate::invertible;
+use crate::commands::iterate::parse_negatable;
 use crate::keyspace::{WriteContext, cost_of};
-use crate::observe::events::Named;
+use crate::observe::events::EventName;
 use crate::values::list::equals;
 
 /// LSET key index element
 pub(crate) fn lset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (key, element) = (cx.key(&argv[1]), &argv[3]);
-    let place = cx.read_list(&key, |list| Ok(list.place(int(&argv[2])?)))?;
+    let place = cx.read_list(&key, |list| Ok(list.resolve_index(int(&argv[2])?)))?;
     let place = place.ok_or(WireError::NoSuchKey)?;
     let place = place.ok_or_else(|| Failure::reply("ERR index out of range"))?;
     let limit = cx.limits.list();
     cx.change_list(&key, cost_of([element].into_iter()), |list| {
-        list.will_grow(limit, 1, element.len() as u64)?;
+        list.before_grow(limit, 1, element.len() as u64)?;
         list.set(place, element)?;
-        list.has_shrunk(limit)
+        list.after_shrink(limit)
     })?;
     w.ok();
     Ok(())
@@ -52,7 +52,7 @@ pub(crate) fn linsert(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     };
     let limit = cx.limits.list();
     let len = cx.change_list(&key, cost_of([element].into_iter()), |list| {
-        list.will_grow(limit, 1, element.len() as u64)?;
+        list.before_grow(limit, 1, element.len() as u64)?;
         list.insert(place, element)?;
         Ok(list.len())
     })?;
@@ -62,13 +62,13 @@ pub(crate) fn linsert(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
 
 /// LREM key count element
 pub(crate) fn lrem(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (key, count) = (cx.key(&argv[1]), invertible(&argv[2])?);
-    let places = places_of(cx, &key, &argv[3], count)?;
+    let (key, count) = (cx.key(&argv[1]), parse_negatable(&argv[2])?);
+    let places = find_indexes(cx, &key, &argv[3], count)?;
     let limit = cx.limits.list();
     if !places.is_empty() {
         cx.change_list(&key, 0, |list| {
             list.remove_each(&places)?;
-            list.has_shrunk(limit)
+            list.after_shrink(limit)
         })?;
     }
     w.int(places.len() as i64);
@@ -77,7 +77,7 @@ pub(crate) fn lrem(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 
 /// Returns the ascending indexes of the first `count` elements equal to `wanted`: the last ones if
 /// `count` is negative, all if it is 0.
-fn places_of(
+fn find_indexes(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
     wanted: &[u8],
@@ -111,7 +111,7 @@ pub(crate) fn ltrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     })?;
     let limit = cx.limits.list();
     if kept == Some(None) {
-        cx.note_event(&Named::LTRIM, &key);
+        cx.emit_event(&EventName::LTRIM, &key);
     }
     match kept.flatten() {
         None => {}
@@ -121,7 +121,7 @@ pub(crate) fn ltrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         Some(kept) => cx.change_list(&key, 0, |list| {
             list.remove(kept.end, list.len() - kept.end)?;
             list.remove(0, kept.start)?;
-            list.has_shrunk(limit)
+            list.after_shrink(limit)
         })?,
     }
     w.ok();
@@ -130,14 +130,14 @@ pub(crate) fn ltrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
     const NOT_INTEGER: &str = "-ERR value is not an integer or out of range";
 
     #[test]
     fn elements_are_set_and_inserted() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("RPUSH l a b c", ":3"),
             ("LSET l 0 x", "+OK"),
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn elements_are_removed_from_either_end() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("RPUSH l a b a c a b a", ":7"),
             ("LREM l 1 a", ":1"),
@@ -185,8 +185,8 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_outside_is_trimmed() {
-        let mut bench = Bench::new();
+    fn ltrim_keeps_only_the_range() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("RPUSH l a b c d e", ":5"),
             ("LTRIM l 1 -2", "+OK"),

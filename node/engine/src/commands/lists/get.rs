@@ -4,9 +4,9 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{count, int, range};
+use super::{int, parse_count, range};
 use crate::base::failure::{Failure, Outcome};
-use crate::commands::iterate::invertible;
+use crate::commands::iterate::parse_negatable;
 use crate::keyspace::ReadContext;
 use crate::values::list::{List, equals};
 use crate::values::string;
@@ -24,11 +24,11 @@ pub(crate) fn lindex(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         w.null();
         return Ok(());
     };
-    let Some(place) = list.place(int(&argv[2])?) else {
+    let Some(place) = list.resolve_index(int(&argv[2])?) else {
         w.null();
         return Ok(());
     };
-    list.show(place, &mut |_, element| string::reply_value(element, w).map(|()| false))
+    list.visit_at(place, &mut |_, element| string::reply_value(element, w).map(|()| false))
 }
 
 /// LRANGE key start stop
@@ -40,7 +40,7 @@ pub(crate) fn lrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     };
     let range = range(start, stop, list.len());
     let mut left = range.end - range.start;
-    cx.may_take(left)?;
+    cx.check_element_budget(left)?;
     w.array(left as usize);
     if left == 0 {
         return Ok(());
@@ -52,7 +52,7 @@ pub(crate) fn lrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 }
 
 /// The arguments of LPOS.
-struct Search<'a> {
+struct LposQuery<'a> {
     element: &'a [u8],
     /// Matches to skip.
     skip: u64,
@@ -65,11 +65,15 @@ struct Search<'a> {
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
 pub(crate) fn lpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let search = Search::parse(argv)?;
+    let search = LposQuery::parse(argv)?;
     let matches = match cx.list(&argv[1])? {
         Some(list) => {
             let all = list.len();
-            cx.may_take(if search.look_at == 0 { all } else { search.look_at.min(all) })?;
+            cx.check_element_budget(if search.look_at == 0 {
+                all
+            } else {
+                search.look_at.min(all)
+            })?;
             search.run(&list)?
         }
         None => Vec::new(),
@@ -85,14 +89,14 @@ pub(crate) fn lpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     Ok(())
 }
 
-impl Search<'_> {
-    fn parse(argv: Argv<'_>) -> Outcome<Search<'_>> {
+impl LposQuery<'_> {
+    fn parse(argv: Argv<'_>) -> Outcome<LposQuery<'_>> {
         let (mut rank, mut count_to, mut look_at) = (1, None, 0);
         let mut args = Args::new(argv, 2);
         let element = args.take()?;
         while !args.is_empty() {
             if let Some(text) = args.keyword_with_value("RANK") {
-                rank = invertible(text)?;
+                rank = parse_negatable(text)?;
                 if rank == 0 {
                     return Err(Failure::reply(
                         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
@@ -100,15 +104,15 @@ impl Search<'_> {
                     ));
                 }
             } else if let Some(text) = args.keyword_with_value("COUNT") {
-                count_to = Some(count(text, 0, "ERR COUNT can't be negative")?);
+                count_to = Some(parse_count(text, 0, "ERR COUNT can't be negative")?);
             } else if let Some(text) = args.keyword_with_value("MAXLEN") {
-                look_at = count(text, 0, "ERR MAXLEN can't be negative")?;
+                look_at = parse_count(text, 0, "ERR MAXLEN can't be negative")?;
             } else {
                 return Err(WireError::Syntax.into());
             }
         }
         let (skip, reverse) = (rank.unsigned_abs() - 1, rank < 0);
-        Ok(Search { element, skip, reverse, count: count_to, look_at })
+        Ok(LposQuery { element, skip, reverse, count: count_to, look_at })
     }
 
     fn run(&self, list: &List<'_>) -> Outcome<Vec<u64>> {
@@ -135,13 +139,13 @@ impl Search<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
-    fn elements_are_read_by_place() {
-        let mut bench = Bench::new();
+    fn elements_are_read_by_index() {
+        let mut bench = TestEngine::new();
         let not_integer = "-ERR value is not an integer or out of range";
         bench.check(&[
             ("RPUSH l a b c", ":3"),
@@ -173,8 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn places_of_elements_are_found() {
-        let mut bench = Bench::new();
+    fn lpos_finds_indexes() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("RPUSH l a b c 1 2 3 c c", ":8"),
             ("LPOS l c", ":2"),
@@ -199,8 +203,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_is_put_off_before_a_byte_is_written() {
-        let mut bench = Bench::new();
+    fn large_reads_are_deferred_before_replying() {
+        let mut bench = TestEngine::new();
         let elements: Vec<String> = (0..1001).map(|n| format!("e{n}")).collect();
         bench.check(&[(&format!("RPUSH l {}", elements.join(" ")), ":1001")]);
         for command in ["LRANGE l 0 -1", "LPOS l x"] {

@@ -2,15 +2,15 @@
 
 mod edit;
 mod get;
-mod moving;
 mod pop;
 mod push;
+mod transfer;
 
 pub(super) use edit::{linsert, lrem, lset, ltrim};
 pub(super) use get::{lindex, llen, lpos, lrange};
-pub(super) use moving::{lmove, lmovem, rpoplpush};
 pub(super) use pop::{lmpop, lpop, rpop};
 pub(super) use push::{lpush, lpushx, rpush, rpushx};
+pub(super) use transfer::{lmove, lmovem, rpoplpush};
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
@@ -19,7 +19,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::values::list::End;
 
 /// Parses LEFT or RIGHT.
-pub(crate) fn end(word: &[u8]) -> Outcome<End> {
+pub(crate) fn parse_end(word: &[u8]) -> Outcome<End> {
     match word {
         _ if word.eq_ignore_ascii_case(b"left") => Ok(End::Left),
         _ if word.eq_ignore_ascii_case(b"right") => Ok(End::Right),
@@ -32,7 +32,7 @@ fn int(text: &[u8]) -> Outcome<i64> {
 }
 
 /// Parses a count of at least `least`, or fails with the error `refusal`.
-fn count(text: &[u8], least: u64, refusal: &'static str) -> Outcome<u64> {
+fn parse_count(text: &[u8], least: u64, refusal: &'static str) -> Outcome<u64> {
     parse_i64(text)
         .and_then(|count| u64::try_from(count).ok())
         .filter(|&count| count >= least)

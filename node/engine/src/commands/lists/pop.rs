@@ -5,10 +5,10 @@ use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
-use super::{count, end};
+use super::{parse_count, parse_end};
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
-use crate::observe::events::Named;
+use crate::observe::events::EventName;
 use crate::values::list::End;
 use crate::values::string;
 
@@ -32,12 +32,14 @@ fn pop(
     let key = cx.key(&argv[1]);
     let wanted = match argv.len() {
         2 => None,
-        3 => Some(count(&argv[2], 0, "ERR value is out of range, must be positive")?),
+        3 => Some(parse_count(&argv[2], 0, "ERR value is out of range, must be positive")?),
         _ => return Err(WireError::WrongArity(command.spec().name).into()),
     };
     let popped = match wanted {
         None => cx.read_list(&key, |list| {
-            list.inwards(end, 1, &mut |_, element| string::reply_value(element, w).map(|()| true))?;
+            list.walk_from_end(end, 1, &mut |_, element| {
+                string::reply_value(element, w).map(|()| true)
+            })?;
             Ok(1)
         })?,
         Some(wanted) => reply_from_end(cx, &key, end, wanted, w)?,
@@ -66,7 +68,7 @@ fn reply_from_end(
     cx.read_list(key, |list| {
         let popped = wanted.min(list.len());
         w.array(popped as usize);
-        list.inwards(end, popped, &mut |_, element| {
+        list.walk_from_end(end, popped, &mut |_, element| {
             string::reply_value(element, w).map(|()| true)
         })?;
         Ok(popped)
@@ -74,8 +76,8 @@ fn reply_from_end(
 }
 
 /// Returns the keyspace event for a pop at `end`.
-pub(super) fn popped_at(end: End) -> Named {
-    if end == End::Left { Named::LPOP } else { Named::RPOP }
+pub(super) fn pop_event(end: End) -> EventName {
+    if end == End::Left { EventName::LPOP } else { EventName::RPOP }
 }
 
 /// Removes elements at an end.
@@ -84,24 +86,24 @@ pub(super) fn remove(cx: &mut WriteContext<'_>, key: &Key<'_>, end: End, count: 
         return Ok(());
     }
     let limit = cx.limits.list();
-    cx.name_changes(popped_at(end));
+    cx.set_event(pop_event(end));
     cx.change_list(key, 0, |list| {
         list.pop(end, count)?;
-        list.has_shrunk(limit)
+        list.after_shrink(limit)
     })
 }
 
 /// LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
 pub(crate) fn lmpop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let keys = count(&argv[1], 1, "ERR numkeys should be greater than 0")?;
+    let keys = parse_count(&argv[1], 1, "ERR numkeys should be greater than 0")?;
     let where_at = usize::try_from(keys).unwrap_or(usize::MAX).saturating_add(2);
-    let end = end(argv.get(where_at).ok_or(WireError::Syntax)?)?;
+    let end = parse_end(argv.get(where_at).ok_or(WireError::Syntax)?)?;
     let wanted = match argv.len() - where_at {
         1 => 1,
         3 if argv[where_at + 1].eq_ignore_ascii_case(b"count") => {
-            count(&argv[where_at + 2], 1, "ERR count should be greater than 0")?
+            parse_count(&argv[where_at + 2], 1, "ERR count should be greater than 0")?
         }
-        _ => return lmpop_misspelt(argv, where_at),
+        _ => return lmpop_argument_error(argv, where_at),
     };
     for name in argv.iter().take(where_at).skip(2) {
         let key = cx.key(name);
@@ -119,11 +121,11 @@ pub(crate) fn lmpop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 /// Reports invalid arguments after LEFT or RIGHT. An invalid count takes precedence over a syntax
 /// error.
-fn lmpop_misspelt(argv: Argv<'_>, where_at: usize) -> Outcome {
+fn lmpop_argument_error(argv: Argv<'_>, where_at: usize) -> Outcome {
     if argv.get(where_at + 1).is_some_and(|word| word.eq_ignore_ascii_case(b"count"))
         && let Some(text) = argv.get(where_at + 2)
     {
-        count(text, 1, "ERR count should be greater than 0")?;
+        parse_count(text, 1, "ERR count should be greater than 0")?;
     }
     Err(WireError::Syntax.into())
 }
@@ -132,11 +134,11 @@ fn lmpop_misspelt(argv: Argv<'_>, where_at: usize) -> Outcome {
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn elements_are_popped_at_either_end() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let out_of_range = "-ERR value is out of range, must be positive";
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         bench.check(&[
@@ -158,13 +160,13 @@ mod tests {
             ("LPOP s", wrong_type),
             ("RPOP s 0", wrong_type),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("LPOP l", "_"), ("LPOP l 1", "_"), ("LMPOP 1 l LEFT", "_")]);
     }
 
     #[test]
     fn the_first_list_that_is_there_is_popped() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let numkeys = "-ERR numkeys should be greater than 0";
         bench.check(&[
             ("RPUSH l a b c d", ":4"),

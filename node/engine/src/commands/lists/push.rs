@@ -18,15 +18,15 @@ pub(crate) fn rpush(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 /// LPUSHX key element [element ...]
 pub(crate) fn lpushx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    push_if_there(cx, argv, End::Left, w)
+    push_if_exists(cx, argv, End::Left, w)
 }
 
 /// RPUSHX key element [element ...]
 pub(crate) fn rpushx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    push_if_there(cx, argv, End::Right, w)
+    push_if_exists(cx, argv, End::Right, w)
 }
 
-fn push_if_there(
+fn push_if_exists(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
     end: End,
@@ -45,7 +45,7 @@ fn push(cx: &mut WriteContext<'_>, argv: Argv<'_>, end: End, w: &mut Writer<'_>)
     let bytes: u64 = elements().map(|element| element.len() as u64).sum();
     let len =
         cx.change_list(&cx.key(&argv[1]), cost_of(elements()), |list: &mut ListEdit<'_, '_>| {
-            list.will_grow(limit, count, bytes)?;
+            list.before_grow(limit, count, bytes)?;
             for element in elements() {
                 list.push(end, element)?;
             }
@@ -57,11 +57,11 @@ fn push(cx: &mut WriteContext<'_>, argv: Argv<'_>, end: End, w: &mut Writer<'_>)
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn elements_are_pushed_one_after_another() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         bench.check(&[
             ("RPUSH l a b", ":2"),
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_large_list_answers_as_a_small_one() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..3000 {
             let element = format!("element:{n}");
             let reply = bench.run(&[b"RPUSH", b"l", element.as_bytes()]);
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn elements_may_be_long() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for len in [1000, 1001, 5000, 16_400, 100_000] {
             let long = vec![b'v'; len];
             bench.run(&[b"RPUSH", b"l", &long, b"short"]);
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn encodings_are_those_of_redis() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         // 12 bytes each plus 7 of listpack overhead: 681 elements take 8179 bytes.
         for n in 0..681 {
             bench.run(&[b"RPUSH", b"l", format!("element{n:03}").as_bytes()]);
@@ -164,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_noted_and_only_a_change() {
-        let mut bench = Bench::new();
+    fn only_real_changes_are_counted() {
+        let mut bench = TestEngine::new();
         let elements: Vec<String> = (0..400).map(|n| format!("element:{n}")).collect();
         for key in ["small", "large"] {
             let many = if key == "large" { &elements[..] } else { &elements[..4] };
@@ -198,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_store_adds_nothing_and_removes() {
-        let mut bench = Bench::full_at(256 * 1024);
+    fn full_store_rejects_pushes_but_allows_removal() {
+        let mut bench = TestEngine::full_at(256 * 1024);
         let value = vec![b'x'; 900];
         let refused = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n";
         let mut len = 0;

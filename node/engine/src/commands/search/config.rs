@@ -10,7 +10,7 @@ use crate::search::request::RESULTS_MAX;
 
 /// RediSearch's numeric settings that truncate results or tune its internals. They are accepted and
 /// ignored: results are always complete.
-const HARMLESS: [&str; 11] = [
+const IGNORED_SETTINGS: [&str; 11] = [
     "TIMEOUT",
     "MINPREFIX",
     "MAXEXPANSIONS",
@@ -41,7 +41,7 @@ pub(crate) fn config(_: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         let is = |word: &[u8], other: &str| word.eq_ignore_ascii_case(other.as_bytes());
         let mut taken = settings.iter().chain(&[("ON_TIMEOUT", "return")]);
         if taken.any(|setting| is(name, setting.0) && is(value, setting.1))
-            || HARMLESS.iter().any(|other| is(name, other)) && parse_i64(value).is_some()
+            || IGNORED_SETTINGS.iter().any(|other| is(name, other)) && parse_i64(value).is_some()
         {
             w.ok();
             return Ok(());

@@ -7,10 +7,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Tree};
 
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::FOURTH_ENGINE;
+use crate::base::version::ENGINE_V4;
 use crate::index::catalogue;
-use crate::index::definition::{Definition, encode, push, push_apart};
-use crate::index::elements::State;
+use crate::index::definition::{Definition, encode, push, push_separated};
+use crate::index::elements::IndexState;
 use crate::index::postings::DOCUMENT;
 use crate::keyspace::WriteContext;
 use crate::query::text::words::TextVersion;
@@ -18,17 +18,17 @@ use crate::query::text::words::TextVersion;
 /// Maximum number of keys that one `FT.DROPINDEX ... DD` deletes.
 pub(crate) const DELETED_MAX: usize = 10_000;
 /// The longest name of an index or alias.
-const NAME_MAX: usize = 1000;
+const NAME_BYTES_MAX: usize = 1000;
 
 fn check_name(name: &[u8]) -> Outcome {
     match name.len() {
-        1..=NAME_MAX => Ok(()),
+        1..=NAME_BYTES_MAX => Ok(()),
         _ => Err(Failure::reply("ERR the name of an index has 1 to 1000 bytes")),
     }
 }
 
 fn check_readable(cx: &WriteContext<'_>, definition: &Definition) -> Outcome {
-    match definition.is_newer && cx.version < FOURTH_ENGINE {
+    match definition.is_newer && cx.version < ENGINE_V4 {
         true => Err(Failure::reply(
             "ERR a member of an older build could not read this definition: finish the upgrade",
         )),
@@ -36,16 +36,16 @@ fn check_readable(cx: &WriteContext<'_>, definition: &Definition) -> Outcome {
     }
 }
 
-fn rest<'a>(argv: Argv<'a>, from: usize) -> Vec<&'a [u8]> {
+fn args_from<'a>(argv: Argv<'a>, from: usize) -> Vec<&'a [u8]> {
     (from..argv.len()).filter_map(|at| argv.get(at)).collect()
 }
 
 /// FT.CREATE index ... SCHEMA field ...
 pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let (name, words) = (&argv[1], rest(argv, 2));
+    let (name, words) = (&argv[1], args_from(argv, 2));
     check_name(name)?;
     let arguments = Argv::from(&words[..]);
-    let version = match cx.version < FOURTH_ENGINE || &argv[0] == CREATE_ASCII {
+    let version = match cx.version < ENGINE_V4 || &argv[0] == CREATE_ASCII {
         true => TextVersion::Ascii,
         false => TextVersion::Unicode,
     };
@@ -61,7 +61,8 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let bytes = Store::cost(name.len() + 1, kept.len() as u64) + Store::cost(name.len() + 1, 0);
     cx.reserve(bytes + Store::list_cost())?;
     let has_keys = !definition.skips_existing && !cx.store.is_empty(cx.db);
-    let state = State { looked_at: has_keys.into(), identity: cx.seed, ..State::default() };
+    let state =
+        IndexState { looked_at: has_keys.into(), identity: cx.seed, ..IndexState::default() };
     let db = cx.db;
     cx.change_indexes(&[name], |store| catalogue::create(store, db, name, &kept, state))?;
     w.ok();
@@ -81,13 +82,13 @@ pub(crate) fn alter(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     }
     let view = cx.store.view();
     let (mut index, tree) = catalogue::find(&view, cx.db, &argv[1])?;
-    let mut state = State::of(&tree)?;
+    let mut state = IndexState::of(&tree)?;
     let mut kept = index.kept.clone();
-    let words = rest(argv, args.position());
+    let words = args_from(argv, args.position());
     index.definition.extend(Argv::from(&words[..]))?;
     check_readable(cx, &index.definition)?;
-    match cx.version >= FOURTH_ENGINE {
-        true => push_apart(&mut kept, Argv::from(&words[..]), &index.definition),
+    match cx.version >= ENGINE_V4 {
+        true => push_separated(&mut kept, Argv::from(&words[..]), &index.definition),
         false => push(&mut kept, Argv::from(&words[..])),
     }
     cx.reserve(Store::cost(index.name.len() + 1, kept.len() as u64))?;
@@ -110,12 +111,12 @@ pub(crate) fn drop_index(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     let view = cx.store.view();
     let (db, name) = (cx.db, catalogue::resolve(&view, cx.db, &argv[1])?);
     // An index with an unreadable definition must still be droppable: there is no other remedy.
-    let tree = match cx.version >= FOURTH_ENGINE {
+    let tree = match cx.version >= ENGINE_V4 {
         true => catalogue::tree(&view, db, &name)?,
         false => catalogue::find(&view, db, &name)?.1,
     };
     let keys = if deletes { keys_of_index(&tree)? } else { Vec::new() };
-    let left = State::of(&tree)?.documents.saturating_sub(keys.len() as u64);
+    let left = IndexState::of(&tree)?.documents.saturating_sub(keys.len() as u64);
     let is_done = !deletes || left == 0;
     if is_done {
         let aliases = cx.aliases_of(&name);

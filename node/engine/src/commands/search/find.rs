@@ -5,48 +5,56 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use crate::base::failure::Outcome;
 use crate::index::catalogue;
-use crate::keyspace::{Hold, ReadContext};
+use crate::keyspace::{ReadContext, RootHold};
 use crate::query::budget::Budget;
-use crate::search::answer::{Moment, answer};
+use crate::search::answer::{ReplyContext, answer};
 use crate::search::gather::gather;
-use crate::search::part::Question;
+use crate::search::part::ShardRequest;
 use crate::search::request::Request;
 
 /// FT.SEARCH index query [option ...]
 pub(crate) fn search(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    ask(CommandId::FtSearch, cx, argv, w)
+    run_query(CommandId::FtSearch, cx, argv, w)
 }
 
 /// FT.AGGREGATE index query [option or step ...]
 pub(crate) fn aggregate(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    ask(CommandId::FtAggregate, cx, argv, w)
+    run_query(CommandId::FtAggregate, cx, argv, w)
 }
 
 /// FT.HYBRID index SEARCH query VSIM field vector [option or step ...]
 pub(crate) fn hybrid(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    ask(CommandId::FtHybrid, cx, argv, w)
+    run_query(CommandId::FtHybrid, cx, argv, w)
 }
 
 /// FT.PROFILE index SEARCH|AGGREGATE|HYBRID [LIMITED] QUERY query ...
 pub(crate) fn profile(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    ask(CommandId::FtProfile, cx, argv, w)
+    run_query(CommandId::FtProfile, cx, argv, w)
 }
 
 /// FT.INFO index
 pub(crate) fn info(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    ask(CommandId::FtInfo, cx, argv, w)
+    run_query(CommandId::FtInfo, cx, argv, w)
 }
 
 /// FT.TAGVALS index field
 pub(crate) fn tag_values(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    ask(CommandId::FtTagVals, cx, argv, w)
+    run_query(CommandId::FtTagVals, cx, argv, w)
 }
 
-fn ask(command: CommandId, cx: &ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+fn run_query(
+    command: CommandId,
+    cx: &ReadContext<'_>,
+    argv: Argv<'_>,
+    w: &mut Writer<'_>,
+) -> Outcome {
     let request = Request::parse(command, argv)?;
-    let (definition, body) = gather(cx, &request, &Question::default())?;
-    let moment =
-        Moment { budget: Budget::new(cx.hold == Hold::Lock), seed: cx.seed, elapsed_ms: 0.0 };
+    let (definition, body) = gather(cx, &request, &ShardRequest::default())?;
+    let moment = ReplyContext {
+        budget: Budget::new(cx.hold == RootHold::Lock),
+        seed: cx.seed,
+        elapsed_ms: 0.0,
+    };
     // Cursors are kept by the server, so in a transaction or script the first page has all rows.
     if let Some(mut pages) = answer(&request, (&definition, vec![body]), moment, w)? {
         pages.write_all(w);

@@ -10,7 +10,7 @@ use crate::index::definition::with_synonyms;
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::query::syntax::schema::Schema;
 use crate::query::text::synonyms::Synonyms;
-use crate::query::text::words::{MAX_WORD, normal_form};
+use crate::query::text::words::{MAX_WORD_BYTES, normal_form};
 
 /// Size limit of an index's synonyms, which every search copies.
 const SYNONYMS_BYTES_MAX: usize = 512 << 10;
@@ -20,8 +20,9 @@ pub(crate) fn update(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let (index, _) = catalogue::find(&cx.store.view(), cx.db, &argv[1])?;
     let mut args = Args::new(argv, 3);
     args.keyword("SKIPINITIALSCAN");
-    let is_fit =
-        |it: &[u8]| (1..=MAX_WORD).contains(&it.len()) && !it.iter().any(u8::is_ascii_control);
+    let is_fit = |it: &[u8]| {
+        (1..=MAX_WORD_BYTES).contains(&it.len()) && !it.iter().any(u8::is_ascii_control)
+    };
     if args.is_empty() || !argv.iter().skip(2).all(is_fit) {
         return Err(Failure::reply(
             "ERR a group needs a name and terms, each of 1 to 255 bytes without control characters",

@@ -1,11 +1,11 @@
 //! Tests of the search commands.
 
+mod backfill;
 mod bounds;
+mod consistency;
 mod documents;
-mod filling;
-mod follow;
 mod libraries;
-mod moves;
+mod migration;
 mod options;
 mod packed;
 mod recorded;
@@ -16,10 +16,10 @@ mod words;
 
 use cairn_protocol::resp::Proto;
 
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 
 /// Backfills the indexes.
-pub(super) fn index_all(bench: &mut Bench) {
+pub(super) fn index_all(bench: &mut TestEngine) {
     while let Some(slice) = bench.engine.next_to_index() {
         let reply = bench.internal(|out| slice.encode(out));
         assert_eq!(reply, b"+OK\r\n");
@@ -31,27 +31,27 @@ fn words(command: &str) -> Vec<&[u8]> {
     command.split('~').map(str::as_bytes).collect()
 }
 
-pub(super) fn run(bench: &mut Bench, command: &str) -> String {
+pub(super) fn run(bench: &mut TestEngine, command: &str) -> String {
     let reply = bench.run(&words(command)).escape_ascii().to_string();
     reply.replace("\\r\\n", "|").replace("\\'", "'")
 }
 
 #[track_caller]
-pub(super) fn check(bench: &mut Bench, rows: &[(&str, &str)]) {
+pub(super) fn check(bench: &mut TestEngine, rows: &[(&str, &str)]) {
     for (command, wanted) in rows {
         assert_eq!(run(bench, command), format!("{wanted}|"), "{command}");
     }
 }
 
 /// The keys that a query finds in the index `i`, best first.
-fn found(bench: &mut Bench, query: &str) -> String {
+fn found(bench: &mut TestEngine, query: &str) -> String {
     let reply = run(bench, &format!("FT.SEARCH~i~{query}~NOCONTENT"));
     assert!(reply.starts_with('*'), "{query}: {reply}");
     reply.split('|').skip(3).step_by(2).collect::<Vec<_>>().join(" ")
 }
 
-fn with_people() -> Bench {
-    let mut bench = Bench::new();
+fn with_people() -> TestEngine {
+    let mut bench = TestEngine::new();
     check(
         &mut bench,
         &[
@@ -127,7 +127,7 @@ fn replies_have_what_was_asked_for() {
         ],
     );
     let mut bench = with_people();
-    bench.speak(Proto::Resp3);
+    bench.set_proto(Proto::Resp3);
     check(
         &mut bench,
         &[(
@@ -175,7 +175,7 @@ fn fields_that_come_later_are_indexed_too() {
 }
 
 #[test]
-fn what_has_expired_is_not_found() {
+fn expired_keys_are_not_found() {
     let mut bench = with_people();
     check(
         &mut bench,
@@ -186,7 +186,7 @@ fn what_has_expired_is_not_found() {
 }
 
 #[test]
-fn options_that_are_not_there_are_errors_that_say_so() {
+fn unsupported_options_give_clear_errors() {
     let mut bench = with_people();
     for (command, wanted) in [
         ("FT.CREATE~i~TEMPORARY~5~SCHEMA~a~TAG", "TEMPORARY is not supported"),

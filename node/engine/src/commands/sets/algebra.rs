@@ -8,13 +8,13 @@ use cairn_store::{Encoding, Meta, Type};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::values::gathered::Gathered;
 use crate::values::limits::SetLimits;
 use crate::values::members::{Members, require};
 use crate::values::set;
+use crate::values::string_list::StringList;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operation {
+enum SetOp {
     Intersection,
     Union,
     Difference,
@@ -22,27 +22,22 @@ enum Operation {
 
 /// SINTER key [key ...]
 pub(crate) fn sinter(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    read(cx, argv, Operation::Intersection, w)
+    read(cx, argv, SetOp::Intersection, w)
 }
 
 /// SUNION key [key ...]
 pub(crate) fn sunion(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    read(cx, argv, Operation::Union, w)
+    read(cx, argv, SetOp::Union, w)
 }
 
 /// SDIFF key [key ...]
 pub(crate) fn sdiff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    read(cx, argv, Operation::Difference, w)
+    read(cx, argv, SetOp::Difference, w)
 }
 
-fn read(
-    cx: &mut ReadContext<'_>,
-    argv: Argv<'_>,
-    operation: Operation,
-    w: &mut Writer<'_>,
-) -> Outcome {
+fn read(cx: &mut ReadContext<'_>, argv: Argv<'_>, operation: SetOp, w: &mut Writer<'_>) -> Outcome {
     let sources = Sources::read(cx, argv.iter().skip(1))?;
-    cx.may_take(sources.steps(operation))?;
+    cx.check_element_budget(sources.steps(operation))?;
     let result = sources.result(operation)?;
     w.set(result.len());
     result.reply(w);
@@ -51,23 +46,23 @@ fn read(
 
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
 pub(crate) fn sintercard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    count(cx, argv, Operation::Intersection, w)
+    count(cx, argv, SetOp::Intersection, w)
 }
 
 /// SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit]
 pub(crate) fn sunioncard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    count(cx, argv, Operation::Union, w)
+    count(cx, argv, SetOp::Union, w)
 }
 
 /// SDIFFCARD numkeys key [key ...] [LIMIT limit]
 pub(crate) fn sdiffcard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    count(cx, argv, Operation::Difference, w)
+    count(cx, argv, SetOp::Difference, w)
 }
 
 fn count(
     cx: &mut ReadContext<'_>,
     argv: Argv<'_>,
-    operation: Operation,
+    operation: SetOp,
     w: &mut Writer<'_>,
 ) -> Outcome {
     let keys = parse_i64(&argv[1]).and_then(|keys| usize::try_from(keys).ok()).unwrap_or(0);
@@ -77,11 +72,11 @@ fn count(
     if keys > argv.len() - 2 {
         return Err(Failure::reply("ERR Number of keys can't be greater than number of args"));
     }
-    let limit = limit(Args::new(argv, 2 + keys), operation)?;
+    let limit = parse_limit(Args::new(argv, 2 + keys), operation)?;
     let sources = Sources::read(cx, argv.iter().skip(2).take(keys))?;
     // A difference may scan all members before it counts one.
-    let most_steps = if operation == Operation::Difference { u64::MAX } else { limit };
-    cx.may_take(sources.steps(operation).min(most_steps))?;
+    let most_steps = if operation == SetOp::Difference { u64::MAX } else { limit };
+    cx.check_element_budget(sources.steps(operation).min(most_steps))?;
     let mut count = 0;
     sources.walk(operation, &mut |_| {
         count += 1;
@@ -92,11 +87,11 @@ fn count(
 }
 
 /// Parses the options, and returns the count at which to stop.
-fn limit(mut args: Args<'_>, operation: Operation) -> Outcome<u64> {
+fn parse_limit(mut args: Args<'_>, operation: SetOp) -> Outcome<u64> {
     let mut limit = 0;
     while !args.is_empty() {
         // The exact count takes no memory here, so it serves as the estimate.
-        if operation == Operation::Union && args.keyword("APPROX") {
+        if operation == SetOp::Union && args.keyword("APPROX") {
             continue;
         }
         let value = args.keyword_with_value("LIMIT").ok_or(WireError::Syntax)?;
@@ -113,7 +108,7 @@ pub(crate) fn sinterstore(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    store(cx, argv, Operation::Intersection, w)
+    store(cx, argv, SetOp::Intersection, w)
 }
 
 /// SUNIONSTORE destination key [key ...]
@@ -122,18 +117,18 @@ pub(crate) fn sunionstore(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    store(cx, argv, Operation::Union, w)
+    store(cx, argv, SetOp::Union, w)
 }
 
 /// SDIFFSTORE destination key [key ...]
 pub(crate) fn sdiffstore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    store(cx, argv, Operation::Difference, w)
+    store(cx, argv, SetOp::Difference, w)
 }
 
 fn store(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
-    operation: Operation,
+    operation: SetOp,
     w: &mut Writer<'_>,
 ) -> Outcome {
     let names = argv.iter().skip(2);
@@ -179,17 +174,17 @@ impl<'a> Sources<'a> {
     }
 
     /// Estimates the number of members to scan.
-    fn steps(&self, operation: Operation) -> u64 {
+    fn steps(&self, operation: SetOp) -> u64 {
         let lens = self.0.iter().map(Self::len_of);
         match operation {
-            Operation::Intersection => lens.min().unwrap_or(0),
-            Operation::Union => lens.sum(),
-            Operation::Difference => lens.take(1).sum(),
+            SetOp::Intersection => lens.min().unwrap_or(0),
+            SetOp::Union => lens.sum(),
+            SetOp::Difference => lens.take(1).sum(),
         }
     }
 
-    fn result(&self, operation: Operation) -> Outcome<Gathered> {
-        let mut result = Gathered::default();
+    fn result(&self, operation: SetOp) -> Outcome<StringList> {
+        let mut result = StringList::default();
         self.walk(operation, &mut |member| {
             result.push(member);
             true
@@ -198,18 +193,18 @@ impl<'a> Sources<'a> {
     }
 
     /// Calls `visit` for each member of the result, until it returns `false`.
-    fn walk(&self, operation: Operation, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+    fn walk(&self, operation: SetOp, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
         match operation {
-            Operation::Intersection => self.intersection(visit),
-            Operation::Union => {
+            SetOp::Intersection => self.intersection(visit),
+            SetOp::Union => {
                 for (index, set) in self.0.iter().enumerate() {
-                    if !missing_from(&self.0[..index], set, visit)? {
+                    if !visit_difference(&self.0[..index], set, visit)? {
                         break;
                     }
                 }
                 Ok(())
             }
-            Operation::Difference => missing_from(&self.0[1..], &self.0[0], visit).map(drop),
+            SetOp::Difference => visit_difference(&self.0[1..], &self.0[0], visit).map(drop),
         }
     }
 
@@ -237,10 +232,10 @@ impl<'a> Sources<'a> {
     fn encoding(
         &self,
         limits: SetLimits,
-        operation: Operation,
-        result: &Gathered,
+        operation: SetOp,
+        result: &StringList,
     ) -> Outcome<Encoding> {
-        if operation != Operation::Difference || !self.subtracts_in_place() {
+        if operation != SetOp::Difference || !self.subtracts_in_place() {
             return Ok(set::encoding_of(limits, result.iter()));
         }
         // Redis copies the first set and removes the others' members from the copy.
@@ -276,7 +271,7 @@ fn in_all(sets: &[&Members<'_>], member: &[u8]) -> Outcome<bool> {
 
 /// Calls `visit` for each member of `set` that is in none of `others`. Returns `false` if `visit`
 /// stopped early.
-fn missing_from(
+fn visit_difference(
     others: &[Option<Members<'_>>],
     set: &Option<Members<'_>>,
     visit: &mut dyn FnMut(&[u8]) -> bool,
@@ -299,13 +294,13 @@ mod tests {
 
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
     fn results_of_small_sets() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SADD a 1 2 3", ":3"),
             ("SADD b 2 3 4", ":3"),
@@ -324,7 +319,7 @@ mod tests {
             ("SINTERCARD 2 a b limit 0", ":2"),
             ("SINTERCARD 2 a x", ":0"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[
             ("SINTER c a", "~1|$1|3"),
             ("SUNION c", "~1|$1|3"),
@@ -335,7 +330,7 @@ mod tests {
 
     #[test]
     fn results_are_stored_and_replace_what_was_there() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SADD a 1 2 3", ":3"),
             ("SADD b 2 3 4", ":3"),
@@ -358,7 +353,7 @@ mod tests {
 
     #[test]
     fn refuses_what_redis_refuses() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let keys = "-ERR numkeys should be greater than 0";
         bench.check(&[
             ("SADD a 1", ":1"),
@@ -384,7 +379,7 @@ mod tests {
 
     #[test]
     fn large_sets_agree_with_the_standard_library() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let set = |from: u32, to: u32| (from..to).map(|n| format!("m{n}")).collect::<BTreeSet<_>>();
         let sets = [set(0, 2000), set(1000, 2500), set(1990, 2010)];
         for (name, set) in ["a", "b", "c"].iter().zip(&sets) {
@@ -417,7 +412,7 @@ mod tests {
 
     #[test]
     fn encodings_of_results_are_those_of_redis() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let numbers = |n: i64| (0..n).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
         for command in [
             format!("SADD many {}", numbers(500)),

@@ -4,8 +4,8 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Key, Store, Type};
 
 use crate::base::failure::Outcome;
-use crate::keyspace::{Plan, WriteContext};
-use crate::observe::events::Named;
+use crate::keyspace::{MembersPlan, WriteContext};
+use crate::observe::events::EventName;
 use crate::values::members::require;
 use crate::values::set;
 
@@ -26,7 +26,7 @@ fn add_members(cx: &mut WriteContext<'_>, key: &Key<'_>, members: Argv<'_>) -> O
     let count = members.len() as u64;
     let limits = cx.limits.set();
     let fresh = set::encoding_for(limits, &members[0], count);
-    let plan = Plan { ty: Type::Set, fresh, cost };
+    let plan = MembersPlan { ty: Type::Set, fresh, cost };
     cx.change_members(
         key,
         plan,
@@ -65,12 +65,12 @@ pub(crate) fn smove(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     if moved && from.bytes != to.bytes {
         // Add first, so that an OOM error changes nothing.
         let first = cx.event_mark();
-        cx.name_changes(Named::SADD);
+        cx.set_event(EventName::SADD);
         add_members(cx, &to, argv.slice_from(3))?;
         let second = cx.event_mark();
-        cx.name_changes(Named::SREM);
+        cx.set_event(EventName::SREM);
         cx.remove_members(&from, Type::Set, std::iter::once(member))?;
-        cx.put_last_first(first, second);
+        cx.reorder_events(first, second);
     }
     w.int(moved.into());
     Ok(())
@@ -83,7 +83,7 @@ fn is_member(
     to: &Key<'_>,
     member: &[u8],
 ) -> Outcome<bool> {
-    let found = cx.look_at_members(from, Type::Set, |set| set.contains(member))?;
+    let found = cx.read_members(from, Type::Set, |set| set.contains(member))?;
     if found.is_some() {
         cx.find(to, |record| require(record, Type::Set))?;
     }
@@ -92,13 +92,13 @@ fn is_member(
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
     fn members_are_added_and_removed_once() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SADD s a b a", ":2"),
             ("SADD s a c", ":1"),
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_large_set_answers_as_a_small_one() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..3000 {
             let member = format!("member:{n}");
             assert_eq!(bench.run(&[b"SADD", b"s", member.as_bytes()]), b":1\r\n");
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn members_move_or_stay() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SADD s a b", ":2"),
             ("SADD d b", ":1"),
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn encodings_are_those_of_redis_and_stay() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let numbers = |n: i64| (0..n).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
         let rows = [
             ("SADD s 1 2 3".to_owned(), "intset"),
@@ -202,8 +202,8 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_noted_and_only_a_change() {
-        let mut bench = Bench::new();
+    fn only_real_changes_are_counted() {
+        let mut bench = TestEngine::new();
         let members: Vec<String> = (0..400).map(|n| format!("member:{n}")).collect();
         for key in ["small", "large"] {
             let many = if key == "large" { &members[..] } else { &members[..4] };
@@ -230,8 +230,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_store_adds_no_member_and_gives_them_back() {
-        let mut bench = Bench::full_at(256 * 1024);
+    fn full_store_rejects_sadd_but_allows_removal() {
+        let mut bench = TestEngine::full_at(256 * 1024);
         let name = |n: u32| format!("{n}{}", "x".repeat(1000));
         let mut added = 0;
         while bench.run(&[b"SADD", b"s", name(added).as_bytes()]) == b":1\r\n" {

@@ -5,10 +5,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Type};
 
 use crate::base::failure::Outcome;
-use crate::commands::iterate::{Options, parse_cursor, reply_with_cursor};
+use crate::commands::iterate::{ScanOptions, parse_cursor, reply_with_cursor};
 use crate::keyspace::{ReadContext, Touch};
-use crate::values::gathered::Gathered;
 use crate::values::members::Members;
+use crate::values::string_list::StringList;
 
 /// SISMEMBER key member
 pub(crate) fn sismember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -20,7 +20,7 @@ pub(crate) fn sismember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer
 
 /// SMISMEMBER key member [member ...]
 pub(crate) fn smismember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.may_take(argv.len() as u64)?;
+    cx.check_element_budget(argv.len() as u64)?;
     let set = cx.members(&argv[1], Type::Set)?;
     w.array(argv.len() - 2);
     for member in argv.iter().skip(2) {
@@ -43,7 +43,7 @@ pub(crate) fn smembers(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
         w.set(0);
         return Ok(());
     };
-    cx.may_take(set.len())?;
+    cx.check_element_budget(set.len())?;
     w.set(set.len() as usize);
     set.for_each(&mut |member, _| {
         w.bulk(member);
@@ -54,19 +54,19 @@ pub(crate) fn smembers(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
 /// SSCAN key cursor [MATCH pattern] [COUNT count]: a small set is returned in one call, as in Redis
 pub(crate) fn sscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_cursor(&argv[2])?;
-    let mut found = Gathered::default();
+    let mut found = StringList::default();
     let Some(record) = cx.find(&argv[1], Touch::Use)? else {
         reply_with_cursor(0, &found, w);
         return Ok(());
     };
     let set = Members::of(&cx.view, &record, Type::Set)?;
-    let options = Options::of_members(Args::new(argv, 3), Type::Set)?;
+    let options = ScanOptions::of_members(Args::new(argv, 3), Type::Set)?;
     let stepwise = record.encoding() == Encoding::Hashtable;
-    cx.may_take(if stepwise { options.count.min(set.len()) } else { set.len() })?;
+    cx.check_element_budget(if stepwise { options.count.min(set.len()) } else { set.len() })?;
     let (next, mut seen) = (if stepwise { cursor } else { 0 }, 0);
     let next = set.scan(next, &mut |member, _| {
         seen += 1;
-        if options.fits(member) {
+        if options.matches(member) {
             found.push(member);
         }
         Ok(!stepwise || seen < options.count)
@@ -79,13 +79,13 @@ pub(crate) fn sscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
-    fn absent_keys_and_members_are_told() {
-        let mut bench = Bench::new();
+    fn missing_keys_and_members() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SADD s a b", ":2"),
             ("SISMEMBER s a", ":1"),
@@ -102,13 +102,13 @@ mod tests {
             ("SCARD str", WRONG_TYPE),
             ("SMEMBERS str", WRONG_TYPE),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("SMEMBERS s", "~2|$1|a|$1|b"), ("SMEMBERS x", "~0")]);
     }
 
     #[test]
     fn scan_takes_what_redis_takes() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SADD s a b ab", ":3"),
             ("SSCAN s 0", "*2|$1|0|*3|$1|a|$1|b|$2|ab"),
@@ -131,8 +131,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_is_put_off_before_a_byte_is_written() {
-        let mut bench = Bench::new();
+    fn large_reads_are_deferred_before_replying() {
+        let mut bench = TestEngine::new();
         let members: Vec<String> = (0..1001).map(|n| format!("member:{n}")).collect();
         bench.check(&[(&format!("SADD s {}", members.join(" ")), ":1001"), ("SADD t a", ":1")]);
         for command in ["SMEMBERS s", "SRANDMEMBER s 1001", "SINTER s", "SUNION s t", "SDIFF s t"] {

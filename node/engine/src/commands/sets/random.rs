@@ -6,14 +6,14 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Encoding, Key, Meta, Type};
 
 use crate::base::failure::Outcome;
-use crate::base::seed::Draws;
-use crate::commands::iterate::{check_repeats, invertible};
-use crate::keyspace::{Plan, ReadContext, WriteContext};
-use crate::values::gathered::Gathered;
+use crate::base::seed::SeededRng;
+use crate::commands::iterate::{check_sample_count, parse_negatable};
+use crate::keyspace::{MembersPlan, ReadContext, WriteContext};
 use crate::values::set;
+use crate::values::string_list::StringList;
 
 /// A write that only removes members.
-const REMOVAL: Plan = Plan { ty: Type::Set, fresh: Encoding::Listpack, cost: 0 };
+const REMOVAL: MembersPlan = MembersPlan { ty: Type::Set, fresh: Encoding::Listpack, cost: 0 };
 
 /// SPOP key [count]
 pub(crate) fn spop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -29,7 +29,7 @@ pub(crate) fn spop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 }
 
 fn pop_one(cx: &mut WriteContext<'_>, key: &Key<'_>, w: &mut Writer<'_>) -> Outcome {
-    let mut draws = Draws::new(cx.seed);
+    let mut draws = SeededRng::new(cx.seed);
     let popped = cx.change_members(
         key,
         REMOVAL,
@@ -52,7 +52,7 @@ fn pop_one(cx: &mut WriteContext<'_>, key: &Key<'_>, w: &mut Writer<'_>) -> Outc
 /// encoding. The threshold is Redis's.
 fn pop_many(cx: &mut WriteContext<'_>, key: &Key<'_>, count: u64, w: &mut Writer<'_>) -> Outcome {
     const FEW: u64 = 5;
-    let len = cx.look_at_members(key, Type::Set, |set| Ok(set.len()))?.unwrap_or(0);
+    let len = cx.read_members(key, Type::Set, |set| Ok(set.len()))?.unwrap_or(0);
     let popped = count.min(len);
     w.set(popped as usize);
     let left = len - popped;
@@ -60,9 +60,9 @@ fn pop_many(cx: &mut WriteContext<'_>, key: &Key<'_>, count: u64, w: &mut Writer
         return Ok(());
     }
     if left.saturating_mul(FEW) <= popped {
-        return keep_few(cx, key, left, w);
+        return pop_by_rebuilding(cx, key, left, w);
     }
-    let mut draws = Draws::new(cx.seed);
+    let mut draws = SeededRng::new(cx.seed);
     cx.change_members(
         key,
         REMOVAL,
@@ -77,11 +77,16 @@ fn pop_many(cx: &mut WriteContext<'_>, key: &Key<'_>, count: u64, w: &mut Writer
 }
 
 /// Rebuilds the set from `left` random members, and replies with all the others.
-fn keep_few(cx: &mut WriteContext<'_>, key: &Key<'_>, left: u64, w: &mut Writer<'_>) -> Outcome {
-    let mut draws = Draws::new(cx.seed);
-    let mut kept = Gathered::default();
+fn pop_by_rebuilding(
+    cx: &mut WriteContext<'_>,
+    key: &Key<'_>,
+    left: u64,
+    w: &mut Writer<'_>,
+) -> Outcome {
+    let mut draws = SeededRng::new(cx.seed);
+    let mut kept = StringList::default();
     let meta = cx.find(key, |record| Ok(record.meta))?;
-    cx.look_at_members(key, Type::Set, |set| {
+    cx.read_members(key, Type::Set, |set| {
         let (mut unseen, mut wanted) = (set.len(), left);
         set.for_each(&mut |member, _| {
             if draws.below(unseen.max(1)) < wanted {
@@ -112,11 +117,11 @@ fn keep_few(cx: &mut WriteContext<'_>, key: &Key<'_>, left: u64, w: &mut Writer<
 pub(crate) fn srandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let count = match argv.len() {
         2 => None,
-        3 => Some(invertible(&argv[2])?),
+        3 => Some(parse_negatable(&argv[2])?),
         _ => return Err(WireError::Syntax.into()),
     };
     let set = cx.members(&argv[1], Type::Set)?;
-    let mut draws = Draws::new(cx.seed);
+    let mut draws = SeededRng::new(cx.seed);
     let (Some(set), Some(count)) = (&set, count) else {
         return match (set, count) {
             (Some(set), _) => set.random(&mut draws, &mut |member, _| {
@@ -135,8 +140,8 @@ pub(crate) fn srandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
     };
     let repeats = count < 0;
     let wanted = if repeats { count.unsigned_abs() } else { set.len().min(count as u64) };
-    check_repeats(wanted)?;
-    cx.may_take(wanted)?;
+    check_sample_count(wanted)?;
+    cx.check_element_budget(wanted)?;
     w.array(wanted as usize);
     let mut visit = |member: &[u8], _: cairn_store::Value<'_>| {
         w.bulk(member);
@@ -154,12 +159,12 @@ mod tests {
 
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const RANGE: &str = "-ERR value is out of range, must be positive";
 
-    fn filled(members: usize) -> Bench {
-        let mut bench = Bench::new();
+    fn filled(members: usize) -> TestEngine {
+        let mut bench = TestEngine::new();
         let members: Vec<String> = (0..members).map(|n| format!("m{n}")).collect();
         bench.check(&[(&format!("SADD s {}", members.join(" ")), &format!(":{}", members.len()))]);
         bench
@@ -187,7 +192,7 @@ mod tests {
             ("EXISTS s", ":0"),
             ("SADD s m0", ":1"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[
             ("SRANDMEMBER x", "_"),
             ("SRANDMEMBER x 3", "*0"),
@@ -240,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_popped_is_gone_and_the_rest_stays() {
+    fn spop_removes_exactly_the_returned_members() {
         for len in [2, 10, 60, 300] {
             for count in [1, 2, len / 5, len / 2, len - len / 6, len - 1, len, len + 1] {
                 let mut bench = filled(len);
@@ -257,8 +262,8 @@ mod tests {
     }
 
     #[test]
-    fn a_set_of_which_little_is_left_is_made_anew() {
-        let mut bench = Bench::new();
+    fn nearly_emptied_set_is_rebuilt() {
+        let mut bench = TestEngine::new();
         let numbers: Vec<String> = (0..300).map(|n| n.to_string()).collect();
         let rows = [
             (format!("SADD s {}", numbers.join(" ")), 299, "$6|intset"),

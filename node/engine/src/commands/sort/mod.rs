@@ -11,19 +11,19 @@ use cairn_store::{Store, Type, Value};
 
 use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
-use crate::values::gathered::Gathered;
 use crate::values::list::{End, List};
 use crate::values::members::Members;
 use crate::values::string;
+use crate::values::string_list::StringList;
 use crate::values::zset::ZSet;
-use order::sorted;
+use order::sort_indexes;
 use pattern::Pattern;
 
 /// Bytes to collect between checks for free space.
-const ASKED_AHEAD_BYTES: u64 = 1 << 20;
+const SPACE_CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// The options of SORT.
-struct Options<'a> {
+struct SortOptions<'a> {
     by: Option<Pattern<'a>>,
     /// Some BY pattern has no `*`, which disables sorting.
     keeps_order: bool,
@@ -39,7 +39,7 @@ struct Options<'a> {
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]
 /// [STORE destination]
 pub(super) fn sort(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let options = Options::parse(argv, true)?;
+    let options = SortOptions::parse(argv, true)?;
     let mut source = cx.as_reader();
     let Some(destination) = options.destination else {
         let outcome = reply(&mut source, &argv[1], &options, w);
@@ -47,15 +47,15 @@ pub(super) fn sort(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         cx.effects += read;
         return outcome;
     };
-    let mut result = Gathered::default();
-    let chosen = Chosen::find(&mut source, &argv[1], &options)?;
+    let mut result = StringList::default();
+    let chosen = SortResult::find(&mut source, &argv[1], &options)?;
     // A small list can reference a huge value many times, so check for free space while collecting.
     let (mut cost, mut admitted) = (0u64, 0);
-    chosen.show(&mut source, &options, &mut |value| {
+    chosen.for_each(&mut source, &options, &mut |value| {
         cost = cost.saturating_add(Store::element_cost(value.map_or(0, |value| value.len())));
         if cost > admitted {
             cx.admit_gathered(cost)?;
-            admitted = cost.saturating_add(ASKED_AHEAD_BYTES);
+            admitted = cost.saturating_add(SPACE_CHECK_INTERVAL_BYTES);
         }
         match value {
             Some(value) => result.push_value(value)?,
@@ -72,7 +72,7 @@ pub(super) fn sort(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 
 /// Rewrites a SORT that disables sorting into one with ALPHA. Sets are unordered, so Redis sorts
 /// their members to keep scripts deterministic.
-pub(crate) fn by_name<'a>(spec: &Spec, argv: Argv<'a>) -> Option<Vec<&'a [u8]>> {
+pub(crate) fn rewrite_nosort_as_alpha<'a>(spec: &Spec, argv: Argv<'a>) -> Option<Vec<&'a [u8]>> {
     if !matches!(spec.id, CommandId::Sort | CommandId::SortRo) {
         return None;
     }
@@ -86,7 +86,7 @@ pub(crate) fn by_name<'a>(spec: &Spec, argv: Argv<'a>) -> Option<Vec<&'a [u8]>> 
             () => 1,
         };
         match argv.get(at + 1).filter(|_| is(b"BY")) {
-            Some(pattern) => keeps_order |= !Pattern::new(pattern).is_a_pattern(),
+            Some(pattern) => keeps_order |= !Pattern::new(pattern).has_wildcard(),
             None => words.extend((at..at + len).filter_map(|word| argv.get(word))),
         }
         at += len;
@@ -96,18 +96,18 @@ pub(crate) fn by_name<'a>(spec: &Spec, argv: Argv<'a>) -> Option<Vec<&'a [u8]>> 
 
 /// SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]
 pub(super) fn sort_ro(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    reply(cx, &argv[1], &Options::parse(argv, false)?, w)
+    reply(cx, &argv[1], &SortOptions::parse(argv, false)?, w)
 }
 
 fn reply(
     cx: &mut ReadContext<'_>,
     key: &[u8],
-    options: &Options<'_>,
+    options: &SortOptions<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    let chosen = Chosen::find(cx, key, options)?;
+    let chosen = SortResult::find(cx, key, options)?;
     w.array(chosen.places.len() * options.get.len().max(1));
-    chosen.show(cx, options, &mut |value| {
+    chosen.for_each(cx, options, &mut |value| {
         match value {
             Some(value) => string::reply_value(value, w)?,
             None => w.null(),
@@ -117,7 +117,7 @@ fn reply(
 }
 
 /// Stores the elements as a list at `destination`, replacing any old value.
-fn store(cx: &mut WriteContext<'_>, destination: &[u8], elements: &Gathered) -> Outcome {
+fn store(cx: &mut WriteContext<'_>, destination: &[u8], elements: &StringList) -> Outcome {
     let key = cx.key(destination);
     if elements.len() == 0 {
         if cx.exists(&key)? {
@@ -134,14 +134,14 @@ fn store(cx: &mut WriteContext<'_>, destination: &[u8], elements: &Gathered) -> 
     cx.reserve(cost)?;
     let limit = cx.limits.list();
     cx.put_new_list(&key, |list| {
-        list.will_grow(limit, elements.len() as u64, listpack_bytes)?;
+        list.before_grow(limit, elements.len() as u64, listpack_bytes)?;
         elements.iter().try_for_each(|element| list.push(End::Right, element))
     })
 }
 
-impl<'a> Options<'a> {
-    fn parse(argv: Argv<'a>, may_store: bool) -> Outcome<Options<'a>> {
-        let mut options = Options {
+impl<'a> SortOptions<'a> {
+    fn parse(argv: Argv<'a>, may_store: bool) -> Outcome<SortOptions<'a>> {
+        let mut options = SortOptions {
             by: None,
             keeps_order: false,
             get: Vec::new(),
@@ -169,7 +169,7 @@ impl<'a> Options<'a> {
             (self.offset, self.count) = (args.int()?, args.int()?);
         } else if let Some(pattern) = args.keyword_with_value("BY") {
             let by = Pattern::new(pattern);
-            self.keeps_order |= !by.is_a_pattern();
+            self.keeps_order |= !by.has_wildcard();
             self.by = Some(by);
         } else if let Some(pattern) = args.keyword_with_value("GET") {
             self.get.push(Pattern::new(pattern));
@@ -183,25 +183,29 @@ impl<'a> Options<'a> {
 }
 
 /// The selected elements, in output order.
-struct Chosen {
-    elements: Gathered,
+struct SortResult {
+    elements: StringList,
     /// Indexes into `elements`.
     places: Vec<u32>,
 }
 
-impl Chosen {
-    fn find(cx: &mut ReadContext<'_>, key: &[u8], options: &Options<'_>) -> Outcome<Chosen> {
-        let mut chosen = Chosen { elements: Gathered::default(), places: Vec::new() };
+impl SortResult {
+    fn find(
+        cx: &mut ReadContext<'_>,
+        key: &[u8],
+        options: &SortOptions<'_>,
+    ) -> Outcome<SortResult> {
+        let mut chosen = SortResult { elements: StringList::default(), places: Vec::new() };
         let Some(is_set) = gather(cx, key, options, &mut chosen.elements)? else {
             return Ok(chosen);
         };
         chosen.places = (0..chosen.elements.len() as u32).collect();
         if !options.keeps_order {
             let by = options.by.as_ref();
-            sorted(cx, &chosen.elements, &mut chosen.places, by, options)?;
+            sort_indexes(cx, &chosen.elements, &mut chosen.places, by, options)?;
         } else if is_set && options.destination.is_some() {
             // Sets are unordered, so sort to make the stored list deterministic.
-            sorted_by_name(&mut chosen, options.descending);
+            sort_by_name(&mut chosen, options.descending);
         } else if !is_set && options.descending {
             chosen.places.reverse();
         }
@@ -214,10 +218,10 @@ impl Chosen {
     }
 
     /// Calls `visit` for each element, or for the values of its GET patterns.
-    fn show(
+    fn for_each(
         &self,
         cx: &mut ReadContext<'_>,
-        options: &Options<'_>,
+        options: &SortOptions<'_>,
         visit: &mut dyn FnMut(Option<Value<'_>>) -> Outcome,
     ) -> Outcome {
         for &place in &self.places {
@@ -234,7 +238,7 @@ impl Chosen {
     }
 }
 
-fn sorted_by_name(chosen: &mut Chosen, descending: bool) {
+fn sort_by_name(chosen: &mut SortResult, descending: bool) {
     let elements = &chosen.elements;
     chosen.places.sort_by(|&a, &b| {
         let order = elements.get(a as usize).cmp(elements.get(b as usize));
@@ -246,20 +250,20 @@ fn sorted_by_name(chosen: &mut Chosen, descending: bool) {
 fn gather(
     cx: &mut ReadContext<'_>,
     key: &[u8],
-    options: &Options<'_>,
-    into: &mut Gathered,
+    options: &SortOptions<'_>,
+    into: &mut StringList,
 ) -> Outcome<Option<bool>> {
     let Some(record) = cx.find(key, Touch::Use)? else { return Ok(None) };
     let lookups = options.get.len() as u64 + u64::from(options.by.is_some()) + 1;
     match record.ty() {
         Type::List => {
             let list = List::of(&cx.view, &record)?;
-            cx.may_take(list.len().saturating_mul(lookups))?;
+            cx.check_element_budget(list.len().saturating_mul(lookups))?;
             list.walk(0, false, &mut |_, element| into.push_value(element).map(|()| true))?;
         }
         Type::Set => {
             let set = Members::of(&cx.view, &record, Type::Set)?;
-            cx.may_take(set.len().saturating_mul(lookups))?;
+            cx.check_element_budget(set.len().saturating_mul(lookups))?;
             set.for_each(&mut |member, _| {
                 into.push(member);
                 Ok(true)
@@ -267,7 +271,7 @@ fn gather(
         }
         Type::ZSet => {
             let set = ZSet::of(&cx.view, &record)?;
-            cx.may_take(set.len().saturating_mul(lookups))?;
+            cx.check_element_budget(set.len().saturating_mul(lookups))?;
             set.for_each(&mut |member, _| {
                 into.push(member);
                 Ok(true)
@@ -280,13 +284,13 @@ fn gather(
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const NOT_NUMBERS: &str = "-ERR One or more scores can't be converted into double";
     const SYNTAX: &str = "-ERR syntax error";
 
-    fn filled() -> Bench {
-        let mut bench = Bench::new();
+    fn filled() -> TestEngine {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("RPUSH l 3 1 2", ":3"),
             ("RPUSH words b a C c", ":4"),
@@ -303,8 +307,8 @@ mod tests {
     }
 
     #[test]
-    fn a_value_asked_for_again_and_again_is_stored_only_where_there_is_room() {
-        let mut bench = Bench::full_at(1 << 20);
+    fn store_of_repeated_large_value_respects_the_limit() {
+        let mut bench = TestEngine::full_at(1 << 20);
         let large = vec![b'9'; 50_000];
         bench.run(&[b"SET", b"w_1", &large]);
         bench.run(&[&[&b"RPUSH"[..], b"l"][..], &[&b"1"[..]; 100]].concat());
@@ -340,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_may_be_asked_for() {
+    fn limit_selects_a_range() {
         filled().check(&[
             ("SORT l LIMIT 1 1", "*1|$1|2"),
             ("SORT l LIMIT -5 2", "*2|$1|1|$1|2"),
@@ -370,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_is_there_may_be_kept() {
+    fn nosort_keeps_the_existing_order() {
         filled().check(&[
             ("SORT l BY nosuch", "*3|$1|3|$1|1|$1|2"),
             ("SORT l BY nosuch DESC LIMIT 0 2", "*2|$1|2|$1|1"),
@@ -384,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_may_be_shown_instead() {
+    fn get_returns_other_keys() {
         filled().check(&[
             ("SORT l GET o_*", "*3|$3|one|$3|two|$-1"),
             ("SORT l GET h_*->g GET # GET o_*", "*9|$1|x|$1|1|$3|one|$-1|$1|2|$3|two|$-1|$1|3|$-1"),

@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use cairn_protocol::number::parse_f64;
 use cairn_store::Value;
 
-use super::Options;
+use super::SortOptions;
 use super::pattern::Pattern;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
-use crate::values::gathered::Gathered;
+use crate::values::string_list::StringList;
 
 /// Stably sorts `places`, which are indexes into `elements`.
-pub(super) fn sorted(
+pub(super) fn sort_indexes(
     cx: &mut ReadContext<'_>,
-    elements: &Gathered,
+    elements: &StringList,
     places: &mut [u32],
     by: Option<&Pattern<'_>>,
-    options: &Options<'_>,
+    options: &SortOptions<'_>,
 ) -> Outcome {
     let directed = |order: Ordering| {
         cairn_protocol::fuel::burn(1);
@@ -49,15 +49,15 @@ pub(super) fn sorted(
 }
 
 /// Sort keys from a BY pattern. Missing values sort first.
-type Keys = Vec<Option<Vec<u8>>>;
+type SortKeys = Vec<Option<Vec<u8>>>;
 
 /// Returns each element's index into the sort keys, and the keys. Equal elements share a key, so a
 /// huge value is copied only once.
 fn keys_of(
     cx: &mut ReadContext<'_>,
-    elements: &Gathered,
+    elements: &StringList,
     by: &Pattern<'_>,
-) -> Outcome<(Vec<usize>, Keys)> {
+) -> Outcome<(Vec<usize>, SortKeys)> {
     let (mut of, mut keys) = (Vec::with_capacity(elements.len()), Vec::new());
     let mut known = BTreeMap::new();
     for element in elements.iter() {
@@ -74,7 +74,11 @@ fn keys_of(
 }
 
 /// Looks up each element's numeric sort key. A missing value counts as 0.
-fn scores_of(cx: &mut ReadContext<'_>, elements: &Gathered, by: &Pattern<'_>) -> Outcome<Vec<f64>> {
+fn scores_of(
+    cx: &mut ReadContext<'_>,
+    elements: &StringList,
+    by: &Pattern<'_>,
+) -> Outcome<Vec<f64>> {
     let mut scores = Vec::with_capacity(elements.len());
     for element in elements.iter() {
         by.look_up(cx, element, &mut |value| {

@@ -32,7 +32,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    pub(super) fn is_a_pattern(&self) -> bool {
+    pub(super) fn has_wildcard(&self) -> bool {
         self.around.is_some()
     }
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_are_taken_apart() {
+    fn patterns_are_parsed() {
         type Row<'r> = (&'r str, Option<(&'r str, &'r str)>, Option<&'r str>);
         let rows: &[Row<'_>] = &[
             ("w_*", Some(("w_", "")), None),

@@ -9,10 +9,10 @@ use super::int;
 use super::remove::{Options, trim};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
-use crate::observe::events::Named;
+use crate::observe::events::EventName;
 use crate::values::stream::entry;
-use crate::values::stream::id::{Asked, StreamId};
-use crate::values::stream::producers::{Producers, Sent, cost_of_id};
+use crate::values::stream::id::{IdArg, StreamId};
+use crate::values::stream::producers::{IdempotencyKey, Producers, cost_of_id};
 
 const NOT_GREATER: &str =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";
@@ -27,11 +27,11 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     if strings < 2 || strings % 2 == 1 {
         return Err(WireError::WrongArity("xadd").into());
     }
-    if options.id == Some(Asked::Id(StreamId::MIN)) {
+    if options.id == Some(IdArg::Id(StreamId::MIN)) {
         return Err(Failure::reply("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let key = cx.key(&argv[1]);
-    let last = cx.read_stream(&key, |stream| Ok(stream.totals()?.last))?;
+    let last = cx.read_stream(&key, |stream| Ok(stream.metadata()?.last))?;
     if last.is_none() && options.is_for_existing {
         w.null();
         return Ok(());
@@ -40,8 +40,8 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let entry = entry::encode(id, argv.iter().skip(first));
     let mut cost = Store::element_cost(entry.len() as u64);
     let sent = options.producer.map(|(producer, has_id)| match has_id {
-        true => Sent::new(&argv[producer], &argv[producer + 1]),
-        false => Sent::with_content(&argv[producer], argv.iter().skip(first)),
+        true => IdempotencyKey::new(&argv[producer], &argv[producer + 1]),
+        false => IdempotencyKey::with_content(&argv[producer], argv.iter().skip(first)),
     });
     if sent.is_some() {
         cost += cost_of_id();
@@ -49,27 +49,27 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let now_ms = cx.now_ms;
     let (id, trimmed) = cx.change_stream(&key, Growth::Asked(cost), |edit| {
         if let Some(sent) = &sent
-            && let Some(known) = Producers::note(edit, sent, id, now_ms)?
+            && let Some(known) = Producers::deduplicate(edit, sent, id, now_ms)?
         {
             return Ok(((known, 0), false));
         }
-        let mut totals = edit.stream()?.totals()?;
+        let mut totals = edit.stream()?.metadata()?;
         edit.push(&entry)?;
         totals.last = id;
         totals.added = totals.added.wrapping_add(1);
         let trimmed = trim(edit, &totals, options.trim)?;
-        edit.set_totals(totals)?;
+        edit.set_metadata(totals)?;
         Ok(((id, trimmed), true))
     })?;
     id.reply(w);
     if trimmed > 0 {
-        cx.note_event(&Named::XTRIM, &key);
+        cx.emit_event(&EventName::XTRIM, &key);
     }
     Ok(())
 }
 
 /// Returns the ID for a new entry after `last`.
-fn next_id(last: StreamId, asked: Option<Asked>, now_ms: u64) -> Outcome<StreamId> {
+fn next_id(last: StreamId, asked: Option<IdArg>, now_ms: u64) -> Outcome<StreamId> {
     let Some(next) = last.next() else {
         return Err(Failure::reply(
             "ERR The stream has exhausted the last possible ID, unable to add more items",
@@ -78,11 +78,11 @@ fn next_id(last: StreamId, asked: Option<Asked>, now_ms: u64) -> Outcome<StreamI
     let id = match asked {
         None if now_ms > last.ms => StreamId { ms: now_ms, seq: 0 },
         None => next,
-        Some(Asked::Next(ms)) if ms == last.ms => next,
-        Some(Asked::Next(ms)) => StreamId { ms, seq: 0 },
-        Some(Asked::Id(id)) => id,
+        Some(IdArg::Next(ms)) if ms == last.ms => next,
+        Some(IdArg::Next(ms)) => StreamId { ms, seq: 0 },
+        Some(IdArg::Id(id)) => id,
     };
-    let is_of_time = !matches!(asked, Some(Asked::Next(ms)) if id.ms != ms);
+    let is_of_time = !matches!(asked, Some(IdArg::Next(ms)) if id.ms != ms);
     if id > last && is_of_time { Ok(id) } else { Err(Failure::reply(NOT_GREATER)) }
 }
 
@@ -112,7 +112,7 @@ pub(crate) fn xcfgset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         return Err(Failure::reply("ERR At least one parameter must be specified"));
     }
     cx.change_stream(&key, Growth::Asked(cost_of_id()), |edit| {
-        Producers::set_memory(edit, duration_s, ids_max)?;
+        Producers::set_limits(edit, duration_s, ids_max)?;
         Ok(((), true))
     })?;
     w.ok();
@@ -143,7 +143,7 @@ pub(crate) fn xsetid(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let key = cx.key(&argv[1]);
     let known = cx.read_stream(&key, |stream| {
         let top = stream.id_at(stream.len().saturating_sub(1))?;
-        Ok((stream.totals()?, stream.len(), top))
+        Ok((stream.metadata()?, stream.len(), top))
     })?;
     let Some((known, len, top)) = known else { return Err(WireError::NoSuchKey.into()) };
     if last < known.deleted {
@@ -163,13 +163,13 @@ pub(crate) fn xsetid(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     // The metadata of a packed stream may grow by a few words.
     cx.change_stream(&key, Growth::Asked(64), |edit| {
-        let mut totals = edit.stream()?.totals()?;
+        let mut totals = edit.stream()?.metadata()?;
         totals.last = last;
         totals.added = added.unwrap_or(totals.added);
         if deleted != StreamId::MIN {
             totals.deleted = deleted;
         }
-        edit.set_totals(totals)?;
+        edit.set_metadata(totals)?;
         Ok(((), true))
     })?;
     w.ok();

@@ -10,23 +10,23 @@ use crate::values::stream::entry;
 /// Accounted size of a deleted pending entry: a typical ID and a null.
 const DELETED_BYTES: u64 = 31;
 /// Minimum accounted size of an entry.
-const LEAST_BYTES: u64 = 16;
+const ENTRY_BYTES_MIN: u64 = 16;
 
 /// A reply's remaining budget. The entry that exhausts the bytes is still included.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Caps {
+pub(super) struct ReplyBudget {
     pub(super) entries: Option<u64>,
     pub(super) bytes: Option<u64>,
 }
 
-impl Caps {
-    pub(super) fn has_room(&self) -> bool {
+impl ReplyBudget {
+    pub(super) fn has_capacity(&self) -> bool {
         self.entries != Some(0) && self.bytes != Some(0)
     }
 
     /// Returns an upper bound on the entries that fit, to estimate a read's cost.
-    pub(super) fn most_entries(&self) -> u64 {
-        let by_size = self.bytes.map_or(u64::MAX, |bytes| bytes.div_ceil(LEAST_BYTES));
+    pub(super) fn max_entries(&self) -> u64 {
+        let by_size = self.bytes.map_or(u64::MAX, |bytes| bytes.div_ceil(ENTRY_BYTES_MIN));
         self.entries.unwrap_or(u64::MAX).min(by_size)
     }
 
@@ -37,7 +37,7 @@ impl Caps {
             entry::reply(value, &mut Writer::new(&mut encoded, Proto::Resp2))?;
         }
         self.spend(encoded.len() as u64);
-        Ok(self.has_room())
+        Ok(self.has_capacity())
     }
 
     pub(super) fn take_deleted(&mut self) {

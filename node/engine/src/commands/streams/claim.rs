@@ -5,21 +5,21 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::room::admit_consumer;
-use super::{Replies, check_name, has_group, no_group, refusal, text};
+use super::quota::admit_consumer;
+use super::{DeferredArray, check_name, custom_error, has_group, no_group, text};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
-use crate::observe::events::Named;
-use crate::values::members::Stop;
+use crate::observe::events::EventName;
+use crate::values::members::EditError;
 use crate::values::stream::entry;
 use crate::values::stream::group::Pending;
+use crate::values::stream::group_edit::GroupEdit;
 use crate::values::stream::id::{RangeEnd, StreamId};
-use crate::values::stream::ledger::Ledger;
 
 /// Default COUNT of XAUTOCLAIM.
-const COUNT: u64 = 100;
+const COUNT_DEFAULT: u64 = 100;
 /// Pending entries that XAUTOCLAIM scans per requested entry.
-const LOOKS: u64 = 10;
+const SCAN_FACTOR: u64 = 10;
 /// Redis's maximum COUNT.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
@@ -39,7 +39,7 @@ struct Claim {
 
 /// The result of XAUTOCLAIM's scan.
 #[derive(Default)]
-struct Seen {
+struct ClaimCandidates {
     /// Pending entries, each with its index in the stream unless it was deleted.
     found: Vec<(StreamId, Option<u64>, Pending)>,
     /// The next cursor; 0-0 at the end.
@@ -47,7 +47,7 @@ struct Seen {
 }
 
 /// Parses an integer option, or fails with the error `refusal`.
-fn time(text: &[u8], refusal: &'static str) -> Outcome<i64> {
+fn parse_int_option(text: &[u8], refusal: &'static str) -> Outcome<i64> {
     parse_i64(text).ok_or_else(|| Failure::reply(refusal))
 }
 
@@ -72,18 +72,22 @@ impl Claim {
             } else if args.keyword("JUSTID") {
                 self.only_ids = true;
             } else if let Some(idle) = args.keyword_with_value("IDLE") {
-                let idle = time(idle, "ERR Invalid IDLE option argument for XCLAIM")?;
+                let idle = parse_int_option(idle, "ERR Invalid IDLE option argument for XCLAIM")?;
                 self.set_delivered((self.now_ms as i64).checked_sub(idle));
             } else if let Some(at) = args.keyword_with_value("TIME") {
-                let at = time(at, "ERR Invalid TIME option argument for XCLAIM")?;
+                let at = parse_int_option(at, "ERR Invalid TIME option argument for XCLAIM")?;
                 self.set_delivered(Some(at));
             } else if let Some(count) = args.keyword_with_value("RETRYCOUNT") {
-                let count = time(count, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
+                let count =
+                    parse_int_option(count, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
                 self.deliveries = u64::try_from(count).ok();
             } else if let Some(id) = args.keyword_with_value("LASTID") {
                 last = StreamId::parse(id, 0)?;
             } else {
-                return Err(refusal(format!("ERR Unrecognized XCLAIM option '{}'", text(word))));
+                return Err(custom_error(format!(
+                    "ERR Unrecognized XCLAIM option '{}'",
+                    text(word)
+                )));
             }
         }
         Ok(last)
@@ -96,9 +100,14 @@ impl Claim {
     }
 
     /// Looks for up to `count` entries to claim, from an id on.
-    fn look(&self, ledger: &Ledger<'_, '_, '_>, from: StreamId, count: u64) -> Result<Seen, Stop> {
-        let (stream, mut seen) = (ledger.edit.stream()?, Seen::default());
-        let (mut left, mut looks) = (count, count.saturating_mul(LOOKS));
+    fn find_candidates(
+        &self,
+        ledger: &GroupEdit<'_, '_, '_>,
+        from: StreamId,
+        count: u64,
+    ) -> Result<ClaimCandidates, EditError> {
+        let (stream, mut seen) = (ledger.edit.stream()?, ClaimCandidates::default());
+        let (mut left, mut looks) = (count, count.saturating_mul(SCAN_FACTOR));
         ledger.edit.groups()?.each_pending(ledger.group.number, from, &mut |(id, pending)| {
             if left == 0 || looks == 0 {
                 seen.next = id;
@@ -117,13 +126,13 @@ impl Claim {
     }
 
     /// Claims an entry if it is eligible, and adds it to the reply. Returns whether it was claimed.
-    fn take(
+    fn claim_entry(
         &self,
-        ledger: &mut Ledger<'_, '_, '_>,
+        ledger: &mut GroupEdit<'_, '_, '_>,
         (id, place): (StreamId, u64),
         before: Option<Pending>,
-        out: &mut Replies,
-    ) -> Result<bool, Stop> {
+        out: &mut DeferredArray,
+    ) -> Result<bool, EditError> {
         let deliveries = match before {
             None if !self.is_forced => return Ok(false),
             None => 1,
@@ -136,12 +145,12 @@ impl Claim {
         };
         let counted = deliveries.saturating_add(u64::from(!self.only_ids));
         let pending = Pending {
-            consumer: ledger.own().number,
+            consumer: ledger.consumer_mut().number,
             delivered_ms: self.delivered_ms,
             deliveries: self.deliveries.unwrap_or(counted),
         };
         ledger.put(id, pending, before)?;
-        ledger.own().active_ms = Some(self.now_ms);
+        ledger.consumer_mut().active_ms = Some(self.now_ms);
         let mut w = out.next();
         if self.only_ids {
             id.reply(&mut w);
@@ -162,7 +171,7 @@ pub(crate) fn xclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     if !has_group(cx, &argv[1], group)? {
         return Err(no_group(&argv[1], group));
     }
-    let idle_ms = time(&argv[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let idle_ms = parse_int_option(&argv[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
     let mut claim = Claim::new(cx.now_ms, idle_ms);
     // The ID list ends at the first argument that is not an ID.
     let ids = argv.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok());
@@ -174,18 +183,18 @@ pub(crate) fn xclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         (&argv[1], group, consumer),
         if claim.is_forced { ids.len() as u64 } else { 0 },
     )?;
-    let (key, mut out) = (cx.key(&argv[1]), Replies::new(w));
+    let (key, mut out) = (cx.key(&argv[1]), DeferredArray::new(w));
     let is_new = cx.change_stream(&key, Growth::Unasked, |edit| {
-        let Some(mut ledger) = Ledger::open(edit, group)? else { return Ok((false, false)) };
+        let Some(mut ledger) = GroupEdit::open(edit, group)? else { return Ok((false, false)) };
         let mut changed = last > ledger.group.last;
         ledger.group.last = ledger.group.last.max(last);
-        let is_new = ledger.serve(consumer, claim.now_ms)?;
+        let is_new = ledger.select_consumer(consumer, claim.now_ms)?;
         out.clear();
         for id in &ids {
             let pending = ledger.pending(*id)?;
             let found = ledger.edit.stream()?.seek(*id)?;
             if found.is_there {
-                changed |= claim.take(&mut ledger, (*id, found.place), pending, &mut out)?;
+                changed |= claim.claim_entry(&mut ledger, (*id, found.place), pending, &mut out)?;
             } else if let Some(pending) = pending {
                 ledger.remove(*id, pending)?;
                 changed = true;
@@ -195,7 +204,7 @@ pub(crate) fn xclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         Ok((is_new, is_new || changed))
     })?;
     if is_new {
-        cx.note_event(&Named::XGROUP_CREATECONSUMER, &key);
+        cx.emit_event(&EventName::XGROUP_CREATECONSUMER, &key);
     }
     out.reply(w);
     Ok(())
@@ -204,9 +213,9 @@ pub(crate) fn xclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 pub(crate) fn xautoclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (group, consumer) = (&argv[2], &argv[3]);
-    let idle_ms = time(&argv[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let idle_ms = parse_int_option(&argv[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let first = RangeEnd::parse(&argv[5], 0)?.first()?;
-    let (mut claim, mut count) = (Claim::new(cx.now_ms, idle_ms), COUNT);
+    let (mut claim, mut count) = (Claim::new(cx.now_ms, idle_ms), COUNT_DEFAULT);
     let mut args = Args::new(argv, 6);
     while !args.is_empty() {
         if let Some(given) = args.keyword_with_value("COUNT") {
@@ -223,18 +232,18 @@ pub(crate) fn xautoclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     }
     check_name(consumer)?;
     admit_consumer(cx, (&argv[1], group, consumer), 0)?;
-    let (key, mut out) = (cx.key(&argv[1]), Replies::new(w));
+    let (key, mut out) = (cx.key(&argv[1]), DeferredArray::new(w));
     let (is_new, next, deleted) = cx.change_stream(&key, Growth::Unasked, |edit| {
         let mut deleted = Vec::new();
-        let Some(mut ledger) = Ledger::open(edit, group)? else {
+        let Some(mut ledger) = GroupEdit::open(edit, group)? else {
             return Ok(((false, StreamId::MIN, deleted), false));
         };
-        let is_new = ledger.serve(consumer, claim.now_ms)?;
+        let is_new = ledger.select_consumer(consumer, claim.now_ms)?;
         out.clear();
-        let Seen { found, next } = claim.look(&ledger, first, count)?;
+        let ClaimCandidates { found, next } = claim.find_candidates(&ledger, first, count)?;
         for (id, place, pending) in found {
             if let Some(place) = place {
-                claim.take(&mut ledger, (id, place), Some(pending), &mut out)?;
+                claim.claim_entry(&mut ledger, (id, place), Some(pending), &mut out)?;
             } else {
                 ledger.remove(id, pending)?;
                 deleted.push(id);
@@ -245,7 +254,7 @@ pub(crate) fn xautoclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         Ok(((is_new, next, deleted), changed))
     })?;
     if is_new {
-        cx.note_event(&Named::XGROUP_CREATECONSUMER, &key);
+        cx.emit_event(&EventName::XGROUP_CREATECONSUMER, &key);
     }
     w.array(3);
     next.reply(w);

@@ -4,12 +4,12 @@ use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Key, Store};
 
-use super::{check_name, int, refusal, text};
+use super::{check_name, custom_error, int, text};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
-use crate::values::stream::group::{ELEMENT_BYTES_MAX, Group, all_within, group_name};
+use crate::values::stream::group::{ELEMENT_BYTES_MAX, Group, group_name, group_range};
+use crate::values::stream::group_edit::GroupEdit;
 use crate::values::stream::id::StreamId;
-use crate::values::stream::ledger::Ledger;
 use crate::values::stream::{Progress, Stream};
 
 /// Returns an upper bound on the bytes that a group or consumer called `name` adds.
@@ -41,7 +41,7 @@ impl Options {
                 };
             } else {
                 let name = text(&argv[1]);
-                return Err(refusal(format!(
+                return Err(custom_error(format!(
                     "ERR unknown subcommand or wrong number of arguments for '{name}'. Try XGROUP \
                      HELP."
                 )));
@@ -78,10 +78,10 @@ fn require_group(
     name: &[u8],
 ) -> Outcome<(Group, StreamId)> {
     let found =
-        with_stream(cx, key, |stream| Ok((find_group(stream, name)?, stream.totals()?.last)))?;
+        with_stream(cx, key, |stream| Ok((find_group(stream, name)?, stream.metadata()?.last)))?;
     match found {
         (Some(group), last) => Ok((group, last)),
-        (None, _) => Err(refusal(format!(
+        (None, _) => Err(custom_error(format!(
             "NOGROUP No such consumer group '{}' for key name '{}'",
             text(name),
             text(key.bytes)
@@ -94,7 +94,7 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let options = Options::parse(argv, true)?;
     let (key, name) = (cx.key(&argv[2]), &argv[3]);
     let read =
-        |stream: &Stream<'_>| Ok((find_group(stream, name)?.is_some(), stream.totals()?.last));
+        |stream: &Stream<'_>| Ok((find_group(stream, name)?.is_some(), stream.metadata()?.last));
     let found = match options.makes_stream {
         true => cx.read_stream(&key, read)?,
         false => Some(with_stream(cx, &key, read)?),
@@ -107,21 +107,21 @@ pub(crate) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     check_name(name)?;
     let version = cx.version;
     cx.change_stream(&key, Growth::Asked(cost_of_name(name)), |edit| {
-        let mut totals = edit.stream()?.totals()?;
+        let mut totals = edit.stream()?.metadata()?;
         let group = Group {
             number: totals.next_group,
             last,
-            entries_read: Progress::read_by_word(&totals, options.entries_read, version),
+            entries_read: Progress::cap_entries_read(&totals, options.entries_read, version),
             consumers: 0,
             next_consumer: 0,
             pending: 0,
             returned: 0,
         };
-        edit.check_as_before(version, &group_name(name))?;
+        edit.check_legacy_name_limit(version, &group_name(name))?;
         edit.put(&group_name(name), &group.encode())?;
         totals.groups += 1;
         totals.next_group += 1;
-        edit.set_totals(totals)?;
+        edit.set_metadata(totals)?;
         Ok(((), true))
     })?;
     w.ok();
@@ -136,8 +136,8 @@ pub(crate) fn set_id(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let last = if &argv[4] == b"$" { last } else { StreamId::parse_any(&argv[4], 0)? };
     let version = cx.version;
     cx.change_stream(&key, Growth::Unasked, |edit| {
-        let totals = edit.stream()?.totals()?;
-        let entries_read = Progress::read_by_word(&totals, entries_read, version);
+        let totals = edit.stream()?.metadata()?;
+        let entries_read = Progress::cap_entries_read(&totals, entries_read, version);
         let group = Group { last, entries_read, ..group };
         edit.put(&group_name(name), &group.encode())?;
         Ok(((), true))
@@ -152,11 +152,11 @@ pub(crate) fn destroy(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let found = with_stream(cx, &key, |stream| find_group(stream, name))?;
     if let Some(group) = found {
         cx.change_stream(&key, Growth::Unasked, |edit| {
-            edit.take(&group_name(name))?;
-            edit.take_between(all_within(group.number))?;
-            let mut totals = edit.stream()?.totals()?;
+            edit.remove_named(&group_name(name))?;
+            edit.remove_named_range(group_range(group.number))?;
+            let mut totals = edit.stream()?.metadata()?;
             totals.groups = totals.groups.saturating_sub(1);
-            edit.set_totals(totals)?;
+            edit.set_metadata(totals)?;
             Ok(((), true))
         })?;
     }
@@ -184,8 +184,8 @@ pub(crate) fn create_consumer(
     if is_new {
         let now_ms = cx.now_ms;
         cx.change_stream(&key, Growth::Asked(cost_of_name(consumer)), |edit| {
-            if let Some(mut ledger) = Ledger::open(edit, name)? {
-                ledger.serve(consumer, now_ms)?;
+            if let Some(mut ledger) = GroupEdit::open(edit, name)? {
+                ledger.select_consumer(consumer, now_ms)?;
                 ledger.close()?;
             }
             Ok(((), true))
@@ -210,7 +210,7 @@ pub(crate) fn delete_consumer(
     let mut pending = 0;
     if found.flatten().is_some() {
         pending = cx.change_stream(&key, Growth::Unasked, |edit| {
-            let Some(mut ledger) = Ledger::open(edit, name)? else { return Ok((0, false)) };
+            let Some(mut ledger) = GroupEdit::open(edit, name)? else { return Ok((0, false)) };
             let pending = ledger.remove_consumer(consumer)?;
             ledger.close()?;
             Ok((pending.unwrap_or(0), true))

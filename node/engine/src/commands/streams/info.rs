@@ -4,7 +4,7 @@ use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{Replies, refusal, shown, text};
+use super::{DeferredArray, clamp_deliveries, custom_error, text};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::observe::recency::consumer_id;
@@ -15,7 +15,7 @@ use crate::values::stream::producers::Producers;
 use crate::values::stream::{Progress, Stream, entry};
 
 /// Default number of entries, and of pending entries per group and consumer, that FULL lists.
-const COUNT: u64 = 10;
+const COUNT_DEFAULT: u64 = 10;
 
 fn require<'a>(cx: &mut ReadContext<'a>, key: &[u8]) -> Outcome<Stream<'a>> {
     cx.stream(key)?.ok_or_else(|| WireError::NoSuchKey.into())
@@ -23,7 +23,7 @@ fn require<'a>(cx: &mut ReadContext<'a>, key: &[u8]) -> Outcome<Stream<'a>> {
 
 /// Updates a consumer's seen time with its last poll, which may not be in the pool. `names` are the
 /// stream, group and consumer.
-fn as_last_seen(cx: &ReadContext<'_>, names: [&[u8]; 3], stored: Consumer) -> Consumer {
+fn with_last_poll(cx: &ReadContext<'_>, names: [&[u8]; 3], stored: Consumer) -> Consumer {
     let polled_ms = cx.recency.polled_ms(consumer_id(&cx.view, cx.db, names));
     Consumer { seen_ms: stored.seen_ms.max(polled_ms), ..stored }
 }
@@ -44,18 +44,18 @@ pub(crate) fn info_stream(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
         if !args.keyword("FULL") {
             return Err(unknown(argv));
         }
-        count = Some(COUNT);
+        count = Some(COUNT_DEFAULT);
         if !args.is_empty() {
             if args.left() != 2 || !args.keyword("COUNT") {
                 return Err(unknown(argv));
             }
-            let given = u64::try_from(args.int()?).unwrap_or(COUNT);
+            let given = u64::try_from(args.int()?).unwrap_or(COUNT_DEFAULT);
             count = Some(if given == 0 { u64::MAX } else { given });
         }
     }
-    let (totals, len) = (stream.totals()?, stream.len());
+    let (totals, len) = (stream.metadata()?, stream.len());
     if let Some(count) = count {
-        cx.may_take(size(&stream, count)?)?;
+        cx.check_element_budget(full_reply_len(&stream, count)?)?;
     }
     // Emulate Redis's node counts, assuming small entries and no XDEL.
     let node = limits::stream_node(&cx.view);
@@ -95,7 +95,7 @@ pub(crate) fn info_stream(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
         w.int(number as i64);
     }
     match count {
-        Some(count) => full((cx, &argv[2]), &stream, count, w),
+        Some(count) => reply_full((cx, &argv[2]), &stream, count, w),
         None => {
             w.bulk(b"groups");
             w.int(totals.groups as i64);
@@ -113,14 +113,14 @@ pub(crate) fn info_stream(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
 }
 
 fn unknown(argv: Argv<'_>) -> crate::base::failure::Failure {
-    refusal(format!(
+    custom_error(format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try XINFO HELP.",
         text(&argv[1])
     ))
 }
 
 /// Estimates the number of elements in a FULL reply.
-fn size(stream: &Stream<'_>, count: u64) -> Outcome<u64> {
+fn full_reply_len(stream: &Stream<'_>, count: u64) -> Outcome<u64> {
     let mut size = stream.len().min(count);
     let Some(groups) = stream.groups() else { return Ok(size) };
     groups.each_group(&mut |(_, group)| {
@@ -133,7 +133,7 @@ fn size(stream: &Stream<'_>, count: u64) -> Outcome<u64> {
 }
 
 /// Writes the entries and groups of a FULL reply.
-fn full(
+fn reply_full(
     key: (&ReadContext<'_>, &[u8]),
     stream: &Stream<'_>,
     count: u64,
@@ -143,7 +143,7 @@ fn full(
     w.array(stream.len().min(count) as usize);
     stream.walk(0, count, false, &mut |value| entry::reply(value, w).map(|()| true))?;
     w.bulk(b"groups");
-    let (mut found, progress) = (Replies::new(w), Progress::of(stream)?);
+    let (mut found, progress) = (DeferredArray::new(w), Progress::of(stream)?);
     if let Some(groups) = stream.groups() {
         groups.each_group(&mut |(name, group)| {
             full_group(key, groups, name, &group, &progress, count, &mut found.next())?;
@@ -182,7 +182,7 @@ fn full_group(
             id.reply(w);
             w.bulk(groups.name_of(group.number, pending.consumer)?);
             w.int(pending.delivered_ms as i64);
-            w.int(shown(pending.deliveries));
+            w.int(clamp_deliveries(pending.deliveries));
             left -= 1;
             Ok(left > 0)
         })?;
@@ -190,7 +190,7 @@ fn full_group(
     w.bulk(b"consumers");
     w.array(group.consumers as usize);
     groups.each_consumer(group.number, &mut |(own_name, consumer)| {
-        let consumer = as_last_seen(cx, [key, name, own_name], consumer);
+        let consumer = with_last_poll(cx, [key, name, own_name], consumer);
         full_consumer(groups, group.number, own_name, &consumer, count, w)?;
         Ok(true)
     })
@@ -219,12 +219,12 @@ fn full_consumer(
     if left == 0 {
         return Ok(());
     }
-    groups.each_of_consumer(group, consumer.number, StreamId::MIN, &mut |id| {
+    groups.each_consumer_pending(group, consumer.number, StreamId::MIN, &mut |id| {
         let pending = groups.pending(group, id)?;
         w.array(3);
         id.reply(w);
         w.int(pending.map_or(0, |pending| pending.delivered_ms as i64));
-        w.int(pending.map_or(0, |pending| shown(pending.deliveries)));
+        w.int(pending.map_or(0, |pending| clamp_deliveries(pending.deliveries)));
         left -= 1;
         Ok(left > 0)
     })
@@ -240,8 +240,8 @@ fn read_and_lag(group: &Group, progress: &Progress, w: &mut Writer<'_>) {
 /// XINFO GROUPS key
 pub(crate) fn info_groups(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let stream = require(cx, &argv[2])?;
-    let (count, progress) = (stream.totals()?.groups, Progress::of(&stream)?);
-    cx.may_take(count)?;
+    let (count, progress) = (stream.metadata()?.groups, Progress::of(&stream)?);
+    cx.check_element_budget(count)?;
     w.array(count as usize);
     let Some(groups) = stream.groups() else { return Ok(()) };
     groups.each_group(&mut |(name, group)| {
@@ -272,17 +272,17 @@ pub(crate) fn info_consumers(
         None => None,
     };
     let Some((groups, group)) = found else {
-        return Err(refusal(format!(
+        return Err(custom_error(format!(
             "NOGROUP No such consumer group '{}' for key name '{}'",
             text(&argv[3]),
             text(&argv[2])
         )));
     };
-    cx.may_take(group.consumers)?;
+    cx.check_element_budget(group.consumers)?;
     w.array(group.consumers as usize);
     let since = |at: u64| cx.now_ms.saturating_sub(at) as i64;
     groups.each_consumer(group.number, &mut |(name, consumer)| {
-        let consumer = as_last_seen(cx, [&argv[2], &argv[3], name], consumer);
+        let consumer = with_last_poll(cx, [&argv[2], &argv[3], name], consumer);
         w.map(4);
         w.bulk(b"name");
         w.bulk(name);
@@ -300,19 +300,19 @@ pub(crate) fn info_consumers(
 #[cfg(test)]
 mod tests {
     use crate::ENGINE_VERSION;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
-    fn a_group_is_behind_by_what_it_can_still_read() {
-        let mut bench = Bench::new();
+    fn lag_counts_only_readable_entries() {
+        let mut bench = TestEngine::new();
         bench.engine.begin_entry(ENGINE_VERSION);
         bench.check_all(include_str!("tests/lag.txt"));
     }
 
     /// All replicas must store the same value.
     #[test]
-    fn beside_older_builds_a_group_has_read_what_clients_say() {
-        let mut bench = Bench::before_the_switch();
+    fn legacy_engine_does_not_clamp_entries_read() {
+        let mut bench = TestEngine::before_upgrade();
         bench.check(&[("XADD s 1 f v", "$3|1-0"), ("XGROUP CREATE s g 1 ENTRIESREAD 9", "+OK")]);
         let reply = bench.run(&[b"XINFO", b"GROUPS", b"s"]);
         let reply = String::from_utf8(reply).unwrap();

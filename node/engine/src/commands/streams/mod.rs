@@ -7,11 +7,11 @@ mod groups;
 mod info;
 mod nack;
 mod pending;
+mod quota;
 mod range;
 mod read;
 mod references;
 mod remove;
-mod room;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +23,7 @@ pub(super) use info::{info_consumers, info_groups, info_stream};
 pub(super) use nack::xnack;
 pub(super) use pending::{xack, xpending};
 pub(super) use range::{xlen, xrange, xrevrange};
-pub(crate) use read::{Request, Start};
+pub(crate) use read::{ReadStart, StreamReadRequest};
 pub(super) use read::{xread, xreadgroup};
 pub(super) use references::{xackdel, xdelex};
 pub(crate) use remove::trimmed_entries;
@@ -49,13 +49,13 @@ fn text(name: &[u8]) -> String {
 }
 
 /// Creates an error reply with a formatted message.
-fn refusal(text: String) -> Failure {
+fn custom_error(text: String) -> Failure {
     WireError::Custom(text).into()
 }
 
 /// Clamps a delivery count to `i64`. Claims can increment it past the maximum that XNACK FATAL
 /// sets.
-fn shown(deliveries: u64) -> i64 {
+fn clamp_deliveries(deliveries: u64) -> i64 {
     i64::try_from(deliveries).unwrap_or(i64::MAX)
 }
 
@@ -71,11 +71,11 @@ fn has_group(cx: &mut WriteContext<'_>, name: &[u8], group: &[u8]) -> Outcome<bo
 
 /// Returns the NOGROUP error for a missing key or group.
 fn no_group(key: &[u8], group: &[u8]) -> Failure {
-    refusal(format!("NOGROUP No such key '{}' or consumer group '{}'", text(key), text(group)))
+    custom_error(format!("NOGROUP No such key '{}' or consumer group '{}'", text(key), text(group)))
 }
 
 /// Parses all `arguments` as stream IDs.
-fn ids<'a>(arguments: impl Iterator<Item = &'a [u8]>) -> Outcome<Vec<StreamId>> {
+fn parse_ids<'a>(arguments: impl Iterator<Item = &'a [u8]>) -> Outcome<Vec<StreamId>> {
     arguments.map(|text| Ok(StreamId::parse(text, 0)?)).collect()
 }
 
@@ -85,18 +85,18 @@ fn check_name(name: &[u8]) -> Outcome {
 }
 
 /// Buffers the elements of a reply whose length is not known in advance.
-struct Replies {
+struct DeferredArray {
     bytes: Vec<u8>,
     count: usize,
     proto: Proto,
     is_suppressed: bool,
 }
 
-impl Replies {
+impl DeferredArray {
     /// Creates an empty buffer with the settings of `w`.
-    fn new(w: &Writer<'_>) -> Replies {
+    fn new(w: &Writer<'_>) -> DeferredArray {
         let (proto, is_suppressed) = (w.proto(), w.is_suppressed());
-        Replies { bytes: Vec::new(), count: 0, proto, is_suppressed }
+        DeferredArray { bytes: Vec::new(), count: 0, proto, is_suppressed }
     }
 
     /// Starts a new element, and returns a writer for it.
@@ -106,11 +106,11 @@ impl Replies {
             self.bytes.reserve(256);
         }
         self.count += 1;
-        self.more()
+        self.continue_last()
     }
 
     /// Returns a writer that continues the last element.
-    fn more(&mut self) -> Writer<'_> {
+    fn continue_last(&mut self) -> Writer<'_> {
         match self.is_suppressed {
             true => Writer::suppressed(),
             false => Writer::new(&mut self.bytes, self.proto),

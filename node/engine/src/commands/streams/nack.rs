@@ -3,19 +3,19 @@
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{has_group, ids, int, no_group, refusal, text};
+use super::{custom_error, has_group, int, no_group, parse_ids, text};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
-use crate::values::stream::group::{NOBODY, Pending};
+use crate::values::stream::group::{NO_CONSUMER, Pending};
+use crate::values::stream::group_edit::GroupEdit;
 use crate::values::stream::id::StreamId;
-use crate::values::stream::ledger::Ledger;
 
 /// Maximum delivery count, which marks a poison message.
 const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 /// How XNACK changes the delivery count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum NackMode {
     /// The delivery does not count.
     Silent,
     /// The delivery counts.
@@ -24,22 +24,22 @@ enum Mode {
     Fatal,
 }
 
-struct Request {
-    mode: Mode,
+struct NackRequest {
+    mode: NackMode,
     ids: Vec<StreamId>,
     deliveries: Option<u64>,
     /// FORCE: also release entries that are not pending.
     is_forced: bool,
 }
 
-impl Request {
+impl NackRequest {
     /// Reads `<SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`.
-    fn parse(argv: Argv<'_>) -> Outcome<Request> {
+    fn parse(argv: Argv<'_>) -> Outcome<NackRequest> {
         let is = |at: usize, option: &[u8]| argv[at].eq_ignore_ascii_case(option);
         let mode = match () {
-            () if is(3, b"SILENT") => Mode::Silent,
-            () if is(3, b"FAIL") => Mode::Fail,
-            () if is(3, b"FATAL") => Mode::Fatal,
+            () if is(3, b"SILENT") => NackMode::Silent,
+            () if is(3, b"FAIL") => NackMode::Fail,
+            () if is(3, b"FATAL") => NackMode::Fatal,
             () => return Err(Failure::reply("ERR mode must be SILENT, FAIL, or FATAL")),
         };
         let (mut named, mut deliveries, mut is_forced, mut at) = (None, None, false, 4);
@@ -66,27 +66,27 @@ impl Request {
                 is_forced = true;
             } else {
                 let option = text(&argv[at]);
-                return Err(refusal(format!("ERR Unrecognized XNACK option '{option}'")));
+                return Err(custom_error(format!("ERR Unrecognized XNACK option '{option}'")));
             }
             at += 1;
         }
         let Some((first, count)) = named else {
             return Err(Failure::reply("ERR syntax error, expected IDS keyword"));
         };
-        let ids = ids(argv.iter().skip(first).take(count))?;
-        Ok(Request { mode, ids, deliveries, is_forced })
+        let ids = parse_ids(argv.iter().skip(first).take(count))?;
+        Ok(NackRequest { mode, ids, deliveries, is_forced })
     }
 
     /// Returns an entry's unowned pending state, given its previous state.
-    fn returned(&self, before: Option<Pending>) -> Pending {
+    fn released(&self, before: Option<Pending>) -> Pending {
         let before = before.map_or(0, |before| before.deliveries);
         let deliveries = self.deliveries.unwrap_or(match self.mode {
-            Mode::Silent => before.saturating_sub(1),
-            Mode::Fail => before,
-            Mode::Fatal => DELIVERIES_MAX,
+            NackMode::Silent => before.saturating_sub(1),
+            NackMode::Fail => before,
+            NackMode::Fatal => DELIVERIES_MAX,
         });
         // A delivery time of 0 makes the entry claimable immediately.
-        Pending { consumer: NOBODY, delivered_ms: 0, deliveries }
+        Pending { consumer: NO_CONSUMER, delivered_ms: 0, deliveries }
     }
 }
 
@@ -96,20 +96,20 @@ pub(crate) fn xnack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     if !has_group(cx, &argv[1], group)? {
         return Err(no_group(&argv[1], group));
     }
-    let request = Request::parse(argv)?;
+    let request = NackRequest::parse(argv)?;
     if request.is_forced {
-        super::room::admit_pending(cx, request.ids.len())?;
+        super::quota::admit_pending(cx, request.ids.len())?;
     }
     let count = cx.change_stream(&key, Growth::Unasked, |edit| {
-        let Some(mut ledger) = Ledger::open(edit, group)? else { return Ok((0, false)) };
+        let Some(mut ledger) = GroupEdit::open(edit, group)? else { return Ok((0, false)) };
         let mut count = 0;
         for id in &request.ids {
             let before = ledger.pending(*id)?;
-            let is_forced = || -> Result<bool, crate::values::members::Stop> {
+            let is_forced = || -> Result<bool, crate::values::members::EditError> {
                 Ok(request.is_forced && ledger.edit.stream()?.seek(*id)?.is_there)
             };
             if before.is_some() || is_forced()? {
-                ledger.put(*id, request.returned(before), before)?;
+                ledger.put(*id, request.released(before), before)?;
                 count += 1;
             }
         }
@@ -122,16 +122,16 @@ pub(crate) fn xnack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
-    fn what_is_given_back_is_nobodys() {
-        Bench::new().check_all(include_str!("tests/nack.txt"));
+    fn nacked_entries_have_no_owner() {
+        TestEngine::new().check_all(include_str!("tests/nack.txt"));
     }
 
     #[test]
-    fn what_is_given_back_travels_as_a_consumers() {
-        let mut bench = Bench::new();
+    fn nacked_entries_are_dumped_under_a_placeholder_consumer() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("XADD s 1 f v", "$3|1-0"),
             ("XGROUP CREATE s g 0", "+OK"),
@@ -149,10 +149,10 @@ mod tests {
     }
 
     #[test]
-    fn a_group_counts_what_was_given_back() {
-        let mut bench = Bench::new();
+    fn group_counts_nacked_entries() {
+        let mut bench = TestEngine::new();
         bench.check(&[("XADD s 1 f v", "$3|1-0"), ("XGROUP CREATE s g 0", "+OK")]);
-        let counts = |bench: &mut Bench, wanted: &str| {
+        let counts = |bench: &mut TestEngine, wanted: &str| {
             let reply = bench.run(&[b"XINFO", b"STREAM", b"s", b"FULL"]);
             let reply = String::from_utf8(reply).unwrap();
             let wanted = format!("nacked-count\r\n:{wanted}\r\n");

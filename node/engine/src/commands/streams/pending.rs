@@ -6,12 +6,12 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::IntText;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{Replies, ids, int, no_group, shown};
+use super::{DeferredArray, clamp_deliveries, int, no_group, parse_ids};
 use crate::base::failure::Outcome;
 use crate::keyspace::{Growth, ReadContext, WriteContext};
-use crate::values::stream::group::{Group, Groups, NOBODY};
+use crate::values::stream::group::{Group, Groups, NO_CONSUMER};
+use crate::values::stream::group_edit::GroupEdit;
 use crate::values::stream::id::{RangeEnd, StreamId};
-use crate::values::stream::ledger::Ledger;
 
 /// XACK key group id [id ...]
 pub(crate) fn xack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -19,7 +19,7 @@ pub(crate) fn xack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let pending = cx.read_stream(&key, |stream| {
         let Some(groups) = stream.groups() else { return Ok(Vec::new()) };
         let Some(found) = groups.group(group)? else { return Ok(Vec::new()) };
-        let all: BTreeSet<StreamId> = ids(argv.iter().skip(3))?.into_iter().collect();
+        let all: BTreeSet<StreamId> = parse_ids(argv.iter().skip(3))?.into_iter().collect();
         let mut pending = Vec::with_capacity(all.len());
         for id in all {
             pending.extend(groups.pending(found.number, id)?.map(|pending| (id, pending)));
@@ -29,7 +29,7 @@ pub(crate) fn xack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let pending = pending.unwrap_or_default();
     if !pending.is_empty() {
         cx.change_stream(&key, Growth::Unasked, |edit| {
-            if let Some(mut ledger) = Ledger::open(edit, group)? {
+            if let Some(mut ledger) = GroupEdit::open(edit, group)? {
                 pending.iter().try_for_each(|(id, pending)| ledger.remove(*id, *pending))?;
                 ledger.close()?;
             }
@@ -85,7 +85,7 @@ pub(crate) fn xpending(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let Some((groups, group)) = found else { return Err(no_group(key, name)) };
     match filter {
         None => {
-            cx.may_take(group.consumers)?;
+            cx.check_element_budget(group.consumers)?;
             summary(groups, &group, w)
         }
         Some(filter) => list(cx, groups, &group, &filter, w),
@@ -109,7 +109,7 @@ fn summary(groups: Groups<'_>, group: &Group, w: &mut Writer<'_>) -> Outcome {
     };
     first.reply(w);
     last.reply(w);
-    let mut consumers = Replies::new(w);
+    let mut consumers = DeferredArray::new(w);
     groups.each_consumer(group.number, &mut |(name, consumer)| {
         if consumer.pending > 0 {
             let mut w = consumers.next();
@@ -141,8 +141,8 @@ fn list(
         None => None,
     };
     let most = consumer.map_or(group.pending, |consumer| consumer.pending);
-    cx.may_take(if filter.idle_ms > 0 { most } else { most.min(filter.count) })?;
-    let (mut found, mut left) = (Replies::new(w), filter.count);
+    cx.check_element_budget(if filter.idle_ms > 0 { most } else { most.min(filter.count) })?;
+    let (mut found, mut left) = (DeferredArray::new(w), filter.count);
     let mut show = |id: StreamId, known| {
         if left == 0 || id > filter.last {
             return Ok(false);
@@ -162,8 +162,8 @@ fn list(
             id.reply(&mut w);
             w.bulk(groups.name_of(group.number, pending.consumer)?);
             // An entry released by XNACK has no idle time.
-            w.int(if pending.consumer == NOBODY { -1 } else { idle_ms as i64 });
-            w.int(shown(pending.deliveries));
+            w.int(if pending.consumer == NO_CONSUMER { -1 } else { idle_ms as i64 });
+            w.int(clamp_deliveries(pending.deliveries));
         }
         Ok(left > 0)
     };
@@ -173,7 +173,7 @@ fn list(
         })?,
         Some(consumer) => {
             let (number, first) = (consumer.number, filter.first);
-            groups.each_of_consumer(group.number, number, first, &mut |id| show(id, None))?;
+            groups.each_consumer_pending(group.number, number, first, &mut |id| show(id, None))?;
         }
     }
     found.reply(w);

@@ -53,7 +53,7 @@ fn range(
     let sought = stream.seek(last)?;
     let to = sought.place + u64::from(sought.is_there);
     let count = to.saturating_sub(from).min(count.unwrap_or(u64::MAX));
-    cx.may_take(count)?;
+    cx.check_element_budget(count)?;
     w.array(count as usize);
     if count > 0 {
         let begin = if reverse { to - 1 } else { from };

@@ -6,22 +6,22 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::caps::Caps;
-use super::room::admit_consumer;
-use super::{Replies, check_name, has_group, int, refusal, shown, text};
+use super::caps::ReplyBudget;
+use super::quota::admit_consumer;
+use super::{DeferredArray, check_name, clamp_deliveries, custom_error, has_group, int, text};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::version::FOURTH_ENGINE;
+use crate::base::version::ENGINE_V4;
 use crate::keyspace::{Growth, ReadContext, WriteContext};
-use crate::observe::events::Named;
-use crate::values::members::Stop;
+use crate::observe::events::EventName;
+use crate::values::members::EditError;
 use crate::values::stream::group::Pending;
+use crate::values::stream::group_edit::GroupEdit;
 use crate::values::stream::id::StreamId;
-use crate::values::stream::ledger::Ledger;
 use crate::values::stream::{Progress, Stream, entry};
 
 /// The position from which a stream is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Start {
+pub(crate) enum ReadStart {
     /// After an ID. For XREADGROUP, this reads the consumer's pending entries.
     Behind(StreamId),
     /// `$`: after the last entry.
@@ -34,25 +34,25 @@ pub(crate) enum Start {
 
 /// A parsed XREAD or XREADGROUP.
 #[derive(Debug)]
-pub(crate) struct Request<'a> {
+pub(crate) struct StreamReadRequest<'a> {
     /// Group and consumer.
     group: Option<(&'a [u8], &'a [u8])>,
     /// Maximum number of entries per stream.
     pub(crate) count: u64,
     /// CLAIM: minimum idle time of the pending entries to claim.
     pub(crate) claim_ms: Option<u64>,
-    caps: Caps,
+    caps: ReplyBudget,
     no_ack: bool,
     /// Index of the first key, and the number of keys. One ID per key follows them.
     keys: (usize, usize),
     argv: Argv<'a>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> StreamReadRequest<'a> {
     /// Parses everything except the IDs.
-    pub(crate) fn parse(argv: Argv<'a>, is_grouped: bool) -> Outcome<Request<'a>> {
+    pub(crate) fn parse(argv: Argv<'a>, is_grouped: bool) -> Outcome<StreamReadRequest<'a>> {
         let (mut group, mut count, mut no_ack, mut keys) = (None, u64::MAX, false, None);
-        let (mut claim_ms, mut caps, mut at) = (None, Caps::default(), 1);
+        let (mut claim_ms, mut caps, mut at) = (None, ReplyBudget::default(), 1);
         while let Some(word) = argv.get(at) {
             let is = |option: &[u8]| word.eq_ignore_ascii_case(option);
             let more = argv.len() - 1 - at;
@@ -122,8 +122,8 @@ impl<'a> Request<'a> {
         if count != u64::MAX && caps.entries.is_some_and(|entries| entries < count) {
             return Err(Failure::reply("ERR MAXCOUNT must be greater than or equal to COUNT"));
         }
-        let count = count.min(caps.most_entries());
-        Ok(Request { group, count, claim_ms, caps, no_ack, keys, argv })
+        let count = count.min(caps.max_entries());
+        Ok(StreamReadRequest { group, count, claim_ms, caps, no_ack, keys, argv })
     }
 
     /// Returns the ID argument for the key at argument `key_at`.
@@ -163,38 +163,38 @@ fn min_idle_time(text: &[u8]) -> Outcome<u64> {
     u64::try_from(time).map_err(|_| Failure::reply("ERR min-idle-time must be a positive integer"))
 }
 
-impl Start {
+impl ReadStart {
     /// Parses a stream's ID argument.
-    pub(crate) fn parse(id: &[u8], is_grouped: bool) -> Outcome<Start> {
+    pub(crate) fn parse(id: &[u8], is_grouped: bool) -> Outcome<ReadStart> {
         match id {
             b"$" if is_grouped => Err(Failure::reply(
                 "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
                  history of this consumer by specifying a proper ID, or use the > ID to get new \
                  messages. The $ ID would just return an empty result set.",
             )),
-            b"$" => Ok(Start::Last),
+            b"$" => Ok(ReadStart::Last),
             b"+" if is_grouped => Err(Failure::reply(
                 "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the \
                  history of this consumer by specifying a proper ID, or use the > ID to get new \
                  messages. The + ID would just return an empty result set.",
             )),
-            b"+" => Ok(Start::Newest),
-            b">" if is_grouped => Ok(Start::New),
+            b"+" => Ok(ReadStart::Newest),
+            b">" if is_grouped => Ok(ReadStart::New),
             b">" => Err(Failure::reply(
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
                  <group> <consumer> option.",
             )),
             id => match StreamId::parse(id, 0)? {
                 // Redis represents `>` as the maximum ID.
-                StreamId::MAX if is_grouped => Ok(Start::New),
-                id => Ok(Start::Behind(id)),
+                StreamId::MAX if is_grouped => Ok(ReadStart::New),
+                id => Ok(ReadStart::Behind(id)),
             },
         }
     }
 }
 
 /// Replies with each stream's key and entries: a map in RESP3, an array in RESP2.
-fn reply(streams: &Replies, w: &mut Writer<'_>) {
+fn reply(streams: &DeferredArray, w: &mut Writer<'_>) {
     match (streams.count, w.proto()) {
         (0, _) => return w.null_array(),
         (count, Proto::Resp2) => w.array(count),
@@ -204,7 +204,7 @@ fn reply(streams: &Replies, w: &mut Writer<'_>) {
 }
 
 /// Starts one stream's reply. `count` entries must follow.
-fn begin(key: &[u8], streams: &mut Replies, count: usize) {
+fn begin(key: &[u8], streams: &mut DeferredArray, count: usize) {
     let mut w = streams.next();
     if w.proto() == Proto::Resp2 {
         w.array(2);
@@ -215,39 +215,39 @@ fn begin(key: &[u8], streams: &mut Replies, count: usize) {
 
 /// XREAD [COUNT count] [MAXCOUNT count] [MAXSIZE bytes] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
 pub(crate) fn xread(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let request = Request::parse(argv, false)?;
+    let request = StreamReadRequest::parse(argv, false)?;
     let mut found: Vec<(&[u8], Stream<'_>, u64, u64)> = Vec::new();
     for (key, id) in request.streams() {
-        let (stream, start) = (cx.stream(key)?, Start::parse(id, false)?);
+        let (stream, start) = (cx.stream(key)?, ReadStart::parse(id, false)?);
         let Some(stream) = stream else { continue };
         let from = match start {
-            Start::Newest => stream.len().saturating_sub(1),
-            Start::Behind(id) => match id.next() {
+            ReadStart::Newest => stream.len().saturating_sub(1),
+            ReadStart::Behind(id) => match id.next() {
                 Some(first) => stream.seek(first)?.place,
                 None => continue,
             },
-            Start::Last | Start::New => continue,
+            ReadStart::Last | ReadStart::New => continue,
         };
         let count = (stream.len() - from).min(request.count);
         if count > 0 {
             found.push((key, stream, from, count));
         }
     }
-    cx.may_take(found.iter().map(|(.., count)| count).sum())?;
-    let mut streams = Replies::new(w);
+    cx.check_element_budget(found.iter().map(|(.., count)| count).sum())?;
+    let mut streams = DeferredArray::new(w);
     let mut caps = request.caps;
     for (key, stream, from, mut count) in found {
-        if !caps.has_room() {
+        if !caps.has_capacity() {
             break;
         }
-        if caps != Caps::default() {
+        if caps != ReplyBudget::default() {
             stream.walk(from, std::mem::take(&mut count), false, &mut |value| {
                 count += 1;
                 caps.take(value)
             })?;
         }
         begin(key, &mut streams, count as usize);
-        let mut w = streams.more();
+        let mut w = streams.continue_last();
         stream.walk(from, count, false, &mut |value| entry::reply(value, &mut w).map(|()| true))?;
     }
     reply(&streams, w);
@@ -257,10 +257,10 @@ pub(crate) fn xread(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
 /// [MAXCOUNT count] [MAXSIZE bytes] STREAMS key [key ...] id [id ...]
 pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let request = Request::parse(argv, true)?;
+    let request = StreamReadRequest::parse(argv, true)?;
     let Some((group, consumer)) = request.group else { return Err(WireError::Syntax.into()) };
     let mut caps = request.caps;
-    if caps != Caps::default() && cx.version < FOURTH_ENGINE {
+    if caps != ReplyBudget::default() && cx.version < ENGINE_V4 {
         // An older leader logs the options that it does not know, and delivers nothing.
         return Err(WireError::Syntax.into());
     }
@@ -268,7 +268,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     check_name(consumer)?;
     let mut starts = Vec::with_capacity(request.keys.1);
     for (name, id) in request.streams() {
-        let start = Start::parse(id, true);
+        let start = ReadStart::parse(id, true);
         // With several streams, check all groups before delivering anything. A single group is
         // checked when it is opened.
         if (request.keys.1 > 1 || start.is_err()) && !has_group(cx, name, group)? {
@@ -276,12 +276,12 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         }
         starts.push((name, start?));
     }
-    let mut streams = Replies::new(w);
+    let mut streams = DeferredArray::new(w);
     for (name, start) in starts {
-        if !caps.has_room() {
+        if !caps.has_capacity() {
             break;
         }
-        let adds = start == Start::New && !request.no_ack;
+        let adds = start == ReadStart::New && !request.no_ack;
         let count = match admit_consumer(cx, (name, group, consumer), adds.into()) {
             // The client must still get the entries that earlier streams just made pending.
             Err(Failure::Reply(_)) if streams.count > 0 => break,
@@ -289,26 +289,26 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
             admitted => admitted.map(|_| request.count)?,
         };
         let (key, now_ms, engine_version) = (cx.key(name), cx.now_ms, cx.version);
-        let mut entries = Replies::new(w);
+        let mut entries = DeferredArray::new(w);
         let (is_new, left) = cx.change_stream(&key, Growth::Unasked, |edit| {
-            let Some(mut ledger) = Ledger::open(edit, group)? else {
+            let Some(mut ledger) = GroupEdit::open(edit, group)? else {
                 return Err(no_group(name, group).into());
             };
-            let is_new = ledger.serve(consumer, now_ms)?;
+            let is_new = ledger.select_consumer(consumer, now_ms)?;
             entries.clear();
-            let Request { claim_ms, no_ack, .. } = request;
+            let StreamReadRequest { claim_ms, no_ack, .. } = request;
             let mut delivery =
                 Delivery { now_ms, engine_version, count, caps, no_ack, beside: &[] };
             match start {
-                Start::Behind(id) => delivery.again(&mut ledger, id, &mut entries)?,
+                ReadStart::Behind(id) => delivery.redeliver(&mut ledger, id, &mut entries)?,
                 _ => {
                     if let Some(idle_ms) = claim_ms {
-                        delivery.claimed(&mut ledger, idle_ms, &mut entries)?;
+                        delivery.claim_idle(&mut ledger, idle_ms, &mut entries)?;
                         // New entries have an idle time and a delivery count of 0.
                         delivery.count -= entries.count as u64;
                         delivery.beside = &[0, 0];
                     }
-                    delivery.first_time(&mut ledger, &mut entries)?;
+                    delivery.deliver_new(&mut ledger, &mut entries)?;
                 }
             }
             ledger.close()?;
@@ -316,11 +316,11 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         })?;
         caps = left;
         if is_new {
-            cx.note_event(&Named::XGROUP_CREATECONSUMER, &key);
+            cx.emit_event(&EventName::XGROUP_CREATECONSUMER, &key);
         }
-        if entries.count > 0 || start != Start::New {
+        if entries.count > 0 || start != ReadStart::New {
             begin(name, &mut streams, entries.count);
-            streams.more().raw(&entries.bytes);
+            streams.continue_last().raw(&entries.bytes);
         }
     }
     reply(&streams, w);
@@ -328,7 +328,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
 }
 
 fn no_group(name: &[u8], group: &[u8]) -> Failure {
-    refusal(format!(
+    custom_error(format!(
         "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
         text(name),
         text(group)
@@ -340,7 +340,7 @@ struct Delivery {
     now_ms: u64,
     engine_version: u16,
     count: u64,
-    caps: Caps,
+    caps: ReplyBudget,
     no_ack: bool,
     /// Extra integers appended to each new entry in the reply.
     beside: &'static [i64],
@@ -349,13 +349,13 @@ struct Delivery {
 impl Delivery {
     /// Claims any consumer's entries that have been idle for at least `idle_ms`, longest idle
     /// first.
-    fn claimed(
+    fn claim_idle(
         &mut self,
-        ledger: &mut Ledger<'_, '_, '_>,
+        ledger: &mut GroupEdit<'_, '_, '_>,
         idle_ms: u64,
-        out: &mut Replies,
-    ) -> Result<(), Stop> {
-        let (group, consumer) = (ledger.group.number, ledger.own().number);
+        out: &mut DeferredArray,
+    ) -> Result<(), EditError> {
+        let (group, consumer) = (ledger.group.number, ledger.consumer_mut().number);
         let mut idle = Vec::new();
         ledger.edit.groups()?.each_pending(group, StreamId::MIN, &mut |(id, pending)| {
             if self.now_ms.saturating_sub(pending.delivered_ms) >= idle_ms {
@@ -365,7 +365,7 @@ impl Delivery {
         })?;
         idle.sort_unstable_by_key(|(delivered_ms, id, _)| (*delivered_ms, *id));
         for (delivered_ms, id, before) in idle {
-            if out.count as u64 == self.count || !self.caps.has_room() {
+            if out.count as u64 == self.count || !self.caps.has_capacity() {
                 break;
             }
             let stream = ledger.edit.stream()?;
@@ -375,7 +375,8 @@ impl Delivery {
                 continue;
             }
             let idle_ms = self.now_ms.saturating_sub(delivered_ms);
-            let (beside, mut w) = ([idle_ms as i64, shown(before.deliveries)], out.next());
+            let (beside, mut w) =
+                ([idle_ms as i64, clamp_deliveries(before.deliveries)], out.next());
             stream.walk(found.place, 1, false, &mut |value| {
                 entry::reply_with(value, &beside, &mut w)?;
                 self.caps.take(value)
@@ -383,23 +384,23 @@ impl Delivery {
             let deliveries = before.deliveries.saturating_add(1);
             let pending = Pending { consumer, delivered_ms: self.now_ms, deliveries };
             ledger.put(id, pending, Some(before))?;
-            ledger.own().active_ms = Some(self.now_ms);
+            ledger.consumer_mut().active_ms = Some(self.now_ms);
         }
         Ok(())
     }
 
     /// Delivers entries that are new to the group.
-    fn first_time(
+    fn deliver_new(
         &mut self,
-        ledger: &mut Ledger<'_, '_, '_>,
-        out: &mut Replies,
-    ) -> Result<(), Stop> {
-        let Some(first) = ledger.group.last.next().filter(|_| self.caps.has_room()) else {
+        ledger: &mut GroupEdit<'_, '_, '_>,
+        out: &mut DeferredArray,
+    ) -> Result<(), EditError> {
+        let Some(first) = ledger.group.last.next().filter(|_| self.caps.has_capacity()) else {
             return Ok(());
         };
         let stream = ledger.edit.stream()?;
         let progress = Progress::of(&stream)?;
-        let from = match progress.likely_place(&ledger.group) {
+        let from = match progress.estimate_last_read_index(&ledger.group) {
             Some(last) if stream.id_at(last)? == Some(ledger.group.last) => last + 1,
             _ => stream.seek(first)?.place,
         };
@@ -417,31 +418,31 @@ impl Delivery {
         if self.no_ack || ids.is_empty() {
             return Ok(());
         }
-        let consumer = ledger.own().number;
+        let consumer = ledger.consumer_mut().number;
         for id in ids {
             ledger.deliver(id, Pending { consumer, delivered_ms: self.now_ms, deliveries: 1 })?;
         }
-        ledger.own().active_ms = Some(self.now_ms);
+        ledger.consumer_mut().active_ms = Some(self.now_ms);
         Ok(())
     }
 
     /// Redelivers the consumer's pending entries after an ID.
-    fn again(
+    fn redeliver(
         &mut self,
-        ledger: &mut Ledger<'_, '_, '_>,
+        ledger: &mut GroupEdit<'_, '_, '_>,
         behind: StreamId,
-        out: &mut Replies,
-    ) -> Result<(), Stop> {
+        out: &mut DeferredArray,
+    ) -> Result<(), EditError> {
         let Some(first) = behind.next() else { return Ok(()) };
-        let (group, consumer) = (ledger.group.number, ledger.own().number);
+        let (group, consumer) = (ledger.group.number, ledger.consumer_mut().number);
         let (mut ids, mut left) = (Vec::new(), self.count);
-        ledger.edit.groups()?.each_of_consumer(group, consumer, first, &mut |id| {
+        ledger.edit.groups()?.each_consumer_pending(group, consumer, first, &mut |id| {
             ids.push(id);
             left -= 1;
             Ok(left > 0)
         })?;
         for id in ids {
-            if !self.caps.has_room() {
+            if !self.caps.has_capacity() {
                 break;
             }
             let stream = ledger.edit.stream()?;
@@ -470,11 +471,11 @@ impl Delivery {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
-    fn what_was_pending_for_long_comes_first() {
-        let mut bench = Bench::new();
+    fn claim_returns_longest_idle_first() {
+        let mut bench = TestEngine::new();
         let entry = |n: u64, beside: &str| format!("*4|$3|{n}-0|*2|$1|f|$1|v|{beside}");
         for n in 1..=5 {
             bench.run(&[b"XADD", b"s", format!("{n}").as_bytes(), b"f", b"v"]);

@@ -8,19 +8,19 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
-use super::{has_group, ids};
+use super::{has_group, parse_ids};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
-use crate::observe::events::Named;
-use crate::values::members::Stop;
+use crate::observe::events::EventName;
+use crate::values::members::EditError;
 use crate::values::stream::StreamEdit;
+use crate::values::stream::group_edit::GroupEdit;
 use crate::values::stream::id::StreamId;
-use crate::values::stream::ledger::Ledger;
-use crate::values::stream::readers::{Readers, forget};
+use crate::values::stream::readers::{AckChecker, remove_from_pels};
 
 /// How deleting an entry treats its references in consumer groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum References {
+pub(crate) enum RefPolicy {
     /// KEEPREF: delete the entry, but leave it pending.
     #[default]
     Keep,
@@ -30,14 +30,14 @@ pub(crate) enum References {
     Acked,
 }
 
-impl References {
+impl RefPolicy {
     /// Parses KEEPREF, DELREF or ACKED.
-    pub(super) fn named(option: &[u8]) -> Option<References> {
+    pub(super) fn named(option: &[u8]) -> Option<RefPolicy> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         match () {
-            () if is(b"KEEPREF") => Some(References::Keep),
-            () if is(b"DELREF") => Some(References::Delete),
-            () if is(b"ACKED") => Some(References::Acked),
+            () if is(b"KEEPREF") => Some(RefPolicy::Keep),
+            () if is(b"DELREF") => Some(RefPolicy::Delete),
+            () if is(b"ACKED") => Some(RefPolicy::Acked),
             () => None,
         }
     }
@@ -45,7 +45,7 @@ impl References {
 
 /// The result for one ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum DeleteResult {
     /// The entry does not exist, or was not pending in the group.
     Unknown,
     Deleted,
@@ -54,18 +54,18 @@ enum Fate {
 }
 
 /// `[KEEPREF | DELREF | ACKED] IDS numids id [id ...]`
-struct Request {
-    references: References,
+struct DeleteRequest {
+    references: RefPolicy,
     /// Where the ids begin, and how many there are.
     ids: (usize, usize),
 }
 
-impl Request {
-    fn parse(argv: Argv<'_>, mut at: usize) -> Outcome<Request> {
+impl DeleteRequest {
+    fn parse(argv: Argv<'_>, mut at: usize) -> Outcome<DeleteRequest> {
         let (mut references, mut ids) = (None, None);
         while let Some(word) = argv.get(at) {
             let more = argv.len() - 1 - at;
-            let option = References::named(word).filter(|_| references.is_none());
+            let option = RefPolicy::named(word).filter(|_| references.is_none());
             if option.is_some() {
                 references = option;
             } else if word.eq_ignore_ascii_case(b"IDS") && more > 0 {
@@ -84,12 +84,12 @@ impl Request {
             at += 1;
         }
         let ids = ids.ok_or(WireError::Syntax)?;
-        Ok(Request { references: references.unwrap_or_default(), ids })
+        Ok(DeleteRequest { references: references.unwrap_or_default(), ids })
     }
 
     fn ids(&self, argv: Argv<'_>) -> Outcome<Vec<StreamId>> {
         let (first, count) = self.ids;
-        ids(argv.iter().skip(first).take(count))
+        parse_ids(argv.iter().skip(first).take(count))
     }
 }
 
@@ -97,42 +97,42 @@ impl Request {
 fn delete(
     edit: &mut StreamEdit<'_, '_>,
     ids: &[StreamId],
-    references: References,
-) -> Result<Vec<Fate>, Stop> {
+    references: RefPolicy,
+) -> Result<Vec<DeleteResult>, EditError> {
     let stream = edit.stream()?;
-    let (readers, mut found, mut fates) = (Readers::of(&stream)?, BTreeSet::new(), Vec::new());
+    let (readers, mut found, mut fates) = (AckChecker::of(&stream)?, BTreeSet::new(), Vec::new());
     for id in ids {
-        let fate = if references == References::Acked && !readers.have_done_with(*id)? {
-            Fate::Stays
+        let fate = if references == RefPolicy::Acked && !readers.is_acked_by_all(*id)? {
+            DeleteResult::Stays
         } else {
             let sought = stream.seek(*id)?;
             let is_new = sought.is_there && found.insert((sought.place, *id));
-            if is_new { Fate::Deleted } else { Fate::Unknown }
+            if is_new { DeleteResult::Deleted } else { DeleteResult::Unknown }
         };
         fates.push(fate);
     }
     if let Some((_, last)) = found.last() {
-        let mut totals = stream.totals()?;
+        let mut totals = stream.metadata()?;
         let places: Vec<u64> = found.iter().map(|(place, _)| *place).collect();
         edit.remove_each(&places)?;
         totals.deleted = totals.deleted.max(*last);
-        edit.set_totals(totals)?;
+        edit.set_metadata(totals)?;
     }
     Ok(fates)
 }
 
 /// Replies with each result, and emits the keyspace event.
-fn answer(cx: &WriteContext<'_>, key: &Key<'_>, fates: &[Fate], w: &mut Writer<'_>) {
+fn reply_results(cx: &WriteContext<'_>, key: &Key<'_>, fates: &[DeleteResult], w: &mut Writer<'_>) {
     w.array(fates.len());
     for fate in fates {
         w.int(match fate {
-            Fate::Unknown => -1,
-            Fate::Deleted => 1,
-            Fate::Stays => 2,
+            DeleteResult::Unknown => -1,
+            DeleteResult::Deleted => 1,
+            DeleteResult::Stays => 2,
         });
     }
-    if fates.contains(&Fate::Deleted) {
-        cx.note_event(&Named::XDEL, key);
+    if fates.contains(&DeleteResult::Deleted) {
+        cx.emit_event(&EventName::XDEL, key);
     }
 }
 
@@ -140,19 +140,19 @@ fn answer(cx: &WriteContext<'_>, key: &Key<'_>, fates: &[Fate], w: &mut Writer<'
 pub(crate) fn xdelex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let key = cx.key(&argv[1]);
     let is_there = cx.read_stream(&key, |_| Ok(()))?.is_some();
-    let request = Request::parse(argv, 2)?;
+    let request = DeleteRequest::parse(argv, 2)?;
     if !is_there {
-        answer(cx, &key, &vec![Fate::Unknown; request.ids.1], w);
+        reply_results(cx, &key, &vec![DeleteResult::Unknown; request.ids.1], w);
         return Ok(());
     }
     let (ids, references) = (request.ids(argv)?, request.references);
     let fates = cx.change_stream(&key, Growth::Unasked, |edit| {
         let fates = delete(edit, &ids, references)?;
-        let is_forgotten = references == References::Delete && forget(edit, &ids)?;
-        let has_changed = is_forgotten || fates.contains(&Fate::Deleted);
+        let is_forgotten = references == RefPolicy::Delete && remove_from_pels(edit, &ids)?;
+        let has_changed = is_forgotten || fates.contains(&DeleteResult::Deleted);
         Ok((fates, has_changed))
     })?;
-    answer(cx, &key, &fates, w);
+    reply_results(cx, &key, &fates, w);
     Ok(())
 }
 
@@ -160,55 +160,59 @@ pub(crate) fn xdelex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 pub(crate) fn xackdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (key, group) = (cx.key(&argv[1]), &argv[2]);
     let has_group = has_group(cx, &argv[1], group)?;
-    let request = Request::parse(argv, 3)?;
+    let request = DeleteRequest::parse(argv, 3)?;
     if !has_group {
-        answer(cx, &key, &vec![Fate::Unknown; request.ids.1], w);
+        reply_results(cx, &key, &vec![DeleteResult::Unknown; request.ids.1], w);
         return Ok(());
     }
     let (ids, references) = (request.ids(argv)?, request.references);
     let fates = cx.change_stream(&key, Growth::Unasked, |edit| {
         let mut acked = BTreeSet::new();
-        let Some(mut ledger) = Ledger::open(edit, group)? else { return Ok((Vec::new(), false)) };
+        let Some(mut ledger) = GroupEdit::open(edit, group)? else {
+            return Ok((Vec::new(), false));
+        };
         // Mark the IDs that were pending. A repeated ID is no longer pending the second time.
-        let mut fates = vec![Fate::Unknown; ids.len()];
+        let mut fates = vec![DeleteResult::Unknown; ids.len()];
         for (fate, id) in fates.iter_mut().zip(&ids) {
             if let Some(pending) = ledger.pending(*id)? {
                 ledger.remove(*id, pending)?;
                 acked.insert(*id);
-                *fate = Fate::Deleted;
+                *fate = DeleteResult::Deleted;
             }
         }
         ledger.close()?;
         let acked: Vec<StreamId> = acked.into_iter().collect();
         let deleted = delete(edit, &acked, references)?;
-        if references == References::Delete {
-            forget(edit, &acked)?;
+        if references == RefPolicy::Delete {
+            remove_from_pels(edit, &acked)?;
         }
         // An entry that was already deleted counts as deleted.
-        for (fate, id) in fates.iter_mut().zip(&ids).filter(|(fate, _)| **fate == Fate::Deleted) {
+        for (fate, id) in
+            fates.iter_mut().zip(&ids).filter(|(fate, _)| **fate == DeleteResult::Deleted)
+        {
             let at = acked.binary_search(id).ok().and_then(|at| deleted.get(at));
-            if at == Some(&Fate::Stays) {
-                *fate = Fate::Stays;
+            if at == Some(&DeleteResult::Stays) {
+                *fate = DeleteResult::Stays;
             }
         }
         Ok((fates, !acked.is_empty()))
     })?;
-    answer(cx, &key, &fates, w);
+    reply_results(cx, &key, &fates, w);
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
-    fn groups_are_asked_as_by_redis() {
-        Bench::new().check_all(include_str!("tests/references.txt"));
+    fn reference_options_match_redis() {
+        TestEngine::new().check_all(include_str!("tests/references.txt"));
     }
 
     #[test]
-    fn approximate_trims_that_ask_groups_take_no_whole_nodes() {
-        let mut bench = Bench::new();
+    fn approximate_trim_with_references_works_per_entry() {
+        let mut bench = TestEngine::new();
         for n in 1..=350 {
             bench.run(&[b"XADD", b"s", format!("{n}").as_bytes(), b"f", b"v"]);
         }

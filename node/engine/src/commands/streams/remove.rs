@@ -4,15 +4,15 @@ use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::View;
 
-use super::references::References;
-use super::{ids, int};
+use super::references::RefPolicy;
+use super::{int, parse_ids};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Growth, WriteContext};
 use crate::values::limits;
-use crate::values::members::Stop;
-use crate::values::stream::id::{Asked, StreamId};
-use crate::values::stream::readers::{Readers, forget};
-use crate::values::stream::{Stream, StreamEdit, Totals, entry};
+use crate::values::members::EditError;
+use crate::values::stream::id::{IdArg, StreamId};
+use crate::values::stream::readers::{AckChecker, remove_from_pels};
+use crate::values::stream::{Stream, StreamEdit, StreamMeta, entry};
 
 /// Default limits of an approximate trim, in nodes and in entries.
 const TRIMMED_NODES_MAX: u64 = 100;
@@ -20,7 +20,7 @@ const TRIMMED_MAX: u64 = 1_000_000;
 
 /// The entries that a trim keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kept {
+enum TrimStrategy {
     /// MAXLEN: this many of the newest.
     Len(u64),
     /// MINID: those with at least this ID.
@@ -30,14 +30,14 @@ enum Kept {
 /// How a stream is trimmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Trim {
-    kept: Kept,
+    kept: TrimStrategy,
     /// For `~`, which removes only whole nodes: the maximum number of entries to remove, or 0 for
     /// no limit.
     approximate: Option<u64>,
     /// Entries per node.
     node: u64,
     /// How references in consumer groups are treated.
-    references: References,
+    references: RefPolicy,
 }
 
 /// The options of XADD and XTRIM.
@@ -49,7 +49,7 @@ pub(super) struct Options {
     /// Index of XADD's producer argument, and whether an idempotency ID follows it.
     pub(super) producer: Option<(usize, bool)>,
     /// None for `*`.
-    pub(super) id: Option<Asked>,
+    pub(super) id: Option<IdArg>,
     /// Index of the first argument after the options: XADD's ID.
     pub(super) end: usize,
 }
@@ -63,7 +63,7 @@ impl Options {
         while let Some(word) = argv.get(options.end) {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             let more = argv.len() - 1 - options.end;
-            let asked = References::named(word).filter(|_| references.is_none());
+            let asked = RefPolicy::named(word).filter(|_| references.is_none());
             if is_xadd && word == b"*" {
                 break;
             } else if asked.is_some() {
@@ -83,7 +83,7 @@ impl Options {
             } else if is_xadd && is(b"IDMP") && more > 1 {
                 options.read_producer(argv, true)?;
             } else if is_xadd {
-                options.id = Some(Asked::parse(word, 0)?);
+                options.id = Some(IdArg::parse(word, 0)?);
                 if options.producer.is_some() {
                     return Err(Failure::reply(
                         "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
@@ -137,13 +137,15 @@ impl Options {
         let threshold = &argv[self.end];
         let kept = if is_len {
             let len = u64::try_from(int(threshold)?);
-            Kept::Len(len.map_err(|_| Failure::reply("ERR The MAXLEN argument must be >= 0."))?)
+            TrimStrategy::Len(
+                len.map_err(|_| Failure::reply("ERR The MAXLEN argument must be >= 0."))?,
+            )
         } else {
-            Kept::From(StreamId::parse(threshold, 0)?)
+            TrimStrategy::From(StreamId::parse(threshold, 0)?)
         };
         let most = node.saturating_mul(TRIMMED_NODES_MAX).min(TRIMMED_MAX);
         let approximate = (has_operator && operator == b"~").then_some(most);
-        self.trim = Some(Trim { kept, approximate, node, references: References::Keep });
+        self.trim = Some(Trim { kept, approximate, node, references: RefPolicy::Keep });
         Ok(())
     }
 
@@ -170,11 +172,11 @@ impl Options {
 
 impl Trim {
     /// Returns the number of entries to remove.
-    fn excess(&self, stream: &Stream<'_>, totals: &Totals) -> cairn_store::Result<u64> {
+    fn excess(&self, stream: &Stream<'_>, totals: &StreamMeta) -> cairn_store::Result<u64> {
         let len = stream.len();
         let excess = match self.kept {
-            Kept::Len(most) => len.saturating_sub(most),
-            Kept::From(id) => stream.seek(id)?.place,
+            TrimStrategy::Len(most) => len.saturating_sub(most),
+            TrimStrategy::From(id) => stream.seek(id)?.place,
         };
         let Some(most) = self.approximate else { return Ok(excess) };
         let excess = if most == 0 { excess } else { excess.min(most) };
@@ -187,23 +189,27 @@ impl Trim {
     }
 
     /// Returns the number of entries in the first of Redis's fixed-size nodes.
-    fn first_node(&self, len: u64, totals: &Totals) -> u64 {
+    fn first_node(&self, len: u64, totals: &StreamMeta) -> u64 {
         self.node - totals.added.wrapping_sub(len) % self.node
     }
 
     /// Selects the entries to remove with DELREF or ACKED. Redis then checks each entry instead of
     /// dropping whole nodes, and `~` only makes it stop before a node that could exceed LIMIT.
-    fn chosen(&self, stream: &Stream<'_>, totals: &Totals) -> cairn_store::Result<Chosen> {
+    fn select_entries(
+        &self,
+        stream: &Stream<'_>,
+        totals: &StreamMeta,
+    ) -> cairn_store::Result<TrimSelection> {
         let len = stream.len();
         let (end, most) = match self.kept {
-            Kept::Len(kept) => (len, len.saturating_sub(kept)),
-            Kept::From(id) => {
+            TrimStrategy::Len(kept) => (len, len.saturating_sub(kept)),
+            TrimStrategy::From(id) => {
                 let before = stream.seek(id)?.place;
                 (before, before)
             }
         };
         let limit = self.approximate.filter(|limit| *limit > 0).unwrap_or(u64::MAX);
-        let (readers, mut chosen) = (Readers::of(stream)?, Chosen::default());
+        let (readers, mut chosen) = (AckChecker::of(stream)?, TrimSelection::default());
         let (mut place, mut next_node, mut size) = (0, 0, self.first_node(len, totals));
         if most == 0 {
             return Ok(chosen);
@@ -217,7 +223,7 @@ impl Trim {
                 (next_node, size) = (place + size, self.node);
             }
             let id = entry::id_of(entry.head()?)?;
-            if self.references != References::Acked || readers.have_done_with(id)? {
+            if self.references != RefPolicy::Acked || readers.is_acked_by_all(id)? {
                 chosen.places.push(place);
                 chosen.ids.push(id);
             }
@@ -230,7 +236,7 @@ impl Trim {
 
 /// The individual entries that a trim removes.
 #[derive(Default)]
-struct Chosen {
+struct TrimSelection {
     places: Vec<u64>,
     ids: Vec<StreamId>,
 }
@@ -244,27 +250,27 @@ pub(crate) fn trimmed_entries(
 ) -> u64 {
     // The command itself reports parse errors.
     let trim = Options::parse(view, argv, is_xadd).ok().and_then(|options| options.trim);
-    let Some(trim) = trim.filter(|trim| trim.references != References::Keep) else { return 0 };
+    let Some(trim) = trim.filter(|trim| trim.references != RefPolicy::Keep) else { return 0 };
     match trim.kept {
-        Kept::Len(kept) => stream.len().saturating_sub(kept),
-        Kept::From(id) => stream.seek(id).map_or(0, |sought| sought.place),
+        TrimStrategy::Len(kept) => stream.len().saturating_sub(kept),
+        TrimStrategy::From(id) => stream.seek(id).map_or(0, |sought| sought.place),
     }
 }
 
 /// Trims a stream, and returns the number of entries removed.
 pub(super) fn trim(
     edit: &mut StreamEdit<'_, '_>,
-    totals: &Totals,
+    totals: &StreamMeta,
     trim: Option<Trim>,
-) -> Result<u64, Stop> {
+) -> Result<u64, EditError> {
     let Some(trim) = trim else { return Ok(0) };
-    if trim.references != References::Keep {
-        let Chosen { places, ids } = trim.chosen(&edit.stream()?, totals)?;
+    if trim.references != RefPolicy::Keep {
+        let TrimSelection { places, ids } = trim.select_entries(&edit.stream()?, totals)?;
         if !places.is_empty() {
             edit.remove_each(&places)?;
         }
-        if trim.references == References::Delete {
-            forget(edit, &ids)?;
+        if trim.references == RefPolicy::Delete {
+            remove_from_pels(edit, &ids)?;
         }
         return Ok(places.len() as u64);
     }
@@ -280,18 +286,18 @@ pub(crate) fn xtrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let options = Options::parse(&cx.store.view(), argv, false)?;
     let key = cx.key(&argv[1]);
     let excess = cx.read_stream(&key, |stream| match options.trim {
-        Some(trim) if trim.references == References::Keep => {
-            Ok(trim.excess(stream, &stream.totals()?)?)
+        Some(trim) if trim.references == RefPolicy::Keep => {
+            Ok(trim.excess(stream, &stream.metadata()?)?)
         }
-        Some(trim) => Ok(trim.chosen(stream, &stream.totals()?)?.places.len() as u64),
+        Some(trim) => Ok(trim.select_entries(stream, &stream.metadata()?)?.places.len() as u64),
         None => Ok(0),
     })?;
     let excess = excess.unwrap_or(0);
     if excess > 0 {
         cx.change_stream(&key, Growth::Unasked, |edit| {
-            let totals = edit.stream()?.totals()?;
+            let totals = edit.stream()?.metadata()?;
             trim(edit, &totals, options.trim)?;
-            edit.set_totals(totals)?;
+            edit.set_metadata(totals)?;
             Ok(((), true))
         })?;
     }
@@ -304,7 +310,7 @@ pub(crate) fn xdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     let key = cx.key(&argv[1]);
     let found = cx.read_stream(&key, |stream| {
         let mut found = Vec::new();
-        for id in ids(argv.iter().skip(2))? {
+        for id in parse_ids(argv.iter().skip(2))? {
             let sought = stream.seek(id)?;
             if sought.is_there {
                 found.push((sought.place, id));
@@ -318,10 +324,10 @@ pub(crate) fn xdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     if let Some(&(_, last)) = found.last() {
         let places: Vec<u64> = found.iter().map(|(place, _)| *place).collect();
         cx.change_stream(&key, Growth::Unasked, |edit| {
-            let mut totals = edit.stream()?.totals()?;
+            let mut totals = edit.stream()?.metadata()?;
             edit.remove_each(&places)?;
             totals.deleted = totals.deleted.max(last);
-            edit.set_totals(totals)?;
+            edit.set_metadata(totals)?;
             Ok(((), true))
         })?;
     }

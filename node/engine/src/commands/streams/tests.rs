@@ -3,7 +3,7 @@
 use cairn_protocol::resp::Proto;
 
 use crate::commands::internal::encode_limits;
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 use crate::values::limits::LIMITS;
 
 const INVALID: &str = "-ERR Invalid stream ID specified as stream command argument";
@@ -12,8 +12,8 @@ const NOT_GREATER: &str =
 const LAST: &str = "18446744073709551615-18446744073709551615";
 
 /// Creates a stream `s` with entries 1-0, 2-0 ..., each with a value of `len` bytes.
-fn filled(entries: u64, len: usize) -> Bench {
-    let mut bench = Bench::new();
+fn filled(entries: u64, len: usize) -> TestEngine {
+    let mut bench = TestEngine::new();
     let value = "v".repeat(len);
     for n in 1..=entries {
         let reply =
@@ -24,8 +24,8 @@ fn filled(entries: u64, len: usize) -> Bench {
 }
 
 #[test]
-fn ids_rise() {
-    let mut bench = Bench::new();
+fn ids_increase() {
+    let mut bench = TestEngine::new();
     let now = bench.now_ms();
     bench.check(&[
         ("XADD s * f v", &format!("$15|{now}-0")),
@@ -111,7 +111,7 @@ fn approximate_trims_take_whole_nodes() {
 #[test]
 fn approximate_trims_go_by_the_size_of_nodes() {
     let mut bench = filled(1000, 3);
-    let node_of = |bench: &mut Bench, entries| {
+    let node_of = |bench: &mut TestEngine, entries| {
         let number = LIMITS.iter().position(|limit| limit.name == "stream-node-max-entries");
         let changes = [(number.expect("a limit"), entries)];
         assert_eq!(bench.internal(|out| encode_limits(out, &changes)), b"+OK\r\n");
@@ -123,7 +123,7 @@ fn approximate_trims_go_by_the_size_of_nodes() {
 }
 
 #[test]
-fn options_are_judged_as_by_redis() {
+fn option_errors_match_redis() {
     let mut bench = filled(3, 1);
     bench.check(&[
         (
@@ -150,12 +150,12 @@ fn options_are_judged_as_by_redis() {
         ("XREAD BLOCK 0 COUNT 1 STREAMS t s 0 2", "*1|*2|$1|s|*1|*2|$3|3-0|*2|$1|f|$1|v"),
         ("XLEN s t", "-ERR wrong number of arguments for 'xlen' command"),
     ]);
-    bench.speak(Proto::Resp3);
+    bench.set_proto(Proto::Resp3);
     bench.check(&[("XREAD STREAMS s 2", "%1|$1|s|*1|*2|$3|3-0|*2|$1|f|$1|v")]);
 }
 
 #[test]
-fn the_last_entry_is_read_that_is_there() {
+fn plus_reads_the_last_existing_entry() {
     let mut bench = filled(3, 1);
     let newest = |n: u64| format!("*1|*2|$1|s|*1|*2|$3|{n}-0|*2|$1|f|$1|v");
     bench.check(&[
@@ -175,7 +175,7 @@ fn the_last_entry_is_read_that_is_there() {
 }
 
 #[test]
-fn what_is_delivered_is_pending_until_it_is_acknowledged() {
+fn delivered_entries_are_pending_until_acknowledged() {
     let mut bench = filled(3, 1);
     let entry = |n: u64| format!("*2|$3|{n}-0|*2|$1|f|$1|v");
     bench.check(&[
@@ -265,8 +265,8 @@ fn published_attacks_are_answered() {
 }
 
 #[test]
-fn streams_are_told_of_by_name() {
-    use crate::{EventClasses, Happening};
+fn emits_keyspace_events() {
+    use crate::{EventClasses, EventPayload};
     let mut bench = filled(3, 1);
     bench.engine.watches().listen(EventClasses::STREAM.or(EventClasses::GENERIC));
     for (command, wanted) in [
@@ -287,7 +287,7 @@ fn streams_are_told_of_by_name() {
         bench.run_line(command);
         let told: Vec<_> = bench.engine.watches().events.take().happenings;
         let names = told.iter().map(|told| match &told.what {
-            Happening::Event { name, .. } => &**name,
+            EventPayload::Event { name, .. } => &**name,
             _ => "?",
         });
         assert_eq!(names.collect::<Vec<_>>().join(" "), wanted, "{command}");
@@ -309,8 +309,8 @@ fn a_long_entry_is_found_by_its_id() {
 }
 
 #[test]
-fn what_a_producer_sends_again_is_there_once() {
-    let mut bench = Bench::new();
+fn producer_retries_are_deduplicated() {
+    let mut bench = TestEngine::new();
     let now = bench.now_ms();
     let [first, second, third] = [0, 1, 2].map(|seq| format!("$15|{now}-{seq}"));
     let only_new = "-ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs";
@@ -361,7 +361,7 @@ fn what_a_producer_sends_again_is_there_once() {
 
 #[test]
 fn a_stream_forgets_the_oldest_ids_of_its_producers() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     bench.check(&[("XGROUP CREATE s g $ MKSTREAM", "+OK"), ("XCFGSET s IDMP-MAXSIZE 2", "+OK")]);
     let mut add = |producer: &str, id: &str| {
         bench.advance_ms(1);
@@ -434,7 +434,7 @@ fn names_of_groups_and_consumers_are_served_up_to_their_limit() {
 const TOO_LONG: &str = "-ERR a name of 15001 bytes is longer than the 15000 allowed";
 
 /// Dumps `s` and restores it as `copy`.
-fn restored_copy(bench: &mut Bench) -> Vec<u8> {
+fn restored_copy(bench: &mut TestEngine) -> Vec<u8> {
     let dumped = bench.run(&[b"DUMP", b"s"]);
     let start = dumped.iter().position(|byte| *byte == b'\n').expect("a line") + 1;
     bench.run(&[b"RESTORE", b"copy", b"0", &dumped[start..dumped.len() - 2]])
@@ -444,7 +444,7 @@ fn restored_copy(bench: &mut Bench) -> Vec<u8> {
 /// rejected must still be rejected.
 #[test]
 fn long_names_in_an_older_log_replay() {
-    let mut bench = Bench::before_the_switch();
+    let mut bench = TestEngine::before_upgrade();
     bench.check(&[
         ("XGROUP CREATE s g $ MKSTREAM", "+OK"),
         (&format!("XGROUP CREATE s {} $", "g".repeat(15_000)), TOO_LONG),

@@ -8,15 +8,15 @@ use cairn_store::{Encoding, Key};
 
 use super::counter::float;
 use super::set::take_time;
-use crate::base::expiry::{Time, has_passed};
+use crate::base::expiry::{ExpiryFormat, has_passed};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
-use crate::observe::events::Named;
+use crate::observe::events::EventName;
 use crate::values::long_double::LongDouble;
 use crate::values::string;
 
 #[derive(Clone, Copy)]
-enum By {
+enum Increment {
     Int(i64),
     Float(LongDouble),
 }
@@ -24,12 +24,12 @@ enum By {
 /// The options of INCREX. Each may be given once.
 #[derive(Default)]
 struct Options<'a> {
-    by: Option<By>,
+    by: Option<Increment>,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     /// SATURATE: clamp an out-of-bounds result instead of skipping the increment.
     saturates: bool,
-    expire: Option<(Time, &'a [u8])>,
+    expire: Option<(ExpiryFormat, &'a [u8])>,
     persists: bool,
     /// ENX: set a TTL only if the key has none.
     keeps_deadline: bool,
@@ -64,10 +64,10 @@ impl<'a> Options<'a> {
         if let Some(text) = args.keyword_with_value("BYINT") {
             let increment = parse_i64(text);
             let mistake = Failure::reply("ERR Increment is not an integer or out of range");
-            self.by = Some(By::Int(increment.ok_or(mistake)?));
+            self.by = Some(Increment::Int(increment.ok_or(mistake)?));
         } else if let Some(text) = args.keyword_with_value("BYFLOAT") {
             let mistake = Failure::reply("ERR Increment is not a valid float");
-            self.by = Some(By::Float(match LongDouble::parse(text).ok_or(mistake)? {
+            self.by = Some(Increment::Float(match LongDouble::parse(text).ok_or(mistake)? {
                 LongDouble::Infinite { .. } => {
                     return Err(Failure::reply("ERR BYFLOAT increment cannot be Infinity"));
                 }
@@ -99,7 +99,7 @@ impl<'a> Options<'a> {
     }
 
     /// Checks that the bounds are ordered and ENX is valid, then returns the expiry time.
-    fn deadline(&self, is_bounded: bool, now_ms: u64) -> Outcome<Option<u64>> {
+    fn expiry_time(&self, is_bounded: bool, now_ms: u64) -> Outcome<Option<u64>> {
         if !is_bounded {
             return Err(Failure::reply("ERR LBOUND can't be greater than UBOUND"));
         }
@@ -107,7 +107,7 @@ impl<'a> Options<'a> {
             return Err(Failure::reply("ERR ENX flag requires an expiration"));
         }
         let name = CommandId::IncrEx.spec().name;
-        let deadline = |(time, text): (Time, _)| time.positive_deadline(text, now_ms, name);
+        let deadline = |(time, text): (ExpiryFormat, _)| time.parse_positive(text, now_ms, name);
         self.expire.map(deadline).transpose()
     }
 }
@@ -132,9 +132,9 @@ pub(crate) fn increx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let options = Options::parse(Args::new(argv, 2))?;
     let key = cx.key(&argv[1]);
     w.array(2);
-    match options.by.unwrap_or(By::Int(1)) {
-        By::Int(increment) => add_int(cx, &key, increment, &options, w),
-        By::Float(increment) => add_float(cx, &key, increment, &options, w),
+    match options.by.unwrap_or(Increment::Int(1)) {
+        Increment::Int(increment) => add_int(cx, &key, increment, &options, w),
+        Increment::Float(increment) => add_float(cx, &key, increment, &options, w),
     }
 }
 
@@ -153,7 +153,7 @@ fn add_int(
             "ERR UBOUND is not an integer or out of range",
         ],
     )?;
-    let deadline = options.deadline(lower <= upper, cx.now_ms)?;
+    let deadline = options.expiry_time(lower <= upper, cx.now_ms)?;
     let found = cx.find(key, |record| {
         string::require(record)?;
         Ok((string::integer(record)?, record.deadline_ms()))
@@ -190,13 +190,13 @@ fn add_float(
     options: &Options<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    let greatest = LongDouble::GREATEST;
+    let greatest = LongDouble::MAX;
     let (lower, upper) = options.bounds(
         LongDouble::parse,
         (greatest.negated(), greatest),
         ["ERR LBOUND is not a valid float", "ERR UBOUND is not a valid float"],
     )?;
-    let deadline = options.deadline(lower.compare(upper).is_le(), cx.now_ms)?;
+    let deadline = options.expiry_time(lower.compare(upper).is_le(), cx.now_ms)?;
     let found = cx.find(key, |record| {
         string::require(record)?;
         Ok((float(record)?, record.deadline_ms()))
@@ -227,7 +227,7 @@ fn add_float(
     };
     let applied = new.add(old.negated());
     let applied = applied.ok_or(Failure::reply("ERR applied increment would be Infinity"))?;
-    cx.name_changes(Named::INCRBYFLOAT);
+    cx.set_event(EventName::INCRBYFLOAT);
     let text = new.to_human();
     put(cx, key, (&text, string::text_encoding(&text)), old_deadline, deadline, options)?;
     w.double_as(&text);
@@ -256,9 +256,9 @@ fn put(
     }
     cx.put_string(key, text, encoding, deadline)?;
     if expires {
-        cx.note_event(&Named::EXPIRE, key);
+        cx.emit_event(&EventName::EXPIRE, key);
     } else if options.persists && old_deadline.is_some() {
-        cx.note_event(&Named::PERSIST, key);
+        cx.emit_event(&EventName::PERSIST, key);
     }
     Ok(())
 }
@@ -267,13 +267,13 @@ fn put(
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const SYNTAX: &str = "-ERR syntax error";
 
     #[test]
     fn integers_stay_within_their_bounds() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("INCREX k", "*2|:1|:1"),
             ("INCREX k BYINT 9", "*2|:10|:9"),
@@ -300,8 +300,8 @@ mod tests {
     }
 
     #[test]
-    fn floats_do_too() {
-        let mut bench = Bench::new();
+    fn floats_stay_within_their_bounds() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET f 10.5", "+OK"),
             ("INCREX f BYFLOAT 0.1", "*2|$4|10.6|$3|0.1"),
@@ -325,13 +325,13 @@ mod tests {
         // Saturates at the largest long double, which is printed in full.
         bench.run(&[b"INCREX", b"f", b"BYFLOAT", b"1e4932", b"SATURATE"]);
         bench.check(&[("STRLEN f", ":4933"), ("GETRANGE f 0 9", "$10|1189731495")]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("SET f 1", "+OK"), ("INCREX f BYFLOAT 1.5", "*2|,2.5|,1.5")]);
     }
 
     #[test]
-    fn deadlines_come_stay_and_go() {
-        let mut bench = Bench::new();
+    fn ttls_are_set_kept_and_cleared() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("INCREX k EX 10", "*2|:1|:1"),
             ("TTL k", ":10"),
@@ -352,8 +352,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_in_the_order_of_redis() {
-        let mut bench = Bench::new();
+    fn error_precedence_matches_redis() {
+        let mut bench = TestEngine::new();
         bench.check(&[("RPUSH l a", ":1"), ("SET s abc", "+OK")]);
         for options in [
             "BYINT",

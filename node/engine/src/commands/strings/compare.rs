@@ -11,7 +11,7 @@ use crate::keyspace::WriteContext;
 use crate::values::{digest, string};
 
 /// Chunk size for comparing large values.
-const PIECE_BYTES: u64 = 256 << 10;
+const COMPARE_CHUNK_BYTES: u64 = 256 << 10;
 
 /// IFEQ, IFNE, IFDEQ or IFDNE with its argument.
 pub(super) struct Comparison<'a> {
@@ -36,7 +36,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns whether this tests for equality.
-    fn wants_same(&self) -> bool {
+    fn is_equality(&self) -> bool {
         matches!(self.word, "IFEQ" | "IFDEQ")
     }
 
@@ -60,7 +60,7 @@ impl<'a> Comparison<'a> {
                 None => Err(crate::keyspace::staged::missing()),
             }
         })?;
-        Ok(is_same.unwrap_or(false) == self.wants_same())
+        Ok(is_same.unwrap_or(false) == self.is_equality())
     }
 }
 
@@ -74,7 +74,7 @@ fn is_same(a: Value<'_>, b: Value<'_>) -> cairn_store::Result<bool> {
     }
     let (mut at, mut pieces) = (0, [Vec::new(), Vec::new()]);
     while at < a.len() {
-        let end = a.len().min(at + PIECE_BYTES);
+        let end = a.len().min(at + COMPARE_CHUNK_BYTES);
         for (value, piece) in [a, b].iter().zip(&mut pieces) {
             piece.clear();
             value.read(at..end, |part| piece.extend_from_slice(part))?;
@@ -126,14 +126,14 @@ pub(crate) fn delifeq(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const WRONG: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
     const DIGEST: &str = "-ERR must be exactly 16 hexadecimal characters";
 
     #[test]
-    fn set_looks_at_the_value_that_is_there() {
-        let mut bench = Bench::new();
+    fn set_compares_the_current_value() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET s hello", "+OK"),
             ("SET s new IFEQ x", "$-1"),
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn conditions_of_set_go_together_as_in_redis() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET s v", "+OK"),
             // A trailing NX or XX applies too.
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn keys_are_deleted_if_they_hold_a_value() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let arity = "-ERR wrong number of arguments for 'delex' command";
         let condition = "-ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE";
         let string = "-ERR Key should be of string type if conditions are specified";
@@ -227,8 +227,8 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_compared_and_digested_where_they_lie() {
-        let mut bench = Bench::new();
+    fn large_values_are_compared_and_digested_in_place() {
+        let mut bench = TestEngine::new();
         let (long, mut other) = (vec![b'a'; 2_000_000], vec![b'a'; 2_000_000]);
         other[1_999_999] = b'b';
         bench.run(&[b"SET", b"s", &long]);

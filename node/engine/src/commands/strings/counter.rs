@@ -79,7 +79,7 @@ pub(super) fn float(record: &Record<'_>) -> Outcome<LongDouble> {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const NOT_INTEGER: &str = "-ERR value is not an integer or out of range";
     const OVERFLOW: &str = "-ERR increment or decrement would overflow";
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn integers() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("INCR k", ":1"),
             ("INCRBY k 41", ":42"),
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn an_appended_number_counts_and_becomes_int_again() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k 1", "+OK"),
             ("APPEND k 0", ":2"),
@@ -125,8 +125,8 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_stay() {
-        let mut bench = Bench::new();
+    fn increments_keep_the_ttl() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k 1 EX 10", "+OK"),
             ("INCR k", ":2"),
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn floats() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("INCRBYFLOAT k 10.50", "$4|10.5"),
             ("INCRBYFLOAT k 0.1", "$4|10.6"),

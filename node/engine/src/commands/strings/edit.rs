@@ -43,30 +43,30 @@ pub(crate) fn setrange(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
 }
 
 /// A string up to this length is copied on lookup and rewritten whole, which saves a second lookup.
-const SHORT_BYTES: usize = 256;
+const SMALL_BYTES: usize = 256;
 
 /// A string's state before an edit. The default represents a missing key.
 #[derive(Clone, Copy, Default)]
-pub(in crate::commands) struct Stored {
+pub(in crate::commands) struct StoredString {
     pub(in crate::commands) len: u64,
     deadline_ms: Option<u64>,
     /// A copy of the value, if it is small.
-    short: Option<[u8; SHORT_BYTES]>,
+    short: Option<[u8; SMALL_BYTES]>,
     /// Bytes of content, as the store counts them.
     bytes: u64,
     /// Whether the encoding is already `raw`, as it is after any edit.
     pub(in crate::commands) is_raw: bool,
 }
 
-impl Stored {
-    pub(in crate::commands) fn of(record: &Record<'_>) -> Outcome<Stored> {
+impl StoredString {
+    pub(in crate::commands) fn of(record: &Record<'_>) -> Outcome<StoredString> {
         string::require(record)?;
-        let short = record.value().as_inline().filter(|value| value.len() <= SHORT_BYTES);
-        Ok(Stored {
+        let short = record.value().as_inline().filter(|value| value.len() <= SMALL_BYTES);
+        Ok(StoredString {
             len: record.value().len(),
             deadline_ms: record.deadline_ms(),
             short: short.map(|value| {
-                let mut copy = [0; SHORT_BYTES];
+                let mut copy = [0; SMALL_BYTES];
                 copy[..value.len()].copy_from_slice(value);
                 copy
             }),
@@ -81,22 +81,22 @@ impl Stored {
     }
 }
 
-fn stored(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome<Option<Stored>> {
-    cx.find(key, Stored::of)
+fn stored(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome<Option<StoredString>> {
+    cx.find(key, StoredString::of)
 }
 
 /// Writes `value` at `offset`, creating the string if needed. Returns the new length.
 pub(in crate::commands) fn write_at(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
-    old: Stored,
+    old: StoredString,
     offset: u64,
     value: &[u8],
 ) -> Outcome<u64> {
     let end = offset + value.len() as u64;
     let len = old.len.max(end);
     cx.reserve(old.growth(key, len))?;
-    if let Some(mut whole) = old.short.filter(|_| len <= SHORT_BYTES as u64) {
+    if let Some(mut whole) = old.short.filter(|_| len <= SMALL_BYTES as u64) {
         whole[offset as usize..end as usize].copy_from_slice(value);
         let meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: old.deadline_ms };
         cx.put(key, meta, &whole[..len as usize])?;
@@ -108,13 +108,13 @@ pub(in crate::commands) fn write_at(
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const TOO_LONG: &str = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
     #[test]
     fn appends() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("APPEND k 12", ":2"),
             ("OBJECT ENCODING k", "$3|int"),
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_value_grows_from_inline_to_chunks() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let piece = [b'x'; 5000];
         let mut whole = Vec::new();
         for _ in 0..10 {
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn writes_ranges() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SETRANGE k 3 abc", ":6"),
             ("GET k", "$6|\0\0\0abc"),
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn the_longest_string_can_be_made_and_no_longer_one() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SETRANGE k 536870911 x", ":536870912"),
             ("APPEND k y", TOO_LONG),
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn a_full_store_keeps_what_it_has() {
         let oom = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n";
-        let mut bench = Bench::full_at(256 * 1024);
+        let mut bench = TestEngine::full_at(256 * 1024);
         let value = vec![b'x'; 300 * 1024];
         bench.check(&[("SET k abc", "+OK")]);
         assert_eq!(bench.run(&[b"APPEND", b"k", &value]), oom);
@@ -205,8 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_needs_room_only_for_what_it_grows_by() {
-        let mut bench = Bench::full_at(1024 * 1024);
+    fn edit_needs_free_space_only_for_growth() {
+        let mut bench = TestEngine::full_at(1024 * 1024);
         let value = vec![b'x'; 600 * 1024];
         bench.run(&[b"SET", b"k", &value]);
         bench.check(&[("APPEND k y", ":614401"), ("SETRANGE k 614400 z", ":614401")]);

@@ -22,9 +22,9 @@ pub(crate) fn lcs(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) 
     check_memory(&a, &b)?;
     let (a, b) = (text(&a)?, text(&b)?);
     match options.want {
-        Want::Length => w.int(lcs::length(&a, &b) as i64),
-        Want::Text => w.bulk(&Lcs::new(&a, &b).text()),
-        Want::Matches => reply_matches(&Lcs::new(&a, &b), &options, w),
+        LcsOutput::Length => w.int(lcs::length(&a, &b) as i64),
+        LcsOutput::Text => w.bulk(&Lcs::new(&a, &b).text()),
+        LcsOutput::Matches => reply_matches(&Lcs::new(&a, &b), &options, w),
     }
     Ok(())
 }
@@ -48,14 +48,14 @@ fn check_memory(a: &Option<Record<'_>>, b: &Option<Record<'_>>) -> Outcome {
     Ok(())
 }
 
-enum Want {
+enum LcsOutput {
     Text,
     Length,
     Matches,
 }
 
 struct Options {
-    want: Want,
+    want: LcsOutput,
     min_match_len: u64,
     with_match_len: bool,
 }
@@ -63,7 +63,8 @@ struct Options {
 impl Options {
     fn parse(mut args: Args<'_>) -> Outcome<Options> {
         let (mut idx, mut len) = (false, false);
-        let mut options = Options { want: Want::Text, min_match_len: 0, with_match_len: false };
+        let mut options =
+            Options { want: LcsOutput::Text, min_match_len: 0, with_match_len: false };
         while !args.is_empty() {
             if args.keyword("IDX") {
                 idx = true;
@@ -83,9 +84,9 @@ impl Options {
                     "ERR If you want both the length and indexes, please just use IDX.",
                 ));
             }
-            (true, false) => Want::Matches,
-            (false, true) => Want::Length,
-            (false, false) => Want::Text,
+            (true, false) => LcsOutput::Matches,
+            (false, true) => LcsOutput::Length,
+            (false, false) => LcsOutput::Text,
         };
         Ok(options)
     }
@@ -120,11 +121,11 @@ fn reply_matches(lcs: &Lcs<'_>, options: &Options, w: &mut Writer<'_>) {
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn replies_with_text_length_or_matches() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("MSET a ohmytext b mynewtext", "+OK"),
             ("LCS a b", "$6|mytext"),
@@ -139,13 +140,13 @@ mod tests {
             ("LCS absent a LEN", ":0"),
             ("LCS absent a IDX", "*4|$7|matches|*0|$3|len|:0"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("LCS absent a IDX", "%2|$7|matches|*0|$3|len|:0")]);
     }
 
     #[test]
     fn refuses_what_redis_refuses() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("LCS a b FOO", "-ERR syntax error"),
             ("LCS a b MINMATCHLEN", "-ERR syntax error"),

@@ -12,7 +12,7 @@ mod set;
 pub(super) use bounded::increx;
 pub(super) use compare::{delex, delifeq};
 pub(super) use counter::{decr, decrby, incr, incrby, incrbyfloat};
-pub(super) use edit::{Stored, append, setrange, write_at};
+pub(super) use edit::{StoredString, append, setrange, write_at};
 pub(super) use lcs::lcs;
 pub(super) use multi::{mget, mset, msetex, msetnx};
 pub(super) use range::{digest, get, getrange, strlen};

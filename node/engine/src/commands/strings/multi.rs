@@ -6,22 +6,22 @@ use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Store, Type};
 
-use super::set::{Accepts, Options};
+use super::set::{OptionSyntax, Options};
 use crate::base::expiry::has_passed;
 use crate::base::failure::{Failure, Outcome};
-use crate::keyspace::fetch::{Prefetch, WINDOW};
+use crate::keyspace::prefetch::{PREFETCH_WINDOW, Prefetch};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
-use crate::observe::events::Named;
+use crate::observe::events::EventName;
 use crate::values::string;
 
 /// MGET key [key ...]
 pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    cx.may_take(argv.len() as u64)?;
+    cx.check_element_budget(argv.len() as u64)?;
     w.array(argv.len() - 1);
     let mut names = (1..argv.len()).map(|position| &argv[position]).peekable();
     while names.peek().is_some() {
         let mut some = Prefetch::default();
-        some.extend(names.by_ref().take(WINDOW).map(|name| (cx.db, cx.view.key(name))));
+        some.extend(names.by_ref().take(PREFETCH_WINDOW).map(|name| (cx.db, cx.view.key(name))));
         some.fetch(cx.view, cx.recency);
         for (_, key) in some.keys() {
             match cx.find_hashed(key, Touch::Use)? {
@@ -44,7 +44,7 @@ pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 /// MSETNX key value [key value ...]
 pub(crate) fn msetnx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     check_pairs(argv, CommandId::MSetNx)?;
-    let goes_on = all_are(cx, argv, pairs(argv), false)?;
+    let goes_on = existence_matches(cx, argv, pairs(argv), false)?;
     if goes_on {
         set_pairs(cx, argv, pairs(argv), Lifetime::Endless)?;
     }
@@ -62,8 +62,8 @@ pub(crate) fn msetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     if end > argv.len() {
         return Err(Failure::reply("ERR wrong number of key-value pairs"));
     }
-    let options = Options::parse(Args::new(argv, end), Accepts::MSetEx)?;
-    let lifetime = match options.deadline(cx.now_ms, CommandId::MSetEx)? {
+    let options = Options::parse(Args::new(argv, end), OptionSyntax::MSetEx)?;
+    let lifetime = match options.expiry_time(cx.now_ms, CommandId::MSetEx)? {
         Some(deadline_ms) => Lifetime::Until(deadline_ms),
         None if options.keep_ttl => Lifetime::Kept,
         None => Lifetime::Endless,
@@ -71,7 +71,7 @@ pub(crate) fn msetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     let pairs = (2..end).step_by(2);
     let goes_on = match options.only_if {
         None => true,
-        Some(exist) => all_are(cx, argv, pairs.clone(), exist)?,
+        Some(exist) => existence_matches(cx, argv, pairs.clone(), exist)?,
     };
     if goes_on {
         set_pairs(cx, argv, pairs, lifetime)?;
@@ -81,7 +81,7 @@ pub(crate) fn msetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 }
 
 /// Whether all keys at these positions exist, or none of them.
-fn all_are(
+fn existence_matches(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
     mut keys: impl Iterator<Item = usize>,
@@ -128,7 +128,7 @@ fn set_pairs(
     cx.admit_values(bytes)?;
     while pairs.len() > 0 {
         let mut some = Prefetch::default();
-        some.extend(pairs.clone().take(WINDOW).map(|at| (cx.db, cx.key(&argv[at]))));
+        some.extend(pairs.clone().take(PREFETCH_WINDOW).map(|at| (cx.db, cx.key(&argv[at]))));
         some.fetch(cx.store.view(), cx.recency);
         for ((_, key), at) in some.keys().iter().zip(&mut pairs) {
             let deadline_ms = match lifetime {
@@ -140,7 +140,7 @@ fn set_pairs(
             if let Lifetime::Until(deadline_ms) = lifetime
                 && !has_passed(Some(deadline_ms), cx.now_ms)
             {
-                cx.note_event(&Named::EXPIRE, key);
+                cx.emit_event(&EventName::EXPIRE, key);
             }
         }
     }
@@ -149,11 +149,11 @@ fn set_pairs(
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn pairs_are_set_and_read_in_order() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("MSET a 1 b 2 a 3", "+OK"),
             ("MGET a b c a", "*4|$1|3|$1|2|$-1|$1|3"),
@@ -165,14 +165,14 @@ mod tests {
     }
 
     #[test]
-    fn mset_clears_deadlines() {
-        let mut bench = Bench::new();
+    fn mset_clears_ttls() {
+        let mut bench = TestEngine::new();
         bench.check(&[("SET a 1 EX 10", "+OK"), ("MSET a 2", "+OK"), ("TTL a", ":-1")]);
     }
 
     #[test]
     fn msetnx_sets_all_or_none() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("MSETNX a 1 b 2", ":1"),
             ("MSETNX c 1 b 3", ":0"),
@@ -186,8 +186,8 @@ mod tests {
     }
 
     #[test]
-    fn msetex_sets_all_or_none_with_one_deadline() {
-        let mut bench = Bench::new();
+    fn msetex_is_atomic_with_one_ttl() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("MSETEX 2 a 1 b 2", ":1"),
             ("MSETEX 2 c 1 b 3 NX", ":0"),
@@ -213,8 +213,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_of_msetex() {
-        let mut bench = Bench::new();
+    fn msetex_errors() {
+        let mut bench = TestEngine::new();
         let (count, pairs) = ("-ERR invalid numkeys value", "-ERR wrong number of key-value pairs");
         let syntax = "-ERR syntax error";
         bench.check(&[
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn a_key_that_is_too_long_fails_all_of_the_pairs() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let long = vec![b'k'; 4_000_001];
         for command in [&b"MSET"[..], b"MSETNX"] {
             let reply = bench.run(&[command, b"a", b"1", &long, b"2"]);
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_full_store_takes_none_of_the_pairs() {
-        let mut bench = Bench::full_at(256 * 1024);
+        let mut bench = TestEngine::full_at(256 * 1024);
         let value = vec![b'x'; 100 * 1024];
         bench.check(&[("SET a old", "+OK")]);
         let reply = bench.run(&[b"MSET", b"a", &value, b"b", &value, b"c", &value]);

@@ -31,7 +31,7 @@ pub(crate) fn digest(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         return Ok(());
     };
     string::require(&record)?;
-    cx.may_read(record.value().len())?;
+    cx.check_scan_budget(record.value().len())?;
     w.bulk(digest::of(record.value())?.as_bytes());
     Ok(())
 }
@@ -79,7 +79,7 @@ fn clamp(start: i64, end: i64, len: u64) -> Range<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn positions_are_clamped() {
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn reads() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("GET k", "$-1"),
             ("STRLEN k", ":0"),
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn large_values_come_back_whole_and_in_part() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let large: Vec<u8> = (0..100_000u32).map(|n| (n % 251) as u8).collect();
         bench.run(&[b"SET", b"k", &large]);
         let reply = bench.run(&[b"GET", b"k"]);

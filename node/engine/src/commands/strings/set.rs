@@ -6,10 +6,10 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Key;
 
 use super::compare::Comparison;
-use crate::base::expiry::Time;
+use crate::base::expiry::ExpiryFormat;
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
-use crate::observe::events::Named;
+use crate::observe::events::EventName;
 use crate::values::string;
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
@@ -21,8 +21,8 @@ pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         w.ok();
         return Ok(());
     }
-    let options = Options::parse(Args::new(argv, 3), Accepts::Set)?;
-    let mut deadline = options.deadline(cx.now_ms, CommandId::Set)?;
+    let options = Options::parse(Args::new(argv, 3), OptionSyntax::Set)?;
+    let mut deadline = options.expiry_time(cx.now_ms, CommandId::Set)?;
     if options.get {
         reply_value(cx, &key, w)?;
     }
@@ -42,7 +42,7 @@ pub(crate) fn set(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     }
     cx.set_string(&key, argv, 2, deadline)?;
     if options.expire.is_some() {
-        cx.note_event(&Named::EXPIRE, &key);
+        cx.emit_event(&EventName::EXPIRE, &key);
     }
     if !options.get {
         w.ok();
@@ -63,25 +63,25 @@ pub(crate) fn setnx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 /// SETEX key seconds value
 pub(crate) fn setex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    set_with_deadline(cx, argv, w, Time::SECONDS, CommandId::SetEx)
+    set_with_ttl(cx, argv, w, ExpiryFormat::SECONDS, CommandId::SetEx)
 }
 
 /// PSETEX key milliseconds value
 pub(crate) fn psetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    set_with_deadline(cx, argv, w, Time::MILLISECONDS, CommandId::PSetEx)
+    set_with_ttl(cx, argv, w, ExpiryFormat::MILLISECONDS, CommandId::PSetEx)
 }
 
-fn set_with_deadline(
+fn set_with_ttl(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
     w: &mut Writer<'_>,
-    time: Time,
+    time: ExpiryFormat,
     command: CommandId,
 ) -> Outcome {
-    let deadline = time.positive_deadline(&argv[2], cx.now_ms, command.spec().name)?;
+    let deadline = time.parse_positive(&argv[2], cx.now_ms, command.spec().name)?;
     let key = cx.key(&argv[1]);
     cx.set_string(&key, argv, 3, Some(deadline))?;
-    cx.note_event(&Named::EXPIRE, &key);
+    cx.emit_event(&EventName::EXPIRE, &key);
     w.ok();
     Ok(())
 }
@@ -104,22 +104,22 @@ pub(crate) fn getdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
 
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(crate) fn getex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    let options = Options::parse(Args::new(argv, 2), Accepts::GetEx)?;
+    let options = Options::parse(Args::new(argv, 2), OptionSyntax::GetEx)?;
     let key = cx.key(&argv[1]);
     if !reply_value(cx, &key, w)? {
         return Ok(());
     }
     // As in Redis, a missing key replies null even if the time is invalid.
-    match options.deadline(cx.now_ms, CommandId::GetEx)? {
-        Some(deadline) => cx.set_deadline(&key, Some(deadline)),
-        None if options.persist => clear_deadline(cx, &key),
+    match options.expiry_time(cx.now_ms, CommandId::GetEx)? {
+        Some(deadline) => cx.set_expiry(&key, Some(deadline)),
+        None if options.persist => clear_ttl(cx, &key),
         None => Ok(()),
     }
 }
 
-fn clear_deadline(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome {
+fn clear_ttl(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome {
     if cx.find(key, |record| Ok(record.deadline_ms().is_some()))? == Some(true) {
-        cx.set_deadline(key, None)?;
+        cx.set_expiry(key, None)?;
     }
     Ok(())
 }
@@ -138,7 +138,7 @@ fn reply_value(cx: &mut WriteContext<'_>, key: &Key<'_>, w: &mut Writer<'_>) -> 
 
 /// The command whose options are parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Accepts {
+pub(super) enum OptionSyntax {
     Set,
     GetEx,
     MSetEx,
@@ -153,24 +153,24 @@ pub(super) struct Options<'a> {
     get: bool,
     pub(super) keep_ttl: bool,
     persist: bool,
-    expire: Option<(Time, &'a [u8])>,
+    expire: Option<(ExpiryFormat, &'a [u8])>,
 }
 
-const EXPIRES: [(&str, Time); 4] = [
-    ("EX", Time::SECONDS),
-    ("PX", Time::MILLISECONDS),
-    ("EXAT", Time::UNIX_SECONDS),
-    ("PXAT", Time::UNIX_MILLISECONDS),
+const EXPIRES: [(&str, ExpiryFormat); 4] = [
+    ("EX", ExpiryFormat::SECONDS),
+    ("PX", ExpiryFormat::MILLISECONDS),
+    ("EXAT", ExpiryFormat::UNIX_SECONDS),
+    ("PXAT", ExpiryFormat::UNIX_MILLISECONDS),
 ];
 
 /// Parses EX, PX, EXAT or PXAT if one is next.
-pub(super) fn take_time<'a>(args: &mut Args<'a>) -> Option<(Time, &'a [u8])> {
+pub(super) fn take_time<'a>(args: &mut Args<'a>) -> Option<(ExpiryFormat, &'a [u8])> {
     EXPIRES.into_iter().find_map(|(word, time)| Some((time, args.keyword_with_value(word)?)))
 }
 
 impl<'a> Options<'a> {
     /// Parses options in any order. Conflicting options are a syntax error; repeated ones are not.
-    pub(super) fn parse(mut args: Args<'a>, accepts: Accepts) -> Outcome<Options<'a>> {
+    pub(super) fn parse(mut args: Args<'a>, accepts: OptionSyntax) -> Outcome<Options<'a>> {
         let mut options = Options::default();
         while !args.is_empty() {
             if !(options.take_condition(&mut args, accepts)
@@ -183,8 +183,8 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn take_condition(&mut self, args: &mut Args<'a>, accepts: Accepts) -> bool {
-        if accepts == Accepts::GetEx {
+    fn take_condition(&mut self, args: &mut Args<'a>, accepts: OptionSyntax) -> bool {
+        if accepts == OptionSyntax::GetEx {
             return false;
         }
         if self.only_if != Some(true) && args.keyword("NX") {
@@ -195,7 +195,7 @@ impl<'a> Options<'a> {
             self.only_if = Some(true);
             return true;
         }
-        if accepts != Accepts::Set {
+        if accepts != OptionSyntax::Set {
             return false;
         }
         if self.only_if.is_none() {
@@ -214,13 +214,13 @@ impl<'a> Options<'a> {
         get
     }
 
-    fn take_lifetime(&mut self, args: &mut Args<'a>, accepts: Accepts) -> bool {
+    fn take_lifetime(&mut self, args: &mut Args<'a>, accepts: OptionSyntax) -> bool {
         if self.expire.is_some() {
             return false;
         }
         let (word, taken) = match accepts {
-            Accepts::Set | Accepts::MSetEx => ("KEEPTTL", &mut self.keep_ttl),
-            Accepts::GetEx => ("PERSIST", &mut self.persist),
+            OptionSyntax::Set | OptionSyntax::MSetEx => ("KEEPTTL", &mut self.keep_ttl),
+            OptionSyntax::GetEx => ("PERSIST", &mut self.persist),
         };
         let found = args.keyword(word);
         *taken |= found;
@@ -240,23 +240,23 @@ impl<'a> Options<'a> {
         true
     }
 
-    pub(super) fn deadline(&self, now_ms: u64, command: CommandId) -> Outcome<Option<u64>> {
+    pub(super) fn expiry_time(&self, now_ms: u64, command: CommandId) -> Outcome<Option<u64>> {
         self.expire
-            .map(|(time, text)| time.positive_deadline(text, now_ms, command.spec().name))
+            .map(|(time, text)| time.parse_positive(text, now_ms, command.spec().name))
             .transpose()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const EXPIRE_SET: &str = "-ERR invalid expire time in 'set' command";
     const EXPIRE_GETEX: &str = "-ERR invalid expire time in 'getex' command";
 
     #[test]
     fn conditions() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k a XX", "$-1"),
             ("SET k a NX", "+OK"),
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn options_that_do_not_fit_together() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for options in [
             "NX XX",
             "XX NX",
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn repeated_options_are_not_an_error() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k v EX 10 EX 20", "+OK"),
             ("TTL k", ":20"),
@@ -321,8 +321,8 @@ mod tests {
     }
 
     #[test]
-    fn deadlines() {
-        let mut bench = Bench::new();
+    fn ttls() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k v EX 10", "+OK"),
             ("PTTL k", ":10000"),
@@ -348,8 +348,8 @@ mod tests {
     }
 
     #[test]
-    fn times_that_make_no_sense() {
-        let mut bench = Bench::new();
+    fn invalid_expiry_times() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k v EX 0", EXPIRE_SET),
             ("SET k v PX -1", EXPIRE_SET),
@@ -367,8 +367,8 @@ mod tests {
     }
 
     #[test]
-    fn getex_changes_only_the_deadline() {
-        let mut bench = Bench::new();
+    fn getex_changes_only_the_ttl() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET k 5", "+OK"),
             ("GETEX k", "$1|5"),
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn expired_keys_are_absent() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[("SET k old PX 10", "+OK"), ("SET kept old PX 10", "+OK")]);
         bench.advance_ms(10);
         bench.check(&[

@@ -4,11 +4,14 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_u64;
 use cairn_protocol::resp::{Argv, Writer};
 
-use super::{EFFORTS, bounded, encode, invalid_vector, numbers, other_dimensions, wrong_arity};
+use super::{
+    EF_RANGE, dimension_mismatch, encode, invalid_vector, parse_bounded_option, parse_vector,
+    wrong_arity,
+};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
-use crate::values::module::Shape;
-use crate::values::module::quantized::{Format, Quantization};
+use crate::values::module::ModuleType;
+use crate::values::module::quantized::{Quantization, VectorFormat};
 use crate::values::module::vector_set::body;
 
 const QUANTIZATIONS: [(&str, Quantization); 3] =
@@ -18,27 +21,28 @@ const QUANTIZATIONS: [(&str, Quantization); 3] =
 pub(crate) fn vadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut args = Args::new(argv, 2);
     let reduced = args.keyword_with_value("REDUCE").map(|it| parse_u64(it).unwrap_or(0));
-    let numbers = numbers(&mut args)?;
+    let numbers = parse_vector(&mut args)?;
     let (dimensions, input) =
         reduced.map_or((numbers.len() as u64, 0), |it| (it, numbers.len() as u64));
-    let mut format = Format::from_words([dimensions, input, Quantization::Byte as u64, 16])
+    let mut format = VectorFormat::from_words([dimensions, input, Quantization::Byte as u64, 16])
         .ok_or_else(invalid_vector)?;
     let (name, mut attributes) = (args.take().map_err(|_| wrong_arity("vadd"))?, None);
     while !args.is_empty() {
         if let Some((_, quantization)) = QUANTIZATIONS.iter().find(|it| args.keyword(it.0)) {
             format.quantization = *quantization;
-        } else if let Some(links) = bounded(&mut args, "M", 4..=4096)? {
+        } else if let Some(links) = parse_bounded_option(&mut args, "M", 4..=4096)? {
             format.links = links as u16;
         } else if let Some(given) = args.keyword_with_value("SETATTR") {
             attributes = Some(given);
-        } else if !args.keyword("CAS") && bounded(&mut args, "EF", EFFORTS)?.is_none() {
+        } else if !args.keyword("CAS") && parse_bounded_option(&mut args, "EF", EF_RANGE)?.is_none()
+        {
             return Err(Failure::reply("ERR invalid option after element"));
         }
     }
     let (key, mut kept) = (cx.key(&argv[1]), None);
     cx.read_module(&key, |value| {
         let set = value.vectors()?;
-        check_fit(format, set.format, numbers.len())?;
+        check_format(format, set.format, numbers.len())?;
         format = set.format;
         match (set.get(name)?, attributes) {
             (Some(old), None) => kept = old.attributes()?.map(|it| it.into_owned()),
@@ -48,12 +52,12 @@ pub(crate) fn vadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         Ok(())
     })?;
     let body = body(encode(format, &numbers, reduced.is_some())?, attributes.or(kept.as_deref()));
-    w.bool(cx.put_entry(&key, Shape::Vectors(format), name, &body)?);
+    w.bool(cx.put_entry(&key, ModuleType::Vectors(format), name, &body)?);
     Ok(())
 }
 
 /// Every VADD must repeat the options that made its set, as in Redis.
-fn check_fit(asked: Format, own: Format, given: usize) -> Outcome {
+fn check_format(asked: VectorFormat, own: VectorFormat, given: usize) -> Outcome {
     let [reduces, is_reduced] = [asked, own].map(|format| format.input_dimensions > 0);
     let fits = if is_reduced {
         reduces && asked.dimensions == own.dimensions
@@ -65,7 +69,7 @@ fn check_fit(asked: Format, own: Format, given: usize) -> Outcome {
     } else if asked.links != own.links {
         Failure::reply("ERR asked M value mismatch with existing vector set")
     } else if !fits {
-        other_dimensions(given, own)
+        dimension_mismatch(given, own)
     } else if reduces != is_reduced {
         Failure::reply("ERR cannot add projection to existing set without projection")
     } else {

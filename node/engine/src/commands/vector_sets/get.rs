@@ -8,13 +8,13 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{element_at, set_at, wrong_arity};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::seed::Draws;
-use crate::commands::iterate::check_repeats;
+use crate::base::seed::SeededRng;
+use crate::commands::iterate::check_sample_count;
 use crate::keyspace::ReadContext;
 use crate::values::module::quantized::{Quantization, parts};
 
 /// The longest reply of VRANDMEMBER, which may repeat a long name.
-const DRAWN_BYTES_MAX: usize = 512 << 20;
+const SAMPLE_REPLY_BYTES_MAX: usize = 512 << 20;
 
 /// VCARD key
 pub(crate) fn vcard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
@@ -41,7 +41,7 @@ pub(crate) fn vinfo(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         ("projection-input-dim", set.format.input_dimensions as u64),
         ("size", set.len()),
         ("max-level", 0),
-        ("attributes-count", set.with_attributes()?),
+        ("attributes-count", set.attribute_count()?),
         ("vset-uid", 0),
         ("hnsw-max-node-uid", set.len()),
     ];
@@ -82,9 +82,9 @@ pub(crate) fn vemb(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     };
     let (format, vector) = (set.format, element.vector()?);
     if argv.len() == 3 {
-        cx.may_take(format.dimensions as u64 / 2)?;
+        cx.check_element_budget(format.dimensions as u64 / 2)?;
         w.array(format.dimensions);
-        format.numbers(&vector).into_iter().for_each(|number| w.double(number.into()));
+        format.decode(&vector).into_iter().for_each(|number| w.double(number.into()));
         return Ok(());
     }
     let ((length, range, codes), has_range) =
@@ -114,11 +114,11 @@ pub(crate) fn vrandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
     };
     let (repeats, wanted) = count.map_or((false, 1), |count| (count < 0, count.unsigned_abs()));
     let drawn =
-        if repeats { check_repeats(wanted).map(|()| wanted)? } else { wanted.min(set.len()) };
-    cx.may_take(drawn)?;
+        if repeats { check_sample_count(wanted).map(|()| wanted)? } else { wanted.min(set.len()) };
+    cx.check_element_budget(drawn)?;
     count.is_some().then(|| w.array(drawn as usize));
     // Sparse Fisher-Yates shuffle: only the swapped positions are stored.
-    let (mut draws, mut swapped, start) = (Draws::new(cx.seed), BTreeMap::new(), w.position());
+    let (mut draws, mut swapped, start) = (SeededRng::new(cx.seed), BTreeMap::new(), w.position());
     for at in 0..drawn {
         let left = set.len() - if repeats { 0 } else { at };
         let mut number = draws.below(left);
@@ -127,7 +127,7 @@ pub(crate) fn vrandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
             number = swapped.insert(number, last).unwrap_or(number);
         }
         w.bulk(&set.at(number as u32)?.name()?);
-        if w.position() - start > DRAWN_BYTES_MAX {
+        if w.position() - start > SAMPLE_REPLY_BYTES_MAX {
             return Err(Failure::reply(
                 "ERR the reply would exceed 512 MiB: ask for fewer elements",
             ));
@@ -160,10 +160,10 @@ pub(crate) fn vrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
             };
             let goes_on = names.len() as i64 != count && is_within;
             names.extend((goes_on && start != Bound::Excluded(name)).then_some(name));
-            Ok(goes_on && cx.may_take(names.len() as u64).is_ok())
+            Ok(goes_on && cx.check_element_budget(names.len() as u64).is_ok())
         })?;
     }
-    cx.may_take(names.len() as u64)?;
+    cx.check_element_budget(names.len() as u64)?;
     w.array(names.len());
     names.iter().for_each(|name| w.bulk(name));
     Ok(())

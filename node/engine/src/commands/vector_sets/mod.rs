@@ -17,14 +17,14 @@ pub(crate) use similar::{vlinks, vsim};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
-use crate::values::module::Module;
-use crate::values::module::quantized::{DIMENSIONS_MAX, Format, floats};
+use crate::values::module::ModuleValue;
+use crate::values::module::quantized::{DIMENSIONS_MAX, VectorFormat, floats};
 use crate::values::module::vector_set::{Element, VectorSet};
 
-const EFFORTS: RangeInclusive<u64> = 1..=1_000_000;
+const EF_RANGE: RangeInclusive<u64> = 1..=1_000_000;
 
 fn set_at<'a>(cx: &mut ReadContext<'a>, key: &[u8]) -> Outcome<Option<VectorSet<'a>>> {
-    cx.module(key)?.map(Module::vectors).transpose()
+    cx.module(key)?.map(ModuleValue::vectors).transpose()
 }
 
 fn element_at<'a>(
@@ -37,7 +37,7 @@ fn element_at<'a>(
 }
 
 /// `FP32 blob | VALUES count number ...`
-fn numbers(args: &mut Args<'_>) -> Outcome<Vec<f32>> {
+fn parse_vector(args: &mut Args<'_>) -> Outcome<Vec<f32>> {
     let numbers: Option<Vec<f32>> = match args.keyword_with_value("FP32") {
         Some(blob) => (blob.len().is_multiple_of(4) && blob.len() <= 4 * DIMENSIONS_MAX)
             .then(|| floats(blob).collect()),
@@ -53,14 +53,18 @@ fn numbers(args: &mut Args<'_>) -> Outcome<Vec<f32>> {
 }
 
 /// Parses `option` and its integer value, if it is next.
-fn bounded(args: &mut Args<'_>, option: &str, range: RangeInclusive<u64>) -> Outcome<Option<u64>> {
+fn parse_bounded_option(
+    args: &mut Args<'_>,
+    option: &str,
+    range: RangeInclusive<u64>,
+) -> Outcome<Option<u64>> {
     let Some(text) = args.keyword_with_value(option) else { return Ok(None) };
     let number = parse_u64(text).filter(|number| range.contains(number));
     number.map(Some).ok_or_else(|| Failure::text(format!("ERR invalid {option}")))
 }
 
 /// Encodes a client's vector in the set's format.
-fn encode(format: Format, numbers: &[f32], reduces: bool) -> Outcome<Vec<u8>> {
+fn encode(format: VectorFormat, numbers: &[f32], reduces: bool) -> Outcome<Vec<u8>> {
     let (given, input) = (numbers.len(), format.input_dimensions);
     let vector = match reduces {
         true if given == input => format.encode(&format.reduce(numbers)),
@@ -70,7 +74,7 @@ fn encode(format: Format, numbers: &[f32], reduces: bool) -> Outcome<Vec<u8>> {
             )));
         }
         false if given == format.dimensions => format.encode(numbers),
-        false => return Err(other_dimensions(given, format)),
+        false => return Err(dimension_mismatch(given, format)),
     };
     vector.ok_or_else(invalid_vector)
 }
@@ -79,7 +83,7 @@ fn invalid_vector() -> Failure {
     Failure::reply("ERR invalid vector specification")
 }
 
-fn other_dimensions(given: usize, format: Format) -> Failure {
+fn dimension_mismatch(given: usize, format: VectorFormat) -> Failure {
     let own = format.dimensions;
     Failure::text(format!("ERR Vector dimension mismatch - got {given} but set has {own}"))
 }

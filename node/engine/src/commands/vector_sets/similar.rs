@@ -4,14 +4,16 @@ use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_f64;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 
-use super::{EFFORTS, bounded, element_at, encode, numbers, set_at, wrong_arity};
+use super::{
+    EF_RANGE, element_at, encode, parse_bounded_option, parse_vector, set_at, wrong_arity,
+};
 use crate::base::failure::{Failure, Outcome};
-use crate::keyspace::{Hold, ReadContext};
+use crate::keyspace::{ReadContext, RootHold};
 use crate::query::attributes::Condition;
 use crate::query::budget::Budget;
 use crate::values::module::similar::Filter;
 use crate::values::module::vector_set::{Element, VectorSet};
-use crate::values::vectors::EFFORT_USUAL;
+use crate::values::vectors::DEFAULT_EFFORT;
 
 #[derive(Default)]
 struct Options<'a> {
@@ -35,9 +37,9 @@ impl<'a> Options<'a> {
                 options.with_attributes = true;
             } else if args.keyword("TRUTH") {
                 options.is_exact = true;
-            } else if let Some(count) = bounded(&mut args, "COUNT", 1..=u64::MAX)? {
+            } else if let Some(count) = parse_bounded_option(&mut args, "COUNT", 1..=u64::MAX)? {
                 options.count = Some(count);
-            } else if let Some(effort) = bounded(&mut args, "EF", EFFORTS)? {
+            } else if let Some(effort) = parse_bounded_option(&mut args, "EF", EF_RANGE)? {
                 options.effort = Some(effort);
             } else if let Some(text) = args.keyword_with_value("EPSILON") {
                 let epsilon = parse_f64(text).filter(|it| *it > 0.0);
@@ -45,7 +47,7 @@ impl<'a> Options<'a> {
             } else if let Some(text) = args.keyword_with_value("FILTER") {
                 options.condition = Some(Condition::parse(text)?);
             } else if !args.keyword("NOTHREAD")
-                && bounded(&mut args, "FILTER-EF", 1..=u64::MAX)?.is_none()
+                && parse_bounded_option(&mut args, "FILTER-EF", 1..=u64::MAX)?.is_none()
             {
                 return Err(Failure::reply("ERR syntax error in VSIM command"));
             }
@@ -59,15 +61,15 @@ impl<'a> Options<'a> {
         set: &VectorSet<'_>,
         vector: &[u8],
     ) -> Outcome<Vec<(f32, u32)>> {
-        cx.may_take(set.len())?;
-        cx.may_read(set.len().saturating_mul(vector.len() as u64))?;
-        let mut budget = Budget::new(cx.hold == Hold::Lock);
+        cx.check_element_budget(set.len())?;
+        cx.check_scan_budget(set.len().saturating_mul(vector.len() as u64))?;
+        let mut budget = Budget::new(cx.hold == RootHold::Lock);
         let mut filter = self.condition.as_ref().map(|condition| {
             move |it: &Element<'_>| {
                 it.attributes()?.map_or(Ok(false), |json| condition.holds(&json, &mut budget))
             }
         });
-        let effort = (!self.is_exact).then_some(self.effort.unwrap_or(EFFORT_USUAL));
+        let effort = (!self.is_exact).then_some(self.effort.unwrap_or(DEFAULT_EFFORT));
         let filter = filter.as_mut().map(|it| it as &mut Filter<'_>);
         let mut found = set.nearest(vector, self.count.unwrap_or(10), effort, filter)?;
         found.retain(|(distance, _)| self.epsilon.is_none_or(|most| distance / 2.0 <= most as f32));
@@ -90,7 +92,7 @@ impl<'a> Options<'a> {
         }
         for &(distance, number) in found {
             let element = set.at(number)?;
-            cx.may_copy((w.position() - start) as u64 + element.len_bytes())?;
+            cx.check_copy_budget((w.position() - start) as u64 + element.len_bytes())?;
             w.bulk(&element.name()?);
             (is_mapped && beside > 1).then(|| w.array(beside));
             self.with_scores.then(|| w.double(1.0 - f64::from(distance) / 2.0));
@@ -117,7 +119,7 @@ pub(crate) fn vsim(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             set.get(name)?.ok_or(Failure::reply("ERR element not found in set"))?.vector()?
         }
         None => {
-            let numbers = numbers(&mut args)?;
+            let numbers = parse_vector(&mut args)?;
             // A query may have been reduced already, as the reply of VEMB is.
             let is_reduced =
                 numbers.len() == format.dimensions && numbers.len() != format.input_dimensions;

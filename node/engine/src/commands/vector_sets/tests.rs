@@ -6,15 +6,15 @@ use cairn_protocol::resp::Proto;
 use cairn_store::Db;
 use serde_json::{Value, json};
 
-use crate::base::seed::Draws;
-use crate::commands::test::Bench;
+use crate::base::seed::SeededRng;
+use crate::commands::test::TestEngine;
 use crate::recordings::{bytes, read, recorded};
-use crate::transfer::moving::encode_key;
+use crate::transfer::migration::encode_key;
 use crate::value_hash;
-use crate::values::module::Module;
+use crate::values::module::ModuleValue;
 use crate::values::rdb::payload;
 
-fn ask(bench: &mut Bench, line: &str) -> Value {
+fn ask(bench: &mut TestEngine, line: &str) -> Value {
     read(&mut &bench.run_line(line)[..])
 }
 
@@ -45,10 +45,10 @@ fn agree(ours: &Value, theirs: &Value) -> bool {
 #[cairn_needs::needs(recordings)]
 #[test]
 fn replies_are_those_of_redis() {
-    let (mut bench, mut wrong) = (Bench::new(), 0);
+    let (mut bench, mut wrong) = (TestEngine::new(), 0);
     for stream in recorded("vectors").chunk_by(|a, b| a["stream"] == b["stream"]) {
         bench.run_line("FLUSHALL");
-        bench.speak(if stream[0]["proto"] == 3 { Proto::Resp3 } else { Proto::Resp2 });
+        bench.set_proto(if stream[0]["proto"] == 3 { Proto::Resp3 } else { Proto::Resp2 });
         // Redis forgets to count the attributes that come with CAS.
         let has_cas = stream.iter().any(|line| line["cmd"].to_string().contains("\"CAS\""));
         for line in stream.iter().filter(|line| !(has_cas && line["cmd"][0] == "VINFO")) {
@@ -64,7 +64,7 @@ fn replies_are_those_of_redis() {
     assert_eq!(wrong, 0);
 }
 
-fn any_vector(draws: &mut Draws) -> String {
+fn any_vector(draws: &mut SeededRng) -> String {
     (0..24)
         .fold("VALUES 24".to_owned(), |text, _| format!("{text} {}", draws.below(201) as i64 - 100))
 }
@@ -74,7 +74,8 @@ fn any_vector(draws: &mut Draws) -> String {
 fn a_large_set_finds_the_nearest_after_changes_and_in_its_copies() {
     let seed = 5;
     println!("seed {seed}");
-    let (mut bench, mut draws, mut model) = (Bench::new(), Draws::new(seed), BTreeMap::new());
+    let (mut bench, mut draws, mut model) =
+        (TestEngine::new(), SeededRng::new(seed), BTreeMap::new());
     for step in 0..4000 {
         let name = format!("e{}", draws.below(2000));
         if step % 5 == 4 {
@@ -120,7 +121,7 @@ fn a_large_set_finds_the_nearest_after_changes_and_in_its_copies() {
         assert!(shared >= 180, "{shared} of 200 in {key}");
         let view = bench.engine.store().view();
         let record = view.get(Db(0), &view.key(key.as_bytes())).unwrap().unwrap();
-        let set = Module::of(&view, &record).unwrap().vectors().unwrap();
+        let set = ModuleValue::of(&view, &record).unwrap().vectors().unwrap();
         assert_eq!(set.indexed().unwrap(), model.len() as u64);
         value_hash(&view, &record).unwrap()
     });
@@ -128,7 +129,7 @@ fn a_large_set_finds_the_nearest_after_changes_and_in_its_copies() {
 }
 
 #[test]
-fn a_dump_of_redis_is_restored_and_a_damaged_one_does_no_harm() {
+fn restores_redis_dump_and_survives_corruption() {
     // VADD v REDUCE 2 VALUES 3 1 2 4 a SETATTR {"n":1}, and 3 -2 1 as b, in redis-server 8.8.0.
     let hex = "0781bde72da2bb1eb400020202020250010203020305183acd133f3acd133f3acd133f3acd133f3acd13bf3acd133f05016205\
                0005022a7f0207020202800100000002010220020102813eae862c0000000002813f72dce94069b1e705016105077b226e223a\
@@ -137,7 +138,7 @@ fn a_dump_of_redis_is_restored_and_a_damaged_one_does_no_harm() {
         .step_by(2)
         .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
         .collect();
-    let restore = |bench: &mut Bench, content: &[u8]| {
+    let restore = |bench: &mut TestEngine, content: &[u8]| {
         bench.run(&[
             b"RESTORE",
             b"v",
@@ -146,8 +147,8 @@ fn a_dump_of_redis_is_restored_and_a_damaged_one_does_no_harm() {
             b"REPLACE",
         ])
     };
-    assert!(restore(&mut Bench::before_the_switch(), &content).starts_with(b"-ERR"));
-    let mut bench = Bench::new();
+    assert!(restore(&mut TestEngine::before_upgrade(), &content).starts_with(b"-ERR"));
+    let mut bench = TestEngine::new();
     assert_eq!(restore(&mut bench, &content), b"+OK\r\n");
     bench.dump_and_restore("v", "again");
     let found = ask(&mut bench, "VSIM again VALUES 3 1 2 4 WITHSCORES WITHATTRIBS");
@@ -161,8 +162,8 @@ fn a_dump_of_redis_is_restored_and_a_damaged_one_does_no_harm() {
 }
 
 #[test]
-fn a_full_node_takes_no_element_and_still_removes_all() {
-    let (mut bench, mut draws) = (Bench::full_at(64 << 10), Draws::new(1));
+fn full_store_rejects_vadd_but_allows_vrem() {
+    let (mut bench, mut draws) = (TestEngine::full_at(64 << 10), SeededRng::new(1));
     let mut add =
         |n: &u32| bench.run_line(&format!("VADD v {} {n} NOQUANT", any_vector(&mut draws)));
     let count = (0..5000).find(|n| add(n).starts_with(b"-OOM")).expect("a limit");
@@ -172,7 +173,7 @@ fn a_full_node_takes_no_element_and_still_removes_all() {
 
 #[test]
 fn branches_merge_by_element_if_their_vectors_are_alike() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     bench.check(&[("VADD v VALUES 2 1 0 old", ":1"), ("VADD v VALUES 2 1 1 kept", ":1")]);
     let [alike, unlike] =
         [(); 2].map(|()| Db(ask(&mut bench, "CAIRN.DB BRANCH").as_u64().expect("a number")));

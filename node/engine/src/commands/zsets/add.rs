@@ -6,23 +6,23 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{Missing, WriteContext, ZSetPlan};
-use crate::observe::events::Named;
-use crate::values::members::Stop;
+use crate::observe::events::EventName;
+use crate::values::members::EditError;
 use crate::values::zset::member_cost;
 
 /// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]
 pub(crate) fn zadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    add(cx, argv, Options::default(), w)
+    add(cx, argv, ZAddOptions::default(), w)
 }
 
 /// ZINCRBY key increment member
 pub(crate) fn zincrby(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    add(cx, argv, Options { incr: true, ..Options::default() }, w)
+    add(cx, argv, ZAddOptions { incr: true, ..ZAddOptions::default() }, w)
 }
 
 /// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Options {
+pub(crate) struct ZAddOptions {
     pub(crate) nx: bool,
     pub(crate) xx: bool,
     gt: bool,
@@ -31,9 +31,9 @@ pub(crate) struct Options {
     incr: bool,
 }
 
-impl Options {
+impl ZAddOptions {
     /// Takes the options that come first.
-    fn parse(mut self, args: &mut Args<'_>) -> Options {
+    fn parse(mut self, args: &mut Args<'_>) -> ZAddOptions {
         while let Some(chosen) = self.take_one(args) {
             *chosen = true;
         }
@@ -99,14 +99,19 @@ enum Decision {
 
 /// The result of a ZADD.
 #[derive(Default)]
-struct Tally {
+struct ZAddResult {
     added: i64,
     updated: i64,
     /// The score of the last member that was not skipped.
     score: Option<f64>,
 }
 
-fn add(cx: &mut WriteContext<'_>, argv: Argv<'_>, options: Options, w: &mut Writer<'_>) -> Outcome {
+fn add(
+    cx: &mut WriteContext<'_>,
+    argv: Argv<'_>,
+    options: ZAddOptions,
+    w: &mut Writer<'_>,
+) -> Outcome {
     let mut args = Args::new(argv, 2);
     let options = options.parse(&mut args);
     if args.is_empty() || !args.left().is_multiple_of(2) {
@@ -114,7 +119,7 @@ fn add(cx: &mut WriteContext<'_>, argv: Argv<'_>, options: Options, w: &mut Writ
     }
     options.check(args.left() / 2)?;
     if options.incr {
-        cx.name_changes(Named::ZINCR);
+        cx.set_event(EventName::ZINCR);
     }
     let mut pairs: Vec<(f64, &[u8])> = Vec::with_capacity(args.left() / 2);
     while !args.is_empty() {
@@ -127,7 +132,7 @@ fn add(cx: &mut WriteContext<'_>, argv: Argv<'_>, options: Options, w: &mut Writ
 pub(crate) fn add_scored(
     cx: &mut WriteContext<'_>,
     key: &[u8],
-    options: Options,
+    options: ZAddOptions,
     pairs: &[(f64, &[u8])],
     w: &mut Writer<'_>,
 ) -> Outcome {
@@ -140,8 +145,8 @@ pub(crate) fn add_scored(
         ZSetPlan { missing, cost },
         |_| Ok(None),
         |set| {
-            set.expect(pairs.len());
-            let mut tally = Tally::default();
+            set.apply_size_hint(pairs.len());
+            let mut tally = ZAddResult::default();
             for (given, name) in pairs {
                 let decision = options.decide(set.view()?.score(name)?, *given)?;
                 tally.score = match decision {
@@ -162,10 +167,10 @@ pub(crate) fn add_scored(
                     }
                 }
             }
-            Ok::<_, Stop>(tally)
+            Ok::<_, EditError>(tally)
         },
     )?;
-    let Tally { added, updated, score } = tally.unwrap_or_default();
+    let ZAddResult { added, updated, score } = tally.unwrap_or_default();
     match score {
         Some(score) if options.incr => w.double(score),
         None if options.incr => w.null(),
@@ -178,11 +183,11 @@ pub(crate) fn add_scored(
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn members_are_added_and_updated() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 b", ":2"),
             ("ZADD z 3 a 4 c", ":1"),
@@ -196,7 +201,7 @@ mod tests {
 
     #[test]
     fn options_exclude_members() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z XX 1 a", ":0"),
             ("EXISTS z", ":0"),
@@ -216,7 +221,7 @@ mod tests {
 
     #[test]
     fn increments() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZINCRBY z 1.5 a", "$3|1.5"),
             ("ZINCRBY z -0.25 a", "$4|1.25"),
@@ -224,7 +229,7 @@ mod tests {
             ("ZINCRBY z -inf a", "-ERR resulting score is not a number (NaN)"),
             ("ZSCORE z a", "$3|inf"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[
             ("ZINCRBY z 0.1 b", ",0.1"),
             ("ZADD z INCR -inf b", ",-inf"),
@@ -233,10 +238,10 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
+    fn errors() {
         let float = "-ERR value is not a valid float";
         let syntax = "-ERR syntax error";
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET s v", "+OK"),
             ("ZADD s 1 a", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
@@ -263,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_member_too_long_refuses_them_all() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let long = "x".repeat(4_000_001);
         let refused = "-ERR a member of 4000001 bytes is longer than the 4000000 allowed";
         bench.check(&[(&format!("ZADD z 1 a 2 {long}"), refused), ("EXISTS z", ":0")]);
@@ -273,7 +278,7 @@ mod tests {
 
     #[test]
     fn the_encoding_changes_at_redis_limits_and_sticks() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..128 {
             bench.run(&[b"ZADD", b"z", b"1", format!("m{n}").as_bytes()]);
         }
@@ -304,8 +309,8 @@ mod tests {
     }
 
     #[test]
-    fn a_listpack_has_one_zero_and_a_skiplist_two() {
-        let mut bench = Bench::new();
+    fn only_skiplist_keeps_negative_zero() {
+        let mut bench = TestEngine::new();
         let long = "x".repeat(65);
         bench.check(&[
             ("ZADD z -0 a", ":1"),
@@ -321,7 +326,7 @@ mod tests {
 
     #[test]
     fn only_changes_count() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for (command, changed) in [
             ("ZADD z 1 a 2 b", 1),
             ("ZADD z 1 a", 0),
@@ -337,8 +342,8 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_stays() {
-        let mut bench = Bench::new();
+    fn zadd_keeps_the_ttl() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a", ":1"),
             ("PEXPIRE z 100", ":1"),

@@ -15,18 +15,18 @@ use crate::values::zset::{self, Member, ZSet};
 /// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT]
 /// [WITHSCORES]
 pub(crate) fn zunion(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    reply(cx, argv, CommandId::ZUnion, Operation::Union, w)
+    reply(cx, argv, CommandId::ZUnion, SetOp::Union, w)
 }
 
 /// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT]
 /// [WITHSCORES]
 pub(crate) fn zinter(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    reply(cx, argv, CommandId::ZInter, Operation::Intersection, w)
+    reply(cx, argv, CommandId::ZInter, SetOp::Intersection, w)
 }
 
 /// ZDIFF numkeys key [key ...] [WITHSCORES]
 pub(crate) fn zdiff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    reply(cx, argv, CommandId::ZDiff, Operation::Difference, w)
+    reply(cx, argv, CommandId::ZDiff, SetOp::Difference, w)
 }
 
 /// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]]
@@ -36,7 +36,7 @@ pub(crate) fn zunionstore(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    store(cx, argv, CommandId::ZUnionStore, Operation::Union, w)
+    store(cx, argv, CommandId::ZUnionStore, SetOp::Union, w)
 }
 
 /// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]]
@@ -46,12 +46,12 @@ pub(crate) fn zinterstore(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    store(cx, argv, CommandId::ZInterStore, Operation::Intersection, w)
+    store(cx, argv, CommandId::ZInterStore, SetOp::Intersection, w)
 }
 
 /// ZDIFFSTORE destination numkeys key [key ...]
 pub(crate) fn zdiffstore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    store(cx, argv, CommandId::ZDiffStore, Operation::Difference, w)
+    store(cx, argv, CommandId::ZDiffStore, SetOp::Difference, w)
 }
 
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
@@ -67,7 +67,7 @@ pub(crate) fn zintercard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
     }
     let limit = if limit == 0 { u64::MAX } else { limit };
     sort_by_len(&mut inputs);
-    cx.may_take(inputs[0].len())?;
+    cx.check_element_budget(inputs[0].len())?;
     let mut count = 0;
     intersect(&inputs, Aggregate::Sum, &mut |_, _| {
         count += 1;
@@ -78,7 +78,7 @@ pub(crate) fn zintercard(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operation {
+enum SetOp {
     Union,
     Intersection,
     Difference,
@@ -104,7 +104,7 @@ impl Aggregate {
 
     fn of(self, a: f64, b: f64) -> f64 {
         match self {
-            Self::Sum | Self::Count => number_or_zero(a + b),
+            Self::Sum | Self::Count => nan_to_zero(a + b),
             Self::Min => {
                 if b < a {
                     b
@@ -124,7 +124,7 @@ impl Aggregate {
 }
 
 /// Maps NaN, from `inf + -inf` or `inf * 0`, to 0.
-fn number_or_zero(score: f64) -> f64 {
+fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
@@ -187,7 +187,7 @@ impl<'a> Input<'a> {
         match &self.source {
             Source::Nothing => Ok(()),
             Source::Sorted(set) => {
-                set.for_each(&mut |name, score| each(name, number_or_zero(self.weigh(score))))
+                set.for_each(&mut |name, score| each(name, nan_to_zero(self.weigh(score))))
             }
             Source::Plain(set) => {
                 let mut outcome = Ok(true);
@@ -254,12 +254,12 @@ impl Options {
     /// Reads the options, and the weights into the inputs.
     fn parse(
         mut args: Args<'_>,
-        operation: Operation,
+        operation: SetOp,
         stores: bool,
         inputs: &mut [Input<'_>],
     ) -> Outcome<Options> {
         let mut options = Options { aggregate: Aggregate::Sum, with_scores: false };
-        let combines = operation != Operation::Difference;
+        let combines = operation != SetOp::Difference;
         while !args.is_empty() {
             if combines && args.left() > inputs.len() && args.keyword("WEIGHTS") {
                 for input in inputs.iter_mut() {
@@ -283,14 +283,14 @@ fn reply(
     cx: &mut ReadContext<'_>,
     argv: Argv<'_>,
     command: CommandId,
-    operation: Operation,
+    operation: SetOp,
     w: &mut Writer<'_>,
 ) -> Outcome {
     let names = names(argv, 1, command)?;
     let mut inputs = inputs_to_read(cx, names)?;
     let args = Args::new(argv, 2 + names.len());
     let options = Options::parse(args, operation, false, &mut inputs)?;
-    cx.may_take(inputs.iter().map(Input::len).sum())?;
+    cx.check_element_budget(inputs.iter().map(Input::len).sum())?;
     let mut members = combine(&mut inputs, operation, options.aggregate)?;
     zset::sort(&mut members);
     begin_members(members.len() as u64, options.with_scores, w);
@@ -304,7 +304,7 @@ fn store(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
     command: CommandId,
-    operation: Operation,
+    operation: SetOp,
     w: &mut Writer<'_>,
 ) -> Outcome {
     let names = names(argv, 2, command)?;
@@ -337,17 +337,17 @@ fn store(
 /// The members of the result, in any order.
 fn combine(
     inputs: &mut [Input<'_>],
-    operation: Operation,
+    operation: SetOp,
     aggregate: Aggregate,
 ) -> Outcome<Vec<Member>> {
     inputs.iter_mut().for_each(|input| input.is_counted = aggregate == Aggregate::Count);
     match operation {
-        Operation::Difference => subtract(inputs),
-        Operation::Union => {
+        SetOp::Difference => subtract(inputs),
+        SetOp::Union => {
             sort_by_len(inputs);
             unite(inputs, aggregate)
         }
-        Operation::Intersection => {
+        SetOp::Intersection => {
             sort_by_len(inputs);
             let mut members = Vec::new();
             intersect(inputs, aggregate, &mut |name, score| {
@@ -424,10 +424,10 @@ fn subtract(inputs: &[Input<'_>]) -> Outcome<Vec<Member>> {
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
-    fn bench() -> Bench {
-        let mut bench = Bench::new();
+    fn bench() -> TestEngine {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD x 1 a 2 b 3 c", ":3"),
             ("ZADD y 10 b 20 c 30 d", ":3"),
@@ -458,12 +458,12 @@ mod tests {
                 "*8|$1|d|$2|-3|$1|b|$4|-0.5|$1|c|$4|-0.5|$1|a|$3|2.5",
             ),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("ZUNION 1 x WITHSCORES", "*3|*2|$1|a|,1|*2|$1|b|,2|*2|$1|c|,3")]);
     }
 
     #[test]
-    fn what_is_no_number_is_zero() {
+    fn nan_becomes_zero() {
         let mut bench = bench();
         bench.check(&[
             ("ZUNION 1 i WEIGHTS 0 WITHSCORES", "*4|$1|a|$1|0|$1|b|$1|0"),
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
+    fn errors() {
         let mut bench = bench();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let integer = "-ERR value is not an integer or out of range";

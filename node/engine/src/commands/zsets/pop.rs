@@ -8,8 +8,8 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use super::mirrored;
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{WriteContext, ZSetPlan};
-use crate::observe::events::Named;
-use crate::values::members::Stop;
+use crate::observe::events::EventName;
+use crate::values::members::EditError;
 
 /// Which end of a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ enum End {
 
 /// The structure of the reply.
 #[derive(Clone, Copy)]
-enum Shape<'a> {
+enum ReplyShape<'a> {
     /// Members and scores in turn.
     Flat,
     /// Pairs of member and score.
@@ -41,10 +41,11 @@ pub(crate) fn zpopmax(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
 
 fn pop_one_key(cx: &mut WriteContext<'_>, argv: Argv<'_>, end: End, w: &mut Writer<'_>) -> Outcome {
     let (count, shape) = match argv.len() {
-        2 => (1, Shape::Flat),
+        2 => (1, ReplyShape::Flat),
         3 => {
             let count = parse_i64(&argv[2]).and_then(|count| u64::try_from(count).ok());
-            let shape = if w.proto() == Proto::Resp2 { Shape::Flat } else { Shape::Pairs };
+            let shape =
+                if w.proto() == Proto::Resp2 { ReplyShape::Flat } else { ReplyShape::Pairs };
             (count.ok_or(WireError::MustBePositive)?, shape)
         }
         _ => return Err(WireError::Syntax.into()),
@@ -78,7 +79,7 @@ pub(crate) fn zmpop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         }
     }
     for name in argv.iter().take(after_keys).skip(2) {
-        if pop(cx, name, end, count.unwrap_or(1), Shape::Named(name), w)? {
+        if pop(cx, name, end, count.unwrap_or(1), ReplyShape::Named(name), w)? {
             return Ok(());
         }
     }
@@ -97,11 +98,11 @@ fn pop(
     name: &[u8],
     end: End,
     count: u64,
-    shape: Shape<'_>,
+    shape: ReplyShape<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome<bool> {
     let key = cx.key(name);
-    cx.name_changes(if end == End::Lowest { Named::ZPOPMIN } else { Named::ZPOPMAX });
+    cx.set_event(if end == End::Lowest { EventName::ZPOPMIN } else { EventName::ZPOPMAX });
     let popped = cx.change_zset(
         &key,
         ZSetPlan::REMOVAL,
@@ -112,24 +113,24 @@ fn pop(
             let span = if reverse { mirrored(0..count.min(len), len) } else { 0..count.min(len) };
             begin(span.end - span.start, shape, w);
             set.view()?.visit(span.clone(), reverse, &mut |name, score| {
-                if !matches!(shape, Shape::Flat) {
+                if !matches!(shape, ReplyShape::Flat) {
                     w.array(2);
                 }
                 w.bulk(name);
                 w.double(score);
             })?;
             set.remove_span(span)?;
-            Ok::<_, Stop>(())
+            Ok::<_, EditError>(())
         },
     )?;
     Ok(popped.is_some())
 }
 
-fn begin(count: u64, shape: Shape<'_>, w: &mut Writer<'_>) {
+fn begin(count: u64, shape: ReplyShape<'_>, w: &mut Writer<'_>) {
     match shape {
-        Shape::Flat => w.array(count as usize * 2),
-        Shape::Pairs => w.array(count as usize),
-        Shape::Named(key) => {
+        ReplyShape::Flat => w.array(count as usize * 2),
+        ReplyShape::Pairs => w.array(count as usize),
+        ReplyShape::Named(key) => {
             w.array(2);
             w.bulk(key);
             w.array(count as usize);
@@ -140,11 +141,11 @@ fn begin(count: u64, shape: Shape<'_>, w: &mut Writer<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn either_end_is_popped() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 b 3 c 4 d 5 e", ":5"),
             ("ZPOPMIN z", "*2|$1|a|$1|1"),
@@ -160,8 +161,8 @@ mod tests {
 
     #[test]
     fn resp3_pairs_them_up_when_they_are_counted() {
-        let mut bench = Bench::new();
-        bench.speak(Proto::Resp3);
+        let mut bench = TestEngine::new();
+        bench.set_proto(Proto::Resp3);
         bench.check(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("ZPOPMIN z", "*2|$1|a|,1"),
@@ -172,21 +173,21 @@ mod tests {
 
     #[test]
     fn the_first_key_that_exists_is_popped() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("ZMPOP 2 none z MIN", "*2|$1|z|*1|*2|$1|a|$1|1"),
             ("ZMPOP 2 z none max COUNT 5", "*2|$1|z|*2|*2|$1|c|$1|3|*2|$1|b|$1|2"),
             ("ZMPOP 2 z none MAX", "*-1"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("ZADD z 1 a", ":1"), ("ZMPOP 1 z MIN", "*2|$1|z|*1|*2|$1|a|,1")]);
         bench.check(&[("ZMPOP 1 z MIN", "_")]);
     }
 
     #[test]
-    fn mistakes() {
-        let mut bench = Bench::new();
+    fn errors() {
+        let mut bench = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let positive = "-ERR value is out of range, must be positive";
         let (keys, count) =

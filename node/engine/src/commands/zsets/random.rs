@@ -9,24 +9,24 @@ use cairn_protocol::resp::{Argv, Writer};
 
 use super::{begin_members, find, reply_member, reply_span};
 use crate::base::failure::{Failure, Outcome};
-use crate::base::seed::Draws;
-use crate::commands::iterate::check_repeats;
+use crate::base::seed::SeededRng;
+use crate::commands::iterate::check_sample_count;
 use crate::keyspace::ReadContext;
 
 /// ZRANDMEMBER key [count [WITHSCORES]]
 pub(crate) fn zrandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     if argv.len() > 2 {
-        return several(cx, argv, w);
+        return reply_sample(cx, argv, w);
     }
     let Some(set) = find(cx, &argv[1])? else {
         w.null();
         return Ok(());
     };
-    let rank = Draws::new(cx.seed).below(set.len());
+    let rank = SeededRng::new(cx.seed).below(set.len());
     set.visit(rank..rank + 1, false, &mut |name, _| w.bulk(name))
 }
 
-fn several(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
+fn reply_sample(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let count = parse_i64(&argv[2]).ok_or(WireError::NotInteger)?;
     if count == i64::MIN {
         return Err(Failure::reply(
@@ -46,14 +46,14 @@ fn several(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outc
     };
     let (repeats, wanted) = (count < 0, count.unsigned_abs());
     if !repeats && wanted >= set.len() {
-        cx.may_take(set.len())?;
+        cx.check_element_budget(set.len())?;
         // From the highest, as Redis does.
         return reply_span(&set, 0..set.len(), true, with_scores, w);
     }
-    check_repeats(wanted)?;
-    cx.may_take(wanted)?;
+    check_sample_count(wanted)?;
+    cx.check_element_budget(wanted)?;
     begin_members(wanted, with_scores, w);
-    let mut draws = Draws::new(cx.seed);
+    let mut draws = SeededRng::new(cx.seed);
     let mut seen = BTreeSet::new();
     for nth in 0..wanted {
         // Floyd's sampling algorithm: draw from a range that grows by one each time, and take its
@@ -79,10 +79,10 @@ mod tests {
     use cairn_protocol::resp::Proto;
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
-    fn filled(members: usize) -> Bench {
-        let mut bench = Bench::new();
+    fn filled(members: usize) -> TestEngine {
+        let mut bench = TestEngine::new();
         for n in 0..members {
             bench.run(&[b"ZADD", b"z", n.to_string().as_bytes(), format!("m{n}").as_bytes()]);
         }
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn different_members_are_different_and_repeated_ones_as_many_as_asked_for() {
+    fn count_sign_selects_distinct_or_repeated_members() {
         let mut bench = filled(50);
         for count in 1..50usize {
             let reply = bench.run(&[b"ZRANDMEMBER", b"z", count.to_string().as_bytes()]);
@@ -134,7 +134,7 @@ mod tests {
             ("ZRANDMEMBER z 0", "*0"),
             ("ZRANDMEMBER z -2 WITHSCORES", "*4|$2|m0|$1|0|$2|m0|$1|0"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[
             ("ZRANDMEMBER z 2 WITHSCORES", "*1|*2|$2|m0|,0"),
             ("ZRANDMEMBER z -1 WITHSCORES", "*1|*2|$2|m0|,0"),
@@ -142,8 +142,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
-        let mut bench = Bench::new();
+    fn errors() {
+        let mut bench = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         bench.check(&[
             ("SET s v", "+OK"),

@@ -10,17 +10,17 @@ use cairn_store::Encoding;
 use super::{RankRange, find, mirrored, reply_span};
 use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
-use crate::values::limits::Listpack;
+use crate::values::limits::ListpackLimit;
 use crate::values::zset::{self, LexRange, Member, ScoreRange, ZSet};
 
 /// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
 pub(crate) fn zrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    reply(cx, argv, Form { by: None, reverse: None, store: false }, w)
+    reply(cx, argv, CommandSyntax { by: None, reverse: None, store: false }, w)
 }
 
 /// ZREVRANGE key start stop [WITHSCORES]
 pub(crate) fn zrevrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    reply(cx, argv, Form::fixed(By::Rank, true), w)
+    reply(cx, argv, CommandSyntax::fixed(RangeType::Rank, true), w)
 }
 
 /// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
@@ -29,7 +29,7 @@ pub(crate) fn zrangebyscore(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    reply(cx, argv, Form::fixed(By::Score, false), w)
+    reply(cx, argv, CommandSyntax::fixed(RangeType::Score, false), w)
 }
 
 /// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
@@ -38,12 +38,12 @@ pub(crate) fn zrevrangebyscore(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    reply(cx, argv, Form::fixed(By::Score, true), w)
+    reply(cx, argv, CommandSyntax::fixed(RangeType::Score, true), w)
 }
 
 /// ZRANGEBYLEX key min max [LIMIT offset count]
 pub(crate) fn zrangebylex(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    reply(cx, argv, Form::fixed(By::Lex, false), w)
+    reply(cx, argv, CommandSyntax::fixed(RangeType::Lex, false), w)
 }
 
 /// ZREVRANGEBYLEX key max min [LIMIT offset count]
@@ -52,7 +52,7 @@ pub(crate) fn zrevrangebylex(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    reply(cx, argv, Form::fixed(By::Lex, true), w)
+    reply(cx, argv, CommandSyntax::fixed(RangeType::Lex, true), w)
 }
 
 /// ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
@@ -61,7 +61,7 @@ pub(crate) fn zrangestore(
     argv: Argv<'_>,
     w: &mut Writer<'_>,
 ) -> Outcome {
-    let query = Query::parse(argv, 3, Form { by: None, reverse: None, store: true })?;
+    let query = RangeQuery::parse(argv, 3, CommandSyntax { by: None, reverse: None, store: true })?;
     let (destination, source) = (cx.key(&argv[1]), cx.key(&argv[2]));
     let mut members = Vec::new();
     if cx.read(&source, |_| Ok(()))?.is_some() {
@@ -73,7 +73,7 @@ pub(crate) fn zrangestore(
         }
     }
     let count = members.len();
-    query.add_to_new(&mut members, cx.limits.zset());
+    query.normalize_zeros(&mut members, cx.limits.zset());
     cx.put_zset(&destination, members)?;
     w.int(count as i64);
     Ok(())
@@ -81,7 +81,7 @@ pub(crate) fn zrangestore(
 
 /// The type of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum By {
+enum RangeType {
     Rank,
     Score,
     Lex,
@@ -89,20 +89,20 @@ enum By {
 
 /// The parts of a query that the command name implies. Options supply the rest.
 #[derive(Debug, Clone, Copy)]
-struct Form {
-    by: Option<By>,
+struct CommandSyntax {
+    by: Option<RangeType>,
     reverse: Option<bool>,
     store: bool,
 }
 
-impl Form {
-    fn fixed(by: By, reverse: bool) -> Form {
-        Form { by: Some(by), reverse: Some(reverse), store: false }
+impl CommandSyntax {
+    fn fixed(by: RangeType, reverse: bool) -> CommandSyntax {
+        CommandSyntax { by: Some(by), reverse: Some(reverse), store: false }
     }
 }
 
 #[derive(Debug)]
-enum Ends<'a> {
+enum QueryBounds<'a> {
     Rank(RankRange),
     Score(ScoreRange),
     Lex(LexRange<'a>),
@@ -117,17 +117,17 @@ struct Limit {
 
 /// A parsed range query.
 #[derive(Debug)]
-struct Query<'a> {
-    ends: Ends<'a>,
+struct RangeQuery<'a> {
+    ends: QueryBounds<'a>,
     reverse: bool,
     limit: Limit,
     with_scores: bool,
 }
 
-impl<'a> Query<'a> {
+impl<'a> RangeQuery<'a> {
     /// Parses the bounds at argument `first`, and the options after them.
-    fn parse(argv: Argv<'a>, first: usize, form: Form) -> Outcome<Query<'a>> {
-        let Form { mut by, mut reverse, store } = form;
+    fn parse(argv: Argv<'a>, first: usize, form: CommandSyntax) -> Outcome<RangeQuery<'a>> {
+        let CommandSyntax { mut by, mut reverse, store } = form;
         let (mut limit, mut with_scores) = (Limit { offset: 0, count: -1 }, false);
         let mut args = Args::new(argv, first + 2);
         while !args.is_empty() {
@@ -137,22 +137,22 @@ impl<'a> Query<'a> {
                 limit = Limit { offset: args.int()?, count: args.int()? };
             } else if form.reverse.is_none() && args.keyword("REV") {
                 reverse = Some(true);
-            } else if by_is_open(form, by) && args.keyword("BYLEX") {
-                by = Some(By::Lex);
-            } else if by_is_open(form, by) && args.keyword("BYSCORE") {
-                by = Some(By::Score);
+            } else if accepts_range_type(form, by) && args.keyword("BYLEX") {
+                by = Some(RangeType::Lex);
+            } else if accepts_range_type(form, by) && args.keyword("BYSCORE") {
+                by = Some(RangeType::Score);
             } else {
                 return Err(WireError::Syntax.into());
             }
         }
-        let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-        if limit.count != -1 && by == By::Rank {
+        let (by, reverse) = (by.unwrap_or(RangeType::Rank), reverse.unwrap_or(false));
+        if limit.count != -1 && by == RangeType::Rank {
             return Err(Failure::reply(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
                  BYLEX",
             ));
         }
-        if with_scores && by == By::Lex {
+        if with_scores && by == RangeType::Lex {
             return Err(Failure::reply(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
@@ -162,18 +162,18 @@ impl<'a> Query<'a> {
         // A reverse range by score or member names its higher end first.
         let (min, max) = if reverse { (stop, start) } else { (start, stop) };
         let ends = match by {
-            By::Rank => Ends::Rank(RankRange::parse(start, stop)?),
-            By::Score => Ends::Score(ScoreRange::parse(min, max)?),
-            By::Lex => Ends::Lex(LexRange::parse(min, max)?),
+            RangeType::Rank => QueryBounds::Rank(RankRange::parse(start, stop)?),
+            RangeType::Score => QueryBounds::Score(ScoreRange::parse(min, max)?),
+            RangeType::Lex => QueryBounds::Lex(LexRange::parse(min, max)?),
         };
-        Ok(Query { ends, reverse, limit, with_scores })
+        Ok(RangeQuery { ends, reverse, limit, with_scores })
     }
 
     /// Normalizes negative zeros in `members` (ascending) as Redis would. It inserts them one by
     /// one into a listpack, which stores -0 as 0, until the set is converted. For a rank range it
     /// knows the size in advance and may skip the listpack.
-    fn add_to_new(&self, members: &mut [Member], limit: Listpack) {
-        let is_known = matches!(self.ends, Ends::Rank(_));
+    fn normalize_zeros(&self, members: &mut [Member], limit: ListpackLimit) {
+        let is_known = matches!(self.ends, QueryBounds::Rank(_));
         if is_known && members.len() as u64 > limit.entries {
             return;
         }
@@ -183,26 +183,26 @@ impl<'a> Query<'a> {
             if limit.is_long(name) {
                 return;
             }
-            *score = zset::kept_score(*score, Encoding::Listpack);
+            *score = zset::stored_score(*score, Encoding::Listpack);
         }
     }
 
     /// The ranks of the members asked for, counted from the lowest.
     fn select(&self, set: &ZSet<'_>) -> Outcome<Range<u64>> {
         let found = match &self.ends {
-            Ends::Rank(ranks) => {
+            QueryBounds::Rank(ranks) => {
                 let span = ranks.span(set.len());
                 return Ok(if self.reverse { mirrored(span, set.len()) } else { span });
             }
-            Ends::Score(range) => set.span_by_score(range)?,
-            Ends::Lex(range) => set.span_by_name(range, self.reverse)?,
+            QueryBounds::Score(range) => set.span_by_score(range)?,
+            QueryBounds::Lex(range) => set.span_by_name(range, self.reverse)?,
         };
         Ok(self.limit.of(found, self.reverse))
     }
 }
 
 /// Redis accepts BYLEX or BYSCORE only once, and only if the command does not imply the range type.
-fn by_is_open(form: Form, by: Option<By>) -> bool {
+fn accepts_range_type(form: CommandSyntax, by: Option<RangeType>) -> bool {
     form.by.is_none() && by.is_none()
 }
 
@@ -219,14 +219,19 @@ impl Limit {
     }
 }
 
-fn reply(cx: &mut ReadContext<'_>, argv: Argv<'_>, form: Form, w: &mut Writer<'_>) -> Outcome {
-    let query = Query::parse(argv, 2, form)?;
+fn reply(
+    cx: &mut ReadContext<'_>,
+    argv: Argv<'_>,
+    form: CommandSyntax,
+    w: &mut Writer<'_>,
+) -> Outcome {
+    let query = RangeQuery::parse(argv, 2, form)?;
     let Some(set) = find(cx, &argv[1])? else {
         w.array(0);
         return Ok(());
     };
     let span = query.select(&set)?;
-    cx.may_take(span.end - span.start)?;
+    cx.check_element_budget(span.end - span.start)?;
     reply_span(&set, span, query.reverse, query.with_scores, w)
 }
 
@@ -235,7 +240,7 @@ mod tests {
     use cairn_protocol::resp::Proto;
 
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     const SYNTAX: &str = "-ERR syntax error";
 
@@ -260,7 +265,7 @@ mod tests {
 
     #[test]
     fn by_rank() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("ZRANGE z 0 -1", "*3|$1|a|$1|b|$1|c"),
@@ -272,13 +277,13 @@ mod tests {
             ("ZRANGE none 0 -1", "*0"),
             ("ZRANGE z 0 -1 LIMIT 5 -1", "*3|$1|a|$1|b|$1|c"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("ZRANGE z 0 1 WITHSCORES", "*2|*2|$1|a|,1|*2|$1|b|,2")]);
     }
 
     #[test]
     fn by_score() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 b 2 c 3 d", ":4"),
             ("ZRANGEBYSCORE z 2 3", "*3|$1|b|$1|c|$1|d"),
@@ -296,7 +301,7 @@ mod tests {
 
     #[test]
     fn by_member() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 0 a 0 b 0 c 0 d", ":4"),
             ("ZRANGEBYLEX z - (c", "*2|$1|a|$1|b"),
@@ -311,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_set_with_several_scores_answers_as_a_listpack_does() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD m 1 a -1 c 5 b 5 d", ":4"),
             ("ZRANGEBYLEX m [b [c", "*3|$1|c|$1|a|$1|b"),
@@ -323,8 +328,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
-        let mut bench = Bench::new();
+    fn errors() {
+        let mut bench = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let integer = "-ERR value is not an integer or out of range";
         bench.check(&[
@@ -357,8 +362,8 @@ mod tests {
 
     /// Expected replies are from redis-server 7.0.
     #[test]
-    fn a_stored_range_has_the_zeros_of_a_set_that_grows() {
-        let mut bench = Bench::new();
+    fn zrangestore_normalizes_zeros_like_redis() {
+        let mut bench = TestEngine::new();
         let long = "x".repeat(65);
         bench.check(&[
             (&format!("ZADD s 1 {long}"), ":1"),
@@ -384,7 +389,7 @@ mod tests {
 
     #[test]
     fn ranges_are_stored() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 b 3 c", ":3"),
             ("SET d x PX 1000", "+OK"),

@@ -112,11 +112,11 @@ fn rank(
 mod tests {
     use cairn_protocol::resp::Proto;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn scores() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1.5 a inf b", ":2"),
             ("ZSCORE z a", "$3|1.5"),
@@ -127,13 +127,13 @@ mod tests {
             ("ZCARD z", ":2"),
             ("ZCARD none", ":0"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("ZSCORE z b", ",inf"), ("ZMSCORE z x a", "*2|_|,1.5")]);
     }
 
     #[test]
     fn counts() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 b 2 c 3 d", ":4"),
             ("ZCOUNT z 2 3", ":3"),
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn ranks() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 c 2 b", ":3"),
             ("ZRANK z b", ":1"),
@@ -172,13 +172,13 @@ mod tests {
             ("ZRANK z a WHAT", "-ERR syntax error"),
             ("ZREVRANK z a WITHSCORE x", "-ERR wrong number of arguments for 'zrevrank' command"),
         ]);
-        bench.speak(Proto::Resp3);
+        bench.set_proto(Proto::Resp3);
         bench.check(&[("ZRANK z c WITHSCORE", "*2|:2|,2"), ("ZRANK z x WITHSCORE", "_")]);
     }
 
     #[test]
     fn other_types_are_refused() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         bench.check(&[
             ("SET s v", "+OK"),

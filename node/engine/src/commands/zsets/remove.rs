@@ -7,7 +7,7 @@ use cairn_protocol::resp::{Argv, Writer};
 use super::RankRange;
 use crate::base::failure::Outcome;
 use crate::keyspace::{WriteContext, ZSetPlan};
-use crate::values::members::Stop;
+use crate::values::members::EditError;
 use crate::values::zset::{LexRange, ScoreRange, ZSet};
 
 /// ZREM key member [member ...]
@@ -74,7 +74,7 @@ fn remove_span(
         let span = select(&set.view()?)?;
         let count = span.end - span.start;
         set.remove_span(span)?;
-        Ok::<_, Stop>(count)
+        Ok::<_, EditError>(count)
     })?;
     w.int(removed.unwrap_or(0) as i64);
     Ok(())
@@ -82,11 +82,11 @@ fn remove_span(
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
-    fn members_go_and_the_last_takes_the_key_with_it() {
-        let mut bench = Bench::new();
+    fn removing_the_last_member_deletes_the_key() {
+        let mut bench = TestEngine::new();
         bench.check(&[("ZADD z 1 a 2 b 3 c", ":3"), ("ZREM z a x a", ":1"), ("ZREM z x", ":0")]);
         assert_eq!(bench.effects.changed, 0);
         bench.check(&[("ZREM z b c d", ":2"), ("EXISTS z", ":0"), ("ZREM z a", ":0")]);
@@ -95,13 +95,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_shard_takes_no_member_but_gives_them_up() {
+    fn full_store_rejects_zadd_but_allows_removal() {
         for filled in [5, 500] {
-            let mut bench = Bench::new();
+            let mut bench = TestEngine::new();
             for n in 0..filled {
                 bench.run(&[b"ZADD", b"z", b"1", format!("member:{n}").as_bytes()]);
             }
-            bench.admit_no_more_than(1 << 20);
+            bench.limit_free_space(1 << 20);
             let long = "x".repeat(10_000);
             let mut reply = Vec::new();
             for n in 0..300 {
@@ -117,8 +117,8 @@ mod tests {
     }
 
     #[test]
-    fn ranges_go() {
-        let mut bench = Bench::new();
+    fn ranges_are_removed() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 1 a 2 b 3 c 4 d 5 e 6 f", ":6"),
             ("ZREMRANGEBYRANK z -1 -1", ":1"),
@@ -133,8 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
-        let mut bench = Bench::new();
+    fn errors() {
+        let mut bench = TestEngine::new();
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         bench.check(&[
             ("SET s v", "+OK"),

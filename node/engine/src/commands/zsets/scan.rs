@@ -5,25 +5,25 @@ use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::Type;
 
 use crate::base::failure::Outcome;
-use crate::commands::iterate::{Options, parse_cursor, reply_with_cursor};
+use crate::commands::iterate::{ScanOptions, parse_cursor, reply_with_cursor};
 use crate::keyspace::{ReadContext, Touch};
-use crate::values::gathered::Gathered;
+use crate::values::string_list::StringList;
 use crate::values::zset::{ZSet, push_scanned_score};
 
 /// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
 pub(crate) fn zscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_cursor(&argv[2])?;
-    let mut found = Gathered::default();
+    let mut found = StringList::default();
     let Some(record) = cx.find(&argv[1], Touch::Use)? else {
         reply_with_cursor(0, &found, w);
         return Ok(());
     };
     let (set, encoding) = (ZSet::of(&cx.view, &record)?, record.encoding());
-    let options = Options::of_members(Args::new(argv, 3), Type::ZSet)?;
-    cx.may_take(options.count.min(set.len()))?;
+    let options = ScanOptions::of_members(Args::new(argv, 3), Type::ZSet)?;
+    cx.check_element_budget(options.count.min(set.len()))?;
     let mut text = Vec::new();
     let next = set.scan(cursor, options.count, &mut |name, score| {
-        if options.fits(name) {
+        if options.matches(name) {
             found.push(name);
             if !options.names_alone {
                 text.clear();
@@ -40,11 +40,11 @@ pub(crate) fn zscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 mod tests {
     use std::collections::BTreeSet;
 
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
 
     #[test]
     fn a_small_set_is_shown_whole() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("ZADD z 0.1 a 2 b 1e18 c", ":3"),
             ("ZSCAN z 0", "*2|$1|0|*6|$1|a|$3|0.1|$1|b|$1|2|$1|c|$19|1000000000000000000"),
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_skiplist_shows_its_doubles_with_all_digits() {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         let long = "x".repeat(65);
         bench.check(&[
             (&format!("ZADD z 0.1 a 1e18 {long}"), ":2"),
@@ -68,8 +68,8 @@ mod tests {
     }
 
     #[test]
-    fn a_large_set_is_shown_in_steps_and_whole_in_the_end() {
-        let mut bench = Bench::new();
+    fn large_set_is_scanned_completely_in_pages() {
+        let mut bench = TestEngine::new();
         let names: BTreeSet<String> = (0..500).map(|n| format!("member:{n}")).collect();
         for name in &names {
             bench.run(&[b"ZADD", b"z", b"1", name.as_bytes()]);
@@ -91,8 +91,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
-        let mut bench = Bench::new();
+    fn errors() {
+        let mut bench = TestEngine::new();
         bench.check(&[
             ("SET s v", "+OK"),
             ("ZADD z 1 a", ":1"),

@@ -12,7 +12,7 @@ pub use vector::with_approximation;
 use cairn_protocol::resp::Argv;
 
 use super::document::Locator;
-use super::vector::Space;
+use super::vector::VectorSpace;
 use crate::base::failure::{Failure, Outcome};
 use crate::query::syntax::schema::{self, FieldKind, Schema};
 use crate::query::text::synonyms::Synonyms;
@@ -23,7 +23,7 @@ use crate::query::text::words::TextVersion;
 /// Maximum fields per index, since a posting stores its field in one byte.
 pub(crate) const FIELDS_MAX: usize = 255;
 /// Separates two fields when the second's name would parse as an option of the first.
-pub(crate) const SEAM: [&[u8]; 2] = [b"SCHEMA", b"ADD"];
+pub(crate) const FIELD_SEPARATOR: [&[u8]; 2] = [b"SCHEMA", b"ADD"];
 
 /// The first argument of a definition with synonyms. The second holds their lines.
 const SYNONYMS: &[u8] = b"SYNONYMS";
@@ -45,7 +45,7 @@ pub(crate) struct Definition {
     /// SKIPINITIALSCAN: existing keys are not indexed.
     pub(crate) skips_existing: bool,
     pub(crate) fields: Vec<Field>,
-    /// Builds before engine version 4 cannot parse it, for example because of a [`SEAM`].
+    /// Builds before engine version 4 cannot parse it, for example because of a [`FIELD_SEPARATOR`].
     pub(crate) is_newer: bool,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Field {
     pub(crate) place: Locator,
     /// The name used in queries.
     pub(crate) name: Vec<u8>,
-    pub(crate) kind: Kind,
+    pub(crate) kind: FieldType,
     pub(crate) sortable: bool,
     /// SORTABLE UNF: values are not lowercased.
     pub(crate) unnormalised: bool,
@@ -84,27 +84,27 @@ pub(crate) struct Field {
     pub(crate) empty: bool,
     pub(crate) with_suffixes: bool,
     /// The attributes of a vector field, as FT.INFO lists them.
-    pub(crate) described: vector::Described,
+    pub(crate) described: vector::VectorAttributes,
 }
 
 /// The type as which a field is searched.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Kind {
+pub(crate) enum FieldType {
     Text { weight: f64, stemmed: bool },
     Tag(TagRules),
     Numeric,
     Geo,
-    Vector(Space),
+    Vector(VectorSpace),
 }
 
-impl Kind {
+impl FieldType {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Kind::Text { .. } => "TEXT",
-            Kind::Tag(_) => "TAG",
-            Kind::Numeric => "NUMERIC",
-            Kind::Geo => "GEO",
-            Kind::Vector(_) => "VECTOR",
+            FieldType::Text { .. } => "TEXT",
+            FieldType::Tag(_) => "TAG",
+            FieldType::Numeric => "NUMERIC",
+            FieldType::Geo => "GEO",
+            FieldType::Vector(_) => "VECTOR",
         }
     }
 }
@@ -149,7 +149,7 @@ impl Definition {
         };
         let damaged =
             || Failure::reply("ERR the definition of this index is damaged: drop the index");
-        let words = words(bytes).ok_or_else(damaged)?;
+        let words = decode_args(bytes).ok_or_else(damaged)?;
         Definition::parse(Argv::from(&words[..]), version)
     }
 }
@@ -176,21 +176,21 @@ pub(crate) fn push(bytes: &mut Vec<u8>, arguments: Argv<'_>) {
     }
 }
 
-/// Appends field arguments, preceded by a [`SEAM`] if they would not otherwise parse as in
+/// Appends field arguments, preceded by a [`FIELD_SEPARATOR`] if they would not otherwise parse as in
 /// `extended`.
-pub(crate) fn push_apart(bytes: &mut Vec<u8>, arguments: Argv<'_>, extended: &Definition) {
+pub(crate) fn push_separated(bytes: &mut Vec<u8>, arguments: Argv<'_>, extended: &Definition) {
     let len = bytes.len();
     push(bytes, arguments);
     let names = |it: &Definition| it.fields.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
     if !Definition::decode(bytes).is_ok_and(|read| names(&read) == names(extended)) {
         bytes.truncate(len);
-        push(bytes, Argv::from(&SEAM));
+        push(bytes, Argv::from(&FIELD_SEPARATOR));
         push(bytes, arguments);
     }
 }
 
 /// Returns the arguments of an encoded definition.
-pub(crate) fn words(bytes: &[u8]) -> Option<Vec<&[u8]>> {
+pub(crate) fn decode_args(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let (mut words, mut rest) = (Vec::new(), bytes.get(1..)?);
     while !rest.is_empty() {
         let (len, behind) = rest.split_first_chunk::<4>()?;
@@ -203,7 +203,7 @@ pub(crate) fn words(bytes: &[u8]) -> Option<Vec<&[u8]>> {
 
 /// Splits an encoded definition into its synonyms and its other arguments.
 pub(crate) fn split(bytes: &[u8]) -> (Synonyms<'_>, Vec<&[u8]>) {
-    match &words(bytes).unwrap_or_default()[..] {
+    match &decode_args(bytes).unwrap_or_default()[..] {
         [SYNONYMS, lines, others @ ..] => (Synonyms(lines), others.to_vec()),
         others => (Synonyms::default(), others.to_vec()),
     }
@@ -218,7 +218,7 @@ pub(crate) fn with_synonyms(bytes: &[u8], synonyms: Synonyms<'_>) -> Vec<u8> {
 }
 
 /// Returns the arguments that `longer` appends to `shorter`, ignoring synonyms.
-pub(crate) fn further_words<'a>(shorter: &'a [u8], longer: &'a [u8]) -> Option<Vec<&'a [u8]>> {
+pub(crate) fn appended_args<'a>(shorter: &'a [u8], longer: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let further = split(longer).1.strip_prefix(&split(shorter).1[..])?.to_vec();
     (shorter.first() == longer.first()).then_some(further)
 }
@@ -231,16 +231,16 @@ impl Schema for Definition {
     fn field(&self, name: &[u8]) -> Option<schema::Field> {
         let (_, field) = self.field(name)?;
         let kind = match field.kind {
-            Kind::Text { stemmed, .. } => FieldKind::Text { stemmed },
-            Kind::Tag(rules) => FieldKind::Tag(rules),
-            Kind::Numeric => FieldKind::Numeric,
-            Kind::Geo => FieldKind::Geo,
-            Kind::Vector(_) => FieldKind::Vector,
+            FieldType::Text { stemmed, .. } => FieldKind::Text { stemmed },
+            FieldType::Tag(rules) => FieldKind::Tag(rules),
+            FieldType::Numeric => FieldKind::Numeric,
+            FieldType::Geo => FieldKind::Geo,
+            FieldType::Vector(_) => FieldKind::Vector,
         };
         Some(schema::Field { kind, indexes_empty: field.empty, indexes_missing: field.missing })
     }
 
     fn stems(&self) -> bool {
-        self.fields.iter().any(|field| matches!(field.kind, Kind::Text { stemmed: true, .. }))
+        self.fields.iter().any(|field| matches!(field.kind, FieldType::Text { stemmed: true, .. }))
     }
 }

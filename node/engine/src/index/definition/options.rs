@@ -5,7 +5,7 @@ use cairn_protocol::resp::Argv;
 
 use super::rules::{Filter, Property};
 use super::vector::vector;
-use super::{Definition, FIELDS_MAX, Field, Kind, SEAM, SYNONYMS, Source};
+use super::{Definition, FIELD_SEPARATOR, FIELDS_MAX, Field, FieldType, SYNONYMS, Source};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::document::Locator;
 use crate::query::arguments::{counted, unknown};
@@ -19,14 +19,14 @@ use crate::query::text::words::TextVersion;
 const SEPARATOR: u8 = b',';
 
 /// Unsupported options, with the reason.
-const REFUSED: [(&str, &str); 3] = [
+const UNSUPPORTED_OPTIONS: [(&str, &str); 3] = [
     ("PAYLOAD_FIELD", "payloads are not kept; use RETURN to get fields of a document"),
     ("TEMPORARY", "an index stays until FT.DROPINDEX"),
     ("INDEXALL", "all documents are known anyway: leave it out"),
 ];
 
 /// Options that save memory in other servers by omitting data. Accepted and ignored.
-const WITHOUT_EFFECT: [&str; 5] = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS"];
+const IGNORED_OPTIONS: [&str; 5] = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS"];
 
 pub(super) fn definition(arguments: Argv<'_>, version: TextVersion) -> Outcome<Definition> {
     let mut args = Args::new(arguments, 0);
@@ -87,8 +87,8 @@ pub(super) fn definition(arguments: Argv<'_>, version: TextVersion) -> Outcome<D
             definition.analysis.stop_words = StopWords::only(words);
         } else if args.keyword("SKIPINITIALSCAN") {
             definition.skips_existing = true;
-        } else if !WITHOUT_EFFECT.iter().any(|option| args.keyword(option)) {
-            return Err(unknown("FT.CREATE", word, &REFUSED));
+        } else if !IGNORED_OPTIONS.iter().any(|option| args.keyword(option)) {
+            return Err(unknown("FT.CREATE", word, &UNSUPPORTED_OPTIONS));
         }
     }
     let from = args.position();
@@ -111,9 +111,9 @@ fn fields_from(definition: &mut Definition, arguments: Argv<'_>, from: usize) ->
     let mut args = Args::new(arguments, from);
     while !args.is_empty() {
         let at = args.position();
-        if at > from && [arguments.get(at), arguments.get(at + 1)] == SEAM.map(Some) {
+        if at > from && [arguments.get(at), arguments.get(at + 1)] == FIELD_SEPARATOR.map(Some) {
             definition.is_newer = true;
-            args = Args::new(arguments, at + SEAM.len());
+            args = Args::new(arguments, at + FIELD_SEPARATOR.len());
         }
         let field = field(&mut args, definition)?;
         if definition.field(&field.name).is_some() {
@@ -140,17 +140,17 @@ fn field(args: &mut Args<'_>, definition: &Definition) -> Outcome<Field> {
     let separator = (definition.source == Source::Hash).then_some(SEPARATOR);
     let mut described = Default::default();
     let kind = if args.keyword("TEXT") {
-        Kind::Text { weight: 1.0, stemmed: true }
+        FieldType::Text { weight: 1.0, stemmed: true }
     } else if args.keyword("TAG") {
-        Kind::Tag(TagRules { separator, case_sensitive: false })
+        FieldType::Tag(TagRules { separator, case_sensitive: false })
     } else if args.keyword("NUMERIC") {
-        Kind::Numeric
+        FieldType::Numeric
     } else if args.keyword("GEO") {
-        Kind::Geo
+        FieldType::Geo
     } else if args.keyword("VECTOR") {
         let space;
         (space, described) = vector(args, &name)?;
-        Kind::Vector(space)
+        FieldType::Vector(space)
     } else {
         let field = name.escape_ascii();
         return Err(Failure::text(match args.peek() {
@@ -199,32 +199,32 @@ fn is_option(word: &[u8]) -> bool {
 
 /// Consumes the next argument if it is a valid option for the field.
 fn option(field: &mut Field, args: &mut Args<'_>) -> Outcome<bool> {
-    let has_words = matches!(field.kind, Kind::Text { .. } | Kind::Tag(_));
+    let has_words = matches!(field.kind, FieldType::Text { .. } | FieldType::Tag(_));
     match &mut field.kind {
-        Kind::Text { weight, .. } if args.keyword("WEIGHT") => {
+        FieldType::Text { weight, .. } if args.keyword("WEIGHT") => {
             *weight = args.float()?;
             return match *weight >= 0.0 {
                 true => Ok(true),
                 false => Err(Failure::reply("ERR WEIGHT is a number from 0 on")),
             };
         }
-        Kind::Text { stemmed, .. } if args.keyword("NOSTEM") => {
+        FieldType::Text { stemmed, .. } if args.keyword("NOSTEM") => {
             *stemmed = false;
             return Ok(true);
         }
-        Kind::Text { .. } if args.keyword("PHONETIC") => {
+        FieldType::Text { .. } if args.keyword("PHONETIC") => {
             return Err(Failure::reply(
                 "ERR PHONETIC is not supported: words are found by spelling; use %word% for similar ones",
             ));
         }
-        Kind::Tag(rules) if args.keyword("SEPARATOR") => {
+        FieldType::Tag(rules) if args.keyword("SEPARATOR") => {
             let &[separator] = args.take()? else {
                 return Err(Failure::reply("ERR SEPARATOR is one character"));
             };
             rules.separator = Some(separator);
             return Ok(true);
         }
-        Kind::Tag(rules) if args.keyword("CASESENSITIVE") => {
+        FieldType::Tag(rules) if args.keyword("CASESENSITIVE") => {
             rules.case_sensitive = true;
             return Ok(true);
         }

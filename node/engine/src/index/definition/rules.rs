@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use cairn_store::{Record, Result, View};
 
-use super::{Definition, Kind};
+use super::{Definition, FieldType};
 use crate::base::failure::{Failure, Outcome};
-use crate::index::document::{Locator, Style, shown};
+use crate::index::document::{Locator, RenderStyle, load_value};
 use crate::query::budget::Budget;
 use crate::query::expression::{self, Expression, Row, Value};
 use crate::query::pipeline::KEY;
@@ -16,7 +16,7 @@ use crate::query::text::language::Language;
 
 /// Work limit per rule and key, since rules run on the write path.
 const ELEMENTS_MAX: u64 = 100_000;
-const STYLE: Style = Style { lists_matches: false, keeps_numbers: true };
+const STYLE: RenderStyle = RenderStyle { lists_matches: false, keeps_numbers: true };
 
 /// A value that each key may have.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ impl Property {
     }
 
     fn of(&self, view: &View<'_>, record: &Record<'_>) -> Result<Option<Value>> {
-        unless_dear(|budget| shown(view, record, &self.place, STYLE, budget))
+        eval_within_budget(|budget| load_value(view, record, &self.place, STYLE, budget))
     }
 }
 
@@ -60,7 +60,8 @@ impl Filter {
                 let name = name.escape_ascii();
                 Failure::text(format!("ERR FILTER names `{name}`, which is no field of the SCHEMA"))
             })?;
-            let is_numeric = definition.field(name).is_some_and(|(_, it)| it.kind == Kind::Numeric);
+            let is_numeric =
+                definition.field(name).is_some_and(|(_, it)| it.kind == FieldType::Numeric);
             places.insert(name.to_vec(), (place, is_numeric));
         }
         Ok(Filter { text: text.to_vec(), condition, places })
@@ -79,17 +80,17 @@ impl Row for Candidate<'_> {
         let Candidate(filter, view, record) = self;
         let (value, is_numeric) = match filter.places.get(name) {
             Some((place, is_numeric)) => {
-                (shown(view, record, place, STYLE, budget)?.unwrap_or_default(), *is_numeric)
+                (load_value(view, record, place, STYLE, budget)?.unwrap_or_default(), *is_numeric)
             }
             None => (Value::Text(record.key()?.into_owned()), false),
         };
-        budget.hold(value.bytes())?;
+        budget.reserve(value.bytes())?;
         Ok(Cow::Owned(value.number().filter(|_| is_numeric).map_or(value, Value::Number)))
     }
 }
 
 /// Evaluates a rule, returning the default if it exceeds its budget.
-fn unless_dear<T: Default>(apply: impl FnOnce(&mut Budget) -> Outcome<T>) -> Result<T> {
+fn eval_within_budget<T: Default>(apply: impl FnOnce(&mut Budget) -> Outcome<T>) -> Result<T> {
     match apply(&mut Budget::of_elements(ELEMENTS_MAX)) {
         Err(Failure::Store(error)) => Err(error),
         outcome => Ok(outcome.unwrap_or_default()),
@@ -100,7 +101,9 @@ impl Definition {
     /// Whether a key of the right type passes the FILTER.
     pub(crate) fn admits(&self, view: &View<'_>, record: &Record<'_>) -> Result<bool> {
         let Some(filter) = &self.filter else { return Ok(true) };
-        unless_dear(|budget| filter.condition.holds(&Candidate(filter, view, record), budget))
+        eval_within_budget(|budget| {
+            filter.condition.holds(&Candidate(filter, view, record), budget)
+        })
     }
 
     /// Returns a document's LANGUAGE_FIELD, if the language is known.

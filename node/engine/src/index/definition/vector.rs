@@ -6,7 +6,7 @@ use cairn_protocol::resp::Argv;
 
 use super::FIELDS_MAX;
 use crate::base::failure::{Failure, Outcome};
-use crate::index::vector::{DIMENSIONS_MAX, Element, Metric, Space};
+use crate::index::vector::{DIMENSIONS_MAX, ElementType, Metric, VectorSpace};
 use crate::query::arguments::counted;
 
 /// An attribute that tunes an approximate index: its name, its name in FT.INFO, and its default if FT.INFO has one.
@@ -44,7 +44,7 @@ const APPROXIMATE: &str = "APPROXIMATE";
 
 /// A vector field's attributes, in addition to its space.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Described {
+pub(crate) struct VectorAttributes {
     /// All of them, as FT.INFO lists them.
     pub(crate) listed: Vec<(&'static str, Vec<u8>)>,
     /// The value of APPROXIMATE, if given. Unknown to builds before engine version 4.
@@ -74,7 +74,10 @@ pub fn with_approximation(argv: Argv<'_>) -> Vec<Vec<u8>> {
 }
 
 /// `algorithm count attribute value ...`
-pub(super) fn vector(args: &mut Args<'_>, field: &[u8]) -> Outcome<(Space, Described)> {
+pub(super) fn vector(
+    args: &mut Args<'_>,
+    field: &[u8],
+) -> Outcome<(VectorSpace, VectorAttributes)> {
     let wrong =
         |why: String| Failure::text(format!("ERR vector field '{}': {why}", field.escape_ascii()));
     let Some((algorithm, tunings)) = ALGORITHMS.into_iter().find(|(name, _)| args.keyword(name))
@@ -97,9 +100,9 @@ pub(super) fn vector(args: &mut Args<'_>, field: &[u8]) -> Outcome<(Space, Descr
         return Err(wrong(format!("{algorithm} has no attribute '{word}', only {known}")));
     }
     let names = |name: &str, value: &str| given(name).is_some_and(|given| is(given, value));
-    let element = Element::ALL.into_iter().find(|element| names("TYPE", element.name()));
+    let element = ElementType::ALL.into_iter().find(|element| names("TYPE", element.name()));
     let element = element.ok_or_else(|| {
-        wrong(format!("TYPE is one of {}", Element::ALL.map(Element::name).join(", ")))
+        wrong(format!("TYPE is one of {}", ElementType::ALL.map(ElementType::name).join(", ")))
     })?;
     let metric = Metric::ALL.into_iter().find(|metric| names("DISTANCE_METRIC", metric.name()));
     let metric = metric.ok_or_else(|| wrong("DISTANCE_METRIC is L2, IP or COSINE".to_owned()))?;
@@ -129,5 +132,8 @@ pub(super) fn vector(args: &mut Args<'_>, field: &[u8]) -> Outcome<(Space, Descr
         .or(given("SEARCH_WINDOW_SIZE"))
         .and_then(parse_u64)
         .filter(|ef| *ef > 0);
-    Ok((Space { dimensions, element, metric }, Described { listed, is_approximate, ef_runtime }))
+    Ok((
+        VectorSpace { dimensions, element, metric },
+        VectorAttributes { listed, is_approximate, ef_runtime },
+    ))
 }

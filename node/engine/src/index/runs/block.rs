@@ -8,8 +8,8 @@
 //!
 //! Numbers outside the columns have seven bits a byte. A search reads only the columns that it needs.
 
-use crate::index::postings::{Number, frequency, push_positions, read_positions};
-use crate::values::stream::bytes::{push_number, take_number};
+use crate::index::postings::{DocId, frequency, push_positions, read_positions};
+use crate::values::stream::bytes::{push_varint, take_varint};
 
 /// Maximum postings per block.
 pub(crate) const POSTINGS_MAX: usize = 128;
@@ -22,26 +22,26 @@ pub(crate) type Column = [u32; POSTINGS_MAX];
 /// An encoded block, borrowed from the pool.
 #[derive(Clone, Copy)]
 pub(crate) struct Block<'a> {
-    pub(crate) first: Number,
-    pub(crate) last: Number,
+    pub(crate) first: DocId,
+    pub(crate) last: DocId,
     count: u8,
     widths: [u8; 3],
     bytes: &'a [u8],
 }
 
 impl<'a> Block<'a> {
-    pub(crate) fn of_one(number: Number, positions: &'a [u8]) -> Block<'a> {
+    pub(crate) fn of_one(number: DocId, positions: &'a [u8]) -> Block<'a> {
         Block { first: number, last: number, count: 1, widths: [0; 3], bytes: positions }
     }
 
     #[inline]
     pub(super) fn read(mut bytes: &'a [u8]) -> Option<Block<'a>> {
-        let head = take_number(&mut bytes)?;
-        let first = Number::try_from(head >> 1).ok()?;
+        let head = take_varint(&mut bytes)?;
+        let first = DocId::try_from(head >> 1).ok()?;
         if head & 1 == 0 {
             return Some(Block::of_one(first, bytes));
         }
-        let last = first.checked_add(take_number(&mut bytes)?.try_into().ok()?)?;
+        let last = first.checked_add(take_varint(&mut bytes)?.try_into().ok()?)?;
         let (&[count, gap, frequency, position], bytes) = bytes.split_first_chunk()?;
         let is_sound =
             (2..=POSTINGS_MAX).contains(&count.into()) && gap.max(position) <= 32 && frequency <= 8;
@@ -49,9 +49,9 @@ impl<'a> Block<'a> {
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        push_number(out, u64::from(self.first) << 1 | u64::from(self.count > 1));
+        push_varint(out, u64::from(self.first) << 1 | u64::from(self.count > 1));
         if self.count > 1 {
-            push_number(out, self.last.wrapping_sub(self.first).into());
+            push_varint(out, self.last.wrapping_sub(self.first).into());
             out.push(self.count);
             out.extend_from_slice(&self.widths);
         }
@@ -68,7 +68,7 @@ impl<'a> Block<'a> {
 
     /// Decodes the document IDs.
     #[inline]
-    pub(crate) fn numbers<'c>(&self, column: &'c mut Column) -> &'c [Number] {
+    pub(crate) fn doc_ids<'c>(&self, column: &'c mut Column) -> &'c [DocId] {
         let (numbers, mut number) = (&mut column[..self.len()], self.first);
         unpack(self.bytes, 0, self.widths[0], numbers, |gap| {
             number = number.wrapping_add(gap);
@@ -79,7 +79,7 @@ impl<'a> Block<'a> {
 
     /// Calls `visit` with each document ID.
     #[inline]
-    pub(crate) fn each_number(&self, mut visit: impl FnMut(Number)) {
+    pub(crate) fn for_each_doc_id(&self, mut visit: impl FnMut(DocId)) {
         if self.count == 1 {
             return visit(self.first);
         }
@@ -91,7 +91,7 @@ impl<'a> Block<'a> {
     }
 
     /// Decodes each document's position count. For a term, 0 means that the positions
-    /// [overflowed](super::Lists::positions_apart).
+    /// [overflowed](super::PostingLists::overflow_positions).
     #[inline]
     pub(crate) fn frequencies<'c>(&self, column: &'c mut Column) -> &'c [u32] {
         let (frequencies, [gap, width, _]) = (&mut column[..self.len()], self.widths);
@@ -154,7 +154,7 @@ fn unpack<T>(
 /// Postings that are being changed, or joined into one block.
 #[derive(Default)]
 pub(super) struct Unpacked {
-    numbers: Vec<Number>,
+    numbers: Vec<DocId>,
     frequencies: Vec<u32>,
     positions: Vec<u32>,
     bytes: Vec<u8>,
@@ -176,7 +176,7 @@ impl Unpacked {
             return self.frequencies.push((self.positions.len() - before) as u32);
         }
         let mut column = [0; POSTINGS_MAX];
-        self.numbers.extend_from_slice(block.numbers(&mut column));
+        self.numbers.extend_from_slice(block.doc_ids(&mut column));
         let frequencies = block.frequencies(&mut column);
         self.frequencies.extend_from_slice(frequencies);
         block.positions(0, frequencies.iter().sum(), &mut self.positions);
@@ -187,7 +187,7 @@ impl Unpacked {
     }
 
     /// Sets a document's positions, or removes its posting.
-    pub(super) fn set(&mut self, number: Number, positions: Option<&[u8]>) {
+    pub(super) fn set(&mut self, number: DocId, positions: Option<&[u8]>) {
         let at = self.numbers.partition_point(|other| *other < number);
         let before = self.positions_before(at);
         if self.numbers.get(at) == Some(&number) {

@@ -25,8 +25,8 @@ use cairn_store::{Edit, Result, Tree};
 pub(crate) use block::{Block, Column, POSTINGS_MAX};
 
 use super::postings::{
-    APART, LENGTHS, Number, POSITIONS_BYTES_MAX, TERM, push_positions, read_positions,
-    split_posting, with_number,
+    DocId, LENGTHS, OVERFLOW, POSITIONS_BYTES_MAX, TERM, push_positions, read_positions,
+    split_posting, with_doc_id,
 };
 use block::Unpacked;
 use run::Run;
@@ -34,17 +34,17 @@ use segments::Segments;
 
 /// A source of posting lists, sorted by name.
 #[derive(Clone, Copy)]
-pub(crate) enum Source {
+pub(crate) enum ListSource {
     Elements,
     Run(Run),
 }
 
 /// The posting lists of an index.
-pub(crate) struct Lists(Option<Segments>);
+pub(crate) struct PostingLists(Option<Segments>);
 
-impl Lists {
-    pub(crate) fn of(tree: &Tree<'_>) -> Result<Lists> {
-        Segments::read(tree).map(Lists)
+impl PostingLists {
+    pub(crate) fn of(tree: &Tree<'_>) -> Result<PostingLists> {
+        Segments::read(tree).map(PostingLists)
     }
 
     /// Initializes a new index in the packed format.
@@ -58,21 +58,23 @@ impl Lists {
 
     /// Returns the sources of the lists with this prefix, in document order. Only terms have
     /// several.
-    pub(crate) fn sources(&self, name: &[u8]) -> Vec<Source> {
+    pub(crate) fn sources(&self, name: &[u8]) -> Vec<ListSource> {
         match &self.0 {
             Some(segments) if name.starts_with(&[TERM]) => {
-                segments.runs().map(Source::Run).collect()
+                segments.runs().map(ListSource::Run).collect()
             }
-            Some(_) => vec![Source::Run(Run::VALUES)],
-            None => vec![Source::Elements],
+            Some(_) => vec![ListSource::Run(Run::VALUES)],
+            None => vec![ListSource::Elements],
         }
     }
 
     /// Estimates the number of postings in the lists `from..to`.
     pub(crate) fn count(&self, tree: &Tree<'_>, from: &[u8], to: &[u8]) -> Result<u64> {
         let count = |source| match source {
-            Source::Elements => Ok(tree.names_before(to)?.saturating_sub(tree.names_before(from)?)),
-            Source::Run(run) => run.count(tree, from, to),
+            ListSource::Elements => {
+                Ok(tree.names_before(to)?.saturating_sub(tree.names_before(from)?))
+            }
+            ListSource::Run(run) => run.count(tree, from, to),
         };
         self.sources(from).into_iter().map(count).sum()
     }
@@ -111,7 +113,7 @@ impl Lists {
         let (mut column, mut positions, mut value) = ([0; POSTINGS_MAX], Vec::new(), Vec::new());
         for run in runs.into_iter().flatten() {
             if let Some(block) = run.block_of(tree, list, number)?
-                && let Ok(at) = block.numbers(&mut column).binary_search(&number)
+                && let Ok(at) = block.doc_ids(&mut column).binary_search(&number)
             {
                 let frequencies = block.frequencies(&mut column);
                 block.positions(frequencies[..at].iter().sum(), frequencies[at], &mut positions);
@@ -123,14 +125,14 @@ impl Lists {
     }
 
     /// Appends a posting's positions that overflowed its block.
-    pub(crate) fn positions_apart(
+    pub(crate) fn overflow_positions(
         &self,
         tree: &Tree<'_>,
-        (list, number): (&[u8], Number),
+        (list, number): (&[u8], DocId),
         out: &mut Vec<u32>,
     ) -> Result<()> {
-        let (mut name, before) = (with_number(list.to_vec(), number), out.len());
-        name[0] = if self.are_packed() { APART } else { TERM };
+        let (mut name, before) = (with_doc_id(list.to_vec(), number), out.len());
+        name[0] = if self.are_packed() { OVERFLOW } else { TERM };
         tree.named_from(&name, false, &mut |there, part| {
             let is_part = there.starts_with(&name);
             if is_part {
@@ -145,7 +147,7 @@ impl Lists {
     pub(crate) fn change<'c>(
         &mut self,
         edit: &mut Edit<'_>,
-        (number, more): (Number, i64),
+        (number, more): (DocId, i64),
         postings: impl Iterator<Item = (&'c [u8], Option<&'c [u8]>)>,
     ) -> Result<()> {
         let (mut words, mut unpacked) =
@@ -170,7 +172,7 @@ impl Lists {
     }
 }
 
-impl Source {
+impl ListSource {
     /// Visits blocks from the list `from` onward, or backwards before it, until `visit` returns
     /// `false`.
     pub(crate) fn walk<'a>(
@@ -180,9 +182,9 @@ impl Source {
         visit: &mut dyn FnMut(&[u8], Block<'a>) -> bool,
     ) -> Result<()> {
         match self {
-            Source::Run(run) if reverse => run.walk_back(tree, from, visit),
-            Source::Run(run) => run.walk(tree, from, visit),
-            Source::Elements => tree.named_from(from, reverse, &mut |name, value| {
+            ListSource::Run(run) if reverse => run.walk_back(tree, from, visit),
+            ListSource::Run(run) => run.walk(tree, from, visit),
+            ListSource::Elements => tree.named_from(from, reverse, &mut |name, value| {
                 // Continuation parts are read together with the first part.
                 let Some((list, number)) = split_posting(name) else {
                     return Ok(name.starts_with(&[TERM]));

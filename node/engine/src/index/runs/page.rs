@@ -18,7 +18,7 @@ use super::block::{Block, POSTINGS_MAX, Unpacked};
 use super::run::{RUN_BYTES, Run};
 use crate::index::postings::Elements;
 use crate::query::text::words::head_of;
-use crate::values::stream::bytes::{push_number, take_number};
+use crate::values::stream::bytes::{push_varint, take_varint};
 
 /// Maximum size of a page and its name, unless it has a single block. Two such pages fill a store
 /// chunk.
@@ -26,7 +26,7 @@ pub(super) const PAGE_BYTES: usize = 997;
 /// Maximum size of a merged block, so that several fit in a page.
 const JOINED_BYTES: usize = 310;
 
-pub(super) fn damaged() -> StoreError {
+pub(super) fn corrupt_postings() -> StoreError {
     StoreError::corrupt("postings of an index that cannot be read", 0)
 }
 
@@ -43,20 +43,20 @@ pub(super) struct Page<'a> {
 
 /// A block in a page. The name of its list is `shared` and then `rest`.
 #[derive(Clone, Copy)]
-pub(super) struct Listed<'a> {
+pub(super) struct PageEntry<'a> {
     shared: &'a [u8],
     rest: &'a [u8],
     block: &'a [u8],
 }
 
-impl<'a> Listed<'a> {
+impl<'a> PageEntry<'a> {
     /// Returns the block and writes its list's name to `list`.
     #[inline]
     pub(super) fn read(&self, list: &mut Vec<u8>) -> Result<Block<'a>> {
         list.clear();
         list.extend_from_slice(self.shared);
         list.extend_from_slice(self.rest);
-        Block::read(self.block).ok_or_else(damaged)
+        Block::read(self.block).ok_or_else(corrupt_postings)
     }
 }
 
@@ -72,26 +72,26 @@ impl<'a> Page<'a> {
 
     /// Consumes the first block.
     #[inline]
-    pub(super) fn take(&mut self) -> Result<Option<Listed<'a>>> {
+    pub(super) fn take(&mut self) -> Result<Option<PageEntry<'a>>> {
         match self.bytes.is_empty() {
             true => Ok(None),
-            false => self.take_sound().map(Some).ok_or_else(damaged),
+            false => self.parse_entry().map(Some).ok_or_else(corrupt_postings),
         }
     }
 
     #[inline]
-    fn take_sound(&mut self) -> Option<Listed<'a>> {
+    fn parse_entry(&mut self) -> Option<PageEntry<'a>> {
         let [shared, rest, block] = match self.bytes.split_first_chunk() {
             Some((&[a, b, c], behind)) if a | b | c < 0x80 => {
                 self.bytes = behind;
                 [a.into(), b.into(), c.into()]
             }
             _ => {
-                let mut len = || usize::try_from(take_number(&mut self.bytes)?).ok();
+                let mut len = || usize::try_from(take_varint(&mut self.bytes)?).ok();
                 [len()?, len()?, len()?]
             }
         };
-        Some(Listed {
+        Some(PageEntry {
             shared: self.list().get(..shared)?,
             rest: self.bytes.split_off(..rest)?,
             block: self.bytes.split_off(..block)?,
@@ -104,7 +104,7 @@ impl<'a> Page<'a> {
             return Ok(());
         }
         let (common, mut ahead) = (shared_len(self.list(), list), *self);
-        while let Some(Listed { shared, rest, .. }) = ahead.take()? {
+        while let Some(PageEntry { shared, rest, .. }) = ahead.take()? {
             // A list that shares a longer prefix with the page's name sorts earlier.
             let stands = common.cmp(&shared.len()).then_with(|| rest.iter().cmp(&list[common..]));
             if stands != Ordering::Less {
@@ -128,7 +128,7 @@ impl<'a> Page<'a> {
         while let Some(next) = rest.take()?
             && list.strip_prefix(next.shared) == Some(next.rest)
         {
-            let block = Block::read(next.block).ok_or_else(damaged)?;
+            let block = Block::read(next.block).ok_or_else(corrupt_postings)?;
             if found.is_some() && block.first > number {
                 break;
             }
@@ -140,8 +140,8 @@ impl<'a> Page<'a> {
     /// Appends a block, encoded relative to this page's name.
     pub(super) fn write(&self, list: &[u8], block: &Block<'_>, out: &mut Vec<u8>) {
         let shared = shared_len(self.list(), list);
-        push_number(out, shared as u64);
-        push_number(out, (list.len() - shared) as u64);
+        push_varint(out, shared as u64);
+        push_varint(out, (list.len() - shared) as u64);
         let len_at = out.len();
         out.push(0);
         out.extend_from_slice(&list[shared..]);
@@ -212,7 +212,7 @@ impl PageWriter {
 }
 
 /// Pages that a merge reads.
-pub(super) struct Input<'a> {
+pub(super) struct MergeInput<'a> {
     later: std::vec::IntoIter<Page<'a>>,
     /// The current page, starting at the next block and at the one after it.
     left: Page<'a>,
@@ -223,10 +223,10 @@ pub(super) struct Input<'a> {
     head: u64,
 }
 
-impl<'a> Input<'a> {
-    pub(super) fn new(pages: Vec<Page<'a>>) -> Result<Input<'a>> {
+impl<'a> MergeInput<'a> {
+    pub(super) fn new(pages: Vec<Page<'a>>) -> Result<MergeInput<'a>> {
         let (later, left, list) = (pages.into_iter(), Page::default(), Vec::with_capacity(32));
-        let mut input = Input { later, left, ahead: left, block: None, list, head: 0 };
+        let mut input = MergeInput { later, left, ahead: left, block: None, list, head: 0 };
         input.advance()?;
         Ok(input)
     }
@@ -249,7 +249,11 @@ impl<'a> Input<'a> {
 
 /// Merges pages into new ones for a run, until it has read `most_bytes` of their blocks. Each input has later documents
 /// than the one before.
-pub(super) fn merge(inputs: &mut [Input<'_>], into: Run, most_bytes: usize) -> Result<Elements> {
+pub(super) fn merge(
+    inputs: &mut [MergeInput<'_>],
+    into: Run,
+    most_bytes: usize,
+) -> Result<Elements> {
     let (mut writer, mut joined) = (PageWriter::new(into), Unpacked::default());
     let (mut list, mut blocks, mut read_bytes) = (Vec::new(), Vec::new(), 0);
     while read_bytes < most_bytes {

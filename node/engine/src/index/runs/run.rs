@@ -3,8 +3,8 @@
 use cairn_store::{Edit, Result, Tree};
 
 use super::block::{Block, POSTINGS_MAX, Unpacked};
-use super::page::{Input, PAGE_BYTES, Page, PageWriter, merge};
-use crate::index::postings::{Elements, Number, RUN};
+use super::page::{MergeInput, PAGE_BYTES, Page, PageWriter, merge};
+use crate::index::postings::{DocId, Elements, RUN};
 
 /// Length of a run's page name prefix.
 pub(super) const RUN_BYTES: usize = 5;
@@ -53,7 +53,7 @@ impl Run {
     }
 
     /// Returns the page where a posting belongs.
-    fn page_of<'a>(self, tree: &Tree<'a>, list: &[u8], number: Number) -> Result<Option<Page<'a>>> {
+    fn page_of<'a>(self, tree: &Tree<'a>, list: &[u8], number: DocId) -> Result<Option<Page<'a>>> {
         let [a, b, c, d] = number.to_be_bytes();
         self.page(tree, (&self.name(list, &[a, b, c, d, 0]), true))
     }
@@ -116,7 +116,7 @@ impl Run {
     }
 
     /// The list and the document of the last posting.
-    pub(super) fn last(self, tree: &Tree<'_>) -> Result<Option<(Vec<u8>, Number)>> {
+    pub(super) fn last(self, tree: &Tree<'_>) -> Result<Option<(Vec<u8>, DocId)>> {
         let mut last = None;
         self.walk_back(tree, END, &mut |list, block| {
             last = Some((list.to_vec(), block.last));
@@ -155,7 +155,7 @@ impl Run {
         self,
         tree: &Tree<'a>,
         list: &[u8],
-        number: Number,
+        number: DocId,
     ) -> Result<Option<Block<'a>>> {
         let (block, _) =
             self.page_of(tree, list, number)?.unwrap_or_default().find(list, number)?;
@@ -166,7 +166,7 @@ impl Run {
     pub(super) fn set(
         self,
         edit: &mut Edit<'_>,
-        (list, number): (&[u8], Number),
+        (list, number): (&[u8], DocId),
         positions: Option<&[u8]>,
         unpacked: &mut Unpacked,
     ) -> Result<()> {
@@ -214,7 +214,7 @@ impl Run {
         let fits =
             |[one, other]: &[Page<'_>; 2]| one.len_bytes() + other.len_bytes() <= 3 * SMALL_BYTES;
         if let Some(both) = before.into_iter().chain(behind).find(fits) {
-            let joined = merge(&mut [Input::new(both.to_vec())?], self, usize::MAX)?;
+            let joined = merge(&mut [MergeInput::new(both.to_vec())?], self, usize::MAX)?;
             // Prefix compression may be worse under the other page's name, and a deletion must not
             // grow the index.
             if joined.len_bytes() <= both[0].len_bytes() + both[1].len_bytes() {
@@ -240,7 +240,7 @@ impl Run {
             [] => edit.remove_named(page.name)?,
             bytes => edit.put_named(page.name, bytes)?,
         };
-        put_all(edit, &merge(&mut [Input::new(vec![later])?], self, usize::MAX)?)
+        put_all(edit, &merge(&mut [MergeInput::new(vec![later])?], self, usize::MAX)?)
     }
 
     /// Removes everything before `left`, or the whole run if it is `None`.

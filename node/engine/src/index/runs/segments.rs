@@ -14,30 +14,30 @@
 use cairn_store::{Edit, Result, Tree};
 
 use super::block::{Block, Unpacked};
-use super::page::{Input, PAGE_BYTES, Page, PageWriter, damaged, merge};
+use super::page::{MergeInput, PAGE_BYTES, Page, PageWriter, corrupt_postings, merge};
 use super::run::{Run, put_all};
-use crate::index::postings::{Number, SEGMENTS};
+use crate::index::postings::{DocId, SEGMENTS};
 
 /// Number of segments per merge.
-const INPUTS: usize = 8;
+const MERGE_FAN_IN: usize = 8;
 /// At this many segments, new documents go into the last one. Only a series of huge documents
 /// outruns merging that far.
 const SEGMENTS_MAX: usize = 80;
 /// A new document joins the last segment while their total is below this.
 const YOUNG_BYTES: usize = 2 * PAGE_BYTES;
 /// Bytes merged per byte written; more than all levels need.
-const PACE: usize = 8;
+const MERGE_RATIO: usize = 8;
 /// Bytes per merge step, about 0.2 ms. A large document causes a larger step.
 const STEP_BYTES: usize = if cfg!(test) { 4 << 10 } else { 24 << 10 };
 const STEP_BYTES_MAX: usize = 512 << 10;
 
 /// A list and a document's new positions in it.
-pub(super) type Changed<'a> = (&'a [u8], Option<&'a [u8]>);
+pub(super) type PostingUpdate<'a> = (&'a [u8], Option<&'a [u8]>);
 
 #[derive(Clone, Copy)]
 struct Segment {
     run: Run,
-    first: Number,
+    first: DocId,
     level: u8,
     is_merging: bool,
 }
@@ -46,7 +46,7 @@ struct Segment {
 #[derive(Default)]
 pub(super) struct Segments {
     last_run: u32,
-    last_document: Number,
+    last_document: DocId,
     advance_bytes: u32,
     pub(super) postings: u64,
     all: Vec<Segment>,
@@ -57,16 +57,16 @@ impl Segments {
     pub(super) fn read(tree: &Tree<'_>) -> Result<Option<Segments>> {
         let Some(bytes) = tree.named(&[SEGMENTS])? else { return Ok(None) };
         let word = |bytes: &[u8], at: usize| u32::from_le_bytes(bytes.as_chunks().0[at]);
-        let (head, rest) = bytes.split_first_chunk::<12>().ok_or_else(damaged)?;
-        let (postings, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let (head, rest) = bytes.split_first_chunk::<12>().ok_or_else(corrupt_postings)?;
+        let (postings, rest) = rest.split_first_chunk().ok_or_else(corrupt_postings)?;
         let all = Vec::from_iter(rest.as_chunks::<10>().0.iter().map(|it| Segment {
             run: Run(word(it, 0)),
             first: word(it, 1),
             level: it[8],
             is_merging: it[9] != 0,
         }));
-        if all.iter().rev().take(INPUTS).any(|segment| segment.is_merging) {
-            return Err(damaged());
+        if all.iter().rev().take(MERGE_FAN_IN).any(|segment| segment.is_merging) {
+            return Err(corrupt_postings());
         }
         let [last_run, last_document, advance_bytes] = [0, 1, 2].map(|at| word(head, at));
         let postings = u64::from_le_bytes(*postings);
@@ -91,19 +91,22 @@ impl Segments {
     }
 
     /// Returns the index of a document's segment.
-    fn place_of(&self, number: Number) -> Option<usize> {
+    fn segment_of(&self, number: DocId) -> Option<usize> {
         let first = || self.all.iter().position(|it| !it.is_merging);
         self.all.iter().rposition(|it| !it.is_merging && it.first <= number).or_else(first)
     }
 
     /// The run that a segment is being merged into.
     fn output_of(&self, at: usize) -> Option<Run> {
-        self.all[at.saturating_sub(INPUTS)..at].iter().find(|it| it.is_merging).map(|it| it.run)
+        self.all[at.saturating_sub(MERGE_FAN_IN)..at]
+            .iter()
+            .find(|it| it.is_merging)
+            .map(|it| it.run)
     }
 
     /// The runs that may have the words of a document.
-    pub(super) fn runs_of(&self, number: Number) -> [Option<Run>; 2] {
-        self.place_of(number).map_or([None; 2], |at| [Some(self.all[at].run), self.output_of(at)])
+    pub(super) fn runs_of(&self, number: DocId) -> [Option<Run>; 2] {
+        self.segment_of(number).map_or([None; 2], |at| [Some(self.all[at].run), self.output_of(at)])
     }
 
     fn new_run(&mut self) -> Run {
@@ -120,11 +123,11 @@ impl Segments {
     pub(super) fn change(
         &mut self,
         edit: &mut Edit<'_>,
-        number: Number,
-        words: &[Changed<'_>],
+        number: DocId,
+        words: &[PostingUpdate<'_>],
     ) -> Result<()> {
         let is_new = number > self.last_document || self.all.is_empty();
-        match self.place_of(number) {
+        match self.segment_of(number) {
             Some(at) if !is_new || self.all.len() >= SEGMENTS_MAX => {
                 self.change_in(edit, at, number, words)?
             }
@@ -142,8 +145,8 @@ impl Segments {
         &mut self,
         edit: &mut Edit<'_>,
         at: usize,
-        number: Number,
-        words: &[Changed<'_>],
+        number: DocId,
+        words: &[PostingUpdate<'_>],
     ) -> Result<()> {
         let (own, output, mut unpacked) =
             (self.all[at].run, self.output_of(at), Unpacked::default());
@@ -159,7 +162,12 @@ impl Segments {
         Ok(())
     }
 
-    fn append(&mut self, edit: &mut Edit<'_>, number: Number, words: &[Changed<'_>]) -> Result<()> {
+    fn append(
+        &mut self,
+        edit: &mut Edit<'_>,
+        number: DocId,
+        words: &[PostingUpdate<'_>],
+    ) -> Result<()> {
         let run = self.new_run();
         let mut writer = PageWriter::new(run);
         for (list, positions) in words.iter().filter_map(|(list, new)| Some((list, (*new)?))) {
@@ -172,7 +180,8 @@ impl Segments {
             && old.iter().map(Page::len_bytes).sum::<usize>() + new.len_bytes() < YOUNG_BYTES
         {
             let new = new.iter().map(|(name, bytes)| Page { name, bytes }).collect();
-            let both = merge(&mut [Input::new(old)?, Input::new(new)?], last.run, usize::MAX)?;
+            let both =
+                merge(&mut [MergeInput::new(old)?, MergeInput::new(new)?], last.run, usize::MAX)?;
             last.run.trim(edit, None)?;
             return put_all(edit, &both);
         }
@@ -182,7 +191,7 @@ impl Segments {
 
     /// Performs merge work proportional to `new_bytes`.
     fn merge_for(&mut self, edit: &mut Edit<'_>, new_bytes: usize) -> Result<()> {
-        let due_bytes = new_bytes.saturating_mul(PACE).min(STEP_BYTES_MAX);
+        let due_bytes = new_bytes.saturating_mul(MERGE_RATIO).min(STEP_BYTES_MAX);
         let mut done_bytes = self.advance_bytes as usize;
         while done_bytes < due_bytes
             && let Some(at) = self.next_merge()
@@ -198,10 +207,11 @@ impl Segments {
     fn next_merge(&mut self) -> Option<usize> {
         let is_due = |&at: &usize| {
             let is_alike = |it: &Segment| it.level == self.all[at].level && !it.is_merging;
-            self.all[at..at + INPUTS].iter().rev().all(is_alike) && self.output_of(at).is_none()
+            self.all[at..at + MERGE_FAN_IN].iter().rev().all(is_alike)
+                && self.output_of(at).is_none()
         };
         // The last segment may still grow.
-        if let Some(at) = (0..self.all.len().saturating_sub(INPUTS)).find(is_due) {
+        if let Some(at) = (0..self.all.len().saturating_sub(MERGE_FAN_IN)).find(is_due) {
             let (run, Segment { first, level, .. }) = (self.new_run(), self.all[at]);
             self.all.insert(
                 at,
@@ -215,8 +225,8 @@ impl Segments {
 
     /// Moves about `bytes` from a merge's inputs to its output. Returns the bytes written.
     fn step(&mut self, edit: &mut Edit<'_>, at: usize, bytes: usize) -> Result<usize> {
-        let (tree, places) = (edit.tree()?, at + 1..=at + INPUTS);
-        let read = |it: &Segment| Input::new(it.run.first_pages(&tree, bytes)?);
+        let (tree, places) = (edit.tree()?, at + 1..=at + MERGE_FAN_IN);
+        let read = |it: &Segment| MergeInput::new(it.run.first_pages(&tree, bytes)?);
         let mut inputs = self.all[places.clone()].iter().map(read).collect::<Result<Vec<_>>>()?;
         let pages = merge(&mut inputs, self.all[at].run, bytes)?;
         let copy = |page: Page<'_>| [page.name, page.bytes].map(<[u8]>::to_vec);

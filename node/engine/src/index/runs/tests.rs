@@ -1,9 +1,9 @@
 //! Tests of the page encoding.
 
 use super::block::{Block, POSTINGS_MAX, Unpacked};
-use super::page::{Input, Page, PageWriter, merge};
+use super::page::{MergeInput, Page, PageWriter, merge};
 use super::run::Run;
-use crate::base::seed::Draws;
+use crate::base::seed::SeededRng;
 use crate::index::postings::{Elements, push_positions};
 
 fn page_of(postings: &[(u32, Vec<u32>)]) -> Elements {
@@ -23,7 +23,7 @@ fn postings_of(mut page: Page<'_>) -> cairn_store::Result<Vec<(u32, Vec<u32>)>> 
     page.skip_to(b"ttea")?;
     while let Some(next) = page.take()? {
         let (block, mut before) = (next.read(&mut Vec::new())?, 0);
-        for (&number, &count) in block.numbers(&mut one).iter().zip(block.frequencies(&mut other)) {
+        for (&number, &count) in block.doc_ids(&mut one).iter().zip(block.frequencies(&mut other)) {
             let mut positions = Vec::new();
             block.positions(before, count, &mut positions);
             all.push((number, positions));
@@ -34,16 +34,16 @@ fn postings_of(mut page: Page<'_>) -> cairn_store::Result<Vec<(u32, Vec<u32>)>> 
 }
 
 #[test]
-fn a_page_has_these_bytes() {
+fn page_encoding_is_stable() {
     let pages = page_of(&[(2, vec![1]), (5, vec![0, 3])]);
     let bytes = [5, 0, 2, 2, 9, 3, 3, 8, b'a', 0, 0, 5, 3, 2, 2, 2, 2, 0b1001_1100, 0b11_0001];
     assert_eq!(Vec::from_iter(pages.iter()), [(&b"r\0\0\0\x07tte\0\0\0\0\0\x01"[..], &bytes[..])]);
 }
 
 #[test]
-fn columns_of_each_width_come_back_and_damage_is_no_panic() {
+fn all_widths_round_trip_and_corruption_does_not_panic() {
     for seed in 0..660 {
-        let (mut draws, end) = (Draws::new(seed), 1 << (seed % 33));
+        let (mut draws, end) = (SeededRng::new(seed), 1 << (seed % 33));
         let mut ascending = |most| {
             let mut all: Vec<u32> =
                 (0..draws.below(most)).map(|_| draws.below(end) as u32).collect();
@@ -60,7 +60,9 @@ fn columns_of_each_width_come_back_and_damage_is_no_panic() {
             bytes[at] = draws.bits() as u8;
             let page = Page { name, bytes: &bytes };
             drop((postings_of(page), page.find(b"ttea\0\0", 9)));
-            drop(Input::new(vec![page; 2]).and_then(|it| merge(&mut [it], Run(8), usize::MAX)));
+            drop(
+                MergeInput::new(vec![page; 2]).and_then(|it| merge(&mut [it], Run(8), usize::MAX)),
+            );
         }
         assert_eq!(read, postings, "seed {seed}");
     }

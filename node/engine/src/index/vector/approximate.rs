@@ -4,8 +4,8 @@
 use cairn_store::{Edit, Result, StoreError, Tree};
 
 use super::codes::{self, code_bytes};
-use crate::index::definition::{Definition, Kind, Source};
-use crate::index::postings::Number;
+use crate::index::definition::{Definition, FieldType, Source};
+use crate::index::postings::DocId;
 use crate::values::vectors::{Partitions, VectorId};
 
 /// Partition element names start with this byte, then the field number.
@@ -24,7 +24,7 @@ impl Approximate {
     pub(crate) fn of(definition: &Definition, at: usize) -> Option<Approximate> {
         let field =
             definition.fields.get(at).filter(|it| it.described.is_approximate == Some(true))?;
-        let Kind::Vector(space) = field.kind else { return None };
+        let FieldType::Vector(space) = field.kind else { return None };
         let (prefix, dimensions, metric) = ([PARTITIONS, at as u8], space.dimensions, space.metric);
         Some(Approximate { field: at, partitions: Partitions { prefix, dimensions, metric } })
     }
@@ -48,7 +48,7 @@ impl Approximate {
 
     /// Replaces or removes a document's codes, skipping vectors whose code and position are
     /// unchanged.
-    pub(crate) fn put(self, edit: &mut Edit<'_>, number: Number, new: Option<&[u8]>) -> Result<()> {
+    pub(crate) fn put(self, edit: &mut Edit<'_>, number: DocId, new: Option<&[u8]>) -> Result<()> {
         let (old, source) =
             (codes::read(&edit.tree()?, self.field, number, 0..u64::MAX)?, self.source());
         for part in self.differing(&old, new.unwrap_or_default()) {
@@ -83,7 +83,7 @@ pub(crate) fn admit(
 }
 
 /// Returns bounds on the bytes that partitions add and copy for a value of `bytes`.
-pub(crate) fn upkeep(definition: &Definition, bytes: u64) -> (u64, u64) {
+pub(crate) fn maintenance_bytes(definition: &Definition, bytes: u64) -> (u64, u64) {
     Approximate::all(definition).fold((0, 0), |(added, copied), Approximate { partitions, .. }| {
         let vectors = match definition.source {
             Source::Hash => 1,
@@ -103,7 +103,10 @@ pub(crate) fn count_elements(tree: &Tree<'_>) -> Result<u64> {
 }
 
 /// Verifies an index's partitions against its codes and describes the first inconsistency.
-pub(crate) fn fault(definition: &Definition, tree: &Tree<'_>) -> Result<Option<String>> {
+pub(crate) fn find_inconsistency(
+    definition: &Definition,
+    tree: &Tree<'_>,
+) -> Result<Option<String>> {
     for it in Approximate::all(definition) {
         let wanted = codes::count(tree, it.field, it.partitions.dimensions)?;
         let fault = match it.partitions.check(tree, &it.source()) {

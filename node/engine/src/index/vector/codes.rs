@@ -13,10 +13,10 @@
 use std::ops::Range;
 
 use cairn_store::vectors::dot;
-use cairn_store::{Edit, Sought, Tree, Value};
+use cairn_store::{Edit, SeekResult, Tree, Value};
 
-use super::{Metric, Space, sum};
-use crate::index::postings::Number;
+use super::{Metric, VectorSpace, sum};
+use crate::index::postings::DocId;
 
 /// Bytes of an element before its codes.
 const HEAD_BYTES: usize = 5;
@@ -26,20 +26,20 @@ const MEASURES_BYTES: usize = 12;
 const ROUNDING: f64 = 1e-6;
 
 /// Returns the header of a document's element.
-pub(crate) fn head(field: usize, number: Number) -> [u8; HEAD_BYTES] {
+pub(crate) fn head(field: usize, number: DocId) -> [u8; HEAD_BYTES] {
     let [a, b, c, d] = number.to_be_bytes();
     [field as u8, a, b, c, d]
 }
 
 /// An element's field, its document, and its codes.
 #[inline]
-pub(crate) fn split(element: &[u8]) -> Option<(usize, Number, &[u8])> {
+pub(crate) fn split(element: &[u8]) -> Option<(usize, DocId, &[u8])> {
     let (&[field, a, b, c, d], codes) = element.split_first_chunk()?;
-    Some((field.into(), Number::from_be_bytes([a, b, c, d]), codes))
+    Some((field.into(), DocId::from_be_bytes([a, b, c, d]), codes))
 }
 
 /// Finds the element with this header, or its insertion point.
-pub(crate) fn seek(tree: &Tree<'_>, head: &[u8]) -> cairn_store::Result<Sought> {
+pub(crate) fn seek(tree: &Tree<'_>, head: &[u8]) -> cairn_store::Result<SeekResult> {
     tree.seek(|element| Ok(element[..HEAD_BYTES.min(element.len())].cmp(head)))
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Finder<'a> {
     tree: Tree<'a>,
     field: usize,
     /// The last document sought, and the position of the first element at or after it.
-    last: (Number, u64),
+    last: (DocId, u64),
 }
 
 impl<'a> Finder<'a> {
@@ -63,7 +63,7 @@ impl<'a> Finder<'a> {
     }
 
     /// Returns a document's element. IDs must not decrease between calls.
-    pub(crate) fn element(&mut self, number: Number) -> cairn_store::Result<Option<Value<'a>>> {
+    pub(crate) fn element(&mut self, number: DocId) -> cairn_store::Result<Option<Value<'a>>> {
         let (last, mut place) = (self.last, self.last.1 + u64::from(number - self.last.0));
         for _ in 0..Self::GUESSES {
             let Some(element) = self.tree.element(place)? else { break };
@@ -96,7 +96,7 @@ pub(crate) fn put(
     head: &[u8],
     codes: Option<&[u8]>,
 ) -> cairn_store::Result<()> {
-    let Sought { place, is_there } = seek(&edit.tree()?, head)?;
+    let SeekResult { place, is_there } = seek(&edit.tree()?, head)?;
     match (codes.map(|codes| [head, codes].concat()), is_there) {
         (Some(element), true) => edit.list_set(place, &element).map(drop),
         (Some(element), false) => edit.list_insert(place, &element),
@@ -114,7 +114,7 @@ pub(crate) fn code_bytes(dimensions: usize) -> usize {
 fn find<'a>(
     tree: &Tree<'a>,
     field: usize,
-    number: Number,
+    number: DocId,
 ) -> cairn_store::Result<Option<Value<'a>>> {
     let sought = seek(tree, &head(field, number))?;
     if sought.is_there { tree.element(sought.place) } else { Ok(None) }
@@ -124,7 +124,7 @@ fn find<'a>(
 pub(crate) fn read(
     tree: &Tree<'_>,
     field: usize,
-    number: Number,
+    number: DocId,
     range: Range<u64>,
 ) -> cairn_store::Result<Vec<u8>> {
     let [start, end] = [range.start, range.end].map(|at| at.saturating_add(HEAD_BYTES as u64));
@@ -146,7 +146,7 @@ pub(crate) fn decode(code: &[u8], out: &mut Vec<f32>) {
 /// Counts a field's vectors across all documents.
 pub(crate) fn count(tree: &Tree<'_>, field: usize, dimensions: usize) -> cairn_store::Result<u64> {
     let mut bytes = 0;
-    tree.many_elements(seek(tree, &head(field, 0))?.place, &mut |element| {
+    tree.elements_prefetched(seek(tree, &head(field, 0))?.place, &mut |element| {
         let is_of_field = split(element.head()?).is_some_and(|(own, ..)| own == field);
         bytes += if is_of_field { element.len() - HEAD_BYTES as u64 } else { 0 };
         Ok(is_of_field)
@@ -155,16 +155,16 @@ pub(crate) fn count(tree: &Tree<'_>, field: usize, dimensions: usize) -> cairn_s
 }
 
 /// A quantized vector and its quantization error.
-struct Rounded {
+struct Quantized {
     step: f32,
     error: f32,
     length: f32,
     steps: Vec<i16>,
 }
 
-impl Rounded {
+impl Quantized {
     /// Rounds to at most `most` steps on each side of zero.
-    fn of(space: Space, mut numbers: Vec<f64>, most: f64) -> Rounded {
+    fn of(space: VectorSpace, mut numbers: Vec<f64>, most: f64) -> Quantized {
         let length_of = |numbers: &[f64]| sum(numbers, numbers, |a, b| a * b).sqrt();
         if space.metric == Metric::Cosine {
             let length = length_of(&numbers);
@@ -174,7 +174,7 @@ impl Rounded {
         if !length.is_normal() {
             // This code gives no bound, so the vector is always read.
             let steps = vec![0; numbers.len()];
-            return Rounded { step: 0.0, error: f32::INFINITY, length: 0.0, steps };
+            return Quantized { step: 0.0, error: f32::INFINITY, length: 0.0, steps };
         }
         let largest = numbers.iter().fold(0.0, |largest: f64, number| largest.max(number.abs()));
         let step = ((largest / most) as f32).max(f32::MIN_POSITIVE);
@@ -185,31 +185,31 @@ impl Rounded {
             *number -= f64::from(whole) * f64::from(step);
             steps.push(whole);
         }
-        Rounded { step, error: (length_of(&numbers) as f32).next_up(), length, steps }
+        Quantized { step, error: (length_of(&numbers) as f32).next_up(), length, steps }
     }
 }
 
 /// Appends the code of a vector.
-pub(crate) fn push(space: Space, numbers: Vec<f64>, out: &mut Vec<u8>) {
-    let Rounded { step, error, length, steps } = Rounded::of(space, numbers, i8::MAX.into());
+pub(crate) fn push(space: VectorSpace, numbers: Vec<f64>, out: &mut Vec<u8>) {
+    let Quantized { step, error, length, steps } = Quantized::of(space, numbers, i8::MAX.into());
     out.extend([step, error, length].into_iter().flat_map(f32::to_le_bytes));
     out.extend(steps.into_iter().map(|steps| steps as u8));
 }
 
 /// A query vector, prepared for comparison with codes.
 pub(crate) struct Probe {
-    pub(crate) space: Space,
+    pub(crate) space: VectorSpace,
     pub(crate) numbers: Vec<f64>,
-    rounded: Rounded,
+    rounded: Quantized,
 }
 
 impl Probe {
-    pub(crate) fn new(space: Space, numbers: Vec<f64>) -> Probe {
-        Probe { space, rounded: Rounded::of(space, numbers.clone(), i16::MAX.into()), numbers }
+    pub(crate) fn new(space: VectorSpace, numbers: Vec<f64>) -> Probe {
+        Probe { space, rounded: Quantized::of(space, numbers.clone(), i16::MAX.into()), numbers }
     }
 
     /// Estimates the quantization error of a similar vector. `None` if it has no usable code.
-    pub(crate) fn blur(&self) -> Option<f32> {
+    pub(crate) fn quantization_error(&self) -> Option<f32> {
         let step = self.rounded.step * f32::from(i16::MAX) / f32::from(i8::MAX);
         // An error that is spread evenly over one step has a variance of a twelfth.
         (step > 0.0).then(|| step * (self.space.dimensions as f32 / 12.0).sqrt())
@@ -217,7 +217,7 @@ impl Probe {
 
     /// Returns a lower bound on the distance to an element's vectors.
     #[inline]
-    pub(crate) fn least_distance(&self, mut codes: &[u8]) -> f64 {
+    pub(crate) fn distance_lower_bound(&self, mut codes: &[u8]) -> f64 {
         let mut least = f64::INFINITY;
         while let Some((measures, rest)) = codes.split_first_chunk::<MEASURES_BYTES>()
             && let Some((steps, behind)) = rest.split_at_checked(self.space.dimensions)
@@ -250,31 +250,31 @@ impl Probe {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::Draws;
-    use crate::index::vector::Element;
+    use crate::base::seed::SeededRng;
+    use crate::index::vector::ElementType;
 
-    fn bound_and_distance(space: Space, one: &[f64], other: &[f64]) -> (f64, f64) {
+    fn bound_and_distance(space: VectorSpace, one: &[f64], other: &[f64]) -> (f64, f64) {
         let mut code = Vec::new();
         push(space, one.to_vec(), &mut code);
-        (Probe::new(space, other.to_vec()).least_distance(&code), space.distance(one, other))
+        (Probe::new(space, other.to_vec()).distance_lower_bound(&code), space.distance(one, other))
     }
 
-    fn any(draws: &mut Draws, dimensions: usize, offset: f64, size: f64) -> Vec<f64> {
+    fn any(draws: &mut SeededRng, dimensions: usize, offset: f64, size: f64) -> Vec<f64> {
         let number = |_| (offset + draws.below(2001) as f64 / 1000.0 - 1.0) * size;
         (0..dimensions).map(number).collect()
     }
 
     #[test]
-    fn no_vector_is_nearer_than_its_code_says() {
+    fn codes_give_a_lower_bound() {
         for seed in 0..20_000 {
-            let draws = &mut Draws::new(seed);
+            let draws = &mut SeededRng::new(seed);
             let mut pick = |all: &[f64]| all[draws.below(all.len() as u64) as usize];
             let sizes =
                 [1.0, 1.0, 1.0, 0.0, 1e-3, 1e-20, 1e-42, 1e-200, 1e6, 1e25, 1e200, f64::NAN];
             let (size, other_size, offset) = (pick(&sizes), pick(&sizes), pick(&[0.0, 1.0, 1e4]));
             let dimensions = pick(&[1.0, 2.0, 3.0, 17.0, 100.0]) as usize;
-            let element = [Element::Float32, Element::Float64][seed as usize % 2];
-            let space = Space { dimensions, element, metric: Metric::ALL[seed as usize % 3] };
+            let element = [ElementType::Float32, ElementType::Float64][seed as usize % 2];
+            let space = VectorSpace { dimensions, element, metric: Metric::ALL[seed as usize % 3] };
             let one = any(draws, dimensions, offset, size);
             let others = [any(draws, dimensions, offset, other_size), one.clone()];
             for other in others {
@@ -287,8 +287,9 @@ mod tests {
 
     #[test]
     fn codes_of_embeddings_are_off_by_less_than_two_hundredths() {
-        let space = Space { dimensions: 384, element: Element::Float32, metric: Metric::Cosine };
-        let draws = &mut Draws::new(1);
+        let space =
+            VectorSpace { dimensions: 384, element: ElementType::Float32, metric: Metric::Cosine };
+        let draws = &mut SeededRng::new(1);
         for _ in 0..100 {
             let (one, other) = (any(draws, 384, 0.0, 1.0), any(draws, 384, 0.0, 1.0));
             let (bound, distance) = bound_and_distance(space, &one, &other);

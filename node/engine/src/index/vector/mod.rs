@@ -17,15 +17,15 @@ pub(crate) const DIMENSIONS_MAX: usize = 32_768;
 
 /// A field's vector space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Space {
+pub(crate) struct VectorSpace {
     pub(crate) dimensions: usize,
-    pub(crate) element: Element,
+    pub(crate) element: ElementType,
     pub(crate) metric: Metric,
 }
 
 /// The type of a vector's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Element {
+pub(crate) enum ElementType {
     Float32,
     Float64,
     Float16,
@@ -34,8 +34,8 @@ pub(crate) enum Element {
     UInt8,
 }
 
-impl Element {
-    pub(crate) const ALL: [Element; 6] =
+impl ElementType {
+    pub(crate) const ALL: [ElementType; 6] =
         [Self::Float32, Self::Float64, Self::Float16, Self::BFloat16, Self::Int8, Self::UInt8];
 
     pub(crate) fn name(self) -> &'static str {
@@ -94,7 +94,7 @@ impl Metric {
     }
 }
 
-impl Space {
+impl VectorSpace {
     /// The length of a vector as clients send it.
     pub(crate) fn blob_bytes(self) -> usize {
         self.dimensions * self.element.len_bytes()
@@ -106,12 +106,12 @@ impl Space {
             blob.as_chunks().0.iter().map(|bytes| read(*bytes)).collect()
         }
         (blob.len() == self.blob_bytes()).then(|| match self.element {
-            Element::Float32 => each(blob, |bytes| f32::from_le_bytes(bytes).into()),
-            Element::Float64 => each(blob, f64::from_le_bytes),
-            Element::Float16 => each(blob, |bytes| f16::from_le_bytes(bytes).into()),
-            Element::BFloat16 => each(blob, |bytes| bf16::from_le_bytes(bytes).into()),
-            Element::Int8 => each(blob, |bytes| i8::from_le_bytes(bytes).into()),
-            Element::UInt8 => each(blob, |bytes| u8::from_le_bytes(bytes).into()),
+            ElementType::Float32 => each(blob, |bytes| f32::from_le_bytes(bytes).into()),
+            ElementType::Float64 => each(blob, f64::from_le_bytes),
+            ElementType::Float16 => each(blob, |bytes| f16::from_le_bytes(bytes).into()),
+            ElementType::BFloat16 => each(blob, |bytes| bf16::from_le_bytes(bytes).into()),
+            ElementType::Int8 => each(blob, |bytes| i8::from_le_bytes(bytes).into()),
+            ElementType::UInt8 => each(blob, |bytes| u8::from_le_bytes(bytes).into()),
         })
     }
 
@@ -129,7 +129,7 @@ impl Space {
         match self.element {
             // The sign of a NaN differs between CPUs and affects the sort order.
             _ if distance.is_nan() => f64::NAN.abs(),
-            Element::Float64 => distance,
+            ElementType::Float64 => distance,
             _ => f64::from(distance as f32),
         }
     }
@@ -157,11 +157,11 @@ mod tests {
 
     #[test]
     fn every_type_keeps_its_numbers_and_has_the_three_distances() {
-        for element in Element::ALL {
+        for element in ElementType::ALL {
             let read = |metric, numbers: [f64; 3]| {
                 let mut blob = Vec::new();
                 assert!(numbers.iter().all(|number| element.push(*number, &mut blob)));
-                let space = Space { dimensions: 3, element, metric };
+                let space = VectorSpace { dimensions: 3, element, metric };
                 assert_eq!(space.numbers(&blob[1..]), None);
                 (space, space.numbers(&blob).expect("three numbers"))
             };
@@ -174,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn bytes_take_only_their_own_numbers() {
+    fn integer_types_reject_unrepresentable_values() {
         for (element, number, fits) in [
-            (Element::Int8, -128.0, true),
-            (Element::Int8, 128.0, false),
-            (Element::UInt8, 255.0, true),
-            (Element::UInt8, -1.0, false),
-            (Element::UInt8, 0.5, false),
+            (ElementType::Int8, -128.0, true),
+            (ElementType::Int8, 128.0, false),
+            (ElementType::UInt8, 255.0, true),
+            (ElementType::UInt8, -1.0, false),
+            (ElementType::UInt8, 0.5, false),
         ] {
             assert_eq!(element.push(number, &mut Vec::new()), fits, "{element:?} {number}");
         }

@@ -10,19 +10,19 @@ use cairn_protocol::command::spec::Space;
 use cairn_protocol::op::OpRef;
 use cairn_store::{Db, Role, Store, StoreError};
 
-use super::Gauge;
+use super::MemoryGauge;
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 
 /// The grace allowance, in margins.
 const GRACE_MARGINS: u64 = 4;
 
-impl Gauge {
+impl MemoryGauge {
     /// Returns a family's gauge with the grace as its margin. None without a limit or before engine
     /// version 4.
-    pub(crate) fn with_grace(store: &Store, db: Db) -> Result<Option<Gauge>, StoreError> {
-        let gauge = Gauge::of_family(store, db)?.filter(|_| store.has_fourth_engine());
-        Ok(gauge.map(|it| Gauge { margin_bytes: it.margin_bytes * GRACE_MARGINS, ..it }))
+    pub(crate) fn with_grace(store: &Store, db: Db) -> Result<Option<MemoryGauge>, StoreError> {
+        let gauge = MemoryGauge::of_family(store, db)?.filter(|_| store.has_engine_v4());
+        Ok(gauge.map(|it| MemoryGauge { margin_bytes: it.margin_bytes * GRACE_MARGINS, ..it }))
     }
 
     /// Returns an error if a command's spec and arguments show that it may exceed the grace. Other
@@ -38,61 +38,63 @@ impl Gauge {
             }
             Space::Deleted | Space::Database | Space::Family | Space::Merged => return Ok(None),
             // Even a removal from a value copies the blocks that a branch shares.
-            _ if db.is_of_tenant()
+            _ if db.belongs_to_tenant()
                 && db.member() >= Db::CLASSIC
-                && !spec.is_upkeep()
+                && !spec.is_maintenance()
                 && store.view().role(db)? == Some(Role::Branch) =>
             {
                 0
             }
             _ => return Ok(None),
         };
-        Ok(Gauge::with_grace(store, db)?.filter(|it| !it.takes(bytes, 0)).map(|it| it.refusal()))
+        Ok(MemoryGauge::with_grace(store, db)?
+            .filter(|it| !it.fits(bytes, 0))
+            .map(|it| it.oom_error()))
     }
 }
 
 impl WriteContext<'_> {
-    /// [`Gauge::with_grace`]; None for keys that come from another shard.
-    pub(crate) fn grace(&self, db: Db) -> Outcome<Option<Gauge>> {
-        Ok(Gauge::with_grace(&self.store, db)?.filter(|_| !self.is_arriving))
+    /// [`MemoryGauge::with_grace`]; None for keys that come from another shard.
+    pub(crate) fn grace(&self, db: Db) -> Outcome<Option<MemoryGauge>> {
+        Ok(MemoryGauge::with_grace(&self.store, db)?.filter(|_| !self.is_arriving))
     }
 
     /// Makes sure that `bytes` more stay within the grace of a database's family.
     pub(crate) fn admit_growth(&self, db: Db, bytes: u64) -> Outcome {
-        let short = self.grace(db)?.filter(|gauge| bytes > 0 && !gauge.takes(bytes, 0));
-        short.map_or(Ok(()), |gauge| Err(gauge.refusal().into()))
+        let short = self.grace(db)?.filter(|gauge| bytes > 0 && !gauge.fits(bytes, 0));
+        short.map_or(Ok(()), |gauge| Err(gauge.oom_error().into()))
     }
 
     /// Checks the grace when each pair's first database is replaced with the second's keys.
     /// Excludes a tenant's history, since the keys may come from there.
-    pub(crate) fn admit_states(&self, pairs: &[(Db, Db)]) -> Outcome {
+    pub(crate) fn admit_replacements(&self, pairs: &[(Db, Db)]) -> Outcome {
         let view = self.store.view();
         for (db, _) in pairs {
             let Some(gauge) = self.grace(*db)? else { continue };
             let (mut coming_bytes, mut going_bytes) = (0, 0);
             for (to, from) in pairs.iter().filter(|(to, _)| to.family() == db.family()) {
-                let inherited_bytes = self.facts(*to)?.inherited_bytes;
-                coming_bytes += view.whole_bytes(*from).saturating_sub(inherited_bytes);
-                going_bytes += view.whole_bytes(*to).saturating_sub(inherited_bytes);
+                let inherited_bytes = self.db_meta(*to)?.inherited_bytes;
+                coming_bytes += view.bytes_with_derived(*from).saturating_sub(inherited_bytes);
+                going_bytes += view.bytes_with_derived(*to).saturating_sub(inherited_bytes);
             }
-            let gauge = Gauge { held_bytes: view.family_bytes(*db)?, ..gauge };
-            if coming_bytes > going_bytes && !gauge.takes(coming_bytes, going_bytes) {
-                return Err(gauge.refusal().into());
+            let gauge = MemoryGauge { held_bytes: view.family_bytes(*db)?, ..gauge };
+            if coming_bytes > going_bytes && !gauge.fits(coming_bytes, going_bytes) {
+                return Err(gauge.oom_error().into());
             }
         }
         Ok(())
     }
 
     /// Makes sure that the family may have one more snapshot or branch of `from`.
-    pub(crate) fn admit_relative(&self, from: Db, role: Role) -> Outcome {
+    pub(crate) fn admit_fork(&self, from: Db, role: Role) -> Outcome {
         let Some(gauge) = self.grace(from)? else { return Ok(()) };
         // Inherited data is not charged, so each nested branch could otherwise add a whole limit.
         let is_too_large = role == Role::Branch
             && from.member() >= Db::CLASSIC
-            && self.store.view().whole_bytes(from)
+            && self.store.view().bytes_with_derived(from)
                 > gauge.ceiling_bytes().saturating_add(gauge.limit_bytes);
-        match is_too_large || from.is_of_tenant() && !gauge.takes(0, 0) {
-            true => Err(gauge.refusal().into()),
+        match is_too_large || from.belongs_to_tenant() && !gauge.fits(0, 0) {
+            true => Err(gauge.oom_error().into()),
             false => Ok(()),
         }
     }

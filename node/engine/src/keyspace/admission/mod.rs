@@ -1,4 +1,4 @@
-//! Admission of writes under memory limits, since [`FOURTH_ENGINE`](crate::FOURTH_ENGINE).
+//! Admission of writes under memory limits, since [`ENGINE_V4`](crate::ENGINE_V4).
 //!
 //! A command, transaction or script that may add data is admitted if usage is below the limit when
 //! it starts, and then runs to completion. This applies to both the shard's limit and a database
@@ -26,11 +26,11 @@ use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Store, StoreError, View};
 
 use crate::keyspace::policy::EvictionPolicy;
-use crate::keyspace::tenants::{self, TenantNotes};
+use crate::keyspace::tenants::{self, TenantTracker};
 
 /// The margin is the limit divided by this, clamped to the bounds below. The pool keeps more than
 /// twice that free.
-pub(crate) const MARGIN_PART: u64 = 16;
+pub(crate) const MARGIN_DIVISOR: u64 = 16;
 const MARGIN_BYTES_MIN: u64 = 32 << 10;
 const MARGIN_BYTES_MAX: u64 = 16 << 20;
 /// How far eviction may lag beyond twice a family's limit. Anything more is data that the policy
@@ -40,7 +40,7 @@ const TENANT_LAG_BYTES: u64 = 4 << 20;
 
 /// A memory limit and its current usage.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Gauge {
+pub(crate) struct MemoryGauge {
     /// The limit's family; None for the shard's limit.
     pub(crate) family: Option<Db>,
     pub(crate) limit_bytes: u64,
@@ -51,52 +51,60 @@ pub(crate) struct Gauge {
     pub(crate) evicts: bool,
 }
 
-impl Gauge {
+impl MemoryGauge {
     /// Returns the shard's gauge, or None without a limit.
-    pub(crate) fn of_shard(store: &Store) -> Option<Gauge> {
+    pub(crate) fn of_shard(store: &Store) -> Option<MemoryGauge> {
         (store.limit_bytes() > 0).then(|| {
-            Gauge::new(store, store.admitted_bytes(store.limit_bytes()), store.content_bytes())
+            MemoryGauge::new(
+                store,
+                store.admitted_bytes(store.limit_bytes()),
+                store.content_bytes(),
+            )
         })
     }
 
     /// Sets whether eviction follows writes.
-    pub(crate) fn evicting(self, evicts: bool) -> Gauge {
-        Gauge { evicts, ..self }
+    pub(crate) fn evicting(self, evicts: bool) -> MemoryGauge {
+        MemoryGauge { evicts, ..self }
     }
 
     /// Returns the gauge of a database's family, or None without a limit.
-    pub(crate) fn of_family(store: &Store, db: Db) -> Result<Option<Gauge>, StoreError> {
+    pub(crate) fn of_family(store: &Store, db: Db) -> Result<Option<MemoryGauge>, StoreError> {
         if !store.view().may_have_block(db) {
             return Ok(None);
         }
-        let view = store.view().knowing(db.family());
+        let view = store.view().with_cached_db(db.family());
         let Some((limit_bytes, policy)) = limit_of(&view, db)? else { return Ok(None) };
         let evicts = match policy {
             EvictionPolicy::NoEviction => false,
-            policy => !policy.only_expiring() || view.expires(db) > 0,
+            policy => !policy.is_volatile() || view.expires(db) > 0,
         };
         let kept_bytes = tenants::presumed_bytes(&view.history(db)?, limit_bytes);
-        let gauge = Gauge::new(store, limit_bytes, view.live_bytes(db)?.saturating_add(kept_bytes));
-        let lag_bytes = if db.is_of_tenant() { TENANT_LAG_BYTES } else { LAG_BYTES };
+        let gauge =
+            MemoryGauge::new(store, limit_bytes, view.live_bytes(db)?.saturating_add(kept_bytes));
+        let lag_bytes = if db.belongs_to_tenant() { TENANT_LAG_BYTES } else { LAG_BYTES };
         let keeps_up = gauge.held_bytes.saturating_sub(lag_bytes) / 2 <= limit_bytes;
         let evicts = evicts
             && tenants::may_evict(kept_bytes, limit_bytes)
-            && (keeps_up || !store.has_fourth_engine());
-        Ok(Some(Gauge { family: Some(db.family()), evicts, ..gauge }))
+            && (keeps_up || !store.has_engine_v4());
+        Ok(Some(MemoryGauge { family: Some(db.family()), evicts, ..gauge }))
     }
 
     /// The lower of the shard's limit and that of a database's family.
-    pub(crate) fn lowest(store: &Store, db: Option<Db>) -> Result<Option<Gauge>, StoreError> {
-        let family = db.map(|db| Gauge::of_family(store, db)).transpose()?.flatten();
-        Ok(family.into_iter().chain(Gauge::of_shard(store)).min_by_key(Gauge::ceiling_bytes))
+    pub(crate) fn lowest(store: &Store, db: Option<Db>) -> Result<Option<MemoryGauge>, StoreError> {
+        let family = db.map(|db| MemoryGauge::of_family(store, db)).transpose()?.flatten();
+        Ok(family
+            .into_iter()
+            .chain(MemoryGauge::of_shard(store))
+            .min_by_key(MemoryGauge::ceiling_bytes))
     }
 
-    fn new(store: &Store, limit_bytes: u64, held_bytes: u64) -> Gauge {
-        let margin_bytes = match store.has_fourth_engine() {
-            true => (limit_bytes / MARGIN_PART).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX),
+    fn new(store: &Store, limit_bytes: u64, held_bytes: u64) -> MemoryGauge {
+        let margin_bytes = match store.has_engine_v4() {
+            true => (limit_bytes / MARGIN_DIVISOR).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX),
             false => 0,
         };
-        Gauge { family: None, limit_bytes, margin_bytes, held_bytes, evicts: false }
+        MemoryGauge { family: None, limit_bytes, margin_bytes, held_bytes, evicts: false }
     }
 
     /// Whether growing writes must be rejected because not even an empty key fits.
@@ -111,21 +119,21 @@ impl Gauge {
 
     /// Returns the headroom after freeing `freed_bytes`, or None if usage would still exceed the
     /// ceiling.
-    pub(crate) fn left_bytes(&self, freed_bytes: u64) -> Option<u64> {
+    pub(crate) fn headroom_bytes(&self, freed_bytes: u64) -> Option<u64> {
         let stays_bytes = if self.evicts { 0 } else { self.held_bytes.saturating_sub(freed_bytes) };
         self.ceiling_bytes().checked_sub(stays_bytes)
     }
 
     /// Whether `bytes` fit after freeing `freed_bytes`.
-    pub(crate) fn takes(&self, bytes: u64, freed_bytes: u64) -> bool {
-        self.left_bytes(freed_bytes).is_some_and(|left_bytes| bytes <= left_bytes)
+    pub(crate) fn fits(&self, bytes: u64, freed_bytes: u64) -> bool {
+        self.headroom_bytes(freed_bytes).is_some_and(|left_bytes| bytes <= left_bytes)
     }
 
     #[cold]
-    pub(crate) fn refusal(&self) -> WireError {
+    pub(crate) fn oom_error(&self) -> WireError {
         match self.family {
             None => WireError::OutOfMemory,
-            Some(family) if family.is_of_tenant() => WireError::Custom(format!(
+            Some(family) if family.belongs_to_tenant() => WireError::Custom(format!(
                 "OOM this database may hold {} bytes with its snapshots, branches and artifacts, and the write needs \
                  more: delete some, or have the tenant's MAXMEMORY raised",
                 self.limit_bytes
@@ -141,41 +149,42 @@ impl Gauge {
 
 /// The limits that a write's growth is charged to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Adds {
+pub(crate) struct ChargedLimits {
     pub(crate) to_shard: bool,
     /// A database of the family.
     pub(crate) to_family: Option<Db>,
 }
 
-impl Adds {
+impl ChargedLimits {
     #[inline]
-    pub(crate) fn of(spec: &Spec, db: Db, argv: Argv<'_>) -> Adds {
-        let target = || databases::named(spec.id, argv).last().map_or(db, |(_, named)| Db(named));
+    pub(crate) fn of(spec: &Spec, db: Db, argv: Argv<'_>) -> ChargedLimits {
+        let target =
+            || databases::numeric_args(spec.id, argv).last().map_or(db, |(_, named)| Db(named));
         match spec.space {
-            Space::OtherDatabase => Adds {
+            Space::OtherDatabase => ChargedLimits {
                 to_shard: false,
                 to_family: Some(target()).filter(|target| target.family() != db.family()),
             },
-            Space::Copy => Adds::under(target()),
+            Space::Copy => ChargedLimits::under(target()),
             // A fork shares all its data. Redis also allows setting field TTLs when full.
-            Space::Family | Space::FieldDeadlines => Adds::default(),
+            Space::Family | Space::FieldDeadlines => ChargedLimits::default(),
             // A merge checks admission once it knows whether it adds anything.
-            Space::Merged => Adds::default(),
+            Space::Merged => ChargedLimits::default(),
             // Users and scripts, in the hidden database, are accepted even when memory is full.
-            _ if spec.flags.contains(Flags::DENYOOM) && db != Db::STAGE => Adds::under(db),
-            _ => Adds::default(),
+            _ if spec.flags.contains(Flags::DENYOOM) && db != Db::STAGE => ChargedLimits::under(db),
+            _ => ChargedLimits::default(),
         }
     }
 
     /// Returns all limits that apply to a database.
-    pub(crate) fn under(db: Db) -> Adds {
-        Adds { to_shard: true, to_family: Some(db) }
+    pub(crate) fn under(db: Db) -> ChargedLimits {
+        ChargedLimits { to_shard: true, to_family: Some(db) }
     }
 }
 
 /// The admission decision for the current transaction.
 #[derive(Debug, Default)]
-pub(crate) enum Verdict {
+pub(crate) enum AdmissionDecision {
     /// Undecided: each operation is checked individually.
     #[default]
     Open,
@@ -185,48 +194,49 @@ pub(crate) enum Verdict {
 
 /// The engine's admission state.
 #[derive(Debug, Default)]
-pub(crate) struct Room {
+pub(crate) struct AdmissionState {
     /// Cached lower bound on the headroom under the shard's limit. When it runs out, the store is
     /// consulted. So no decision depends on this value, which differs between replicas.
     pub(crate) ahead_bytes: u64,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: AdmissionDecision,
     /// The leader evicts after the current entry or speculative execution.
     pub(crate) evicts_behind: bool,
     /// The current speculative execution may grow the pool beyond its limit.
     pub(crate) trial_may_exceed: bool,
     /// The bytes that a tenant's command has reserved so far.
     pub(crate) reserved_bytes: u64,
-    pub(crate) tenants: parking_lot::Mutex<TenantNotes>,
+    pub(crate) tenants: parking_lot::Mutex<TenantTracker>,
 }
 
-impl Room {
+impl AdmissionState {
     /// Headroom cached per check, since computing usage visits every database.
-    const AHEAD_BYTES: u64 = 1 << 20;
+    const CACHED_HEADROOM_BYTES: u64 = 1 << 20;
     /// Assumed unreserved growth per write, such as a root block.
-    pub(crate) const UNASKED_BYTES: u64 = 1 << 10;
+    pub(crate) const UNRESERVED_BYTES: u64 = 1 << 10;
 
     /// Clears the cached headroom. Call on growth that was not reserved.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn reset_headroom(&mut self) {
         self.ahead_bytes = 0;
     }
 
     /// The shard's gauge; None without a limit.
-    pub(crate) fn gauge(&self, store: &Store) -> Option<Gauge> {
-        Gauge::of_shard(store).map(|shard| shard.evicting(self.evicts_behind))
+    pub(crate) fn gauge(&self, store: &Store) -> Option<MemoryGauge> {
+        MemoryGauge::of_shard(store).map(|shard| shard.evicting(self.evicts_behind))
     }
 
     /// Returns the shard's gauge, unless usage is far below the limit or eviction follows.
     #[inline]
-    pub(crate) fn gauge_if_near(&mut self, store: &Store) -> Option<Gauge> {
+    pub(crate) fn gauge_if_near(&mut self, store: &Store) -> Option<MemoryGauge> {
         if self.ahead_bytes > 0 || self.evicts_behind {
             return None;
         }
-        let is_near = |gauge: &Gauge| {
-            gauge.held_bytes.saturating_add(2 * Room::AHEAD_BYTES) > gauge.limit_bytes
+        let is_near = |gauge: &MemoryGauge| {
+            gauge.held_bytes.saturating_add(2 * AdmissionState::CACHED_HEADROOM_BYTES)
+                > gauge.limit_bytes
         };
-        let near = Gauge::of_shard(store).filter(is_near);
+        let near = MemoryGauge::of_shard(store).filter(is_near);
         if near.is_none() {
-            self.ahead_bytes = Room::AHEAD_BYTES;
+            self.ahead_bytes = AdmissionState::CACHED_HEADROOM_BYTES;
         }
         near
     }
@@ -237,6 +247,6 @@ pub(crate) fn limit_of(
     view: &View<'_>,
     db: Db,
 ) -> Result<Option<(u64, EvictionPolicy)>, StoreError> {
-    let rules = view.facts(db.family())?.map(|facts| facts.rules).filter(|it| it.limit_bytes > 0);
+    let rules = view.db_info(db.family())?.map(|facts| facts.rules).filter(|it| it.limit_bytes > 0);
     Ok(rules.map(|rules| (rules.limit_bytes, EvictionPolicy::of_number(rules.policy))))
 }

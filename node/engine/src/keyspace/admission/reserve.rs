@@ -10,7 +10,7 @@ use cairn_protocol::command::keys::keys_and_flags;
 use cairn_protocol::command::spec::{KeyFlags, Space};
 use cairn_store::{Db, Store};
 
-use super::{Gauge, MARGIN_BYTES_MIN, Room, Verdict};
+use super::{AdmissionDecision, AdmissionState, MARGIN_BYTES_MIN, MemoryGauge};
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 
@@ -33,17 +33,17 @@ impl WriteContext<'_> {
                 self.room.ahead_bytes = left_bytes;
                 Ok(())
             }
-            None => self.ask_shard(db, bytes),
+            None => self.reserve_in_shard(db, bytes),
         }
     }
 
-    fn ask_shard(&mut self, db: Db, bytes: u64) -> Outcome {
-        self.room.forget();
-        if self.store.has_fourth_engine() {
+    fn reserve_in_shard(&mut self, db: Db, bytes: u64) -> Outcome {
+        self.room.reset_headroom();
+        if self.store.has_engine_v4() {
             return self.admit_to_shard(db, bytes);
         }
-        if self.store.room_for(bytes.saturating_add(Room::AHEAD_BYTES)) {
-            self.room.ahead_bytes = Room::AHEAD_BYTES;
+        if self.store.fits_limit(bytes.saturating_add(AdmissionState::CACHED_HEADROOM_BYTES)) {
+            self.room.ahead_bytes = AdmissionState::CACHED_HEADROOM_BYTES;
             return Ok(());
         }
         self.admit_to_shard(db, bytes)
@@ -52,7 +52,7 @@ impl WriteContext<'_> {
     /// Checks that all of a command's values fit before any is reserved individually. `bytes`
     /// excludes staged arguments.
     pub(crate) fn admit_values(&self, bytes: u64) -> Outcome {
-        if self.store.has_fourth_engine() {
+        if self.store.has_engine_v4() {
             self.admit_to_family(self.db, bytes.saturating_add(self.staged_bytes()?))?;
         }
         self.admit_to_shard(self.db, bytes)
@@ -61,13 +61,13 @@ impl WriteContext<'_> {
     /// Checks admission of a staged value, which already counts towards the shard's usage.
     pub(crate) fn admit_staged(&self, bytes: u64) -> Outcome {
         self.admit_to_family(self.db, bytes)?;
-        if self.store.has_fourth_engine() { self.admit_to_shard(self.db, 0) } else { Ok(()) }
+        if self.store.has_engine_v4() { self.admit_to_shard(self.db, 0) } else { Ok(()) }
     }
 
     /// Checks that a value of `bytes` could be stored before building it on the heap. One larger
     /// than the shard's ceiling always fails.
     pub(crate) fn admit_gathered(&self, bytes: u64) -> Outcome {
-        match Gauge::of_shard(&self.store) {
+        match MemoryGauge::of_shard(&self.store) {
             Some(shard) if bytes > shard.ceiling_bytes() => Err(WireError::OutOfMemory.into()),
             _ => self.admit_to_shard(self.db, bytes),
         }
@@ -76,10 +76,10 @@ impl WriteContext<'_> {
     /// Checks that a database's family admits `bytes` more. Any eviction happens afterwards.
     #[inline(never)]
     pub(crate) fn admit_to_family(&self, db: Db, bytes: u64) -> Outcome {
-        if self.is_arriving || self.runs_to_its_end() {
+        if self.is_arriving || self.must_complete() {
             return Ok(());
         }
-        match Gauge::of_family(&self.store, db)? {
+        match MemoryGauge::of_family(&self.store, db)? {
             Some(family) => self.admit_under(&family, db, bytes),
             None => Ok(()),
         }
@@ -89,31 +89,31 @@ impl WriteContext<'_> {
     /// `going_bytes`, data only moves, which is allowed even at the limit.
     pub(crate) fn admit_merge(&self, bytes: u64, going_bytes: Option<u64>) -> Outcome {
         let bytes = bytes.saturating_sub(going_bytes.unwrap_or(0));
-        let refuses = |it: &Gauge| {
-            bytes > 0 && (!it.takes(bytes, 0) || it.is_full() && going_bytes.is_none())
+        let refuses = |it: &MemoryGauge| {
+            bytes > 0 && (!it.fits(bytes, 0) || it.is_full() && going_bytes.is_none())
         };
-        let gauges = [Gauge::of_family(&self.store, self.db)?, self.room.gauge(&self.store)];
-        gauges.into_iter().flatten().find(refuses).map_or(Ok(()), |it| Err(it.refusal().into()))
+        let gauges = [MemoryGauge::of_family(&self.store, self.db)?, self.room.gauge(&self.store)];
+        gauges.into_iter().flatten().find(refuses).map_or(Ok(()), |it| Err(it.oom_error().into()))
     }
 
     fn admit_to_shard(&self, db: Db, bytes: u64) -> Outcome {
-        if self.room.evicts_behind && bytes <= MARGIN_BYTES_MIN || self.runs_to_its_end() {
+        if self.room.evicts_behind && bytes <= MARGIN_BYTES_MIN || self.must_complete() {
             return Ok(());
         }
         self.room.gauge(&self.store).map_or(Ok(()), |shard| self.admit_under(&shard, db, bytes))
     }
 
-    fn admit_under(&self, gauge: &Gauge, db: Db, bytes: u64) -> Outcome {
-        let fits = gauge.takes(bytes, 0)
-            || self.store.has_fourth_engine() && gauge.takes(bytes, self.freed_bytes(gauge, db)?);
-        if fits { Ok(()) } else { Err(gauge.refusal().into()) }
+    fn admit_under(&self, gauge: &MemoryGauge, db: Db, bytes: u64) -> Outcome {
+        let fits = gauge.fits(bytes, 0)
+            || self.store.has_engine_v4() && gauge.fits(bytes, self.freed_bytes(gauge, db)?);
+        if fits { Ok(()) } else { Err(gauge.oom_error().into()) }
     }
 
     /// Whether the command can no longer be rejected: it has already made a change, is part of an
     /// admitted transaction, or only moves data between keys.
-    fn runs_to_its_end(&self) -> bool {
-        self.store.has_fourth_engine()
-            && (matches!(self.room.verdict, Verdict::Admitted)
+    fn must_complete(&self) -> bool {
+        self.store.has_engine_v4()
+            && (matches!(self.room.verdict, AdmissionDecision::Admitted)
                 || self.effects.changed > 0
                 || self.command.spec().space == Space::Moved)
     }
@@ -121,7 +121,7 @@ impl WriteContext<'_> {
     /// Returns the bytes that a write to `db` is certain to free: overwritten values and copied
     /// staged arguments.
     #[cold]
-    fn freed_bytes(&self, gauge: &Gauge, db: Db) -> Outcome<u64> {
+    fn freed_bytes(&self, gauge: &MemoryGauge, db: Db) -> Outcome<u64> {
         let Some(op) = self.op.filter(|_| db == self.db) else { return Ok(0) };
         let (spec, argv) = (op.command.spec(), op.argv());
         let adopts = spec.space.adopts_values();
@@ -132,7 +132,7 @@ impl WriteContext<'_> {
         let mut bytes = if adopts || gauge.family.is_some() { 0 } else { self.staged_bytes()? };
         for name in replaced {
             let record = self.store.get(db, &self.key(name))?;
-            bytes += record.map_or(0, |record| Store::counted_bytes(&record));
+            bytes += record.map_or(0, |record| Store::accounted_bytes(&record));
         }
         Ok(bytes)
     }

@@ -17,10 +17,10 @@ use cairn_protocol::op::OpRef;
 use cairn_store::{Db, Key, Store};
 use parking_lot::Mutex;
 
-pub(crate) use names::Named;
+pub(crate) use names::EventName;
 
 /// Maximum size of pending events. Beyond it, events are dropped until the queue is drained.
-const HELD_BYTES_MAX: usize = 64 << 20;
+const PENDING_BYTES_MAX: usize = 64 << 20;
 /// Overhead per event, excluding its key.
 const EVENT_BYTES: usize = 72;
 
@@ -95,32 +95,32 @@ impl EventClasses {
 
 /// An event and its log position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Noted {
+pub struct EventRecord {
     /// The entry that caused it. All replicas record the same events for an entry, in the same
     /// order.
     pub index: LogIndex,
     /// Its kind.
     pub class: EventClasses,
     /// The event itself.
-    pub what: Happening,
+    pub what: EventPayload,
 }
 
-impl Noted {
+impl EventRecord {
     /// Returns the approximate size in memory.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         EVENT_BYTES
             + match &self.what {
-                Happening::Event { key, .. } | Happening::Changed { key, .. } => key.len(),
-                Happening::Published { channel, payload, .. } => channel.len() + payload.len(),
-                Happening::AllChanged(_) => 0,
+                EventPayload::Event { key, .. } | EventPayload::Changed { key, .. } => key.len(),
+                EventPayload::Published { channel, payload, .. } => channel.len() + payload.len(),
+                EventPayload::AllChanged(_) => 0,
             }
     }
 }
 
 /// An event's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Happening {
+pub enum EventPayload {
     /// A keyspace event.
     Event {
         /// Redis's event name.
@@ -179,7 +179,7 @@ pub struct Events {
 
 #[derive(Default)]
 struct Pending {
-    happenings: Vec<Noted>,
+    happenings: Vec<EventRecord>,
     bytes: usize,
     /// Number of dropped events, and the entry of the last one.
     lost: u64,
@@ -203,14 +203,14 @@ pub(crate) struct EventMark {
 
 /// The events since the last drain.
 #[derive(Debug, Default)]
-pub struct Happened {
+pub struct EventBatch {
     /// The events, in order.
-    pub happenings: Vec<Noted>,
+    pub happenings: Vec<EventRecord>,
     /// Number of later events dropped because the queue overflowed.
     pub lost: u64,
     /// The entry of the last dropped event.
     pub lost_upto: LogIndex,
-    /// This drain's sequence number, as used by [`Events::told_by`].
+    /// This drain's sequence number, as used by [`Events::covering_round`].
     pub round: u64,
 }
 
@@ -231,7 +231,7 @@ impl Events {
     }
 
     /// Installs a callback for pending events. It must be fast. Only the first call takes effect.
-    pub fn ring_by(&self, bell: Box<dyn Fn() + Send + Sync>) {
+    pub fn set_waker(&self, bell: Box<dyn Fn() + Send + Sync>) {
         let _ = self.bell.set(bell);
     }
 
@@ -241,18 +241,18 @@ impl Events {
     }
 
     /// Drains the queue, except for paused events and those of an operation that may still fail.
-    pub fn take(&self) -> Happened {
+    pub fn take(&self) -> EventBatch {
         let mut pending = self.pending.lock();
         let held = pending.held_from.map_or(0, |from| self.count.load(Ordering::Relaxed) - from);
         let whole = pending.happenings.len().saturating_sub(self.open_count().max(held as usize));
         let open = pending.happenings.split_off(whole);
-        pending.bytes = open.iter().map(Noted::len_bytes).sum();
+        pending.bytes = open.iter().map(EventRecord::len_bytes).sum();
         pending.taken += 1;
-        // Store this first, so that if `ring` sees an empty queue it also sees the round that
+        // Store this first, so that if `wake` sees an empty queue it also sees the round that
         // drained it.
         self.taken.store(pending.taken, Ordering::Release);
         self.has_some.store(!open.is_empty(), Ordering::Release);
-        Happened {
+        EventBatch {
             happenings: std::mem::replace(&mut pending.happenings, open),
             lost: std::mem::take(&mut pending.lost),
             lost_upto: pending.lost_upto,
@@ -260,13 +260,13 @@ impl Events {
         }
     }
 
-    /// Returns the [`Happened::round`] that covers all changes acknowledged so far.
-    pub fn told_by(&self) -> u64 {
+    /// Returns the [`EventBatch::round`] that covers all changes acknowledged so far.
+    pub fn covering_round(&self) -> u64 {
         self.due.load(Ordering::Acquire)
     }
 
     /// Wakes the consumer if events are pending. Called after an entry or read completes.
-    pub(crate) fn ring(&self) {
+    pub(crate) fn wake(&self) {
         let has_some = self.has_some.load(Ordering::Acquire);
         if !has_some && self.wanted() == EventClasses::NONE {
             return;
@@ -280,7 +280,7 @@ impl Events {
         }
     }
 
-    /// An operation begins. Its events are held back until it is [done](Self::close) or [has failed](Self::take_back).
+    /// An operation begins. Its events are held back until it is [done](Self::close) or [has failed](Self::discard_open).
     #[inline]
     pub(crate) fn open(&self) {
         self.open_from.store(self.count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
@@ -298,7 +298,7 @@ impl Events {
     }
 
     /// Discards the operation's events.
-    pub(crate) fn take_back(&self) {
+    pub(crate) fn discard_open(&self) {
         let mut pending = self.pending.lock();
         let whole = pending.happenings.len().saturating_sub(self.open_count());
         pending.happenings.truncate(whole);
@@ -313,11 +313,11 @@ impl Events {
         }
     }
 
-    fn push(&self, pending: &mut Pending, class: EventClasses, what: Happening) {
+    fn push(&self, pending: &mut Pending, class: EventClasses, what: EventPayload) {
         let index = LogIndex(self.index.load(Ordering::Relaxed));
-        let happening = Noted { index, class, what };
+        let happening = EventRecord { index, class, what };
         let bytes = happening.len_bytes();
-        if pending.lost > 0 || pending.bytes + bytes > HELD_BYTES_MAX {
+        if pending.lost > 0 || pending.bytes + bytes > PENDING_BYTES_MAX {
             pending.lost += 1;
             pending.lost_upto = index;
         } else {
@@ -328,44 +328,44 @@ impl Events {
         self.has_some.store(true, Ordering::Release);
     }
 
-    fn tell(&self, pending: &mut Pending, named: &Named, db: Db, key: &[u8]) {
+    fn push_if_wanted(&self, pending: &mut Pending, named: &EventName, db: Db, key: &[u8]) {
         if self.wanted().contains(named.class) {
-            let event = Happening::Event { name: named.name.into(), db, key: key.into() };
+            let event = EventPayload::Event { name: named.name.into(), db, key: key.into() };
             self.push(pending, named.class, event);
         }
     }
 
     /// A message was published by an operation of the log.
-    pub(crate) fn note_published(&self, op: &OpRef<'_>) {
+    pub(crate) fn record_published(&self, op: &OpRef<'_>) {
         let part = |at: usize| op.argv().get(at).unwrap_or_default().into();
         let is_sharded = op.command == CommandId::SPublish;
         let tenant = cairn_protocol::database::tenant(op.db);
         let published =
-            Happening::Published { tenant, is_sharded, channel: part(1), payload: part(2) };
+            EventPayload::Published { tenant, is_sharded, channel: part(1), payload: part(2) };
         self.push(&mut self.pending.lock(), EventClasses::PUBLISHED, published);
     }
 
     /// Records a single event.
-    pub(crate) fn note(&self, named: &Named, db: Db, key: &Key<'_>) {
-        self.tell(&mut self.pending.lock(), named, db, key.bytes);
+    pub(crate) fn record(&self, named: &EventName, db: Db, key: &Key<'_>) {
+        self.push_if_wanted(&mut self.pending.lock(), named, db, key.bytes);
     }
 
     /// Records that a key was renamed or moved to another database.
-    pub(crate) fn note_moved(&self, store: &Store, from: (Db, &Key<'_>), to: (Db, &Key<'_>)) {
+    pub(crate) fn record_moved(&self, store: &Store, from: (Db, &Key<'_>), to: (Db, &Key<'_>)) {
         let mut pending = self.pending.lock();
         let pending = &mut *pending;
         for db in [from.0, to.0] {
             pending.keys.insert(db, store.len(db));
         }
         let (leaves, comes) = match from.0 == to.0 {
-            true => (&Named::RENAME_FROM, &Named::RENAME_TO),
-            false => (&Named::MOVE_FROM, &Named::MOVE_TO),
+            true => (&EventName::RENAME_FROM, &EventName::RENAME_TO),
+            false => (&EventName::MOVE_FROM, &EventName::MOVE_TO),
         };
-        self.tell(pending, &Named::NEW, to.0, to.1.bytes);
-        self.tell(pending, leaves, from.0, from.1.bytes);
-        self.tell(pending, comes, to.0, to.1.bytes);
-        self.note_changed(pending, from.0, from.1.bytes);
-        self.note_changed(pending, to.0, to.1.bytes);
+        self.push_if_wanted(pending, &EventName::NEW, to.0, to.1.bytes);
+        self.push_if_wanted(pending, leaves, from.0, from.1.bytes);
+        self.push_if_wanted(pending, comes, to.0, to.1.bytes);
+        self.push_invalidation(pending, from.0, from.1.bytes);
+        self.push_invalidation(pending, to.0, to.1.bytes);
     }
 
     /// Returns the position of the next event.
@@ -376,7 +376,7 @@ impl Events {
 
     /// Moves the events since `second` ahead of those between `first` and `second`, to match
     /// Redis's order. No-op if the queue was drained in the meantime.
-    pub(crate) fn put_last_first(&self, first: EventMark, second: EventMark) {
+    pub(crate) fn reorder(&self, first: EventMark, second: EventMark) {
         let mut pending = self.pending.lock();
         if first.taken == pending.taken
             && let Some(both) = pending.happenings.get_mut(first.at..)
@@ -386,12 +386,12 @@ impl Events {
     }
 
     /// Any key may have changed: of one database, or of all.
-    pub(crate) fn note_all(&self, db: Option<Db>) {
+    pub(crate) fn record_all_changed(&self, db: Option<Db>) {
         let mut pending = self.pending.lock();
         let index = LogIndex(self.index.load(Ordering::Relaxed));
         // FLUSHALL and SWAPDB change several databases, but Redis sends one invalidation.
         let all =
-            Happening::AllChanged(db.map(|db| if db.is_flat() { db.family() } else { Db(0) }));
+            EventPayload::AllChanged(db.map(|db| if db.is_flat() { db.family() } else { Db(0) }));
         let is_told =
             pending.happenings.last().is_some_and(|last| last.what == all && last.index == index);
         if !is_told && self.wanted().contains(EventClasses::CHANGES) {
@@ -414,10 +414,10 @@ impl Events {
     }
 
     /// Records that a key was changed, created or removed.
-    pub(crate) fn note_change(
+    pub(crate) fn record_change(
         &self,
         store: &Store,
-        (command, named): (CommandId, Option<Named>),
+        (command, named): (CommandId, Option<EventName>),
         db: Db,
         key: &Key<'_>,
         is_removed: bool,
@@ -425,42 +425,42 @@ impl Events {
         if cairn_protocol::database::is_hidden(db.0) {
             return;
         }
-        let (wanted, named) = (self.wanted(), named.unwrap_or_else(|| Named::of(command)));
+        let (wanted, named) = (self.wanted(), named.unwrap_or_else(|| EventName::of(command)));
         let mut pending = self.pending.lock();
         let pending = &mut *pending;
         if wanted.contains(EventClasses::NEW) {
             let keys = store.len(db);
             if pending.keys.insert(db, keys).is_some_and(|before| keys > before) {
-                self.tell(pending, &Named::NEW, db, key.bytes);
+                self.push_if_wanted(pending, &EventName::NEW, db, key.bytes);
             }
         }
         // Removing the last element has already deleted the key.
         let is_gone =
             is_removed || named.shrinks && store.get(db, key).is_ok_and(|record| record.is_none());
-        if !is_removed || named.shrinks || named == Named::EVICTED {
-            self.tell(pending, &named, db, key.bytes);
+        if !is_removed || named.shrinks || named == EventName::EVICTED {
+            self.push_if_wanted(pending, &named, db, key.bytes);
         }
-        if is_gone && named != Named::EVICTED {
-            self.tell(pending, &Named::DEL, db, key.bytes);
+        if is_gone && named != EventName::EVICTED {
+            self.push_if_wanted(pending, &EventName::DEL, db, key.bytes);
         }
-        self.note_changed(pending, db, key.bytes);
+        self.push_invalidation(pending, db, key.bytes);
     }
 
     /// Records the deletion of an expired key.
-    pub(crate) fn note_expired(&self, store: &Store, db: Db, key: &[u8]) {
+    pub(crate) fn record_expired(&self, store: &Store, db: Db, key: &[u8]) {
         if cairn_protocol::database::is_hidden(db.0) {
             return;
         }
         let mut pending = self.pending.lock();
         pending.keys.insert(db, store.len(db));
-        self.tell(&mut pending, &Named::EXPIRED, db, key);
-        self.note_changed(&mut pending, db, key);
+        self.push_if_wanted(&mut pending, &EventName::EXPIRED, db, key);
+        self.push_invalidation(&mut pending, db, key);
     }
 
-    fn note_changed(&self, pending: &mut Pending, db: Db, key: &[u8]) {
+    fn push_invalidation(&self, pending: &mut Pending, db: Db, key: &[u8]) {
         if self.wanted().contains(EventClasses::CHANGES) {
             let origin = pending.origin;
-            let changed = Happening::Changed { db: Some(db), key: key.into(), origin };
+            let changed = EventPayload::Changed { db: Some(db), key: key.into(), origin };
             self.push(pending, EventClasses::CHANGES, changed);
         }
     }
@@ -469,21 +469,21 @@ impl Events {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::test::Bench;
+    use crate::commands::test::TestEngine;
     use crate::{encode_evict, encode_expire};
 
     const ALL: EventClasses = EventClasses(0x7fff_ffff);
 
     /// The events of a command as `name key`.
-    fn events(bench: &mut Bench, command: &str) -> String {
+    fn events(bench: &mut TestEngine, command: &str) -> String {
         bench.run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        told(bench)
+        drain_events(bench)
     }
 
-    fn told(bench: &Bench) -> String {
+    fn drain_events(bench: &TestEngine) -> String {
         let happened = bench.engine.watches().events.take();
-        let text = |happening: &Noted| match &happening.what {
-            Happening::Event { name, db, key } => {
+        let text = |happening: &EventRecord| match &happening.what {
+            EventPayload::Event { name, db, key } => {
                 let key = String::from_utf8_lossy(key);
                 if *db == Db(0) {
                     format!("{name} {key}")
@@ -491,11 +491,11 @@ mod tests {
                     format!("{name} {key}@{}", db.0)
                 }
             }
-            Happening::Changed { key, origin, .. } => {
+            EventPayload::Changed { key, origin, .. } => {
                 format!("changed {} by {origin}", String::from_utf8_lossy(key))
             }
-            Happening::AllChanged(_) => "all changed".to_owned(),
-            Happening::Published { channel, .. } => {
+            EventPayload::AllChanged(_) => "all changed".to_owned(),
+            EventPayload::Published { channel, .. } => {
                 format!("published to {}", String::from_utf8_lossy(channel))
             }
         };
@@ -503,8 +503,8 @@ mod tests {
     }
 
     #[test]
-    fn commands_call_their_changes_as_in_redis() {
-        let mut bench = Bench::new();
+    fn event_names_match_redis() {
+        let mut bench = TestEngine::new();
         assert_eq!(events(&mut bench, "SET a 1"), "", "nobody wants to know");
         bench.engine.watches().listen(ALL.without(EventClasses::MISSED));
         for (command, wanted) in [
@@ -549,8 +549,8 @@ mod tests {
     }
 
     #[test]
-    fn what_expires_and_what_makes_room_is_told_of() {
-        let mut bench = Bench::new();
+    fn expiry_and_eviction_emit_events() {
+        let mut bench = TestEngine::new();
         bench.engine.watches().listen(ALL);
         assert_eq!(events(&mut bench, "SET a 1 PX 5"), "new a, set a, expire a");
         assert_eq!(events(&mut bench, "MGET a b"), "keymiss b");
@@ -559,14 +559,14 @@ mod tests {
         bench.advance_ms(5);
         assert_eq!(events(&mut bench, "APPEND a 1"), "expired a, new a, append a");
         bench.internal(|out| encode_expire(out, Db(0), [&b"b"[..], b"c"]));
-        assert_eq!(told(&bench), "expired b");
+        assert_eq!(drain_events(&bench), "expired b");
         bench.internal(|out| encode_evict(out, Db(0), false, [&b"c"[..]]));
-        assert_eq!(told(&bench), "evicted c");
+        assert_eq!(drain_events(&bench), "evicted c");
     }
 
     #[test]
-    fn changes_are_told_with_who_made_them() {
-        let mut bench = Bench::new();
+    fn invalidations_carry_their_origin() {
+        let mut bench = TestEngine::new();
         let watches = std::sync::Arc::clone(bench.engine.watches());
         watches.listen(EventClasses::CHANGES);
         assert_eq!(watches.len(), 0, "nobody watches");
@@ -581,11 +581,11 @@ mod tests {
 
     #[test]
     #[ignore = "slow"]
-    fn who_is_not_asked_keeps_no_more_than_so_much() {
-        let mut bench = Bench::new();
+    fn undrained_queue_is_bounded() {
+        let mut bench = TestEngine::new();
         bench.engine.watches().listen(EventClasses::STRING);
         let name = "k".repeat(10_000);
-        for _ in 0..HELD_BYTES_MAX / 10_000 + 10 {
+        for _ in 0..PENDING_BYTES_MAX / 10_000 + 10 {
             bench.run(&[b"SET", name.as_bytes(), b"v"]);
         }
         let happened = bench.engine.watches().events.take();

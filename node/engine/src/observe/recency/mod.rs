@@ -6,7 +6,7 @@
 //! coldest key, which then appears as old as the bucket's next coldest, or as old as the table
 //! after a resize.
 
-mod mark;
+mod stamp;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -20,11 +20,11 @@ use cairn_store::persist::prefetch;
 use cairn_store::{Bucket, Cells, Db, View};
 use parking_lot::Mutex;
 
-use self::mark::{IDLE_MS_MAX, Mark, USES_INITIAL};
-use self::table::{BUCKETS, Found, Table, encode_use, place_of};
+use self::stamp::{AccessStamp, IDLE_MS_MAX, USES_INITIAL};
+use self::table::{BUCKETS, StampLookup, Table, encode_use, fingerprint_of};
 use crate::base::seed::mix;
 
-pub use self::mark::RecencyPolicy;
+pub use self::stamp::RecencyPolicy;
 
 /// Maximum number of databases without a TTL whose reads await logging.
 const READ_DATABASES_MAX: usize = 1024;
@@ -33,17 +33,17 @@ const UNREPORTED_MAX: usize = 1 << 18;
 /// Maximum stream consumers whose last poll is tracked: about 2 MiB.
 const POLLS_MAX: usize = 1 << 16;
 /// The buckets of a shard with few keys, or without eviction: a megabyte.
-const BUCKETS_LEAST: usize = 1 << 14;
-const CELLS_A_BUCKET: u64 = 8;
+const BUCKETS_MIN: usize = 1 << 14;
+const CELLS_PER_BUCKET: u64 = 8;
 /// The table uses at most the memory limit divided by this, on top of the limit.
-const LIMIT_PART: u64 = 16;
+const LIMIT_DIVISOR: u64 = 16;
 /// Buckets exported per chunk: 0.1 ms to a few ms, and at most 640 KiB.
-const TOLD_BUCKETS: usize = 1 << 13;
+const EXPORT_BUCKETS: usize = 1 << 13;
 
 /// Mixes the database into a key's hash, so that equal names in different databases get separate
 /// cells.
 #[inline]
-pub(crate) fn in_db(db: Db, hash: u64) -> u64 {
+pub(crate) fn db_scoped_hash(db: Db, hash: u64) -> u64 {
     hash ^ db.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
 
@@ -57,16 +57,16 @@ pub(crate) fn consumer_id(view: &View<'_>, db: Db, names: [&[u8]; 3]) -> u64 {
 #[derive(Debug)]
 pub struct Recency {
     table: Table,
-    lasting: Arc<Lasting>,
+    lasting: Arc<SharedState>,
 }
 
 /// State that survives replacing the table.
 #[derive(Debug, Default)]
-struct Lasting {
+struct SharedState {
     policy: AtomicU8,
     /// Some database has had to evict under its own limit.
     serves_databases: AtomicBool,
-    hand: Mutex<Hand>,
+    hand: Mutex<ClockHand>,
     /// Cursor and results of the incremental search for the largest databases.
     largest: Mutex<(u64, Vec<Db>)>,
     /// Databases read long after their last logged access.
@@ -79,7 +79,7 @@ struct Lasting {
 
 /// The state of the eviction sweep.
 #[derive(Debug, Default)]
-pub(crate) struct Hand {
+pub(crate) struct ClockHand {
     /// The database and cursor at which to resume.
     pub at: (u64, u64),
     /// Minimum score of a victim, as of `sampled_ms`.
@@ -94,14 +94,14 @@ pub(crate) struct Hand {
 impl Default for Recency {
     fn default() -> Recency {
         let table =
-            Table::of(Cells::new(1 + BUCKETS_LEAST)).expect("zeros of a size that a table has");
+            Table::of(Cells::new(1 + BUCKETS_MIN)).expect("zeros of a size that a table has");
         Recency { table, lasting: Arc::default() }
     }
 }
 
 impl Recency {
     /// Records a database read. Never dropped if the database has a TTL.
-    pub(crate) fn note_database(&self, db: Db, has_deadline: bool) {
+    pub(crate) fn record_db_read(&self, db: Db, has_deadline: bool) {
         let mut read = self.lasting.read_databases.lock();
         if has_deadline || read.len() < READ_DATABASES_MAX {
             read.insert(db);
@@ -109,7 +109,7 @@ impl Recency {
     }
 
     /// Notes a poll of a [consumer](consumer_id) that may not be logged.
-    pub(crate) fn note_poll(&self, consumer: u64, now_ms: u64) {
+    pub(crate) fn record_poll(&self, consumer: u64, now_ms: u64) {
         let mut polls_ms = self.lasting.polls_ms.lock();
         if polls_ms.len() >= POLLS_MAX {
             // Active consumers are re-added on their next poll.
@@ -129,26 +129,26 @@ impl Recency {
     }
 
     /// Records that some database evicts, regardless of the node's policy.
-    pub fn serve_databases(&self) {
+    pub fn mark_db_eviction(&self) {
         self.lasting.serves_databases.store(true, Relaxed);
     }
 
-    pub(crate) fn serves_databases(&self) -> bool {
+    pub(crate) fn has_db_eviction(&self) -> bool {
         self.lasting.serves_databases.load(Relaxed)
     }
 
     /// Returns the target length of the cells: 1 to 1.5 per key, shrinking only after many keys are
     /// gone.
     pub(crate) fn len_for(&self, keys: u64, limit_bytes: u64) -> usize {
-        let most = limit_bytes / LIMIT_PART / size_of::<Bucket>() as u64;
-        let (has, needs) = (self.table.buckets() as u64, keys / CELLS_A_BUCKET);
+        let most = limit_bytes / LIMIT_DIVISOR / size_of::<Bucket>() as u64;
+        let (has, needs) = (self.table.buckets() as u64, keys / CELLS_PER_BUCKET);
         let wanted =
-            (needs + needs / 2).min(most).clamp(BUCKETS_LEAST as u64, BUCKETS.end as u64 - 1);
+            (needs + needs / 2).min(most).clamp(BUCKETS_MIN as u64, BUCKETS.end as u64 - 1);
         let is_apt = has >= needs.min(wanted) && has <= (4 * wanted).min(most).max(wanted);
         1 + if is_apt { has } else { wanted } as usize
     }
 
-    pub(crate) fn hand(&self) -> &Mutex<Hand> {
+    pub(crate) fn hand(&self) -> &Mutex<ClockHand> {
         &self.lasting.hand
     }
 
@@ -176,17 +176,17 @@ impl Recency {
     /// Starts fetching the bucket of the key with `hash`.
     #[inline]
     pub(crate) fn prefetch(&self, hash: u64) {
-        prefetch(self.table.bucket(place_of(hash)));
+        prefetch(self.table.bucket(fingerprint_of(hash)));
     }
 
     /// Records an access to the key with `hash` at `now_ms`.
     pub fn touch(&self, hash: u64, now_ms: u64) {
         let policy = self.policy();
-        self.table.update((place_of(hash), policy, now_ms), |found| match found {
+        self.table.update((fingerprint_of(hash), policy, now_ms), |found| match found {
             // Skip redundant stores, so that a hot key's cache line stays clean and shared for a
             // millisecond.
-            Found::Own(own) => Some(own.used(policy, hash, now_ms)).filter(|new| *new != own),
-            _ => Some(Mark::first(policy, now_ms)),
+            StampLookup::Own(own) => Some(own.used(policy, hash, now_ms)).filter(|new| *new != own),
+            _ => Some(AccessStamp::first(policy, now_ms)),
         });
     }
 
@@ -199,7 +199,7 @@ impl Recency {
     }
 
     /// Buffers an access for the next report to the leader.
-    pub(crate) fn keep_for_leader(&self, hash: u64, now_ms: u64) {
+    pub(crate) fn buffer_for_leader(&self, hash: u64, now_ms: u64) {
         let (mut unreported, used) = (self.lasting.unreported.lock(), encode_use(hash, now_ms));
         if unreported.len() < UNREPORTED_MAX && unreported.last() != Some(&used) {
             unreported.push(used);
@@ -221,13 +221,13 @@ impl Recency {
 
     /// Returns the key's access stamp, or the warmest it could have if untracked.
     #[inline]
-    fn mark(&self, hash: u64, now_ms: u64) -> Mark {
+    fn mark(&self, hash: u64, now_ms: u64) -> AccessStamp {
         let policy = self.policy();
-        match self.table.find(place_of(hash), policy, now_ms) {
-            Found::Own(mark) | Found::Below(mark) => mark,
-            Found::Nothing => {
+        match self.table.find(fingerprint_of(hash), policy, now_ms) {
+            StampLookup::Own(mark) | StampLookup::Below(mark) => mark,
+            StampLookup::Nothing => {
                 let idle_ms = (now_ms - self.table.first_ms(now_ms)).min(IDLE_MS_MAX);
-                Mark::first(policy, now_ms - idle_ms)
+                AccessStamp::first(policy, now_ms - idle_ms)
             }
         }
     }
@@ -244,10 +244,10 @@ impl Recency {
 
     /// Returns the logarithmic access counter, which decays by one per minute.
     pub fn frequency(&self, hash: u64, now_ms: u64) -> u8 {
-        match self.table.find(place_of(hash), self.policy(), now_ms) {
-            Found::Own(mark) => mark.frequency(now_ms),
-            Found::Below(mark) => mark.frequency(now_ms).min(USES_INITIAL),
-            Found::Nothing => USES_INITIAL,
+        match self.table.find(fingerprint_of(hash), self.policy(), now_ms) {
+            StampLookup::Own(mark) => mark.frequency(now_ms),
+            StampLookup::Below(mark) => mark.frequency(now_ms).min(USES_INITIAL),
+            StampLookup::Nothing => USES_INITIAL,
         }
     }
 
@@ -267,18 +267,18 @@ impl Recency {
     ) {
         let (policy, made) = (self.policy(), self.mark(hash, now_ms));
         let mark = match (policy, idle_seconds, uses) {
-            (RecencyPolicy::Frequency, _, Some(uses)) => Mark::new(now_ms, uses),
+            (RecencyPolicy::Frequency, _, Some(uses)) => AccessStamp::new(now_ms, uses),
             (_, Some(seconds), _) if policy != RecencyPolicy::Frequency => {
                 let idle_ms = seconds.saturating_mul(1000).min(IDLE_MS_MAX);
-                Mark::new(now_ms.wrapping_sub(idle_ms), made.uses())
+                AccessStamp::new(now_ms.wrapping_sub(idle_ms), made.uses())
             }
             _ => return,
         };
-        self.table.update((place_of(hash), policy, now_ms), |_| Some(mark));
+        self.table.update((fingerprint_of(hash), policy, now_ms), |_| Some(mark));
     }
 
     /// Clears all access metadata.
-    pub fn forget(&self) {
+    pub fn clear(&self) {
         self.table.clear();
     }
 
@@ -296,26 +296,26 @@ impl Recency {
     /// zeroed or hold an earlier table.
     pub fn successor(&self, cells: Cells, now_ms: u64) -> Option<Recency> {
         let successor = Recency { table: Table::of(cells)?, lasting: Arc::clone(&self.lasting) };
-        successor.learn_from(self, 0, now_ms);
+        successor.merge_from(self, 0, now_ms);
         Some(successor)
     }
 
     /// Merges another table's accesses since `since_ms`.
-    pub fn learn_from(&self, other: &Recency, since_ms: u64, now_ms: u64) {
-        self.table.learn_from(&other.table, since_ms, self.policy(), now_ms);
+    pub fn merge_from(&self, other: &Recency, since_ms: u64, now_ms: u64) {
+        self.table.merge_from(&other.table, since_ms, self.policy(), now_ms);
     }
 
     /// Appends a chunk of the accesses since `since_ms`, for another node. Start with cursor 0.
     /// Returns the next cursor, or 0 when done.
-    pub fn tell(&self, since_ms: u64, from: u64, now_ms: u64, out: &mut Vec<u8>) -> u64 {
+    pub fn export_chunk(&self, since_ms: u64, from: u64, now_ms: u64, out: &mut Vec<u8>) -> u64 {
         match self.changed_ms() < since_ms {
             true => 0,
-            false => self.table.tell((from, TOLD_BUCKETS), since_ms, now_ms, out),
+            false => self.table.export_chunk((from, EXPORT_BUCKETS), since_ms, now_ms, out),
         }
     }
 
-    /// Merges a chunk that another node [exported](Self::tell).
-    pub fn hear(&self, told: &[u8], now_ms: u64) {
-        self.table.hear(told, self.policy(), now_ms);
+    /// Merges a chunk that another node [exported](Self::export_chunk).
+    pub fn import_chunk(&self, told: &[u8], now_ms: u64) {
+        self.table.import_chunk(told, self.policy(), now_ms);
     }
 }

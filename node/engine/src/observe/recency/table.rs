@@ -14,23 +14,23 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use cairn_store::persist::prefetch;
 use cairn_store::{Bucket, Cells};
 
-use super::mark::{MARK_BITS, Mark, RecencyPolicy};
+use super::stamp::{AccessStamp, RecencyPolicy, STAMP_BITS};
 
 /// Low fingerprint bits, stored in the cell above the stamp.
-const TAG_BITS: u32 = u64::BITS - MARK_BITS;
+const TAG_BITS: u32 = u64::BITS - STAMP_BITS;
 const TAG_MASK: u64 = (1 << TAG_BITS) - 1;
-const PLACE_BITS: u32 = 34;
+const FINGERPRINT_BITS: u32 = 34;
 /// With fewer buckets the fingerprint could not be recovered, and with more the arithmetic would
 /// overflow.
 pub(super) const BUCKETS: Range<usize> =
-    1 << (PLACE_BITS - TAG_BITS)..1 << (u64::BITS - PLACE_BITS - 1);
+    1 << (FINGERPRINT_BITS - TAG_BITS)..1 << (u64::BITS - FINGERPRINT_BITS - 1);
 /// Wire size of a fingerprint (high bits) and its stamp, little-endian.
-const TRAVEL_BYTES: usize = 10;
+const WIRE_BYTES: usize = 10;
 /// A reported access is 8 bytes, little-endian: the fingerprint above these bits of its time in
 /// milliseconds.
-const USE_MS_MASK: u64 = u64::MAX >> PLACE_BITS;
+const USE_MS_MASK: u64 = u64::MAX >> FINGERPRINT_BITS;
 /// Accesses whose buckets are prefetched together.
-const USES_AHEAD: usize = 16;
+const PREFETCH_BATCH: usize = 16;
 
 /// The first bucket is a header, starting with this format tag.
 const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNRC1");
@@ -39,10 +39,10 @@ const FIRST_MS: usize = 1;
 const LAST_MS: usize = 2;
 
 /// The result of looking up a key.
-pub(super) enum Found {
-    Own(Mark),
+pub(super) enum StampLookup {
+    Own(AccessStamp),
     /// Untracked, and colder than this stamp.
-    Below(Mark),
+    Below(AccessStamp),
     /// Not accessed since the table was created.
     Nothing,
 }
@@ -51,8 +51,8 @@ pub(super) enum Found {
 pub(super) struct Table(pub(super) Cells);
 
 #[inline]
-pub(super) fn place_of(hash: u64) -> u64 {
-    hash >> (u64::BITS - PLACE_BITS)
+pub(super) fn fingerprint_of(hash: u64) -> u64 {
+    hash >> (u64::BITS - FINGERPRINT_BITS)
 }
 
 pub(super) fn encode_use(hash: u64, now_ms: u64) -> [u8; 8] {
@@ -60,8 +60,8 @@ pub(super) fn encode_use(hash: u64, now_ms: u64) -> [u8; 8] {
 }
 
 #[inline]
-fn mark_of(cell: u64) -> Mark {
-    Mark(cell & ((1 << MARK_BITS) - 1))
+fn stamp_of(cell: u64) -> AccessStamp {
+    AccessStamp(cell & ((1 << STAMP_BITS) - 1))
 }
 
 impl Table {
@@ -83,12 +83,12 @@ impl Table {
 
     #[inline]
     fn number_of(&self, place: u64) -> usize {
-        ((place * self.buckets() as u64) >> PLACE_BITS) as usize
+        ((place * self.buckets() as u64) >> FINGERPRINT_BITS) as usize
     }
 
     /// Returns a bucket's lowest fingerprint.
     fn start_of(&self, number: usize) -> u64 {
-        ((number as u64) << PLACE_BITS).div_ceil(self.buckets() as u64)
+        ((number as u64) << FINGERPRINT_BITS).div_ceil(self.buckets() as u64)
     }
 
     #[inline]
@@ -98,25 +98,26 @@ impl Table {
 
     /// Returns a fingerprint's cell, or the cell it would replace, with the lookup result.
     #[inline(always)]
-    fn cell(&self, place: u64, policy: RecencyPolicy, now_ms: u64) -> (&AtomicU64, Found) {
+    fn cell(&self, place: u64, policy: RecencyPolicy, now_ms: u64) -> (&AtomicU64, StampLookup) {
         let cells = &self.bucket(place).0;
         let words = cells.each_ref().map(|cell| cell.load(Relaxed));
         // Cells are filled in order and never freed.
-        let is_first = |word: &u64| word >> MARK_BITS == place & TAG_MASK || *word == 0;
+        let is_first = |word: &u64| word >> STAMP_BITS == place & TAG_MASK || *word == 0;
         match words.iter().position(is_first) {
-            Some(at) if words[at] == 0 => (&cells[at], Found::Nothing),
-            Some(at) => (&cells[at], Found::Own(mark_of(words[at]))),
+            Some(at) if words[at] == 0 => (&cells[at], StampLookup::Nothing),
+            Some(at) => (&cells[at], StampLookup::Own(stamp_of(words[at]))),
             None => {
                 // Pack the cell index into the low bits for a branchless search.
-                let rank = |at: usize| mark_of(words[at]).coldness(policy, now_ms) << 3 | at as u64;
+                let rank =
+                    |at: usize| stamp_of(words[at]).coldness(policy, now_ms) << 3 | at as u64;
                 let at = (0..words.len()).map(rank).fold(0, u64::max) as usize & 7;
-                (&cells[at], Found::Below(mark_of(words[at])))
+                (&cells[at], StampLookup::Below(stamp_of(words[at])))
             }
         }
     }
 
     #[inline]
-    pub(super) fn find(&self, place: u64, policy: RecencyPolicy, now_ms: u64) -> Found {
+    pub(super) fn find(&self, place: u64, policy: RecencyPolicy, now_ms: u64) -> StampLookup {
         self.cell(place, policy, now_ms).1
     }
 
@@ -125,11 +126,11 @@ impl Table {
     pub(super) fn update(
         &self,
         (place, policy, now_ms): (u64, RecencyPolicy, u64),
-        change: impl FnOnce(Found) -> Option<Mark>,
+        change: impl FnOnce(StampLookup) -> Option<AccessStamp>,
     ) {
         let (cell, found) = self.cell(place, policy, now_ms);
         let Some(mark) = change(found) else { return };
-        cell.store(place << MARK_BITS | mark.0, Relaxed);
+        cell.store(place << STAMP_BITS | mark.0, Relaxed);
         if self.last_ms() < now_ms {
             self.0[0].0[LAST_MS].store(now_ms, Relaxed);
             self.first_ms(now_ms);
@@ -158,29 +159,29 @@ impl Table {
     }
 
     /// Iterates over the fingerprints and stamps in a range of buckets.
-    fn marks(&self, numbers: Range<usize>) -> impl Iterator<Item = (u64, Mark)> {
+    fn marks(&self, numbers: Range<usize>) -> impl Iterator<Item = (u64, AccessStamp)> {
         numbers.flat_map(move |number| {
             let start = self.start_of(number);
             let words = self.0[1 + number].0.iter().map(|cell| cell.load(Relaxed));
             words.filter(|word| *word != 0).map(move |word| {
-                (start + ((word >> MARK_BITS).wrapping_sub(start) & TAG_MASK), mark_of(word))
+                (start + ((word >> STAMP_BITS).wrapping_sub(start) & TAG_MASK), stamp_of(word))
             })
         })
     }
 
     /// Merges a stamp, unless its bucket is full of warmer ones.
-    fn learn(&self, (place, mark): (u64, Mark), policy: RecencyPolicy, now_ms: u64) {
+    fn merge_stamp(&self, (place, mark): (u64, AccessStamp), policy: RecencyPolicy, now_ms: u64) {
         let is_warmer =
-            |other: Mark| mark.coldness(policy, now_ms) < other.coldness(policy, now_ms);
+            |other: AccessStamp| mark.coldness(policy, now_ms) < other.coldness(policy, now_ms);
         self.update((place, policy, now_ms), |found| match found {
-            Found::Own(own) => Some(own.joined(mark, now_ms)),
-            Found::Below(coldest) => is_warmer(coldest).then_some(mark),
-            Found::Nothing => Some(mark),
+            StampLookup::Own(own) => Some(own.joined(mark, now_ms)),
+            StampLookup::Below(coldest) => is_warmer(coldest).then_some(mark),
+            StampLookup::Nothing => Some(mark),
         });
     }
 
     /// Merges another table's stamps since `since_ms`.
-    pub(super) fn learn_from(
+    pub(super) fn merge_from(
         &self,
         other: &Table,
         since_ms: u64,
@@ -192,24 +193,24 @@ impl Table {
         self.first_ms(other.first_ms(now_ms));
         let marks = other.marks(0..other.buckets());
         let new = marks.filter(|(_, mark)| mark.idle_ms(now_ms) <= now_ms.saturating_sub(since_ms));
-        new.for_each(|mark| self.learn(mark, policy, now_ms));
+        new.for_each(|mark| self.merge_stamp(mark, policy, now_ms));
     }
 
     /// Appends the stamps since `since_ms` in `buckets` buckets, starting at fingerprint `from`.
     /// Returns the next cursor, or 0 when done.
-    pub(super) fn tell(
+    pub(super) fn export_chunk(
         &self,
         (from, buckets): (u64, usize),
         since_ms: u64,
         now_ms: u64,
         out: &mut Vec<u8>,
     ) -> u64 {
-        let first = self.number_of(from.min((1 << PLACE_BITS) - 1));
+        let first = self.number_of(from.min((1 << FINGERPRINT_BITS) - 1));
         let end = (first + buckets).min(self.buckets());
         for (place, mark) in self.marks(first..end) {
             if mark.idle_ms(now_ms) <= now_ms.saturating_sub(since_ms) {
-                let both = u128::from(place) << MARK_BITS | u128::from(mark.0);
-                out.extend_from_slice(&both.to_le_bytes()[..TRAVEL_BYTES]);
+                let both = u128::from(place) << STAMP_BITS | u128::from(mark.0);
+                out.extend_from_slice(&both.to_le_bytes()[..WIRE_BYTES]);
             }
         }
         if end == self.buckets() { 0 } else { self.start_of(end) }
@@ -217,33 +218,33 @@ impl Table {
 
     /// Applies recent accesses reported by another node.
     pub(super) fn count_uses(&self, uses: &[[u8; 8]], policy: RecencyPolicy, now_ms: u64) {
-        for some in uses.chunks(USES_AHEAD) {
+        for some in uses.chunks(PREFETCH_BATCH) {
             let some = some.iter().copied().map(u64::from_le_bytes);
-            some.clone().for_each(|used| prefetch(self.bucket(place_of(used))));
+            some.clone().for_each(|used| prefetch(self.bucket(fingerprint_of(used))));
             for used in some {
                 // A time in the future is from an earlier leader's clock.
                 let ago_ms = now_ms.wrapping_sub(used) & USE_MS_MASK;
                 let ago_ms = if ago_ms > USE_MS_MASK / 2 { 0 } else { ago_ms.min(now_ms) };
-                self.update((place_of(used), policy, now_ms), |found| match found {
-                    Found::Own(own) => {
+                self.update((fingerprint_of(used), policy, now_ms), |found| match found {
+                    StampLookup::Own(own) => {
                         let uses = own.used(policy, used & !USE_MS_MASK, now_ms - ago_ms).uses();
-                        Some(Mark::new(now_ms - ago_ms.min(own.idle_ms(now_ms)), uses))
+                        Some(AccessStamp::new(now_ms - ago_ms.min(own.idle_ms(now_ms)), uses))
                     }
-                    _ => Some(Mark::first(policy, now_ms - ago_ms)),
+                    _ => Some(AccessStamp::first(policy, now_ms - ago_ms)),
                 });
             }
         }
     }
 
-    /// Merges stamps that another table [exported](Self::tell).
-    pub(super) fn hear(&self, told: &[u8], policy: RecencyPolicy, now_ms: u64) {
-        for bytes in told.as_chunks::<TRAVEL_BYTES>().0 {
+    /// Merges stamps that another table [exported](Self::export_chunk).
+    pub(super) fn import_chunk(&self, told: &[u8], policy: RecencyPolicy, now_ms: u64) {
+        for bytes in told.as_chunks::<WIRE_BYTES>().0 {
             let mut both = [0; 16];
-            both[..TRAVEL_BYTES].copy_from_slice(bytes);
+            both[..WIRE_BYTES].copy_from_slice(bytes);
             let both = u128::from_le_bytes(both);
-            let place = (both >> MARK_BITS) as u64 & ((1 << PLACE_BITS) - 1);
-            let mark = Some(mark_of(both as u64)).filter(|mark| mark.uses() > 0);
-            mark.into_iter().for_each(|mark| self.learn((place, mark), policy, now_ms));
+            let place = (both >> STAMP_BITS) as u64 & ((1 << FINGERPRINT_BITS) - 1);
+            let mark = Some(stamp_of(both as u64)).filter(|mark| mark.uses() > 0);
+            mark.into_iter().for_each(|mark| self.merge_stamp((place, mark), policy, now_ms));
         }
     }
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::base::seed::mix;
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 
 const START_MS: u64 = 1_700_000_000_000;
 
@@ -36,12 +36,12 @@ fn times_wrap() {
 }
 
 #[test]
-fn a_use_before_the_clock_was_set_back_is_a_new_one() {
+fn future_access_counts_as_current() {
     let recency = Recency::default();
     recency.touch(1, START_MS + 3_600_000);
     assert_eq!(recency.idle_seconds(1, START_MS), 0);
     assert_eq!(recency.frequency(1, START_MS), USES_INITIAL);
-    recency.forget();
+    recency.clear();
     assert_eq!(recency.idle_seconds(1, START_MS), 0);
     assert_eq!(recency.idle_seconds(1, START_MS + 5_000), 5);
 }
@@ -75,7 +75,7 @@ fn a_flood_of_new_keys_does_not_wipe_out_what_was_used_often() {
 }
 
 #[test]
-fn marks_go_into_a_table_of_any_size() {
+fn stamps_survive_resizing() {
     let first = with_keys(BUCKETS.start, 10_000);
     assert!(known(&first, 10_000) > 9_950);
     let larger = first.successor(Cells::new(70_001), START_MS).unwrap();
@@ -87,8 +87,8 @@ fn marks_go_into_a_table_of_any_size() {
 }
 
 #[test]
-fn cells_of_something_else_are_refused() {
-    let other = Cells::new(BUCKETS_LEAST);
+fn invalid_cells_are_rejected() {
+    let other = Cells::new(BUCKETS_MIN);
     other[0].0[0].store(1, Relaxed);
     for cells in [Cells::new(0), Cells::new(BUCKETS.start), other] {
         assert!(Recency::default().successor(cells, START_MS).is_none());
@@ -96,27 +96,31 @@ fn cells_of_something_else_are_refused() {
 }
 
 #[test]
-fn another_node_learns_the_uses_since_it_last_asked() {
-    let (leader, follower) = (with_keys(50_000, 20_000), with_keys(BUCKETS_LEAST, 15_000));
+fn accesses_sync_incrementally() {
+    let (leader, follower) = (with_keys(50_000, 20_000), with_keys(BUCKETS_MIN, 15_000));
     let (now_ms, mut told, mut from) = (START_MS + 20_000, Vec::new(), None);
     while from != Some(0) {
-        from = Some(leader.tell(START_MS + 15_000, from.unwrap_or(0), now_ms, &mut told));
+        from = Some(leader.export_chunk(START_MS + 15_000, from.unwrap_or(0), now_ms, &mut told));
     }
     assert_eq!(told.len(), 5_000 * 10);
-    follower.hear(&told, now_ms);
+    follower.import_chunk(&told, now_ms);
     assert!(known(&follower, 20_000) > 19_990);
-    assert_eq!((leader.tell(now_ms, 0, now_ms, &mut told), told.len()), (0, 50_000), "no news");
+    assert_eq!(
+        (leader.export_chunk(now_ms, 0, now_ms, &mut told), told.len()),
+        (0, 50_000),
+        "no news"
+    );
     // Invalid bytes and cursors are harmless.
-    follower.hear(&[0xff; 25], now_ms);
-    assert_eq!(leader.tell(0, u64::MAX, now_ms, &mut told), 0);
+    follower.import_chunk(&[0xff; 25], now_ms);
+    assert_eq!(leader.export_chunk(0, u64::MAX, now_ms, &mut told), 0);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_record_grows_with_the_keys_within_its_part_of_the_limit() {
-    let mut bench = Bench::new();
+fn table_grows_with_keys_within_its_budget() {
+    let mut bench = TestEngine::new();
     bench.engine.store_mut().set_limit_bytes(64 << 20);
-    assert_eq!(bench.engine.recency_len(), 1 + BUCKETS_LEAST);
+    assert_eq!(bench.engine.recency_len(), 1 + BUCKETS_MIN);
     for n in 0..160_000 {
         bench.run(&[b"SET", n.to_string().as_bytes(), b""]);
     }

@@ -18,11 +18,11 @@ const MONTHS: [&str; 12] = [
 const WEEKDAYS: [&str; 7] =
     ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
-const DAY: i64 = 86_400;
+const DAY_SECONDS: i64 = 86_400;
 
 /// A UTC date and time with one-second resolution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct UtcTime {
     /// Seconds since 1970.
     pub(super) seconds: i64,
     pub(super) year: i64,
@@ -32,14 +32,14 @@ pub(crate) struct Moment {
     pub(super) day: i64,
 }
 
-impl Moment {
+impl UtcTime {
     /// Converts a Unix timestamp. `None` if it is NaN or more than about 30,000 years away.
     pub(crate) fn at(seconds: f64) -> Option<Self> {
         if seconds.is_nan() || seconds.abs() > 1e12 {
             return None;
         }
         let seconds = seconds as i64;
-        let (year, month, day) = date(seconds.div_euclid(DAY));
+        let (year, month, day) = date(seconds.div_euclid(DAY_SECONDS));
         Some(Self { seconds, year, month, day })
     }
 
@@ -50,13 +50,13 @@ impl Moment {
 
     /// The beginning of its month.
     pub(super) fn month_begin(self) -> i64 {
-        days(self.year, self.month, 1) * DAY
+        days(self.year, self.month, 1) * DAY_SECONDS
     }
 
     /// The day of the week; Sunday is 0.
     pub(super) fn weekday(self) -> i64 {
         // 1970 began on a Thursday.
-        (self.seconds.div_euclid(DAY) + 4).rem_euclid(7)
+        (self.seconds.div_euclid(DAY_SECONDS) + 4).rem_euclid(7)
     }
 
     /// The day of the year; the first is 0.
@@ -65,7 +65,7 @@ impl Moment {
     }
 
     fn hour(self) -> i64 {
-        self.seconds.rem_euclid(DAY) / 3600
+        self.seconds.rem_euclid(DAY_SECONDS) / 3600
     }
 
     fn minute(self) -> i64 {
@@ -75,7 +75,7 @@ impl Moment {
     /// The year and the number of its week as ISO 8601 counts them.
     fn week(self) -> (i64, i64) {
         // A week belongs to the year of its Thursday.
-        let thursday = self.seconds.div_euclid(DAY) - (self.weekday() + 6) % 7 + 3;
+        let thursday = self.seconds.div_euclid(DAY_SECONDS) - (self.weekday() + 6) % 7 + 3;
         let (year, ..) = date(thursday);
         (year, (thursday - days(year, 1, 1)) / 7 + 1)
     }
@@ -102,7 +102,7 @@ fn date(day: i64) -> (i64, i64, i64) {
 }
 
 /// Formats like `strftime`; `None` for an unknown specifier.
-pub(crate) fn format(moment: Moment, pattern: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn format(moment: UtcTime, pattern: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut bytes = pattern.iter();
     while let Some(&byte) = bytes.next() {
@@ -115,8 +115,8 @@ pub(crate) fn format(moment: Moment, pattern: &[u8]) -> Option<Vec<u8>> {
     Some(text)
 }
 
-fn field(moment: Moment, sign: u8) -> Option<String> {
-    let Moment { seconds, year, month, day } = moment;
+fn field(moment: UtcTime, sign: u8) -> Option<String> {
+    let UtcTime { seconds, year, month, day } = moment;
     let (hour, minute, second) = (moment.hour(), moment.minute(), seconds.rem_euclid(60));
     let month_name = MONTHS[(month - 1) as usize];
     let weekday = moment.weekday();
@@ -169,7 +169,7 @@ fn field(moment: Moment, sign: u8) -> Option<String> {
 
 /// The parts of a time that were read so far.
 #[derive(Default)]
-struct Reading {
+struct ParsedTime {
     seconds: Option<i64>,
     year: Option<i64>,
     month: Option<i64>,
@@ -185,7 +185,7 @@ struct Reading {
 
 /// Parses a Unix timestamp like `strptime`, ignoring trailing text. `None` on a mismatch.
 pub(super) fn parse(text: &[u8], pattern: &[u8]) -> Option<i64> {
-    let mut reading = Reading::default();
+    let mut reading = ParsedTime::default();
     read(&mut &text[..], pattern, &mut reading)?;
     if let Some(seconds) = reading.seconds {
         return Some(seconds);
@@ -199,10 +199,10 @@ pub(super) fn parse(text: &[u8], pattern: &[u8]) -> Option<i64> {
         None => days(year, month, day),
     };
     let hour = reading.hour + if reading.afternoon { 12 } else { 0 };
-    Some(day * DAY + hour * 3600 + reading.minute * 60 + reading.second - reading.ahead)
+    Some(day * DAY_SECONDS + hour * 3600 + reading.minute * 60 + reading.second - reading.ahead)
 }
 
-fn read(text: &mut &[u8], pattern: &[u8], reading: &mut Reading) -> Option<()> {
+fn read(text: &mut &[u8], pattern: &[u8], reading: &mut ParsedTime) -> Option<()> {
     let mut signs = pattern.iter();
     while let Some(&sign) = signs.next() {
         if sign.is_ascii_whitespace() {
@@ -216,7 +216,7 @@ fn read(text: &mut &[u8], pattern: &[u8], reading: &mut Reading) -> Option<()> {
     Some(())
 }
 
-fn read_field(text: &mut &[u8], sign: u8, reading: &mut Reading) -> Option<()> {
+fn read_field(text: &mut &[u8], sign: u8, reading: &mut ParsedTime) -> Option<()> {
     let mut number = |digits, range: std::ops::RangeInclusive<i64>| {
         let number = read_number(text, digits)?;
         range.contains(&number).then_some(number)
@@ -302,12 +302,12 @@ mod tests {
     use super::*;
 
     fn print(seconds: f64, pattern: &str) -> String {
-        String::from_utf8(format(Moment::at(seconds).unwrap(), pattern.as_bytes()).unwrap())
+        String::from_utf8(format(UtcTime::at(seconds).unwrap(), pattern.as_bytes()).unwrap())
             .unwrap()
     }
 
     #[test]
-    fn days_and_dates_are_two_ways_of_one_count() {
+    fn days_and_dates_round_trip() {
         for day in (-4_000_000..4_000_000).step_by(97) {
             let (year, month, of_month) = date(day);
             assert_eq!(days(year, month, of_month), day);
@@ -333,11 +333,11 @@ mod tests {
         for (seconds, pattern, wanted) in rows {
             assert_eq!(print(seconds, pattern), wanted);
         }
-        assert_eq!(format(Moment::at(0.0).unwrap(), b"%Q"), None);
+        assert_eq!(format(UtcTime::at(0.0).unwrap(), b"%Q"), None);
     }
 
     #[test]
-    fn printed_times_are_read_again() {
+    fn formatted_times_round_trip() {
         for pattern in ["%FT%TZ", "%s", "%c", "%d %B %y %I:%M:%S %p", "%Y %j %H%M%S", "%D %r %z"] {
             for seconds in [0, 1_709_210_096, 951_782_399, 1_999_999_999] {
                 let text = print(seconds as f64, pattern);

@@ -23,7 +23,7 @@ impl Expression {
         budget: &mut Budget,
     ) -> Outcome<Cow<'a, Value>> {
         budget.step(1)?;
-        let before = budget.held_bytes();
+        let before = budget.reserved_bytes();
         let made = match self {
             Self::Literal(value) => return Ok(Cow::Borrowed(value)),
             Self::Property(name) => return row.value(name, budget),
@@ -32,7 +32,7 @@ impl Expression {
                 let chosen = if condition.holds(row, budget)? { then } else { otherwise };
                 return chosen.evaluate(row, budget);
             }
-            Self::Not(operand) => Value::truth(!operand.holds(row, budget)?),
+            Self::Not(operand) => Value::from_bool(!operand.holds(row, budget)?),
             Self::Minus(operand) => {
                 let number = operand.read(row, budget)?.number();
                 number.map_or(Value::Null, |number| Value::Number(-number))
@@ -46,8 +46,8 @@ impl Expression {
 
     /// Whether the expression holds for a row, as a condition.
     pub(crate) fn holds(&self, row: &dyn Row, budget: &mut Budget) -> Outcome<bool> {
-        let before = budget.held_bytes();
-        let holds = self.evaluate(row, budget)?.holds();
+        let before = budget.reserved_bytes();
+        let holds = self.evaluate(row, budget)?.is_truthy();
         budget.release_to(before);
         Ok(holds)
     }
@@ -66,13 +66,13 @@ fn chain(
     row: &dyn Row,
     budget: &mut Budget,
 ) -> Outcome<Value> {
-    let before = budget.held_bytes();
+    let before = budget.reserved_bytes();
     let mut left = first.read(row, budget)?;
     for (operator, right) in rest {
         budget.step(1)?;
         left = Cow::Owned(match operator {
-            Operator::Or => Value::truth(left.holds() || right.holds(row, budget)?),
-            Operator::And => Value::truth(left.holds() && right.holds(row, budget)?),
+            Operator::Or => Value::from_bool(left.is_truthy() || right.holds(row, budget)?),
+            Operator::And => Value::from_bool(left.is_truthy() && right.holds(row, budget)?),
             _ => {
                 let right = right.read(row, budget)?;
                 binary(*operator, &left, &right)
@@ -93,19 +93,21 @@ fn call(
     let values = values.collect::<Outcome<Vec<_>>>()?;
     let values: Vec<&Value> = values.iter().map(Cow::as_ref).collect();
     let cost = (function.cost)(&values);
-    budget.hold(cost.bytes)?;
+    budget.reserve(cost.bytes)?;
     budget.step(cost.steps)?;
     Ok((function.call)(&values))
 }
 
 fn binary(operator: Operator, left: &Value, right: &Value) -> Value {
     let compare = |holds: fn(Ordering) -> bool| match compare(left, right) {
-        Comparison::Order(order) => Value::truth(order.is_some_and(holds)),
+        Comparison::Order(order) => Value::from_bool(order.is_some_and(holds)),
         Comparison::Foreign => Value::Null,
     };
     match operator {
-        Operator::Equal => equal(left, right).map_or(Value::Null, Value::truth),
-        Operator::Unequal => equal(left, right).map_or(Value::Null, |equal| Value::truth(!equal)),
+        Operator::Equal => equal(left, right).map_or(Value::Null, Value::from_bool),
+        Operator::Unequal => {
+            equal(left, right).map_or(Value::Null, |equal| Value::from_bool(!equal))
+        }
         Operator::Less => compare(Ordering::is_lt),
         Operator::LessOrEqual => compare(Ordering::is_le),
         Operator::Greater => compare(Ordering::is_gt),

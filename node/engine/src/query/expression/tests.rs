@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::*;
 use crate::base::failure::Outcome;
-use crate::base::seed::Draws;
+use crate::base::seed::SeededRng;
 use crate::query::budget::Budget;
 
 /// A row of named values.
@@ -24,11 +24,11 @@ fn printed(expression: &Expression, row: &Named) -> Vec<u8> {
     let mut budget = Budget::new(false);
     let value = expression.evaluate(row, &mut budget).unwrap();
     let made = if let Cow::Owned(value) = &value { value.bytes() } else { 0 };
-    assert_eq!(budget.held_bytes(), made, "{expression:?}");
+    assert_eq!(budget.reserved_bytes(), made, "{expression:?}");
     value.print()
 }
 
-fn usual() -> Named {
+fn sample_row() -> Named {
     let values = [
         ("n", Value::Number(5.0)),
         ("zero", Value::Number(0.0)),
@@ -41,7 +41,7 @@ fn usual() -> Named {
 
 fn value(text: &str) -> String {
     let expression = parse(text.as_bytes()).unwrap_or_else(|error| panic!("{text}: {error}"));
-    String::from_utf8(printed(&expression, &usual())).unwrap()
+    String::from_utf8(printed(&expression, &sample_row())).unwrap()
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn errors_say_where_and_what() {
 }
 
 #[test]
-fn an_expression_names_what_must_be_loaded() {
+fn expression_lists_its_properties() {
     let expression = parse(b"case(@a, -@b, !@c) + strlen(@d) > @a").unwrap();
     let mut names = Vec::new();
     expression.properties(&mut |name| names.push(name));
@@ -186,13 +186,13 @@ fn no_text_makes_the_parser_panic() {
         "geodistance(",
         "-1e300",
     ];
-    let (mut draws, mut understood) = (Draws::new(3), 0);
+    let (mut draws, mut understood) = (SeededRng::new(3), 0);
     for _ in 0..100_000 {
         let count = 1 + draws.below(9);
         let text: String =
             (0..count).map(|_| parts[draws.below(parts.len() as u64) as usize]).collect();
         if let Ok(expression) = parse(text.as_bytes()) {
-            printed(&expression, &usual());
+            printed(&expression, &sample_row());
             understood += 1;
         }
     }

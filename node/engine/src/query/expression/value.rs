@@ -21,12 +21,12 @@ pub(crate) enum Value {
 
 impl Value {
     /// 1 or 0.
-    pub(super) fn truth(truth: bool) -> Self {
+    pub(super) fn from_bool(truth: bool) -> Self {
         Self::Number(f64::from(u8::from(truth)))
     }
 
     /// Whether the value is truthy: not 0, empty or null.
-    pub(crate) fn holds(&self) -> bool {
+    pub(crate) fn is_truthy(&self) -> bool {
         match self {
             Self::Null => false,
             Self::Number(number) => *number != 0.0,

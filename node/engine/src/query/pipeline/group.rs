@@ -3,24 +3,24 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::line::{Line, owned};
+use super::indexed_row::{IndexedRow, owned};
 use super::sort::{compare, key};
 use super::{Row, property_bytes};
 use crate::base::failure::Outcome;
-use crate::base::seed::Draws;
+use crate::base::seed::SeededRng;
 use crate::query::budget::Budget;
 use crate::query::expression::{VALUE_BYTES, Value};
 
 /// A function that reduces a group's rows, and the name of its result.
 #[derive(Debug)]
 pub(crate) struct Reducer {
-    pub(super) kind: Kind,
+    pub(super) kind: ReducerKind,
     pub(super) name: Vec<u8>,
 }
 
 /// A reducer function and its input property.
 #[derive(Debug)]
-pub(super) enum Kind {
+pub(super) enum ReducerKind {
     Count,
     CountDistinct(Vec<u8>),
     Sum(Vec<u8>),
@@ -41,13 +41,14 @@ pub(super) enum Kind {
 /// Groups rows by the properties in `by`, in first-seen order. A list value joins one group per
 /// element.
 pub(super) fn group(
-    lines: &[Line],
+    lines: &[IndexedRow],
     numeric: &BTreeSet<Vec<u8>>,
     (by, reducers): (&[Vec<u8>], &[Reducer]),
     seed: u64,
     budget: &mut Budget,
-) -> Outcome<Vec<Line>> {
-    let (before, mut groups, mut choices) = (budget.held_bytes(), Groups::default(), Vec::new());
+) -> Outcome<Vec<IndexedRow>> {
+    let (before, mut groups, mut choices) =
+        (budget.reserved_bytes(), Groups::default(), Vec::new());
     for line in lines {
         choices.clear();
         for name in by {
@@ -61,17 +62,18 @@ pub(super) fn group(
     let Groups { all, numbers, key_bytes, .. } = groups;
     drop(numbers);
     budget.release_to(before + key_bytes);
-    let mut draws = Draws::new(seed);
+    let mut draws = SeededRng::new(seed);
     let reduced = all.into_iter().map(|(mut row, lines)| {
         for Reducer { kind, name } in reducers {
             budget.charge(lines.len() as u64)?;
-            budget.hold(property_bytes(name, &Value::Null))?;
-            let before = budget.held_bytes();
-            let value = kind.reduce(&mut Members { lines: &lines, numeric, budget }, &mut draws)?;
+            budget.reserve(property_bytes(name, &Value::Null))?;
+            let before = budget.reserved_bytes();
+            let value =
+                kind.reduce(&mut GroupRows { lines: &lines, numeric, budget }, &mut draws)?;
             budget.release_to(before + value.bytes());
             row.push((name.clone(), value));
         }
-        Line::new(row, budget)
+        IndexedRow::new(row, budget)
     });
     reduced.collect()
 }
@@ -80,7 +82,7 @@ pub(super) fn group(
 #[derive(Default)]
 struct Groups<'l> {
     /// Each group's key properties and rows.
-    all: Vec<(Row, Vec<&'l Line>)>,
+    all: Vec<(Row, Vec<&'l IndexedRow>)>,
     /// Maps encoded group keys to indexes in `all`.
     numbers: BTreeMap<Vec<u8>, usize>,
     /// Scratch buffer for the key being looked up.
@@ -93,13 +95,13 @@ impl<'l> Groups<'l> {
     /// Adds a row to a group for each combination of its property values.
     fn add(
         &mut self,
-        line: &'l Line,
+        line: &'l IndexedRow,
         by: &[Vec<u8>],
         choices: &[&[Value]],
         budget: &mut Budget,
     ) -> Outcome {
         let ways = choices.iter().fold(1u64, |ways, each| ways.saturating_mul(each.len() as u64));
-        budget.hold(ways.saturating_mul(size_of::<&Line>() as u64))?;
+        budget.reserve(ways.saturating_mul(size_of::<&IndexedRow>() as u64))?;
         budget.charge(ways.saturating_mul(by.len() as u64))?;
         let mut chosen = Vec::new();
         for way in 0..ways {
@@ -125,7 +127,7 @@ impl<'l> Groups<'l> {
     ) -> Outcome<usize> {
         let bytes = values.iter().map(|value| value.printed_bytes()).sum();
         // A new group has three copies: in the scratch buffer, the map and its row.
-        budget.may_hold(3 * bytes)?;
+        budget.check_memory(3 * bytes)?;
         budget.read(bytes)?;
         self.sought.clear();
         for value in values {
@@ -140,7 +142,7 @@ impl<'l> Groups<'l> {
         let properties = by.iter().zip(values);
         let bytes = properties.clone().map(|(name, value)| property_bytes(name, value));
         let bytes = VALUE_BYTES + bytes.sum::<u64>();
-        budget.hold(bytes + self.sought.len() as u64)?;
+        budget.reserve(bytes + self.sought.len() as u64)?;
         self.key_bytes += bytes;
         self.numbers.insert(self.sought.clone(), self.all.len());
         let row = properties.map(|(name, value)| (name.clone(), (*value).clone())).collect();
@@ -160,16 +162,16 @@ fn identity(value: &Value) -> Option<Cow<'_, [u8]>> {
 }
 
 /// The rows of one group, as a reducer reads them.
-struct Members<'l, 'b> {
-    lines: &'l [&'l Line],
+struct GroupRows<'l, 'b> {
+    lines: &'l [&'l IndexedRow],
     numeric: &'l BTreeSet<Vec<u8>>,
     budget: &'b mut Budget,
 }
 
-impl<'l> Members<'l, '_> {
+impl<'l> GroupRows<'l, '_> {
     /// The values that the rows have of a property.
     fn values(&mut self, name: &[u8]) -> Outcome<Vec<Cow<'l, Value>>> {
-        self.budget.hold((self.lines.len() * size_of::<Value>()) as u64)?;
+        self.budget.reserve((self.lines.len() * size_of::<Value>()) as u64)?;
         let mut values = Vec::with_capacity(self.lines.len());
         for &line in self.lines {
             let value = line.value(name, self.numeric, self.budget)?;
@@ -188,15 +190,15 @@ impl<'l> Members<'l, '_> {
     }
 
     /// Returns a property's distinct values.
-    fn different(&mut self, name: &[u8]) -> Outcome<Vec<Cow<'l, Value>>> {
+    fn distinct(&mut self, name: &[u8]) -> Outcome<Vec<Cow<'l, Value>>> {
         let mut values = self.values(name)?;
         let (mut seen, mut is_new) = (BTreeSet::new(), Vec::with_capacity(values.len()));
         for value in &values {
             self.budget.read(value.bytes())?;
             let copied = if let Value::Text(_) = **value { 0 } else { value.printed_bytes() };
-            self.budget.may_hold(copied)?;
+            self.budget.check_memory(copied)?;
             let is_first = seen.insert(identity(value));
-            self.budget.hold(if is_first { size_of::<Value>() as u64 + copied } else { 0 })?;
+            self.budget.reserve(if is_first { size_of::<Value>() as u64 + copied } else { 0 })?;
             is_new.push(is_first);
         }
         drop(seen);
@@ -206,8 +208,8 @@ impl<'l> Members<'l, '_> {
     }
 
     /// The first row in the order of a property.
-    fn first(&mut self, by: &[u8], descends: bool) -> Outcome<Option<&'l Line>> {
-        let mut first: Option<(Cow<'l, Value>, &'l Line)> = None;
+    fn first(&mut self, by: &[u8], descends: bool) -> Outcome<Option<&'l IndexedRow>> {
+        let mut first: Option<(Cow<'l, Value>, &'l IndexedRow)> = None;
         for &line in self.lines {
             let key = key(line, by, self.numeric, self.budget)?;
             if first.as_ref().is_none_or(|(least, _)| compare(&key, least, descends).is_lt()) {
@@ -218,71 +220,71 @@ impl<'l> Members<'l, '_> {
     }
 
     fn list(&mut self, values: Vec<Cow<'_, Value>>) -> Outcome<Value> {
-        self.budget.hold(values.iter().map(|value| VALUE_BYTES + value.bytes()).sum())?;
+        self.budget.reserve(values.iter().map(|value| VALUE_BYTES + value.bytes()).sum())?;
         let mut list: Vec<Value> = values.into_iter().map(Cow::into_owned).collect();
         list.shrink_to_fit();
         Ok(Value::List(list))
     }
 }
 
-impl Kind {
+impl ReducerKind {
     /// Returns the properties that the reducer reads.
-    pub(super) fn looked_at(&self) -> Vec<Vec<u8>> {
+    pub(super) fn inputs(&self) -> Vec<Vec<u8>> {
         match self {
-            Kind::Count => Vec::new(),
-            Kind::First(name, Some((by, _))) => vec![name.clone(), by.clone()],
-            Kind::CountDistinct(name)
-            | Kind::Sum(name)
-            | Kind::Min(name)
-            | Kind::Max(name)
-            | Kind::Average(name)
-            | Kind::Deviation(name)
-            | Kind::Quantile(name, _)
-            | Kind::List(name)
-            | Kind::First(name, None)
-            | Kind::Sample(name, _) => vec![name.clone()],
+            ReducerKind::Count => Vec::new(),
+            ReducerKind::First(name, Some((by, _))) => vec![name.clone(), by.clone()],
+            ReducerKind::CountDistinct(name)
+            | ReducerKind::Sum(name)
+            | ReducerKind::Min(name)
+            | ReducerKind::Max(name)
+            | ReducerKind::Average(name)
+            | ReducerKind::Deviation(name)
+            | ReducerKind::Quantile(name, _)
+            | ReducerKind::List(name)
+            | ReducerKind::First(name, None)
+            | ReducerKind::Sample(name, _) => vec![name.clone()],
         }
     }
 
-    fn reduce(&self, members: &mut Members<'_, '_>, draws: &mut Draws) -> Outcome<Value> {
+    fn reduce(&self, members: &mut GroupRows<'_, '_>, draws: &mut SeededRng) -> Outcome<Value> {
         Ok(match self {
-            Kind::Count => Value::Number(members.lines.len() as f64),
-            Kind::CountDistinct(name) => Value::Number(members.different(name)?.len() as f64),
-            Kind::Sum(name) => Value::Number(members.numbers(name)?.iter().sum()),
-            Kind::Min(name) => {
+            ReducerKind::Count => Value::Number(members.lines.len() as f64),
+            ReducerKind::CountDistinct(name) => Value::Number(members.distinct(name)?.len() as f64),
+            ReducerKind::Sum(name) => Value::Number(members.numbers(name)?.iter().sum()),
+            ReducerKind::Min(name) => {
                 Value::Number(members.numbers(name)?.into_iter().fold(f64::INFINITY, f64::min))
             }
-            Kind::Max(name) => {
+            ReducerKind::Max(name) => {
                 Value::Number(members.numbers(name)?.into_iter().fold(f64::NEG_INFINITY, f64::max))
             }
-            Kind::Average(name) => {
+            ReducerKind::Average(name) => {
                 let numbers = members.numbers(name)?;
                 let sum: f64 = numbers.iter().sum();
                 Value::Number(if numbers.is_empty() { 0.0 } else { sum / numbers.len() as f64 })
             }
-            Kind::Deviation(name) => Value::Number(deviation(&members.numbers(name)?)),
-            Kind::Quantile(name, part) => {
+            ReducerKind::Deviation(name) => Value::Number(deviation(&members.numbers(name)?)),
+            ReducerKind::Quantile(name, part) => {
                 let mut numbers = members.numbers(name)?;
                 let at = (part * numbers.len() as f64).ceil().max(1.0) as usize - 1;
                 numbers.len().checked_sub(1).map_or(Value::Null, |last| {
                     Value::Number(*numbers.select_nth_unstable_by(at.min(last), f64::total_cmp).1)
                 })
             }
-            Kind::List(name) => {
-                let values = members.different(name)?;
+            ReducerKind::List(name) => {
+                let values = members.distinct(name)?;
                 members.list(values)?
             }
-            Kind::First(name, None) => match members.values(name)?.into_iter().next() {
+            ReducerKind::First(name, None) => match members.values(name)?.into_iter().next() {
                 Some(value) => owned(value, members.budget)?,
                 None => Value::Null,
             },
-            Kind::First(name, Some((by, descends))) => match members.first(by, *descends)? {
+            ReducerKind::First(name, Some((by, descends))) => match members.first(by, *descends)? {
                 Some(line) => {
                     owned(line.value(name, members.numeric, members.budget)?, members.budget)?
                 }
                 None => Value::Null,
             },
-            Kind::Sample(name, count) => {
+            ReducerKind::Sample(name, count) => {
                 let mut values = members.values(name)?;
                 let chosen = (0..(*count).min(values.len()))
                     .map(|_| values.swap_remove(draws.below(values.len() as u64) as usize));

@@ -2,7 +2,7 @@
 //! is independent of the rows' source, so rows from several shards share one pipeline.
 
 mod group;
-mod line;
+mod indexed_row;
 mod parse;
 mod sort;
 
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 pub(crate) use parse::take_step;
 pub(crate) use sort::compare;
 
-use self::line::{Line, Seen, owned};
+use self::indexed_row::{IndexedRow, TypedRow, owned};
 use super::budget::Budget;
 use super::expression::{Expression, VALUE_BYTES, Value};
 use crate::base::failure::{Failure, Outcome};
@@ -35,7 +35,7 @@ pub(crate) struct Rows {
 
 /// A pipeline step.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum PipelineStep {
     /// APPLY: computes a property.
     Apply(Expression, Vec<u8>),
     /// FILTER: keeps matching rows.
@@ -55,7 +55,7 @@ pub(crate) fn set(row: &mut Row, name: &[u8], number: f64, budget: &mut Budget) 
     match row.iter_mut().find(|(other, _)| other == name) {
         Some((_, old)) => *old = value,
         None => {
-            budget.hold(property_bytes(name, &value))?;
+            budget.reserve(property_bytes(name, &value))?;
             row.push((name.to_vec(), value));
         }
     }
@@ -72,20 +72,20 @@ pub(crate) fn row_bytes(row: &[(Vec<u8>, Value)]) -> u64 {
     VALUE_BYTES + row.iter().map(|(name, value)| property_bytes(name, value)).sum::<u64>()
 }
 
-impl Step {
+impl PipelineStep {
     /// Returns the properties that the step reads.
-    fn looked_at(&self) -> Vec<Vec<u8>> {
+    fn inputs(&self) -> Vec<Vec<u8>> {
         let mut names: Vec<Vec<u8>> = Vec::new();
         match self {
-            Step::Apply(expression, _) | Step::Filter(expression) => {
+            PipelineStep::Apply(expression, _) | PipelineStep::Filter(expression) => {
                 expression.properties(&mut |name| names.push(name.to_vec()));
             }
-            Step::Group(by, reducers) => {
+            PipelineStep::Group(by, reducers) => {
                 names.extend(by.iter().cloned());
-                reducers.iter().for_each(|reducer| names.extend(reducer.kind.looked_at()));
+                reducers.iter().for_each(|reducer| names.extend(reducer.kind.inputs()));
             }
-            Step::Sort(by, _) => names.extend(by.iter().map(|(name, _)| name.clone())),
-            Step::Limit(..) => {}
+            PipelineStep::Sort(by, _) => names.extend(by.iter().map(|(name, _)| name.clone())),
+            PipelineStep::Limit(..) => {}
         }
         names
     }
@@ -95,10 +95,10 @@ impl Step {
 ///
 /// # Errors
 /// A step reads a property that an earlier GROUPBY dropped.
-pub(crate) fn needed(steps: &[Step]) -> Outcome<Vec<Vec<u8>>> {
+pub(crate) fn required_properties(steps: &[PipelineStep]) -> Outcome<Vec<Vec<u8>>> {
     let (mut needed, mut made, mut is_grouped) = (Vec::new(), BTreeSet::new(), false);
     for step in steps {
-        for name in step.looked_at().into_iter().filter(|name| !made.contains(name)) {
+        for name in step.inputs().into_iter().filter(|name| !made.contains(name)) {
             if is_grouped {
                 return Err(unknown_property(
                     &name,
@@ -108,8 +108,8 @@ pub(crate) fn needed(steps: &[Step]) -> Outcome<Vec<Vec<u8>>> {
             needed.push(name);
         }
         match step {
-            Step::Apply(_, name) => drop(made.insert(name.clone())),
-            Step::Group(by, reducers) => {
+            PipelineStep::Apply(_, name) => drop(made.insert(name.clone())),
+            PipelineStep::Group(by, reducers) => {
                 made = by
                     .iter()
                     .chain(reducers.iter().map(|reducer| &reducer.name))
@@ -117,7 +117,7 @@ pub(crate) fn needed(steps: &[Step]) -> Outcome<Vec<Vec<u8>>> {
                     .collect();
                 is_grouped = true;
             }
-            Step::Filter(_) | Step::Sort(..) | Step::Limit(..) => {}
+            PipelineStep::Filter(_) | PipelineStep::Sort(..) | PipelineStep::Limit(..) => {}
         }
     }
     Ok(needed)
@@ -134,37 +134,42 @@ pub(crate) fn unknown_property(name: &[u8], remedy: &str) -> Failure {
 impl Rows {
     /// Runs all steps and returns the row count before the final limits. `seed` drives random
     /// sampling.
-    pub(crate) fn run(&mut self, steps: &[Step], seed: u64, budget: &mut Budget) -> Outcome<usize> {
+    pub(crate) fn run(
+        &mut self,
+        steps: &[PipelineStep],
+        seed: u64,
+        budget: &mut Budget,
+    ) -> Outcome<usize> {
         let Rows { numeric, rows } = self;
-        let lines = std::mem::take(rows).into_iter().map(|row| Line::new(row, budget));
-        let mut lines = lines.collect::<Outcome<Vec<Line>>>()?;
+        let lines = std::mem::take(rows).into_iter().map(|row| IndexedRow::new(row, budget));
+        let mut lines = lines.collect::<Outcome<Vec<IndexedRow>>>()?;
         let mut total = lines.len();
-        let last_cut = steps.iter().rposition(|step| matches!(step, Step::Limit(..)));
+        let last_cut = steps.iter().rposition(|step| matches!(step, PipelineStep::Limit(..)));
         for (at, step) in steps.iter().enumerate() {
             budget.charge(lines.len().max(1) as u64)?;
             match step {
-                Step::Apply(expression, name) => {
+                PipelineStep::Apply(expression, name) => {
                     for line in &mut lines {
-                        let seen = Seen { line, numeric };
+                        let seen = TypedRow { line, numeric };
                         let value = owned(expression.evaluate(&seen, budget)?, budget)?;
                         line.set(name, value, budget)?;
                     }
                     numeric.remove(name);
                 }
-                Step::Filter(condition) => {
+                PipelineStep::Filter(condition) => {
                     for line in std::mem::take(&mut lines) {
-                        if condition.holds(&Seen { line: &line, numeric }, budget)? {
+                        if condition.holds(&TypedRow { line: &line, numeric }, budget)? {
                             lines.push(line);
                         }
                     }
                     total = lines.len();
                 }
-                Step::Group(by, reducers) => {
+                PipelineStep::Group(by, reducers) => {
                     lines = group::group(&lines, numeric, (by, reducers), seed, budget)?;
                     *numeric = by.iter().filter_map(|name| numeric.take(name)).collect();
                     total = lines.len();
                 }
-                Step::Sort(by, most) => {
+                PipelineStep::Sort(by, most) => {
                     sort::sort(&mut lines, numeric, by, budget)?;
                     match most {
                         None if last_cut.is_none_or(|cut| cut < at) => lines.truncate(SORTED_ROWS),
@@ -172,13 +177,13 @@ impl Rows {
                         Some(most) => lines.truncate(*most),
                     }
                 }
-                Step::Limit(offset, count) => {
+                PipelineStep::Limit(offset, count) => {
                     lines.drain(..(*offset).min(lines.len()));
                     lines.truncate(*count);
                 }
             }
         }
-        *rows = lines.into_iter().map(Line::into_row).collect();
+        *rows = lines.into_iter().map(IndexedRow::into_row).collect();
         Ok(total)
     }
 }

@@ -2,8 +2,8 @@
 
 use cairn_protocol::command::Args;
 
-use super::Step;
-use super::group::{Kind, Reducer};
+use super::PipelineStep;
+use super::group::{Reducer, ReducerKind};
 use crate::base::failure::{Failure, Outcome};
 use crate::query::arguments::{counted, property_name as name, size};
 use crate::query::expression::{self, Expression};
@@ -13,35 +13,39 @@ fn expression(args: &mut Args<'_>) -> Outcome<Expression> {
 }
 
 /// Parses the next step, if there is one.
-pub(crate) fn take_step(args: &mut Args<'_>, steps: &mut Vec<Step>) -> Outcome<bool> {
+pub(crate) fn take_step(args: &mut Args<'_>, steps: &mut Vec<PipelineStep>) -> Outcome<bool> {
     let step = if args.keyword("APPLY") {
         let text = args.peek().unwrap_or_default();
         let expression = expression(args)?;
-        Step::Apply(expression, if args.keyword("AS") { name(args.take()?) } else { text.to_vec() })
+        PipelineStep::Apply(
+            expression,
+            if args.keyword("AS") { name(args.take()?) } else { text.to_vec() },
+        )
     } else if args.keyword("FILTER") {
-        Step::Filter(expression(args)?)
+        PipelineStep::Filter(expression(args)?)
     } else if args.keyword("GROUPBY") {
         let by = counted(args, "GROUPBY")?.into_iter().map(name).collect();
         let mut reducers = Vec::new();
         while args.keyword("REDUCE") {
             reducers.push(reducer(args)?);
         }
-        Step::Group(by, reducers)
+        PipelineStep::Group(by, reducers)
     } else if args.keyword("SORTBY") {
         let by = sorted(&counted(args, "SORTBY")?)?;
-        Step::Sort(by, if args.keyword("MAX") { Some(size(args.uint()?)) } else { None })
+        PipelineStep::Sort(by, if args.keyword("MAX") { Some(size(args.uint()?)) } else { None })
     } else if args.keyword("LIMIT") {
         let (offset, count) = (size(args.uint()?), size(args.uint()?));
         if count == 0 && offset > 0 {
             return Err(Failure::reply("ERR the offset of LIMIT must be 0 when its count is 0"));
         }
         // MAX applies only without a LIMIT.
-        let arranged =
-            steps.iter_mut().rfind(|it| !matches!(it, Step::Apply(..) | Step::Filter(_)));
-        if let Some(Step::Sort(_, most)) = arranged {
+        let arranged = steps
+            .iter_mut()
+            .rfind(|it| !matches!(it, PipelineStep::Apply(..) | PipelineStep::Filter(_)));
+        if let Some(PipelineStep::Sort(_, most)) = arranged {
             *most = None;
         }
-        Step::Limit(offset, count)
+        PipelineStep::Limit(offset, count)
     } else {
         return Ok(false);
     };
@@ -74,29 +78,29 @@ fn reducer(args: &mut Args<'_>) -> Outcome<Reducer> {
     let wrong = || Failure::text(format!("ERR {function} does not take {} arguments", words.len()));
     let number = |word: &[u8]| std::str::from_utf8(word).ok()?.parse::<f64>().ok();
     let kind = match (function.as_str(), &words[..]) {
-        ("COUNT", []) => Kind::Count,
+        ("COUNT", []) => ReducerKind::Count,
         // The exact number is no worse than an estimate.
-        ("COUNT_DISTINCT" | "COUNT_DISTINCTISH", [of]) => Kind::CountDistinct(name(of)),
-        ("SUM", [of]) => Kind::Sum(name(of)),
-        ("MIN", [of]) => Kind::Min(name(of)),
-        ("MAX", [of]) => Kind::Max(name(of)),
-        ("AVG", [of]) => Kind::Average(name(of)),
-        ("STDDEV", [of]) => Kind::Deviation(name(of)),
-        ("TOLIST", [of]) => Kind::List(name(of)),
+        ("COUNT_DISTINCT" | "COUNT_DISTINCTISH", [of]) => ReducerKind::CountDistinct(name(of)),
+        ("SUM", [of]) => ReducerKind::Sum(name(of)),
+        ("MIN", [of]) => ReducerKind::Min(name(of)),
+        ("MAX", [of]) => ReducerKind::Max(name(of)),
+        ("AVG", [of]) => ReducerKind::Average(name(of)),
+        ("STDDEV", [of]) => ReducerKind::Deviation(name(of)),
+        ("TOLIST", [of]) => ReducerKind::List(name(of)),
         ("QUANTILE", [of, part]) => {
             let part = number(part).filter(|part| (0.0..=1.0).contains(part));
-            Kind::Quantile(name(of), part.ok_or_else(wrong)?)
+            ReducerKind::Quantile(name(of), part.ok_or_else(wrong)?)
         }
-        ("FIRST_VALUE", [of]) => Kind::First(name(of), None),
+        ("FIRST_VALUE", [of]) => ReducerKind::First(name(of), None),
         ("FIRST_VALUE", [of, by, rest @ ..])
             if by.eq_ignore_ascii_case(b"BY") && (1..=2).contains(&rest.len()) =>
         {
             let by = sorted(rest)?;
-            Kind::First(name(of), by.into_iter().next())
+            ReducerKind::First(name(of), by.into_iter().next())
         }
         ("RANDOM_SAMPLE", [of, count]) => {
             let count = number(count).filter(|count| (1.0..=1000.0).contains(count));
-            Kind::Sample(name(of), count.ok_or_else(wrong)? as usize)
+            ReducerKind::Sample(name(of), count.ok_or_else(wrong)? as usize)
         }
         (
             "COUNT" | "COUNT_DISTINCT" | "COUNT_DISTINCTISH" | "SUM" | "MIN" | "MAX" | "AVG"

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use super::line::Line;
+use super::indexed_row::IndexedRow;
 use crate::base::failure::Outcome;
 use crate::query::budget::Budget;
 use crate::query::expression::Value;
@@ -26,7 +26,7 @@ pub(crate) fn compare(one: &Value, other: &Value, is_descending: bool) -> Orderi
 
 /// Returns a row's sort key. A list is printed once here instead of per comparison.
 pub(super) fn key<'l>(
-    line: &'l Line,
+    line: &'l IndexedRow,
     name: &[u8],
     numeric: &BTreeSet<Vec<u8>>,
     budget: &mut Budget,
@@ -36,19 +36,19 @@ pub(super) fn key<'l>(
     if !matches!(*value, Value::List(_)) {
         return Ok(value);
     }
-    budget.hold(value.printed_bytes())?;
+    budget.reserve(value.printed_bytes())?;
     Ok(Cow::Owned(Value::Text(value.print())))
 }
 
 /// Sorts rows by one property after the other.
 pub(super) fn sort(
-    lines: &mut Vec<Line>,
+    lines: &mut Vec<IndexedRow>,
     numeric: &BTreeSet<Vec<u8>>,
     by: &[(Vec<u8>, bool)],
     budget: &mut Budget,
 ) -> Outcome {
-    let (before, count) = (budget.held_bytes(), lines.len().saturating_mul(by.len()));
-    budget.hold((count as u64).saturating_mul(size_of::<Value>() as u64))?;
+    let (before, count) = (budget.reserved_bytes(), lines.len().saturating_mul(by.len()));
+    budget.reserve((count as u64).saturating_mul(size_of::<Value>() as u64))?;
     budget.step(count as u64 * u64::from(lines.len().max(1).ilog2()))?;
     let mut keys = Vec::with_capacity(count);
     for line in lines.iter() {

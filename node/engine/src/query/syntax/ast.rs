@@ -22,30 +22,30 @@ pub(crate) struct Query {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Node {
     /// The node's condition.
-    pub(crate) kind: Kind,
-    /// The text fields to search; `None` means all. Applies to [`Kind::Word`] through
-    /// [`Kind::Phrase`]; other kinds name their own field. An empty list, as from `@a:(@b:word)`,
+    pub(crate) kind: NodeKind,
+    /// The text fields to search; `None` means all. Applies to [`NodeKind::Word`] through
+    /// [`NodeKind::Phrase`]; other kinds name their own field. An empty list, as from `@a:(@b:word)`,
     /// matches nothing.
     pub(crate) fields: Option<Arc<[Vec<u8>]>>,
     /// Score multiplier; 1 by default.
     pub(crate) weight: f64,
-    /// Maximum intervening words in a [`Kind::And`]. `None` defers to the command's SLOP.
+    /// Maximum intervening words in a [`NodeKind::And`]. `None` defers to the command's SLOP.
     pub(crate) slop: Option<u32>,
-    /// Whether the words of a [`Kind::And`] must appear in order. `None` defers to the command's
+    /// Whether the words of a [`NodeKind::And`] must appear in order. `None` defers to the command's
     /// INORDER.
     pub(crate) in_order: Option<bool>,
 }
 
 impl Node {
     /// Creates a node over all fields, without attributes.
-    pub(crate) fn new(kind: Kind) -> Self {
+    pub(crate) fn new(kind: NodeKind) -> Self {
         Self { kind, fields: None, weight: 1.0, slop: None, in_order: None }
     }
 }
 
 /// A query node's condition.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Kind {
+pub(crate) enum NodeKind {
     /// `*`: every document.
     All,
     /// No document, for instance because the query has nothing but stop words.
@@ -110,7 +110,7 @@ pub(crate) enum Kind {
         /// The greatest distance, in `unit`.
         radius: f64,
         /// The unit of the distance.
-        unit: Unit,
+        unit: DistanceUnit,
     },
     /// `ismissing(@field)`: documents without the field.
     Missing {
@@ -130,7 +130,7 @@ pub(crate) enum Kind {
         /// `$yield_distance_as`: the distance's name in the reply.
         distance_as: Option<Vec<u8>>,
         /// Approximate search options, ignored by exact search.
-        effort: Effort,
+        effort: AnnOptions,
     },
 }
 
@@ -160,14 +160,14 @@ pub(crate) struct Bound {
 
 /// A unit of distance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unit {
+pub(crate) enum DistanceUnit {
     Metres,
     Kilometres,
     Miles,
     Feet,
 }
 
-impl Unit {
+impl DistanceUnit {
     /// The unit of this abbreviation, in any case.
     pub(crate) fn named(name: &[u8]) -> Option<Self> {
         let all = [Self::Metres, Self::Kilometres, Self::Miles, Self::Feet];
@@ -209,12 +209,12 @@ pub(crate) struct Knn {
     /// The distance's name in the reply; `__FIELD_score` by default.
     pub(crate) distance_as: Vec<u8>,
     /// Approximate search options, ignored by exact search.
-    pub(crate) effort: Effort,
+    pub(crate) effort: AnnOptions,
 }
 
 /// A query's options for searching an approximate index.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Effort {
+pub(crate) struct AnnOptions {
     /// `EF_RUNTIME`: how many candidates an HNSW index keeps.
     pub(crate) ef_runtime: Option<u64>,
     /// `EPSILON`: how far beyond its bound a search by distance looks.

@@ -1,6 +1,6 @@
 //! Node attributes: `=>{$weight: 2; $slop: 1}`.
 
-use super::ast::{Effort, HybridPolicy, Kind, Node};
+use super::ast::{AnnOptions, HybridPolicy, Node, NodeKind};
 use super::error::{QueryError, quote};
 use super::parser::Parser;
 use super::values::{parse_count, parse_number};
@@ -29,10 +29,10 @@ impl Parser<'_> {
                 _ => return Err(ahead.error("expected attributes `{...}` or `[KNN ...]` here")),
             }
             // Validate the attributes even of a dropped stop word.
-            let mut vanished = Node::new(Kind::Nothing);
+            let mut vanished = Node::new(NodeKind::Nothing);
             let node = part.as_mut().unwrap_or(&mut vanished);
             for attribute in self.attribute_list()? {
-                set(node, &attribute).map_err(|why| self.wrong(&attribute, &why))?;
+                set(node, &attribute).map_err(|why| self.attribute_error(&attribute, &why))?;
             }
         }
     }
@@ -73,7 +73,7 @@ impl Parser<'_> {
     }
 
     /// Returns a syntax error at an attribute or option.
-    pub(super) fn wrong(&self, attribute: &Attribute, why: &str) -> QueryError {
+    pub(super) fn attribute_error(&self, attribute: &Attribute, why: &str) -> QueryError {
         QueryError::syntax(self.reader.text, attribute.at, why)
     }
 }
@@ -89,11 +89,11 @@ fn set(node: &mut Node, Attribute { name, value, .. }: &Attribute) -> Result<(),
             let slop = parse_count(value).and_then(|slop| u32::try_from(slop).ok());
             node.slop = Some(slop.ok_or("the slop must be a whole number, 0 or above")?);
         }
-        b"INORDER" => node.in_order = Some(truth(value)?),
+        b"INORDER" => node.in_order = Some(parse_bool(value)?),
         // Phonetic matching is unsupported, so the flag has no effect.
-        b"PHONETIC" => drop(truth(value)?),
+        b"PHONETIC" => drop(parse_bool(value)?),
         _ => {
-            let Kind::VectorRange { distance_as, effort, .. } = &mut node.kind else {
+            let NodeKind::VectorRange { distance_as, effort, .. } = &mut node.kind else {
                 return Err(format!("`${}` is no attribute of this part", quote(name)));
             };
             if name == b"YIELD_DISTANCE_AS" {
@@ -106,7 +106,7 @@ fn set(node: &mut Node, Attribute { name, value, .. }: &Attribute) -> Result<(),
     Ok(())
 }
 
-fn truth(value: &[u8]) -> Result<bool, String> {
+fn parse_bool(value: &[u8]) -> Result<bool, String> {
     match value.to_ascii_lowercase().as_slice() {
         b"true" | b"1" => Ok(true),
         b"false" | b"0" => Ok(false),
@@ -114,7 +114,7 @@ fn truth(value: &[u8]) -> Result<bool, String> {
     }
 }
 
-impl Effort {
+impl AnnOptions {
     /// Validates and sets a vector search option. `name` must be uppercase.
     pub(crate) fn set(&mut self, name: &[u8], value: &[u8]) -> Result<(), String> {
         let count = || {

@@ -6,7 +6,7 @@
 //! operand  = ("-" | "~") operand | part attributes*
 //! ```
 
-use super::ast::{Kind, Node};
+use super::ast::{Node, NodeKind};
 use super::error::QueryError;
 use super::parser::{Group, Parser, all_of, any_of};
 
@@ -51,17 +51,17 @@ impl Parser<'_> {
     }
 
     /// Consumes `-` or `~`, if present.
-    pub(super) fn sign(&mut self) -> Option<fn(Box<Node>) -> Kind> {
+    pub(super) fn sign(&mut self) -> Option<fn(Box<Node>) -> NodeKind> {
         if self.begins_number() {
             return None;
         }
         let glued = self.follows_word();
         if self.reader.eat("-") {
             if glued {
-                self.note_glued_minus();
+                self.note_hyphen_negation();
             }
-            return Some(Kind::Not);
+            return Some(NodeKind::Not);
         }
-        self.reader.eat("~").then_some(Kind::Optional)
+        self.reader.eat("~").then_some(NodeKind::Optional)
     }
 }

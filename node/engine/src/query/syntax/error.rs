@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Maximum characters quoted in an error or note.
-const QUOTED: usize = 40;
+const QUOTED_CHARS_MAX: usize = 40;
 
 /// A user-facing query error, with its position and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl QueryError {
     }
 
     /// A semantic error in a well-formed query.
-    pub(super) fn meaning(why: String) -> Self {
+    pub(super) fn semantic(why: String) -> Self {
         Self(why)
     }
 }
@@ -39,12 +39,12 @@ impl fmt::Display for QueryError {
 
 /// Sanitizes and truncates query text for a message.
 pub(super) fn quote(text: &[u8]) -> String {
-    let mut quoted: String = String::from_utf8_lossy(&text[..text.len().min(4 * QUOTED)])
+    let mut quoted: String = String::from_utf8_lossy(&text[..text.len().min(4 * QUOTED_CHARS_MAX)])
         .chars()
         .map(|letter| if letter.is_control() { ' ' } else { letter })
-        .take(QUOTED)
+        .take(QUOTED_CHARS_MAX)
         .collect();
-    if text.len() > quoted.len() && quoted.chars().count() == QUOTED {
+    if text.len() > quoted.len() && quoted.chars().count() == QUOTED_CHARS_MAX {
         quoted.push_str("...");
     }
     quoted

@@ -1,6 +1,6 @@
 //! A parsed query as text, as FT.EXPLAIN prints it.
 
-use super::ast::{Effort, Kind, Knn, Node, Query, TagValue};
+use super::ast::{AnnOptions, Knn, Node, NodeKind, Query, TagValue};
 
 /// Output is truncated beyond this. Each line repeats its field names, so even a short query can
 /// exceed it.
@@ -14,7 +14,7 @@ pub(crate) fn explain(query: &Query) -> String {
         None => tree.node(&query.root),
         Some(knn) => {
             let knn = nearest(knn);
-            if query.root.kind == Kind::All {
+            if query.root.kind == NodeKind::All {
                 tree.line(&format!("VECTOR {{{knn}}}"));
             } else {
                 tree.block("VECTOR", &format!(" => {{{knn}}}"), |tree| tree.node(&query.root));
@@ -65,10 +65,10 @@ impl Tree {
         let (at, behind) = (fields(node), attributes(node));
         let mut leaf = |text: &str| self.line(&format!("{at}{text}{behind}"));
         match &node.kind {
-            Kind::All => leaf("<WILDCARD>"),
-            Kind::Nothing => leaf("<empty>"),
-            Kind::Word { word, stem: None } => leaf(&print(word)),
-            Kind::Word { word, stem: Some(stem) } => {
+            NodeKind::All => leaf("<WILDCARD>"),
+            NodeKind::Nothing => leaf("<empty>"),
+            NodeKind::Word { word, stem: None } => leaf(&print(word)),
+            NodeKind::Word { word, stem: Some(stem) } => {
                 self.block(&format!("{at}UNION"), &behind, |tree| {
                     tree.line(&format!("{at}{}", print(word)));
                     tree.line(&format!("{at}+{}(expanded)", print(stem)));
@@ -77,28 +77,30 @@ impl Tree {
                     }
                 });
             }
-            Kind::Prefix(text) => leaf(&format!("PREFIX{{{}*}}", print(text))),
-            Kind::Suffix(text) => leaf(&format!("SUFFIX{{*{}}}", print(text))),
-            Kind::Infix(text) => leaf(&format!("INFIX{{*{}*}}", print(text))),
-            Kind::Wildcard(text) => leaf(&format!("WILDCARD{{{}}}", print(text))),
-            Kind::Fuzzy { word, .. } => leaf(&format!("FUZZY{{{}}}", print(word))),
-            Kind::Phrase(words) => self.block(&format!("{at}EXACT"), &behind, |tree| {
+            NodeKind::Prefix(text) => leaf(&format!("PREFIX{{{}*}}", print(text))),
+            NodeKind::Suffix(text) => leaf(&format!("SUFFIX{{*{}}}", print(text))),
+            NodeKind::Infix(text) => leaf(&format!("INFIX{{*{}*}}", print(text))),
+            NodeKind::Wildcard(text) => leaf(&format!("WILDCARD{{{}}}", print(text))),
+            NodeKind::Fuzzy { word, .. } => leaf(&format!("FUZZY{{{}}}", print(word))),
+            NodeKind::Phrase(words) => self.block(&format!("{at}EXACT"), &behind, |tree| {
                 for word in words {
                     if !tree.is_full() {
                         tree.line(&format!("{at}{}", print(word)));
                     }
                 }
             }),
-            Kind::And(parts) => self.parts(&format!("{at}INTERSECT"), &behind, parts),
-            Kind::Or(parts) => self.parts(&format!("{at}UNION"), &behind, parts),
-            Kind::Not(part) => self.parts(&format!("{at}NOT"), &behind, [part.as_ref()]),
-            Kind::Optional(part) => self.parts(&format!("{at}OPTIONAL"), &behind, [part.as_ref()]),
-            Kind::Tags { field, values } => {
+            NodeKind::And(parts) => self.parts(&format!("{at}INTERSECT"), &behind, parts),
+            NodeKind::Or(parts) => self.parts(&format!("{at}UNION"), &behind, parts),
+            NodeKind::Not(part) => self.parts(&format!("{at}NOT"), &behind, [part.as_ref()]),
+            NodeKind::Optional(part) => {
+                self.parts(&format!("{at}OPTIONAL"), &behind, [part.as_ref()])
+            }
+            NodeKind::Tags { field, values } => {
                 self.block(&format!("TAG:@{}", print(field)), &behind, |tree| {
                     values.iter().for_each(|value| tree.line(&tag(value)));
                 });
             }
-            Kind::Range { field, min, max } => {
+            NodeKind::Range { field, min, max } => {
                 let sign = |inclusive| if inclusive { "<=" } else { "<" };
                 leaf(&format!(
                     "NUMERIC {{{:.6} {} @{} {} {:.6}}}",
@@ -109,12 +111,12 @@ impl Tree {
                     max.value
                 ));
             }
-            Kind::Geo { field, lon, lat, radius, unit } => {
+            NodeKind::Geo { field, lon, lat, radius, unit } => {
                 let (field, unit) = (print(field), unit.name());
                 leaf(&format!("GEO {field}:{{{lon:.6},{lat:.6} --> {radius:.6} {unit}}}"));
             }
-            Kind::Missing { field } => leaf(&format!("ISMISSING{{{}}}", print(field))),
-            Kind::VectorRange { field, radius, param, distance_as, effort, .. } => {
+            NodeKind::Missing { field } => leaf(&format!("ISMISSING{{{}}}", print(field))),
+            NodeKind::VectorRange { field, radius, param, distance_as, effort, .. } => {
                 let distance = distance_as.as_ref();
                 leaf(&format!(
                     "VECTOR {{Vectors that are within {radius} distance radius from `${}` in vector \
@@ -186,7 +188,7 @@ fn yields(name: &[u8]) -> String {
     format!(", yields distance as `{}`", print(name))
 }
 
-fn options(effort: &Effort) -> String {
+fn options(effort: &AnnOptions) -> String {
     let counts = [
         ("EF_RUNTIME", effort.ef_runtime),
         ("SEARCH_WINDOW_SIZE", effort.search_window_size),

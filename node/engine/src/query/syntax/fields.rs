@@ -1,8 +1,8 @@
 //! Field filters: `@field:...`.
 
-use super::ast::{Bound, Kind, Node};
+use super::ast::{Bound, Node, NodeKind};
 use super::error::{QueryError, quote};
-use super::parser::{Dialect, Group, Parser, known};
+use super::parser::{Dialect, Group, Parser, known_fields};
 use super::schema::FieldKind;
 use crate::query::text::words::take_word;
 
@@ -54,7 +54,7 @@ impl Parser<'_> {
         for name in names {
             self.expect_kind(name, FieldKind::Text { stemmed: true })?;
         }
-        let (outer, names) = (self.fields.clone(), known(names, self.request.schema));
+        let (outer, names) = (self.fields.clone(), known_fields(names, self.request.schema));
         self.fields = Some(match &outer {
             Some(outer) => names.iter().filter(|name| outer.contains(name)).cloned().collect(),
             None => names,
@@ -101,8 +101,8 @@ impl Parser<'_> {
             ">" => (bound(false), open),
             _ => (lowest, bound(false)),
         };
-        let range = Node::new(Kind::Range { field: field.clone(), min, max });
-        Ok(Some(if sign == "!=" { Node::new(Kind::Not(Box::new(range))) } else { range }))
+        let range = Node::new(NodeKind::Range { field: field.clone(), min, max });
+        Ok(Some(if sign == "!=" { Node::new(NodeKind::Not(Box::new(range))) } else { range }))
     }
 
     /// Checks that the index has a field of this name and kind.
@@ -136,7 +136,7 @@ impl Parser<'_> {
         if self.request.dialect > Dialect::One {
             return Err(QueryError::field(fault, name, self.field_at, why));
         }
-        self.explain(|| format!("{why}."));
+        self.add_note(|| format!("{why}."));
         Ok(())
     }
 }

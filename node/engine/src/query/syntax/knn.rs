@@ -1,7 +1,7 @@
 //! The top-level query and vector clauses: `filter=>[KNN k @field $blob]` and `[VECTOR_RANGE r
 //! $blob]`.
 
-use super::ast::{Effort, Kind, Knn, Node};
+use super::ast::{AnnOptions, Knn, Node, NodeKind};
 use super::attributes::Attribute;
 use super::error::{QueryError, quote};
 use super::parser::Parser;
@@ -13,8 +13,8 @@ impl Parser<'_> {
     pub(super) fn query(&mut self) -> Result<(Node, Option<Knn>), QueryError> {
         self.skip_ignored();
         if self.reader.peek().is_none() {
-            self.explain(|| "The query is empty. `*` means all documents.".to_owned());
-            return Ok((Node::new(Kind::Nothing), None));
+            self.add_note(|| "The query is empty. `*` means all documents.".to_owned());
+            return Ok((Node::new(NodeKind::Nothing), None));
         }
         let (filter, group) = self.group()?;
         let knn = if self.reader.eat("=>") {
@@ -35,12 +35,12 @@ impl Parser<'_> {
             }));
         }
         if filter.is_none() && knn.is_none() {
-            self.explain(|| {
+            self.add_note(|| {
                 "The query has nothing but stop words, which no index keeps.".to_owned()
             });
         }
         // If the filter had only stop words, KNN runs unfiltered.
-        let otherwise = if knn.is_some() { Kind::All } else { Kind::Nothing };
+        let otherwise = if knn.is_some() { NodeKind::All } else { NodeKind::Nothing };
         Ok((filter.unwrap_or_else(|| Node::new(otherwise)), knn))
     }
 
@@ -70,7 +70,7 @@ impl Parser<'_> {
             k,
             blob,
             param,
-            effort: Effort::default(),
+            effort: AnnOptions::default(),
         };
         for option in self.options()? {
             self.set_knn(&mut knn, &option)?;
@@ -93,11 +93,13 @@ impl Parser<'_> {
             knn.distance_as.clone_from(&option.value);
             return Ok(());
         }
-        knn.effort.set(&option.name, &option.value).map_err(|why| self.wrong(option, &why))
+        knn.effort
+            .set(&option.name, &option.value)
+            .map_err(|why| self.attribute_error(option, &why))
     }
 
     /// Parses `radius $blob option value ...]` after `VECTOR_RANGE`.
-    pub(super) fn vector_range(&mut self, field: Vec<u8>) -> Result<Kind, QueryError> {
+    pub(super) fn vector_range(&mut self, field: Vec<u8>) -> Result<NodeKind, QueryError> {
         self.check_vector(&field, self.reader.at)?;
         self.reader.skip_blanks();
         let at = self.reader.at;
@@ -107,12 +109,12 @@ impl Parser<'_> {
             return Err(QueryError::syntax(self.reader.text, at, why));
         };
         let (param, blob) = self.blob()?;
-        let mut effort = Effort::default();
+        let mut effort = AnnOptions::default();
         for option in self.options()? {
             let set = effort.set(&option.name, &option.value);
-            set.map_err(|why| self.wrong(&option, &why))?;
+            set.map_err(|why| self.attribute_error(&option, &why))?;
         }
-        Ok(Kind::VectorRange { field, radius, blob, param, distance_as: None, effort })
+        Ok(NodeKind::VectorRange { field, radius, blob, param, distance_as: None, effort })
     }
 
     /// Refuses a field that has no vectors.

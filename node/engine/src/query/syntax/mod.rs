@@ -28,4 +28,4 @@ mod tests;
 mod values;
 mod words;
 
-pub(crate) use parser::{Dialect, Request, parse};
+pub(crate) use parser::{Dialect, ParseOptions, parse};

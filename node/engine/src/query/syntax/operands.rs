@@ -1,11 +1,11 @@
 //! Primary operands: words, phrases, patterns and parentheses.
 
-use super::ast::{Kind, Node};
+use super::ast::{Node, NodeKind};
 use super::error::{QueryError, quote};
 use super::parser::{Dialect, Group, Parser};
 use super::reader::is_blank;
 use super::schema::FieldKind;
-use super::words::Sought;
+use super::words::MatchMode;
 use crate::query::text::words::{is_separator, normal_form, take_word};
 
 impl Parser<'_> {
@@ -74,7 +74,7 @@ impl Parser<'_> {
             Some(b'*') if self.is_star() => {
                 group.star = Some(self.reader.at);
                 self.reader.at += 1;
-                Some(Node::new(Kind::All))
+                Some(Node::new(NodeKind::All))
             }
             Some(b'*' | b'$') => self.affixed()?,
             Some(b'%') => self.fuzzy()?,
@@ -138,7 +138,7 @@ impl Parser<'_> {
         let written = &text[..begin + len];
         if signed {
             word.insert(0, b'-');
-            self.explain(|| {
+            self.add_note(|| {
                 let (number, digits) = (quote(written), quote(&written[1..]));
                 format!(
                     "`{number}` is looked for as a word with its sign, and texts have such words \
@@ -147,7 +147,7 @@ impl Parser<'_> {
                 )
             });
         } else if word.len() < len {
-            self.explain(|| {
+            self.add_note(|| {
                 format!(
                     "`{}` is looked for as one word. Only texts that have the backslash, too, have \
                      such a word; others are split there.",
@@ -155,7 +155,7 @@ impl Parser<'_> {
                 )
             });
         }
-        self.written_word(&word, Sought::Whole)
+        self.word_node(&word, MatchMode::Whole)
     }
 
     /// Parses a quoted phrase. `None` if it has only stop words.
@@ -175,17 +175,17 @@ impl Parser<'_> {
             words.push(word);
         }
         if words.len() == 1 && self.request.dialect == Dialect::One {
-            return Ok(words.pop().map(|word| self.node(Kind::Word { word, stem: None })));
+            return Ok(words.pop().map(|word| self.node(NodeKind::Word { word, stem: None })));
         }
-        Ok((!words.is_empty()).then(|| self.node(Kind::Phrase(words))))
+        Ok((!words.is_empty()).then(|| self.node(NodeKind::Phrase(words))))
     }
 
     /// Parses `""`, which matches present but empty fields. The quotation ends at `end`.
     fn empty_text(&mut self, end: usize) -> Result<Node, QueryError> {
         let Some(fields) = self.fields.clone() else {
             self.reader.at = end;
-            self.explain(|| "`\"\"` without a field finds nothing: write @field:\"\".".to_owned());
-            return Ok(self.node(Kind::Nothing));
+            self.add_note(|| "`\"\"` without a field finds nothing: write @field:\"\".".to_owned());
+            return Ok(self.node(NodeKind::Nothing));
         };
         let texts: Vec<_> = fields
             .iter()
@@ -196,7 +196,7 @@ impl Parser<'_> {
             return Err(self.reader.error(NEEDS_INDEXEMPTY));
         }
         self.reader.at = end;
-        Ok(self.node(Kind::Word { word: Vec::new(), stem: None }))
+        Ok(self.node(NodeKind::Word { word: Vec::new(), stem: None }))
     }
 
     /// `pre*`, `*suf`, `*in*`, with a word or a parameter; or a parameter alone.
@@ -204,7 +204,7 @@ impl Parser<'_> {
         let before = self.reader.eat("*");
         let word = self.word_or_param()?;
         let behind = self.reader.eat("*");
-        self.written_word(&word, Sought::Starred { before, behind })
+        self.word_node(&word, MatchMode::Starred { before, behind })
     }
 
     /// Parses a literal word, or a parameter as a single word.
@@ -214,7 +214,7 @@ impl Parser<'_> {
             self.reader.at += 1;
             let value = self.param()?;
             if value.iter().any(|&byte| is_separator(byte)) {
-                self.explain(|| {
+                self.add_note(|| {
                     format!(
                         "The parameter `{}` is looked for as one word, and texts are split at its \
                          blanks and punctuation. Write its words into the query.",
@@ -243,7 +243,7 @@ impl Parser<'_> {
         let signs_behind = &"%%%"[..signs];
         let why = format!("expected `{signs_behind}` behind the word; write \\% for the character");
         self.reader.expect(signs_behind, &why)?;
-        self.written_word(&word, Sought::Fuzzy(signs as u8))
+        self.word_node(&word, MatchMode::Fuzzy(signs as u8))
     }
 
     /// Whether `w'...'` starts at the cursor.
@@ -258,7 +258,7 @@ impl Parser<'_> {
     /// `w'...'`.
     fn wildcard(&mut self) -> Result<Node, QueryError> {
         let pattern = self.pattern()?;
-        Ok(self.node(Kind::Wildcard(normal_form(&pattern))))
+        Ok(self.node(NodeKind::Wildcard(normal_form(&pattern))))
     }
 
     /// Parses the pattern of a `w'...'` known to be terminated, keeping the pattern's own escapes.
@@ -311,7 +311,7 @@ impl Parser<'_> {
             Some(_) => {}
             None => self.unknown_field(&field)?,
         }
-        Ok(Some(Node::new(Kind::Missing { field })))
+        Ok(Some(Node::new(NodeKind::Missing { field })))
     }
 
     /// Rejects the feature `what` in dialect 1.
@@ -324,11 +324,11 @@ impl Parser<'_> {
     }
 
     /// Adds a note that a `-` directly after a word is a negation.
-    pub(super) fn note_glued_minus(&mut self) {
+    pub(super) fn note_hyphen_negation(&mut self) {
         let rest = self.reader.rest();
         let word = &rest[..take_word(rest).1];
         if !word.is_empty() {
-            self.explain(|| {
+            self.add_note(|| {
                 format!(
                     "The `-` before `{}` leaves out documents with that word. Put a blank in its \
                      place to look for both words.",

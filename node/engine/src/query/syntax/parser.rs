@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::ast::{Kind, Node, Query};
+use super::ast::{Node, NodeKind, Query};
 use super::error::QueryError;
 use super::reader::Reader;
 use super::schema::Schema;
@@ -20,7 +20,7 @@ const MAX_PARTS: usize = 50_000;
 
 /// Maximum bytes substituted from parameters. A short query could otherwise repeat a large
 /// parameter many times.
-const MAX_TAKEN: usize = 64 << 20;
+const MAX_PARAM_BYTES: usize = 64 << 20;
 
 /// Maximum notes per query.
 const MAX_NOTES: usize = 10;
@@ -49,7 +49,7 @@ impl Dialect {
 
 /// The options with which a query is parsed.
 #[derive(Clone, Copy)]
-pub(crate) struct Request<'a> {
+pub(crate) struct ParseOptions<'a> {
     /// DIALECT.
     pub(crate) dialect: Dialect,
     /// The fields of the index.
@@ -66,9 +66,9 @@ pub(crate) struct Request<'a> {
 }
 
 /// Parses a query.
-pub(crate) fn parse(text: &[u8], request: Request<'_>) -> Result<Query, QueryError> {
+pub(crate) fn parse(text: &[u8], request: ParseOptions<'_>) -> Result<Query, QueryError> {
     if text.len() > MAX_LEN {
-        return Err(QueryError::meaning(format!(
+        return Err(QueryError::semantic(format!(
             "The query has {} bytes, more than {MAX_LEN}: give long values as parameters (PARAMS)",
             text.len()
         )));
@@ -76,7 +76,7 @@ pub(crate) fn parse(text: &[u8], request: Request<'_>) -> Result<Query, QueryErr
     let mut parser = Parser {
         reader: Reader { text, at: 0 },
         request,
-        fields: request.in_fields.map(|names| known(names, request.schema)),
+        fields: request.in_fields.map(|names| known_fields(names, request.schema)),
         field_at: 0,
         in_field: false,
         depth: 0,
@@ -89,7 +89,7 @@ pub(crate) fn parse(text: &[u8], request: Request<'_>) -> Result<Query, QueryErr
 }
 
 /// Drops unknown and duplicate field names, since every query word scans this list.
-pub(super) fn known(names: &[Vec<u8>], schema: &dyn Schema) -> Arc<[Vec<u8>]> {
+pub(super) fn known_fields(names: &[Vec<u8>], schema: &dyn Schema) -> Arc<[Vec<u8>]> {
     let mut seen = BTreeSet::new();
     names
         .iter()
@@ -101,7 +101,7 @@ pub(super) fn known(names: &[Vec<u8>], schema: &dyn Schema) -> Arc<[Vec<u8>]> {
 /// The query parser.
 pub(super) struct Parser<'a> {
     pub(super) reader: Reader<'a>,
-    pub(super) request: Request<'a>,
+    pub(super) request: ParseOptions<'a>,
     /// The text fields in scope; `None` means all.
     pub(super) fields: Option<Arc<[Vec<u8>]>>,
     /// The offset of the `@` that was read last.
@@ -167,7 +167,7 @@ impl Parser<'_> {
     }
 
     /// Creates a node over the fields in scope.
-    pub(super) fn node(&self, kind: Kind) -> Node {
+    pub(super) fn node(&self, kind: NodeKind) -> Node {
         Node { fields: self.fields.clone(), ..Node::new(kind) }
     }
 
@@ -179,7 +179,7 @@ impl Parser<'_> {
         }
         let Some(value) = self.request.params.get(name) else {
             let name = super::error::quote(name);
-            return Err(QueryError::meaning(format!(
+            return Err(QueryError::semantic(format!(
                 "No such parameter `{name}`: give it with PARAMS, or write \\$ for the character"
             )));
         };
@@ -189,14 +189,14 @@ impl Parser<'_> {
     /// Copies a parameter's value, enforcing the substitution limit.
     pub(super) fn take_param(&mut self, value: &[u8]) -> Result<Vec<u8>, QueryError> {
         self.taken += value.len();
-        if self.taken > MAX_TAKEN {
+        if self.taken > MAX_PARAM_BYTES {
             return Err(self.reader.error("the query repeats its parameters too often"));
         }
         Ok(value.to_vec())
     }
 
     /// Adds a note on why the query may match nothing.
-    pub(super) fn explain(&mut self, note: impl FnOnce() -> String) {
+    pub(super) fn add_note(&mut self, note: impl FnOnce() -> String) {
         if self.notes.len() < MAX_NOTES {
             let note = note();
             if !self.notes.contains(&note) {
@@ -207,11 +207,11 @@ impl Parser<'_> {
 }
 
 /// Builds an intersection. `None` if all clauses were stop words.
-pub(super) fn all_of(mut parts: Vec<Node>, node: impl FnOnce(Kind) -> Node) -> Option<Node> {
-    if parts.len() > 1 { Some(node(Kind::And(parts))) } else { parts.pop() }
+pub(super) fn all_of(mut parts: Vec<Node>, node: impl FnOnce(NodeKind) -> Node) -> Option<Node> {
+    if parts.len() > 1 { Some(node(NodeKind::And(parts))) } else { parts.pop() }
 }
 
 /// Builds a union. `None` if all clauses were stop words.
-pub(super) fn any_of(mut parts: Vec<Node>, node: impl FnOnce(Kind) -> Node) -> Option<Node> {
-    if parts.len() > 1 { Some(node(Kind::Or(parts))) } else { parts.pop() }
+pub(super) fn any_of(mut parts: Vec<Node>, node: impl FnOnce(NodeKind) -> Node) -> Option<Node> {
+    if parts.len() > 1 { Some(node(NodeKind::Or(parts))) } else { parts.pop() }
 }

@@ -1,6 +1,6 @@
 //! Numeric, geo and vector ranges: `@field:[...]`.
 
-use super::ast::{Bound, Kind, Unit};
+use super::ast::{Bound, DistanceUnit, NodeKind};
 use super::error::QueryError;
 use super::parser::Parser;
 use super::schema::FieldKind;
@@ -10,7 +10,7 @@ const MAX_LATITUDE: f64 = 85.051_128_78;
 
 impl Parser<'_> {
     /// The value of a field in square brackets.
-    pub(super) fn range(&mut self, field: Vec<u8>) -> Result<Kind, QueryError> {
+    pub(super) fn range(&mut self, field: Vec<u8>) -> Result<NodeKind, QueryError> {
         self.reader.at += 1;
         self.skip_between();
         let mut ahead = self.reader;
@@ -53,11 +53,11 @@ impl Parser<'_> {
         self.reader.at += 1;
         self.expect_kind(&field, FieldKind::Numeric)?;
         if is_empty(min, max) {
-            self.explain(|| {
+            self.add_note(|| {
                 "No number lies in a range whose end is below its beginning.".to_owned()
             });
         }
-        Ok(Kind::Range { field, min, max })
+        Ok(NodeKind::Range { field, min, max })
     }
 
     /// Parses a geo filter's unit and closing bracket.
@@ -66,10 +66,10 @@ impl Parser<'_> {
         field: Vec<u8>,
         [lon, lat, radius]: [f64; 3],
         at: usize,
-    ) -> Result<Kind, QueryError> {
+    ) -> Result<NodeKind, QueryError> {
         let name =
             if self.reader.eat("$") { self.param()? } else { self.reader.take_name().to_vec() };
-        let Some(unit) = Unit::named(&name) else {
+        let Some(unit) = DistanceUnit::named(&name) else {
             return Err(self.reader.error("expected a unit here: m, km, mi or ft"));
         };
         self.reader.skip_blanks();
@@ -80,7 +80,7 @@ impl Parser<'_> {
             "the radius must be a number above 0"
         } else {
             self.expect_kind(&field, FieldKind::Geo)?;
-            return Ok(Kind::Geo { field, lon, lat, radius, unit });
+            return Ok(NodeKind::Geo { field, lon, lat, radius, unit });
         };
         Err(QueryError::syntax(self.reader.text, at, why))
     }

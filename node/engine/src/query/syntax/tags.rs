@@ -3,7 +3,7 @@
 //! A tag is the literal text between braces and `|`, trimmed. Only `|`, `}`, `{`, `$` and `*` need
 //! escaping or quoting.
 
-use super::ast::{Kind, TagValue};
+use super::ast::{NodeKind, TagValue};
 use super::error::{QueryError, quote};
 use super::operands::NEEDS_INDEXEMPTY;
 use super::parser::{Dialect, Parser};
@@ -17,7 +17,7 @@ const ANY: TagRules = TagRules { separator: None, case_sensitive: false };
 
 impl Parser<'_> {
     /// The value of a field in braces.
-    pub(super) fn tags(&mut self, field: Vec<u8>) -> Result<Kind, QueryError> {
+    pub(super) fn tags(&mut self, field: Vec<u8>) -> Result<NodeKind, QueryError> {
         self.reader.at += 1;
         self.expect_kind(&field, FieldKind::Tag(ANY))?;
         let found = self.request.schema.field(&field);
@@ -39,7 +39,7 @@ impl Parser<'_> {
             self.explain_tag(&field, &value, rules);
             values.push(value.map(|text| rules.case(text)));
             if self.reader.eat("}") {
-                return Ok(Kind::Tags { field, values });
+                return Ok(NodeKind::Tags { field, values });
             }
             self.reader.expect("|", "expected `|` or `}` behind the tag")?;
         }
@@ -133,7 +133,7 @@ impl Parser<'_> {
         let text = value.text();
         if let Some(separator) = rules.separator.filter(|separator| text.contains(separator)) {
             let separator = char::from(separator);
-            self.explain(|| {
+            self.add_note(|| {
                 let (field, tag) = (quote(field), quote(text));
                 format!(
                     "No tag of `{field}` has a `{separator}`, since the field is split there: write \
@@ -141,7 +141,7 @@ impl Parser<'_> {
                 )
             });
         } else if matches!(value, TagValue::Exact(_)) && text.trim_ascii() != text {
-            self.explain(|| format!("No tag has blanks around it, as `{}` has.", quote(text)));
+            self.add_note(|| format!("No tag has blanks around it, as `{}` has.", quote(text)));
         }
     }
 }

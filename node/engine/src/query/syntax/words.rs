@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::ast::{Kind, Node};
+use super::ast::{Node, NodeKind};
 use super::error::QueryError;
 use super::parser::{Parser, all_of, any_of};
 use super::schema::FieldKind;
@@ -11,7 +11,7 @@ use crate::query::text::words::{TextVersion, inner_spans, is_syllable, normal_fo
 
 /// How a word is matched.
 #[derive(Clone, Copy)]
-pub(super) enum Sought {
+pub(super) enum MatchMode {
     Whole,
     /// With a leading or trailing `*`.
     Starred {
@@ -25,10 +25,10 @@ pub(super) enum Sought {
 impl Parser<'_> {
     /// Tokenizes a query word and builds a node matching all its tokens. `None` if all are stop
     /// words.
-    pub(super) fn written_word(
+    pub(super) fn word_node(
         &mut self,
         written: &[u8],
-        sought: Sought,
+        sought: MatchMode,
     ) -> Result<Option<Node>, QueryError> {
         let analysis = self.request.analysis;
         if written.is_ascii() || analysis.version == TextVersion::Ascii {
@@ -43,8 +43,8 @@ impl Parser<'_> {
             let span = run[0].start..run[run.len() - 1].end;
             let sought = match sought {
                 // A CJK sequence already matches inside longer ones, so it needs no pattern.
-                _ if has_syllable(span.start) => Sought::Whole,
-                Sought::Starred { before, behind } => Sought::Starred {
+                _ if has_syllable(span.start) => MatchMode::Whole,
+                MatchMode::Starred { before, behind } => MatchMode::Starred {
                     before: before && span.start == 0,
                     behind: behind && span.end == written.len(),
                 },
@@ -52,33 +52,35 @@ impl Parser<'_> {
             };
             parts.extend(match run {
                 [_] => self.term(&written[span], sought)?,
-                _ => self.with_synonyms(&written[span.clone()], self.in_a_row(&written[span]))?,
+                _ => {
+                    self.with_synonyms(&written[span.clone()], self.phrase_node(&written[span]))?
+                }
             });
         }
         Ok(all_of(parts, |kind| self.node(kind)))
     }
 
     /// Builds a node matching the words of `text` as a phrase.
-    fn in_a_row(&self, text: &[u8]) -> Option<Node> {
+    fn phrase_node(&self, text: &[u8]) -> Option<Node> {
         let mut words: Vec<_> = self.request.analysis.words(text).collect();
         Some(self.node(match words.len() {
-            0 | 1 => Kind::Word { word: words.pop()?, stem: None },
-            _ => Kind::Phrase(words),
+            0 | 1 => NodeKind::Word { word: words.pop()?, stem: None },
+            _ => NodeKind::Phrase(words),
         }))
     }
 
-    fn term(&mut self, written: &[u8], sought: Sought) -> Result<Option<Node>, QueryError> {
+    fn term(&mut self, written: &[u8], sought: MatchMode) -> Result<Option<Node>, QueryError> {
         let (word, analysis) = (normal_form(written), self.request.analysis);
         let kind = match sought {
-            Sought::Fuzzy(distance) => Kind::Fuzzy { word, distance },
-            Sought::Starred { before: true, behind: true } => Kind::Infix(word),
-            Sought::Starred { before: true, .. } => Kind::Suffix(word),
-            Sought::Starred { behind: true, .. } => Kind::Prefix(word),
+            MatchMode::Fuzzy(distance) => NodeKind::Fuzzy { word, distance },
+            MatchMode::Starred { before: true, behind: true } => NodeKind::Infix(word),
+            MatchMode::Starred { before: true, .. } => NodeKind::Suffix(word),
+            MatchMode::Starred { behind: true, .. } => NodeKind::Prefix(word),
             _ if analysis.stop_words.contains(&word) => return Ok(None),
             _ => {
                 let stem =
                     self.stems(&word).then(|| analysis.language.stem(&word, analysis.version));
-                return self.with_synonyms(written, Some(self.node(Kind::Word { word, stem })));
+                return self.with_synonyms(written, Some(self.node(NodeKind::Word { word, stem })));
             }
         };
         Ok(Some(self.node(kind)))
@@ -100,7 +102,7 @@ impl Parser<'_> {
             // A long synonym may contain many words.
             (0..=synonym.len() / 16).try_for_each(|_| self.count_part())?;
             if seen.insert(synonym) {
-                parts.extend(self.in_a_row(synonym));
+                parts.extend(self.phrase_node(synonym));
             }
         }
         Ok(any_of(parts, |kind| self.node(kind)))

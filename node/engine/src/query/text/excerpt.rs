@@ -49,12 +49,16 @@ impl<'a> Marked<'a> {
 
     /// Returns an upper bound on the word list's size, assuming one byte and one separator per
     /// word.
-    pub(crate) fn most_memory_bytes(text: &[u8]) -> u64 {
+    pub(crate) fn max_memory_bytes(text: &[u8]) -> u64 {
         (text.len().div_ceil(2) * size_of::<(Range<usize>, bool)>()) as u64
     }
 
-    /// Returns an upper bound on the output size of [`Marked::show`].
-    pub(crate) fn most_bytes(&self, tags: Option<Tags<'_>>, summary: Option<Summary<'_>>) -> u64 {
+    /// Returns an upper bound on the output size of [`Marked::render`].
+    pub(crate) fn max_output_bytes(
+        &self,
+        tags: Option<Tags<'_>>,
+        summary: Option<Summary<'_>>,
+    ) -> u64 {
         let beside = tags.map_or(0, |tags| tags.open.len() + tags.close.len())
             + summary.map_or(0, |summary| summary.separator.len());
         let matches = self.words.iter().filter(|(_, is_match)| *is_match).count() as u64;
@@ -62,7 +66,7 @@ impl<'a> Marked<'a> {
     }
 
     /// The text with tags around its matches, or its summary, or both.
-    pub(crate) fn show(&self, tags: Option<Tags<'_>>, summary: Option<Summary<'_>>) -> Vec<u8> {
+    pub(crate) fn render(&self, tags: Option<Tags<'_>>, summary: Option<Summary<'_>>) -> Vec<u8> {
         let mut out = Vec::new();
         let Some(summary) = summary.filter(|_| !self.words.is_empty()) else {
             self.push(0..self.text.len(), &self.words, tags, &mut out);
@@ -135,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn matches_are_marked_and_summaries_lie_around_them() {
+    fn highlights_and_summarizes_matches() {
         let terms = BTreeSet::from([b"fox".to_vec(), stem_term(b"jump")]);
         let tags = Some(Tags { open: b"[", close: b"]" });
         let summary = |fragments, words| Some(Summary { fragments, words, separator: b"|" });
@@ -155,9 +159,9 @@ mod tests {
                 Some(Language::default()),
                 TextVersion::Unicode,
             );
-            let shown = marked.show(tags, summary);
+            let shown = marked.render(tags, summary);
             assert_eq!(String::from_utf8_lossy(&shown), wanted);
-            assert!(shown.len() as u64 <= marked.most_bytes(tags, summary));
+            assert!(shown.len() as u64 <= marked.max_output_bytes(tags, summary));
         }
     }
 }

@@ -119,7 +119,7 @@ mod tests {
 
     /// Stems are replicated state, so a stemmer upgrade must not change them unnoticed.
     #[test]
-    fn stems_stay_what_they_are() {
+    fn stems_are_stable() {
         let rows = [
             (Language::English, "running", "run"),
             (Language::English, "hiring", "hire"),

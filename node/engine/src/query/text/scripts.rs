@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_stand_in_order_and_apart() {
+    fn runs_are_sorted_and_disjoint() {
         assert!(RUNS.iter().all(|run| run.0 <= run.1));
         assert!(RUNS.windows(2).all(|pair| pair[0].1 < pair[1].0));
     }

@@ -11,15 +11,15 @@ const BITS: u32 = 14;
 const WORD_BYTES: usize = 13;
 
 thread_local! {
-    static STEMS: RefCell<Stems> = RefCell::new(Stems(vec![[0; 2]; 1 << BITS]));
+    static STEMS: RefCell<StemCache> = RefCell::new(StemCache(vec![[0; 2]; 1 << BITS]));
 }
 
 /// Each slot packs a word with its length, language and version, and likewise its stem. No result
 /// depends on the cache.
-pub(super) struct Stems(Vec<[u128; 2]>);
+pub(super) struct StemCache(Vec<[u128; 2]>);
 
-impl Stems {
-    pub(super) fn with(work: impl FnOnce(&mut Stems)) {
+impl StemCache {
+    pub(super) fn with(work: impl FnOnce(&mut StemCache)) {
         STEMS.with_borrow_mut(work);
     }
 

@@ -29,7 +29,7 @@ impl<'a> Synonyms<'a> {
 
     /// Each term with each of its groups, in order.
     pub(crate) fn pairs(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        self.behind(vec![BY_TERM]).filter_map(|line| {
+        self.lines_with_prefix(vec![BY_TERM]).filter_map(|line| {
             let tab = memchr::memchr(b'\t', line)?;
             Some((&line[..tab], &line[tab + 1..]))
         })
@@ -37,13 +37,13 @@ impl<'a> Synonyms<'a> {
 
     /// Returns the terms of all groups containing `word`, including duplicates.
     pub(crate) fn of(self, word: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let groups = self.behind([&[BY_TERM], word, b"\t"].concat());
-        groups.flat_map(move |group| self.behind([&[BY_GROUP], group, b"\t"].concat()))
+        let groups = self.lines_with_prefix([&[BY_TERM], word, b"\t"].concat());
+        groups.flat_map(move |group| self.lines_with_prefix([&[BY_GROUP], group, b"\t"].concat()))
     }
 
     /// Returns a group followed by its terms that `fewer` lacks. None unless `fewer` is a strict
     /// subset.
-    pub(crate) fn beyond(self, fewer: Synonyms<'a>) -> Option<Vec<&'a [u8]>> {
+    pub(crate) fn missing_from(self, fewer: Synonyms<'a>) -> Option<Vec<&'a [u8]>> {
         let [own, others]: [BTreeSet<_>; 2] = [self, fewer].map(|it| it.pairs().collect());
         let &(_, group) = own.difference(&others).next().filter(|_| own.is_superset(&others))?;
         let terms = own.difference(&others).filter(|pair| pair.1 == group).map(|pair| pair.0);
@@ -51,7 +51,7 @@ impl<'a> Synonyms<'a> {
     }
 
     /// Returns the remainder of each line that starts with `head`.
-    fn behind(self, head: Vec<u8>) -> impl Iterator<Item = &'a [u8]> {
+    fn lines_with_prefix(self, head: Vec<u8>) -> impl Iterator<Item = &'a [u8]> {
         let (lines, mut low, mut high) = (self.0, 0, self.0.len());
         while low < high {
             let middle = low.midpoint(high);

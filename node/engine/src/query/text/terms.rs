@@ -1,7 +1,7 @@
 //! Extracts index terms from text.
 
 use super::language::Language;
-use super::stems::Stems;
+use super::stems::StemCache;
 use super::stop_words::StopWords;
 use super::words::{TextVersion, head_of, read_word_at, spans, word_at};
 
@@ -11,7 +11,7 @@ pub(crate) const STEM_MARK: u8 = 1;
 
 /// Position gap between a field's values, such as a JSON array's strings, so that phrases do not
 /// span them.
-const GAP: u32 = 100;
+const POSITION_GAP: u32 = 100;
 
 /// An index's text analysis settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,10 +61,10 @@ impl Terms {
     /// Adds a text. `stemmed` is false for a field with NOSTEM.
     pub(crate) fn add(&mut self, text: &[u8], analysis: &Analysis, stemmed: bool) {
         if self.next > 0 {
-            self.next = self.next.saturating_add(GAP);
+            self.next = self.next.saturating_add(POSITION_GAP);
         }
         let (language, mut stem) = (self.language.unwrap_or(analysis.language), vec![STEM_MARK]);
-        Stems::with(|stems| {
+        StemCache::with(|stems| {
             let mut word = Vec::new();
             for span in spans(text, analysis.version) {
                 read_word_at(text, span, &mut word);
@@ -75,10 +75,10 @@ impl Terms {
                     stem.truncate(1);
                     stems.push(&word, (language, analysis.version), &mut stem);
                     if stem[1..] != *word {
-                        self.note(&stem);
+                        self.push_occurrence(&stem);
                     }
                 }
-                self.note(&word);
+                self.push_occurrence(&word);
                 self.len = self.len.saturating_add(1);
                 self.next = self.next.saturating_add(1);
             }
@@ -90,7 +90,7 @@ impl Terms {
         self.occurrences.push(Occurrence { head: 0, rest: 0, position: 0 });
     }
 
-    fn note(&mut self, term: &[u8]) {
+    fn push_occurrence(&mut self, term: &[u8]) {
         let mut rest = 0;
         if let Some(bytes @ [_, ..]) = term.get(size_of::<u64>()..) {
             rest = (self.rests.len() + 1) as u32;
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_one_field_stand_apart_and_nostem_keeps_words_only() {
+    fn values_have_position_gaps_and_nostem_skips_stems() {
         let mut terms = Terms::default();
         terms.add(b"running late", &Analysis::default(), false);
         terms.add(b"late again", &Analysis::default(), false);

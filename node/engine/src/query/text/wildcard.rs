@@ -95,7 +95,7 @@ impl Pattern {
     }
 
     /// Returns the literal prefix of every match, which bounds the term range to scan.
-    pub(crate) fn beginning(&self) -> Vec<u8> {
+    pub(crate) fn literal_prefix(&self) -> Vec<u8> {
         let mut beginning = Vec::new();
         for place in &self.places {
             match place {
@@ -188,8 +188,8 @@ mod tests {
     }
 
     #[test]
-    fn matches_begin_with_what_stands_before_the_first_wildcard() {
-        assert_eq!(Pattern::new(r"é\*a?b".as_bytes()).beginning(), "é*a".as_bytes());
-        assert_eq!(Pattern::new(b"*a").beginning(), b"");
+    fn literal_prefix_ends_at_first_wildcard() {
+        assert_eq!(Pattern::new(r"é\*a?b".as_bytes()).literal_prefix(), "é*a".as_bytes());
+        assert_eq!(Pattern::new(b"*a").literal_prefix(), b"");
     }
 }

@@ -20,7 +20,7 @@ pub(crate) enum TextVersion {
 }
 
 /// Longer words are truncated, both when indexing and in queries.
-pub(crate) const MAX_WORD: usize = 255;
+pub(crate) const MAX_WORD_BYTES: usize = 255;
 
 /// Whether this byte separates words.
 pub(crate) fn is_separator(byte: u8) -> bool {
@@ -87,7 +87,7 @@ pub(crate) fn word_at(text: &[u8], span: Range<usize>) -> Vec<u8> {
 /// Like [`word_at`], but reuses a buffer, which avoids an allocation for most words.
 #[inline]
 pub(crate) fn read_word_at(text: &[u8], span: Range<usize>, word: &mut Vec<u8>) {
-    let mut is_plain = span.len() <= MAX_WORD;
+    let mut is_plain = span.len() <= MAX_WORD_BYTES;
     word.clear();
     word.extend(text[span.clone()].iter().map(|byte| {
         is_plain &= byte.is_ascii() && *byte != b'\\';
@@ -128,13 +128,14 @@ pub(crate) fn head_of(word: &[u8]) -> u64 {
     }
 }
 
-/// Lowercases a word and truncates it to [`MAX_WORD`].
+/// Lowercases a word and truncates it to [`MAX_WORD_BYTES`].
 pub(crate) fn normal_form(word: &[u8]) -> Vec<u8> {
     let mut word = lower_case(word);
-    if word.len() > MAX_WORD {
+    if word.len() > MAX_WORD_BYTES {
         // Truncate at a character boundary.
         let begins = |at: &usize| word[*at] & 0b1100_0000 != 0b1000_0000;
-        let end = (MAX_WORD - 3..=MAX_WORD).rev().find(begins).unwrap_or(MAX_WORD);
+        let end =
+            (MAX_WORD_BYTES - 3..=MAX_WORD_BYTES).rev().find(begins).unwrap_or(MAX_WORD_BYTES);
         word.truncate(end);
     }
     word
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn punctuation_separates_unless_a_backslash_stands_before_it() {
+    fn punctuation_separates_unless_escaped() {
         let rows: [(&str, &[&str]); 15] = [
             ("“tea’s”—hot…\u{a0}☕\u{fe0f}now👩\u{200d}💻", &["tea", "s", "hot", "now"]),
             ("iPhone手机。お茶", &["iPhone", "手", "机", "お", "茶"]),

@@ -11,18 +11,18 @@ use super::{MAX_DEPTH, Settings};
 
 pub(super) fn decode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua::Result<Value> {
     if call.args.len() != 1 {
-        return Err(call.bad(1, "expected 1 argument"));
+        return Err(call.arg_error(1, "expected 1 argument"));
     }
     let text = call.string(1)?;
     let text = text.as_bytes();
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return Err(fail(call.lua, "JSON parser does not support UTF-16 or UTF-32"));
     }
-    call.context.spent(text.len())?;
+    call.context.check_if_large(text.len())?;
     let mut decoder =
         Decoder { call, lua: call.lua, settings, mark, text: &text, at: 0, unasked: 0 };
     // An empty list takes two bytes in JSON, and some 80 in Lua.
-    call.context.unlimited(call.lua, 40 * text.len() + 1024, || {
+    call.context.without_memory_limit(call.lua, 40 * text.len() + 1024, || {
         let token = decoder.next();
         let value = decoder.value(token, 0)?;
         match decoder.next() {
@@ -59,7 +59,7 @@ enum Token<'a> {
 }
 
 /// A token and its offset. For an invalid token, the offset of the error.
-type Placed<'a> = (usize, Token<'a>);
+type LocatedToken<'a> = (usize, Token<'a>);
 
 impl<'a> Decoder<'a> {
     /// Returns the byte at `at`, or NUL past the end, as in C.
@@ -67,7 +67,7 @@ impl<'a> Decoder<'a> {
         self.text.get(at).copied().unwrap_or(0)
     }
 
-    fn unexpected(&self, wanted: &str, (at, token): &Placed<'_>) -> mlua::Error {
+    fn unexpected(&self, wanted: &str, (at, token): &LocatedToken<'_>) -> mlua::Error {
         let found = match token {
             Token::ObjectBegin => "T_OBJ_BEGIN",
             Token::ObjectEnd => "T_OBJ_END",
@@ -86,7 +86,7 @@ impl<'a> Decoder<'a> {
         fail(self.lua, text)
     }
 
-    fn next(&mut self) -> Placed<'a> {
+    fn next(&mut self) -> LocatedToken<'a> {
         while matches!(self.byte(self.at), b' ' | b'\t' | b'\n' | b'\r') {
             self.at += 1;
         }
@@ -119,7 +119,7 @@ impl<'a> Decoder<'a> {
         (at, token)
     }
 
-    fn string(&mut self) -> Placed<'a> {
+    fn string(&mut self) -> LocatedToken<'a> {
         let start = self.at;
         self.at += 1;
         let text: &'a [u8] = self.text;
@@ -186,7 +186,7 @@ impl<'a> Decoder<'a> {
         Some((char::from_u32(character)?, 12))
     }
 
-    fn value(&mut self, token: Placed<'a>, depth: usize) -> mlua::Result<Value> {
+    fn value(&mut self, token: LocatedToken<'a>, depth: usize) -> mlua::Result<Value> {
         self.unasked += 1;
         if self.unasked == 16384 {
             self.unasked = 0;

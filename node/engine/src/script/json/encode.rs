@@ -9,12 +9,12 @@ use super::{InvalidNumbers, MAX_DEPTH, Settings};
 
 pub(super) fn encode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua::Result<LuaString> {
     if call.args.len() != 1 {
-        return Err(call.bad(1, "expected 1 argument"));
+        return Err(call.arg_error(1, "expected 1 argument"));
     }
     let mut encoder = Encoder { call, settings, mark, out: Vec::new(), unasked: 0 };
     encoder.value(call.get(1), 0)?;
     let out = encoder.out;
-    call.context.unlimited(call.lua, out.len(), || call.lua.create_string(&out))
+    call.context.without_memory_limit(call.lua, out.len(), || call.lua.create_string(&out))
 }
 
 struct Encoder<'a> {
@@ -54,7 +54,7 @@ impl Encoder<'_> {
             null if *null == Value::NULL => self.out.extend_from_slice(b"null"),
             other => return Err(self.fail(other, "type not supported")),
         }
-        self.call.context.room_for(self.out.len())
+        self.call.context.check_memory(self.out.len())
     }
 
     fn string(&mut self, bytes: &[u8]) {

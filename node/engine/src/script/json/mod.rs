@@ -67,20 +67,27 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
 
 /// The settings of a `cjson.new()` instance. `None` for the global module, whose settings are per
 /// user.
-type Own = Option<Arc<Mutex<Settings>>>;
+type InstanceSettings = Option<Arc<Mutex<Settings>>>;
 
-fn module(lua: &Lua, context: &Arc<Context>, mark: &Table, settings: &Own) -> mlua::Result<Table> {
+fn module(
+    lua: &Lua,
+    context: &Arc<Context>,
+    mark: &Table,
+    settings: &InstanceSettings,
+) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
     let (of_encode, set) = (mark.clone(), settings.clone());
-    let encode = move |call: &Call<'_>| encode::encode(call, &of_encode, copy_of(call, &set));
+    let encode =
+        move |call: &Call<'_>| encode::encode(call, &of_encode, current_settings(call, &set));
     cjson.raw_set("encode", native(lua, context, encode)?)?;
     let (of_decode, set) = (mark.clone(), settings.clone());
-    let decode = move |call: &Call<'_>| decode::decode(call, &of_decode, copy_of(call, &set));
+    let decode =
+        move |call: &Call<'_>| decode::decode(call, &of_decode, current_settings(call, &set));
     cjson.raw_set("decode", native(lua, context, decode)?)?;
     for (name, set) in SETTERS {
         let settings = settings.clone();
         let change = move |call: &Call<'_>| {
-            let mut changed = copy_of(call, &settings);
+            let mut changed = current_settings(call, &settings);
             let answer = set(call, &mut changed)?;
             match &settings {
                 Some(own) => *own.lock() = changed,
@@ -100,7 +107,7 @@ fn module(lua: &Lua, context: &Arc<Context>, mark: &Table, settings: &Own) -> ml
 }
 
 /// Copies the settings, so that no lock is held while Lua runs: a finalizer might take it too.
-fn copy_of(call: &Call<'_>, settings: &Own) -> Settings {
+fn current_settings(call: &Call<'_>, settings: &InstanceSettings) -> Settings {
     settings.as_ref().map_or_else(|| call.context.json(), |own| *own.lock())
 }
 
@@ -109,7 +116,7 @@ type Setter = fn(&Call<'_>, &mut Settings) -> mlua::Result<MultiValue>;
 /// Each setter applies its arguments and returns the current values.
 const SETTERS: &[(&str, Setter)] = &[
     ("encode_sparse_array", |call, settings| {
-        most_arguments(call, 3)?;
+        check_max_args(call, 3)?;
         switch(call, 1, &mut settings.sparse_as_object)?;
         integer(call, 2, 0, i32::MAX, &mut settings.sparse_ratio)?;
         integer(call, 3, 0, i32::MAX, &mut settings.sparse_safe)?;
@@ -130,7 +137,7 @@ const SETTERS: &[(&str, Setter)] = &[
     ("decode_invalid_numbers", |call, settings| one_switch(call, &mut settings.decode_invalid)),
     ("decode_array_with_array_mt", |call, settings| one_switch(call, &mut settings.mark_lists)),
     ("encode_invalid_numbers", |call, settings| {
-        most_arguments(call, 1)?;
+        check_max_args(call, 1)?;
         settings.encode_invalid = match call.get(1) {
             Value::Nil => settings.encode_invalid,
             Value::Boolean(false) => InvalidNumbers::Refused,
@@ -150,9 +157,9 @@ const SETTERS: &[(&str, Setter)] = &[
     }),
 ];
 
-fn most_arguments(call: &Call<'_>, most: usize) -> mlua::Result<()> {
+fn check_max_args(call: &Call<'_>, most: usize) -> mlua::Result<()> {
     if call.args.len() > most {
-        return Err(call.bad(most + 1, "found too many arguments"));
+        return Err(call.arg_error(most + 1, "found too many arguments"));
     }
     Ok(())
 }
@@ -161,7 +168,7 @@ fn integer(call: &Call<'_>, n: usize, min: i32, max: i32, setting: &mut i32) -> 
     if !call.get(n).is_nil() {
         let value = call.integer(n)? as i32;
         if !(min..=max).contains(&value) {
-            return Err(call.bad(1, &format!("expected integer between {min} and {max}")));
+            return Err(call.arg_error(1, &format!("expected integer between {min} and {max}")));
         }
         *setting = value;
     }
@@ -169,7 +176,7 @@ fn integer(call: &Call<'_>, n: usize, min: i32, max: i32, setting: &mut i32) -> 
 }
 
 fn one_integer(call: &Call<'_>, min: i32, max: i32, setting: &mut i32) -> mlua::Result<MultiValue> {
-    most_arguments(call, 1)?;
+    check_max_args(call, 1)?;
     integer(call, 1, min, max, setting)?;
     Ok(MultiValue::from_vec(vec![Value::Integer((*setting).into())]))
 }
@@ -188,11 +195,11 @@ fn switch(call: &Call<'_>, n: usize, setting: &mut bool) -> mlua::Result<()> {
 }
 
 fn one_switch(call: &Call<'_>, setting: &mut bool) -> mlua::Result<MultiValue> {
-    most_arguments(call, 1)?;
+    check_max_args(call, 1)?;
     switch(call, 1, setting)?;
     Ok(MultiValue::from_vec(vec![Value::Boolean(*setting)]))
 }
 
 fn invalid_option(call: &Call<'_>, option: &[u8]) -> mlua::Error {
-    call.bad(1, &format!("invalid option '{}'", String::from_utf8_lossy(option)))
+    call.arg_error(1, &format!("invalid option '{}'", String::from_utf8_lossy(option)))
 }

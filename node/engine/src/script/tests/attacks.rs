@@ -3,14 +3,14 @@
 
 use cairn_protocol::resp::Proto;
 
-use super::super::Machine;
-use super::{MEMORY_LIMIT_BYTES, Server, eval};
+use super::super::LuaVm;
+use super::{MEMORY_LIMIT_BYTES, TestHost, eval};
 
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL...";
 
 #[test]
 #[ignore = "slow"]
-fn whatever_a_script_tries_it_ends() {
+fn hostile_scripts_terminate() {
     super::on_a_nodes_stack(run_attacks);
 }
 
@@ -157,7 +157,7 @@ fn run_attacks() {
             ":0",
         ),
     ];
-    end(&rows, 4000);
+    assert_terminates(&rows, 4000);
 }
 
 #[test]
@@ -167,11 +167,11 @@ fn patterns_that_would_take_forever_end() {
         ("return ('a'):rep(1e5):find(('.-'):rep(100) .. 'b')", KILLED),
         ("return ('('):rep(1e5):match('%b()')", KILLED),
     ];
-    end(&rows, 20);
+    assert_terminates(&rows, 20);
 }
 
-fn end(rows: &[(&str, &str)], checks: usize) {
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+fn assert_terminates(rows: &[(&str, &str)], checks: usize) {
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     let mut wrong = String::new();
     for (script, begins) in rows {
         server.checks_left = checks;
@@ -188,8 +188,8 @@ fn end(rows: &[(&str, &str)], checks: usize) {
 
 #[test]
 #[ignore = "slow"]
-fn memory_is_given_back() {
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+fn memory_is_released() {
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     // Each script uses most of the memory limit.
     for round in 0..8 {
         let script = format!("local s = ('{round}'):rep(4e7) return #s");
@@ -199,8 +199,8 @@ fn memory_is_given_back() {
 }
 
 #[test]
-fn more_scripts_than_are_kept_all_run() {
-    let (mut machine, mut server) = (Machine::new(4 << 20), Server::new());
+fn scripts_run_after_cache_overflow() {
+    let (mut machine, mut server) = (LuaVm::new(4 << 20), TestHost::new());
     for i in 0..3000 {
         let script = format!("return {i}");
         let reply = eval(&mut machine, &mut server, script.as_bytes(), Proto::Resp2);

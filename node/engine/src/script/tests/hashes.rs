@@ -1,6 +1,6 @@
 //! Lua's string hash. Colliding keys are stored in insertion order, so `pairs` reveals collisions.
 
-use super::answer;
+use super::eval_fresh;
 
 #[test]
 fn strings_that_differ_in_a_few_bytes_do_not_collide() {
@@ -15,7 +15,7 @@ fn strings_that_differ_in_a_few_bytes_do_not_collide() {
              end
              return neighbours"
         );
-        let reply = answer(&script);
+        let reply = eval_fresh(&script);
         let neighbours: u32 =
             reply.trim_matches(|c: char| !c.is_ascii_digit()).parse().expect(&reply);
         assert!(neighbours < 500, "{neighbours} of 2000 keys of {len} bytes");
@@ -24,10 +24,10 @@ fn strings_that_differ_in_a_few_bytes_do_not_collide() {
 
 /// The order is that of redis-server 8.8.
 #[test]
-fn long_keys_stand_in_the_order_that_redis_has() {
+fn long_key_order_matches_redis() {
     let script = "local t, order = {}, ''
                   for i = 0, 9 do t[i .. ('x'):rep(63)] = i end
                   for _, i in pairs(t) do order = order .. i end
                   return order";
-    assert_eq!(answer(script), "$10\\r\\n8967014523\\r\\n");
+    assert_eq!(eval_fresh(script), "$10\\r\\n8967014523\\r\\n");
 }

@@ -2,11 +2,11 @@
 
 use cairn_protocol::resp::{Argv, Proto};
 
-use super::super::{Flags, Function, Machine, Script};
-use super::{MEMORY_LIMIT_BYTES, Server, escaped};
+use super::super::{Flags, Function, LuaVm, Script};
+use super::{MEMORY_LIMIT_BYTES, TestHost, escaped};
 
 #[test]
-fn libraries_are_refused_in_redis_words() {
+fn library_errors_match_redis() {
     let rows = [
         ("x", "ERR Missing library metadata"),
         ("#!lua", "ERR Invalid library metadata"),
@@ -81,7 +81,7 @@ fn libraries_are_refused_in_redis_words() {
             "ERR Error registering functions: ERR user_function:2: Attempt to modify a readonly table",
         ),
     ];
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     for (code, error) in rows {
         let loaded = machine.load_library(&mut server, &Script::new(code.as_bytes()));
         assert_eq!(loaded, Err(error.to_owned()), "{code}");
@@ -106,7 +106,7 @@ redis.register_function('registers_late', function()
 
 #[test]
 fn functions_are_registered_and_called() {
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     let library = Script::new(LIBRARY);
     // A script's keys must not be seen by functions.
     super::eval(&mut machine, &mut server, b"return KEYS", Proto::Resp2);
@@ -162,11 +162,11 @@ fn functions_are_registered_and_called() {
     let sees_keys = call(&mut machine, &mut server, &library, "loads");
     assert!(sees_keys.contains("nonexistent global variable 'KEYS'"), "{sees_keys}");
     // Another interpreter loads the library on demand.
-    let mut other = Machine::new(MEMORY_LIMIT_BYTES);
+    let mut other = LuaVm::new(MEMORY_LIMIT_BYTES);
     assert_eq!(call(&mut other, &mut server, &library, "format"), "$1\\r\\n3\\r\\n");
 }
 
-fn call(machine: &mut Machine, server: &mut Server, library: &Script<'_>, name: &str) -> String {
+fn call(machine: &mut LuaVm, server: &mut TestHost, library: &Script<'_>, name: &str) -> String {
     let mut out = Vec::new();
     let (keys, args) = ([&b"a"[..]], [&b"b"[..]]);
     let (keys, args) = (Argv::from(&keys), Argv::from(&args));

@@ -8,25 +8,25 @@ mod random_bytes;
 use cairn_protocol::command::{AnsweredBy, lookup};
 use cairn_protocol::resp::{Argv, Proto};
 
-use super::{Host, Machine, Script};
-use crate::commands::test::Bench;
+use super::{Host, LuaVm, Script};
+use crate::commands::test::TestEngine;
 
 pub(super) const MEMORY_LIMIT_BYTES: usize = 64 << 20;
 
 /// A test host with its own engine and a budget of cancellation polls.
-pub(super) struct Server {
-    bench: Bench,
+pub(super) struct TestHost {
+    bench: TestEngine,
     pub(super) checks_left: usize,
     pub(super) log: Vec<(i64, String)>,
 }
 
-impl Server {
-    pub(super) fn new() -> Server {
-        Server { bench: Bench::new(), checks_left: usize::MAX, log: Vec::new() }
+impl TestHost {
+    pub(super) fn new() -> TestHost {
+        TestHost { bench: TestEngine::new(), checks_left: usize::MAX, log: Vec::new() }
     }
 }
 
-impl Host for Server {
+impl Host for TestHost {
     fn call(&mut self, argv: Argv<'_>, proto: Proto, out: &mut Vec<u8>) {
         let words: Vec<&[u8]> = argv.iter().collect();
         let error = match lookup(words[0]) {
@@ -35,7 +35,7 @@ impl Host for Server {
                 "Wrong number of args calling Redis command from script"
             }
             Some(spec) if spec.answered_by != AnsweredBy::Server => {
-                self.bench.speak(proto);
+                self.bench.set_proto(proto);
                 return out.extend_from_slice(&self.bench.run(&words));
             }
             _ => match &words[0].to_ascii_lowercase()[..] {
@@ -69,8 +69,8 @@ impl Host for Server {
 }
 
 pub(super) fn eval(
-    machine: &mut Machine,
-    server: &mut Server,
+    machine: &mut LuaVm,
+    server: &mut TestHost,
     script: &[u8],
     proto: Proto,
 ) -> String {
@@ -82,9 +82,9 @@ pub(super) fn eval(
 }
 
 /// Runs a script in a fresh interpreter, and returns the RESP2 reply.
-pub(super) fn answer(script: &str) -> String {
-    let mut machine = Machine::new(MEMORY_LIMIT_BYTES);
-    eval(&mut machine, &mut Server::new(), script.as_bytes(), Proto::Resp2)
+pub(super) fn eval_fresh(script: &str) -> String {
+    let mut machine = LuaVm::new(MEMORY_LIMIT_BYTES);
+    eval(&mut machine, &mut TestHost::new(), script.as_bytes(), Proto::Resp2)
 }
 
 fn escaped(bytes: &[u8]) -> String {
@@ -117,7 +117,7 @@ fn on_a_nodes_stack(test: fn()) {
 }
 
 fn compare_with_recorded_replies() {
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     let (mut wrong, mut rows) = (String::new(), 0);
     let mut lines = include_str!("redis.txt").lines().peekable();
     while let Some(line) = lines.next() {
@@ -142,17 +142,17 @@ fn compare_with_recorded_replies() {
 }
 
 #[test]
-fn machines_move_between_threads() {
-    let mut machine = Machine::new(MEMORY_LIMIT_BYTES);
+fn interpreter_is_send() {
+    let mut machine = LuaVm::new(MEMORY_LIMIT_BYTES);
     let reply = std::thread::spawn(move || {
-        eval(&mut machine, &mut Server::new(), b"return 1", Proto::Resp2)
+        eval(&mut machine, &mut TestHost::new(), b"return 1", Proto::Resp2)
     });
     assert_eq!(reply.join().unwrap(), ":1\\r\\n");
 }
 
 #[test]
 fn settings_of_cjson_outlast_their_script() {
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     let mut run = |script: &str| eval(&mut machine, &mut server, script.as_bytes(), Proto::Resp2);
     assert_eq!(run("return cjson.encode_number_precision(3)"), ":3\\r\\n");
     assert_eq!(run("return cjson.encode(1/3)"), "$5\\r\\n0.333\\r\\n");
@@ -161,8 +161,8 @@ fn settings_of_cjson_outlast_their_script() {
 
 #[test]
 fn scripts_leave_nothing_behind() {
-    let mut machine = Machine::new(MEMORY_LIMIT_BYTES);
-    let mut server = Server::new();
+    let mut machine = LuaVm::new(MEMORY_LIMIT_BYTES);
+    let mut server = TestHost::new();
     let mut run = |script: &str| eval(&mut machine, &mut server, script.as_bytes(), Proto::Resp2);
     for script in [
         "local own = cjson.new() own.encode_max_depth(1) own.encode_number_precision(3)",
@@ -195,21 +195,21 @@ fn scripts_leave_nothing_behind() {
 
 #[test]
 fn the_host_gets_what_is_logged() {
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     let script = b"redis.log(redis.LOG_WARNING, 'a', 1, nil, 'b') redis.log(0, 'c')";
     assert_eq!(eval(&mut machine, &mut server, script, Proto::Resp2), "$-1\\r\\n");
     assert_eq!(server.log, [(3, "a 1 b".to_owned()), (0, "c".to_owned())]);
 }
 
 #[test]
-fn scripts_learn_what_their_user_may_do() {
+fn acl_check_cmd_reports_permissions() {
     let script = "return {redis.acl_check_cmd('get', 'a'), redis.acl_check_cmd('flushall')}";
-    assert_eq!(answer(script), "*2\\r\\n:1\\r\\n$-1\\r\\n");
+    assert_eq!(eval_fresh(script), "*2\\r\\n:1\\r\\n$-1\\r\\n");
 }
 
 #[test]
-fn a_panic_ends_the_script_and_not_the_machine() {
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+fn interpreter_survives_a_panic() {
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     struct Panics;
@@ -234,8 +234,8 @@ fn a_panic_ends_the_script_and_not_the_machine() {
 }
 
 #[test]
-fn compiling_says_what_is_wrong() {
-    let mut machine = Machine::new(MEMORY_LIMIT_BYTES);
+fn compile_reports_syntax_errors() {
+    let mut machine = LuaVm::new(MEMORY_LIMIT_BYTES);
     assert_eq!(machine.compile(&Script::new(b"return 1")), Ok(()));
     let wrong = "ERR Error compiling script (new function): user_script:1: unexpected symbol near \
                  '<eof>'";

@@ -2,13 +2,13 @@
 
 use cairn_protocol::resp::{Argv, Proto};
 
-use super::super::{Machine, Script};
-use super::{MEMORY_LIMIT_BYTES, Server, escaped};
+use super::super::{LuaVm, Script};
+use super::{MEMORY_LIMIT_BYTES, TestHost, escaped};
 
 /// A small generator, so that a failure can be run again.
-struct Draws(u64);
+struct Lcg(u64);
 
-impl Draws {
+impl Lcg {
     fn next(&mut self, below: usize) -> usize {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -55,7 +55,7 @@ impl Draws {
     }
 }
 
-fn run(machine: &mut Machine, server: &mut Server, script: &str, args: &[&[u8]]) -> String {
+fn run(machine: &mut LuaVm, server: &mut TestHost, script: &str, args: &[&[u8]]) -> String {
     let mut out = Vec::new();
     let script = Script::new(script.as_bytes());
     machine.run(server, &script, Argv::EMPTY, Argv::from(args), Proto::Resp2, &mut out);
@@ -63,7 +63,7 @@ fn run(machine: &mut Machine, server: &mut Server, script: &str, args: &[&[u8]])
 }
 
 #[test]
-fn what_is_written_is_read_back() {
+fn json_and_msgpack_round_trip() {
     const SAME: &str = "
         local function same(a, b)
             if type(a) ~= 'table' or type(b) ~= 'table' then return a == b end
@@ -71,9 +71,9 @@ fn what_is_written_is_read_back() {
             for k in pairs(b) do if a[k] == nil then return false end end
             return true
         end ";
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     for seed in 0..150 {
-        let value = Draws(seed).value(0);
+        let value = Lcg(seed).value(0);
         let script = format!(
             "{SAME} local v = {value}
             return {{same(v, cjson.decode(cjson.encode(v))), same(v, (cmsgpack.unpack(cmsgpack.pack(v))))}}"
@@ -86,7 +86,7 @@ fn what_is_written_is_read_back() {
 #[test]
 #[ignore = "slow"]
 fn any_bytes_are_read_or_refused() {
-    let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
+    let (mut machine, mut server) = (LuaVm::new(MEMORY_LIMIT_BYTES), TestHost::new());
     let script = "
         local format, text, pattern = ARGV[1], ARGV[2], ARGV[3]
         local ok = {pcall(cjson.decode, text)}
@@ -101,7 +101,7 @@ fn any_bytes_are_read_or_refused() {
         pcall(loadstring, text)
         return 1";
     for seed in 0..4000 {
-        let mut draws = Draws(seed);
+        let mut draws = Lcg(seed);
         let format = draws.bytes(b"<>!0123456789bBhHlLiIfdcsx ");
         let text =
             draws.bytes(b"{}[],:\"\\u0123456789aeE+-.tfn \x80\x90\x81\x91\xa1\xc0\xcb\xd9\xdc\xdf");

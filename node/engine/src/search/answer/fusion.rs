@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use crate::base::failure::Outcome;
 use crate::query::budget::Budget;
 use crate::query::pipeline::set;
-use crate::search::part::{Found, Hit};
+use crate::search::part::{Hit, SearchHits};
 use crate::search::request::{Fusion, Method};
 
 /// Replaces the hits with the union of both searches, sorted by fused score.
-pub(super) fn fuse(fusion: &Fusion<'_>, all: &mut Found, budget: &mut Budget) -> Outcome {
+pub(super) fn fuse(fusion: &Fusion<'_>, all: &mut SearchHits, budget: &mut Budget) -> Outcome {
     let (mut by_text, mut by_vector) =
         (std::mem::take(&mut all.hits), std::mem::take(&mut all.neighbours));
     by_text.sort_by(|one, other| other.score.total_cmp(&one.score));

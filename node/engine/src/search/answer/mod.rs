@@ -1,8 +1,8 @@
 //! Merges the shards' partial results into one reply. A single shard uses the same path, so its
 //! reply is identical.
 
-mod facts;
 mod fusion;
+mod info;
 mod reply;
 
 use std::collections::BTreeSet;
@@ -11,8 +11,8 @@ use cairn_protocol::resp::Writer;
 
 pub use reply::Pages;
 
-use super::part::{Body, Facts, Found, Hit};
-use super::request::{Aggregation, Asks, Form, Listing, Request, Search};
+use super::part::{Hit, IndexInfo, ResultBody, SearchHits};
+use super::request::{Aggregation, Listing, ReplyForm, Request, RequestKind, Search};
 use super::score::Scorer;
 use crate::base::failure::Outcome;
 use crate::index::definition::Definition;
@@ -21,7 +21,7 @@ use crate::query::pipeline::{Rows, compare, set};
 
 /// Context for building a reply.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
+pub(crate) struct ReplyContext {
     pub(crate) budget: Budget,
     /// Seed for random sampling.
     pub(crate) seed: u64,
@@ -32,42 +32,42 @@ pub(crate) struct Moment {
 /// Writes the reply. For a cursor nothing is written: its rows are returned, to be taken page by page.
 pub(crate) fn answer(
     request: &Request<'_>,
-    (definition, bodies): (&[u8], Vec<Body>),
-    moment: Moment,
+    (definition, bodies): (&[u8], Vec<ResultBody>),
+    moment: ReplyContext,
     w: &mut Writer<'_>,
 ) -> Outcome<Option<Pages>> {
     let (mut facts, mut tags, mut found) = (Vec::new(), BTreeSet::new(), Vec::new());
     for body in bodies {
         match body {
-            Body::Facts(part) => facts.push(part),
-            Body::Tags(part) => tags.extend(part),
-            Body::Found(part) => found.push(part),
-            Body::Nothing | Body::Denied | Body::Counts(_) => {}
+            ResultBody::Facts(part) => facts.push(part),
+            ResultBody::Tags(part) => tags.extend(part),
+            ResultBody::Found(part) => found.push(part),
+            ResultBody::Nothing | ResultBody::Denied | ResultBody::Counts(_) => {}
         }
     }
     match &request.asks {
-        Asks::Facts => {
-            let facts = facts.into_iter().reduce(Facts::add).unwrap_or_default();
-            facts::write(&Definition::decode(definition)?, &facts, w);
+        RequestKind::Facts => {
+            let facts = facts.into_iter().reduce(IndexInfo::add).unwrap_or_default();
+            info::write(&Definition::decode(definition)?, &facts, w);
         }
-        Asks::Tags(_) => {
+        RequestKind::Tags(_) => {
             w.set(tags.len());
             tags.iter().for_each(|tag| w.bulk(tag));
         }
-        Asks::Documents(search) => return documents(search, found, moment, w),
+        RequestKind::Documents(search) => return documents(search, found, moment, w),
     }
     Ok(None)
 }
 
 fn documents(
     search: &Search<'_>,
-    mut parts: Vec<Found>,
-    mut moment: Moment,
+    mut parts: Vec<SearchHits>,
+    mut moment: ReplyContext,
     w: &mut Writer<'_>,
 ) -> Outcome<Option<Pages>> {
-    let mut all = joined(&mut parts, search.matching.scorer);
+    let mut all = merge_hits(&mut parts, search.matching.scorer);
     let (seed, budget) = (moment.seed, &mut moment.budget);
-    let run = |asked: &Aggregation, all: Found, budget: &mut Budget| -> Outcome<Pages> {
+    let run = |asked: &Aggregation, all: SearchHits, budget: &mut Budget| -> Outcome<Pages> {
         let (names, mut rows) =
             (asked.score_names(), Rows { numeric: all.numeric, rows: Vec::new() });
         for Hit { score, mut properties, .. } in all.hits {
@@ -79,18 +79,18 @@ fn documents(
     };
     let profile = search.is_profiled.then_some(&parts[..]);
     match &search.form {
-        Form::Listing(listing) => {
+        ReplyForm::Listing(listing) => {
             page(listing, &mut all);
             reply::profiled(profile, moment.elapsed_ms, w, |w| reply::listing(listing, &all, w));
         }
-        Form::Aggregation(asked) => {
+        ReplyForm::Aggregation(asked) => {
             let mut pages = run(asked, all, budget)?;
             if asked.paging.is_some() && !search.is_profiled {
                 return Ok(Some(pages));
             }
             reply::profiled(profile, moment.elapsed_ms, w, |w| pages.write_all(w));
         }
-        Form::Fusion(fusion, asked) => {
+        ReplyForm::Fusion(fusion, asked) => {
             fusion::fuse(fusion, &mut all, budget)?;
             let pages = run(asked, all, budget)?;
             reply::profiled(profile, moment.elapsed_ms, w, |w| {
@@ -102,8 +102,8 @@ fn documents(
 }
 
 /// Merges the shards' hits as if one shard had found them. `parts` keep their statistics.
-fn joined(parts: &mut [Found], scorer: Scorer) -> Found {
-    let mut all = Found::default();
+fn merge_hits(parts: &mut [SearchHits], scorer: Scorer) -> SearchHits {
+    let mut all = SearchHits::default();
     for part in parts {
         all.total += part.total;
         all.highest_score = all.highest_score.max(part.highest_score);
@@ -126,7 +126,7 @@ fn joined(parts: &mut [Found], scorer: Scorer) -> Found {
 }
 
 /// Sorts and applies FT.SEARCH's LIMIT. Ties keep shard order, so that pages do not overlap.
-fn page(listing: &Listing<'_>, all: &mut Found) {
+fn page(listing: &Listing<'_>, all: &mut SearchHits) {
     match listing.sort_by {
         Some((_, is_descending)) => {
             all.hits.sort_by(|one, other| compare(&one.sort_key, &other.sort_key, is_descending));

@@ -7,11 +7,11 @@ use cairn_protocol::resp::{Proto, Writer};
 
 use crate::query::expression::{Value, print_number};
 use crate::query::pipeline::{Row, row_bytes};
-use crate::search::part::{Found, Hit};
+use crate::search::part::{Hit, SearchHits};
 use crate::search::request::{Listing, Paging};
 
 /// The reply to FT.SEARCH.
-pub(super) fn listing(listing: &Listing<'_>, all: &Found, w: &mut Writer<'_>) {
+pub(super) fn listing(listing: &Listing<'_>, all: &SearchHits, w: &mut Writer<'_>) {
     let is_mapped = w.proto() == Proto::Resp3;
     let has =
         [listing.with_scores, listing.with_payloads, listing.with_sort_keys, listing.has_content()];
@@ -95,7 +95,7 @@ fn value(property: &Value, w: &mut Writer<'_>) {
 
 /// Writes a reply, followed by per-shard statistics for FT.PROFILE.
 pub(super) fn profiled(
-    parts: Option<&[Found]>,
+    parts: Option<&[SearchHits]>,
     elapsed_ms: f64,
     w: &mut Writer<'_>,
     reply: impl FnOnce(&mut Writer<'_>),
@@ -160,7 +160,7 @@ impl Pages {
     }
 
     /// Whether the next page is the last. `count` overrides the aggregation's page size.
-    pub fn ends_with(&self, count: Option<usize>) -> bool {
+    pub fn is_last_page(&self, count: Option<usize>) -> bool {
         self.rows.len() <= self.page_len(count)
     }
 
@@ -170,7 +170,7 @@ impl Pages {
 
     /// Writes the next page and `cursor`, or 0 after the last row.
     pub fn write_page(&mut self, count: Option<usize>, cursor: i64, w: &mut Writer<'_>) {
-        let is_last = self.ends_with(count);
+        let is_last = self.is_last_page(count);
         w.array(2);
         self.write(self.page_len(count), w);
         w.int(if is_last { 0 } else { cursor });

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use memchr::memmem::Finder;
 
 use super::postings::BLOCK_BYTES;
-use super::{Evaluation, LOOK_UP, terms_of};
+use super::{Evaluation, LOOKUP_WORK, terms_of};
 use crate::base::failure::Outcome;
-use crate::index::postings::{TAG, TERM, behind, push_word, read_word, word_of};
+use crate::index::postings::{TAG, TERM, prefix_end, push_word, read_word, word_of};
 use crate::index::runs::Block;
 use crate::query::budget::Budget;
-use crate::query::syntax::ast::{Kind, Node, TagValue};
+use crate::query::syntax::ast::{Node, NodeKind, TagValue};
 use crate::query::text::fuzzy::Fuzzy;
 use crate::query::text::wildcard::Pattern;
 
 /// The smallest first byte of a word. Stems sort below it.
 const FIRST_OF_WORDS: u8 = 2;
 /// 64-bit words of pattern state updated per budget step.
-const WORDS_A_STEP: u64 = 4;
+const WORDS_PER_STEP: u64 = 4;
 
 /// A predicate on the words that have a pattern's literal prefix.
-enum Meant<'a> {
+enum TermMatcher<'a> {
     All,
     Ending(&'a [u8]),
     Holding(Box<Finder<'a>>),
@@ -28,39 +28,39 @@ enum Meant<'a> {
     Near(Fuzzy),
 }
 
-impl Meant<'_> {
+impl TermMatcher<'_> {
     /// Whether a word matches. A match's bytes are charged to the budget.
-    fn takes(&mut self, word: &[u8], budget: &mut Budget) -> Outcome<bool> {
+    fn accepts(&mut self, word: &[u8], budget: &mut Budget) -> Outcome<bool> {
         let len = word.len() as u64;
         budget.step(match self {
-            Meant::Fitting(pattern) => len * pattern.width(word).div_ceil(WORDS_A_STEP),
-            Meant::Near(_) => len,
+            TermMatcher::Fitting(pattern) => len * pattern.width(word).div_ceil(WORDS_PER_STEP),
+            TermMatcher::Near(_) => len,
             _ => len / 4,
         })?;
         let is_meant = match self {
-            Meant::All => true,
-            Meant::Ending(end) => word.ends_with(end),
-            Meant::Holding(part) => part.find(word).is_some(),
-            Meant::Fitting(pattern) => pattern.matches(word),
-            Meant::Near(fuzzy) => fuzzy.matches(word),
+            TermMatcher::All => true,
+            TermMatcher::Ending(end) => word.ends_with(end),
+            TermMatcher::Holding(part) => part.find(word).is_some(),
+            TermMatcher::Fitting(pattern) => pattern.matches(word),
+            TermMatcher::Near(fuzzy) => fuzzy.matches(word),
         };
-        budget.hold(if is_meant { len } else { 0 })?;
+        budget.reserve(if is_meant { len } else { 0 })?;
         Ok(is_meant)
     }
 }
 
 /// Words, each with its blocks if they were asked for.
-type Fitting<'a> = BTreeMap<Vec<u8>, Vec<(u8, Block<'a>)>>;
+type MatchingTerms<'a> = BTreeMap<Vec<u8>, Vec<(u8, Block<'a>)>>;
 
 impl<'a> Evaluation<'a> {
     /// Returns a node's terms, excluding negated ones.
     pub(crate) fn terms_in(&mut self, node: &Node) -> Outcome<Vec<Vec<u8>>> {
         self.charge(1)?;
         match &node.kind {
-            Kind::Word { word, stem } => Ok(terms_of(word, stem.as_deref())),
-            Kind::Phrase(words) => Ok(words.clone()),
-            Kind::Optional(part) => self.terms_in(part),
-            Kind::And(parts) | Kind::Or(parts) => {
+            NodeKind::Word { word, stem } => Ok(terms_of(word, stem.as_deref())),
+            NodeKind::Phrase(words) => Ok(words.clone()),
+            NodeKind::Optional(part) => self.terms_in(part),
+            NodeKind::And(parts) | NodeKind::Or(parts) => {
                 let mut terms = Vec::new();
                 for part in parts {
                     terms.extend(self.terms_in(part)?);
@@ -72,29 +72,31 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Returns the terms that match a pattern.
-    pub(super) fn expand(&mut self, kind: &Kind) -> Outcome<Vec<Vec<u8>>> {
+    pub(super) fn expand(&mut self, kind: &NodeKind) -> Outcome<Vec<Vec<u8>>> {
         let (mut beginning, mut meant) = match kind {
-            Kind::Prefix(prefix) => (prefix.clone(), Meant::All),
-            Kind::Suffix(end) => (Vec::new(), Meant::Ending(end)),
-            Kind::Infix(part) => (Vec::new(), Meant::Holding(Box::new(Finder::new(part)))),
-            Kind::Wildcard(text) => {
-                let pattern = Pattern::new(text);
-                (pattern.beginning(), Meant::Fitting(pattern))
+            NodeKind::Prefix(prefix) => (prefix.clone(), TermMatcher::All),
+            NodeKind::Suffix(end) => (Vec::new(), TermMatcher::Ending(end)),
+            NodeKind::Infix(part) => {
+                (Vec::new(), TermMatcher::Holding(Box::new(Finder::new(part))))
             }
-            Kind::Fuzzy { word, distance } => {
-                (Vec::new(), Meant::Near(Fuzzy::new(word, *distance)))
+            NodeKind::Wildcard(text) => {
+                let pattern = Pattern::new(text);
+                (pattern.literal_prefix(), TermMatcher::Fitting(pattern))
+            }
+            NodeKind::Fuzzy { word, distance } => {
+                (Vec::new(), TermMatcher::Near(Fuzzy::new(word, *distance)))
             }
             _ => return Ok(Vec::new()),
         };
         beginning.insert(0, TERM);
         // A search for each term in each segment would cost many times this walk.
         let keeps_blocks = self.lists.are_packed();
-        let found = self.fitting(&beginning, keeps_blocks, &mut |word, budget| {
+        let found = self.scan_terms(&beginning, keeps_blocks, &mut |word, budget| {
             let is_word = word.first().is_some_and(|&first| first >= FIRST_OF_WORDS);
-            Ok(is_word && meant.takes(word, budget)?)
+            Ok(is_word && meant.accepts(word, budget)?)
         })?;
         let keep = |(term, blocks): (Vec<u8>, _)| {
-            self.keep_blocks(&term, blocks);
+            self.cache_blocks(&term, blocks);
             term
         };
         Ok(found.into_iter().map(keep).collect())
@@ -103,29 +105,31 @@ impl<'a> Evaluation<'a> {
     /// Returns a field's tags that match a pattern.
     pub(crate) fn expand_tags(&mut self, field: usize, value: &TagValue) -> Outcome<Vec<Vec<u8>>> {
         let (beginning, mut meant) = match value {
-            TagValue::Suffix(end) => (Vec::new(), Meant::Ending(end)),
-            TagValue::Infix(part) => (Vec::new(), Meant::Holding(Box::new(Finder::new(part)))),
+            TagValue::Suffix(end) => (Vec::new(), TermMatcher::Ending(end)),
+            TagValue::Infix(part) => {
+                (Vec::new(), TermMatcher::Holding(Box::new(Finder::new(part))))
+            }
             TagValue::Wildcard(text) => {
                 let pattern = Pattern::new(text);
-                (pattern.beginning(), Meant::Fitting(pattern))
+                (pattern.literal_prefix(), TermMatcher::Fitting(pattern))
             }
             TagValue::Exact(tag) | TagValue::Prefix(tag) => return Ok(vec![tag.clone()]),
         };
         let mut from = vec![TAG, field as u8];
         push_word(&mut from, &beginning);
-        let found =
-            self.fitting(&from, false, &mut |tag, budget| meant.takes(&read_word(tag), budget))?;
+        let found = self
+            .scan_terms(&from, false, &mut |tag, budget| meant.accepts(&read_word(tag), budget))?;
         Ok(found.into_keys().map(|tag| read_word(&tag)).collect())
     }
 
     /// Returns the encoded words accepted by `takes`, among the lists with this prefix.
-    fn fitting(
+    fn scan_terms(
         &mut self,
         beginning: &[u8],
         keeps_blocks: bool,
         takes: &mut dyn FnMut(&[u8], &mut Budget) -> Outcome<bool>,
-    ) -> Outcome<Fitting<'a>> {
-        let mut found = Fitting::new();
+    ) -> Outcome<MatchingTerms<'a>> {
+        let mut found = MatchingTerms::new();
         for source in self.lists.sources(beginning) {
             let (mut next, mut last, mut is_taken) = (Some(beginning.to_vec()), Vec::new(), None);
             while let Some(from) = next.take() {
@@ -147,11 +151,11 @@ impl<'a> Evaluation<'a> {
                         && is_taken == Some(true)
                         && let Some(blocks) = found.get_mut(word)
                     {
-                        budget.hold(BLOCK_BYTES)?;
+                        budget.reserve(BLOCK_BYTES)?;
                         blocks.push((field, block));
                     } else {
                         passed += 1;
-                        next = (passed > LOOK_UP).then(|| behind(list));
+                        next = (passed > LOOKUP_WORK).then(|| prefix_end(list));
                     }
                     Ok(next.is_none())
                 })?;

@@ -8,47 +8,47 @@ use std::collections::BinaryHeap;
 use cairn_store::{Lookup, Value as Element};
 use roaring::RoaringBitmap;
 
-use super::{Evaluation, FIELD_WORK, LOOK_UP};
+use super::{Evaluation, FIELD_WORK, LOOKUP_WORK};
 use crate::base::failure::{Failure, Outcome};
-use crate::index::definition::{Field, Kind};
-use crate::index::document::{Value, each, values_of};
+use crate::index::definition::{Field, FieldType};
+use crate::index::document::{Value, decode_values, values_of};
 use crate::index::elements::document;
-use crate::index::postings::Number;
+use crate::index::postings::DocId;
 use crate::index::vector::codes::{self, Probe};
-use crate::query::syntax::ast::{Effort, HybridPolicy};
+use crate::query::syntax::ast::{AnnOptions, HybridPolicy};
 
 /// Candidates that are gathered before their vectors are read, the most promising first.
 const BATCH: usize = 4096;
 /// Keys that are fetched together from memory, and from a disk.
-const FETCHED: usize = 8;
-const FETCHED_FROM_DISK: usize = 64;
+const PREFETCH_KEYS: usize = 8;
+const DISK_PREFETCH_KEYS: usize = 64;
 /// Cost of a disk read, in elements. It exceeds the budget under the shard's lock.
 const DISK_WORK: u64 = 1024;
 /// Cost of seeking one code, in scanned codes.
-const SEEK: u64 = 64;
+const SEEK_COST: u64 = 64;
 /// Dimensions that count as one element of an index.
-const DIMENSIONS_AN_ELEMENT: usize = 128;
+const DIMENSIONS_PER_ELEMENT: usize = 128;
 
 /// The documents that a search may find.
 #[derive(Clone, Copy)]
-pub(crate) enum Among<'a> {
+pub(crate) enum DocFilter<'a> {
     These(&'a RoaringBitmap),
     AllBut(&'a RoaringBitmap),
 }
 
-impl Among<'_> {
+impl DocFilter<'_> {
     #[inline]
-    fn has(self, number: Number) -> bool {
+    fn has(self, number: DocId) -> bool {
         match self {
-            Among::These(found) => found.contains(number),
-            Among::AllBut(gone) => !gone.contains(number),
+            DocFilter::These(found) => found.contains(number),
+            DocFilter::AllBut(gone) => !gone.contains(number),
         }
     }
 }
 
 /// How many documents are wanted, and how far away they may be.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reach {
+pub(crate) struct KnnLimits {
     count: u64,
     radius: Option<f64>,
     ef_runtime: Option<u64>,
@@ -56,71 +56,76 @@ pub(crate) struct Reach {
     is_exact: bool,
 }
 
-impl Reach {
-    pub(crate) fn new(count: u64, radius: Option<f64>, effort: &Effort) -> Reach {
+impl KnnLimits {
+    pub(crate) fn new(count: u64, radius: Option<f64>, effort: &AnnOptions) -> KnnLimits {
         let ef_runtime = effort.ef_runtime.or(effort.search_window_size);
-        Reach { count, radius, ef_runtime, is_exact: effort.policy == Some(HybridPolicy::AdHoc) }
+        KnnLimits {
+            count,
+            radius,
+            ef_runtime,
+            is_exact: effort.policy == Some(HybridPolicy::AdHoc),
+        }
     }
 }
 
 /// A document and its distance. The older of two equally near ones comes first.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Near {
+pub(crate) struct Neighbour {
     pub(crate) distance: f64,
-    pub(crate) number: Number,
+    pub(crate) number: DocId,
 }
 
-impl Ord for Near {
-    fn cmp(&self, other: &Near) -> Ordering {
+impl Ord for Neighbour {
+    fn cmp(&self, other: &Neighbour) -> Ordering {
         self.distance.total_cmp(&other.distance).then(self.number.cmp(&other.number))
     }
 }
 
-impl PartialOrd for Near {
-    fn partial_cmp(&self, other: &Near) -> Option<Ordering> {
+impl PartialOrd for Neighbour {
+    fn partial_cmp(&self, other: &Neighbour) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Near {
-    fn eq(&self, other: &Near) -> bool {
+impl PartialEq for Neighbour {
+    fn eq(&self, other: &Neighbour) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Near {}
+impl Eq for Neighbour {}
 
 /// A search in progress.
-struct Neighbours<'a> {
+struct KnnSearch<'a> {
     field: &'a Field,
     probe: &'a Probe,
-    reach: Reach,
+    reach: KnnLimits,
     /// The nearest so far, the farthest of them on top.
-    best: BinaryHeap<Near>,
+    best: BinaryHeap<Neighbour>,
     /// Documents that may be nearer, each with a lower bound on its distance.
-    candidates: Vec<Near>,
+    candidates: Vec<Neighbour>,
     /// The current distance cutoff.
     limit: f64,
     /// Work that has yet to be charged.
     work: u64,
 }
 
-impl<'a> Neighbours<'a> {
-    fn new(field: &'a Field, probe: &'a Probe, reach: Reach) -> Neighbours<'a> {
+impl<'a> KnnSearch<'a> {
+    fn new(field: &'a Field, probe: &'a Probe, reach: KnnLimits) -> KnnSearch<'a> {
         let (best, limit) = (BinaryHeap::new(), reach.radius.unwrap_or(f64::INFINITY));
-        Neighbours { field, probe, reach, best, candidates: Vec::new(), limit, work: 0 }
+        KnnSearch { field, probe, reach, best, candidates: Vec::new(), limit, work: 0 }
     }
 
     #[inline]
-    fn consider(&mut self, number: Number, codes: &[u8]) {
-        self.work += (codes.len() / DIMENSIONS_AN_ELEMENT) as u64;
-        let distance = self.probe.least_distance(codes);
+    fn consider(&mut self, number: DocId, codes: &[u8]) {
+        self.work += (codes.len() / DIMENSIONS_PER_ELEMENT) as u64;
+        let distance = self.probe.distance_lower_bound(codes);
         if distance <= self.limit {
-            self.candidates.push(Near { distance, number });
+            self.candidates.push(Neighbour { distance, number });
         }
     }
 
-    fn take(&mut self, near: Near) {
+    fn take(&mut self, near: Neighbour) {
         if self.reach.radius.is_some_and(|radius| near.distance.total_cmp(&radius).is_gt()) {
             return;
         }
@@ -151,9 +156,9 @@ impl<'a> Evaluation<'a> {
     pub(crate) fn nearest(
         &mut self,
         (field, blob): (&[u8], &[u8]),
-        among: Among<'_>,
-        reach: Reach,
-    ) -> Outcome<Vec<Near>> {
+        among: DocFilter<'_>,
+        reach: KnnLimits,
+    ) -> Outcome<Vec<Neighbour>> {
         let (at, field, probe) = self.probe(field, blob)?;
         if reach.count == 0 {
             return Ok(Vec::new());
@@ -162,22 +167,22 @@ impl<'a> Evaluation<'a> {
         let adjusted;
         let among = match among {
             _ if !self.expired.exist() => among,
-            Among::These(found) => {
+            DocFilter::These(found) => {
                 adjusted = found - self.expired_in(at as u8, found)?;
-                Among::These(&adjusted)
+                DocFilter::These(&adjusted)
             }
-            Among::AllBut(gone) => {
+            DocFilter::AllBut(gone) => {
                 let all = self.all()?;
                 adjusted = gone | self.expired_in(at as u8, &all)?;
-                Among::AllBut(&adjusted)
+                DocFilter::AllBut(&adjusted)
             }
         };
-        if let Some(found) = self.approximately(at, &probe, among, reach)? {
+        if let Some(found) = self.search_approximate(at, &probe, among, reach)? {
             return Ok(found);
         }
-        let mut search = Neighbours::new(field, &probe, reach);
+        let mut search = KnnSearch::new(field, &probe, reach);
         match among {
-            Among::These(found) if found.len() * SEEK < self.tree.len() => {
+            DocFilter::These(found) if found.len() * SEEK_COST < self.tree.len() => {
                 self.seek_codes(at, found, &mut search)?;
             }
             _ => self.scan_codes(at, among, &mut search)?,
@@ -188,7 +193,7 @@ impl<'a> Evaluation<'a> {
 
     fn probe(&self, name: &[u8], blob: &[u8]) -> Outcome<(usize, &'a Field, Probe)> {
         let shown = name.escape_ascii();
-        let Some((at, field @ Field { kind: Kind::Vector(space), .. })) =
+        let Some((at, field @ Field { kind: FieldType::Vector(space), .. })) =
             self.definition.field(name)
         else {
             return Err(Failure::text(format!("ERR the index has no vector field '{shown}'")));
@@ -207,10 +212,15 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Goes through all codes of a field.
-    fn scan_codes(&mut self, at: usize, among: Among<'_>, search: &mut Neighbours<'_>) -> Outcome {
+    fn scan_codes(
+        &mut self,
+        at: usize,
+        among: DocFilter<'_>,
+        search: &mut KnnSearch<'_>,
+    ) -> Outcome {
         let (tree, mut outcome) = (self.tree, Ok(()));
         let first = codes::seek(&tree, &codes::head(at, 0))?.place;
-        tree.many_elements(first, &mut |element| {
+        tree.elements_prefetched(first, &mut |element| {
             let is_of_field = with_bytes(element, |element| match codes::split(element) {
                 Some((field, number, codes)) if field == at => {
                     if among.has(number) {
@@ -222,7 +232,7 @@ impl<'a> Evaluation<'a> {
             })?;
             search.work += 1;
             if search.work >= 256 {
-                outcome = self.keep_up(search);
+                outcome = self.charge_and_flush(search);
             }
             Ok(is_of_field && outcome.is_ok())
         })?;
@@ -234,7 +244,7 @@ impl<'a> Evaluation<'a> {
         &mut self,
         at: usize,
         found: &RoaringBitmap,
-        search: &mut Neighbours<'_>,
+        search: &mut KnnSearch<'_>,
     ) -> Outcome {
         let mut finder = codes::Finder::new(self.tree, at)?;
         for number in found {
@@ -243,13 +253,13 @@ impl<'a> Evaluation<'a> {
                     codes::split(element).map(|(_, _, codes)| search.consider(number, codes))
                 })?;
             }
-            search.work += LOOK_UP;
-            self.keep_up(search)?;
+            search.work += LOOKUP_WORK;
+            self.charge_and_flush(search)?;
         }
         Ok(())
     }
 
-    fn keep_up(&mut self, search: &mut Neighbours<'_>) -> Outcome {
+    fn charge_and_flush(&mut self, search: &mut KnnSearch<'_>) -> Outcome {
         self.charge(std::mem::take(&mut search.work))?;
         match search.candidates.len() < BATCH {
             true => Ok(()),
@@ -258,14 +268,14 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Reads vectors from their keys, until no further candidate can be near enough.
-    fn read_candidates(&mut self, search: &mut Neighbours<'_>) -> Outcome {
+    fn read_candidates(&mut self, search: &mut KnnSearch<'_>) -> Outcome {
         let mut candidates = std::mem::take(&mut search.candidates);
         candidates.sort_unstable();
         let mut rest = &candidates[..];
         while let Some(some) = self.next_candidates(&mut rest, search.limit) {
             let mut keys = Vec::with_capacity(some.len());
             for near in some {
-                self.charge(LOOK_UP)?;
+                self.charge(LOOKUP_WORK)?;
                 keys.extend(document(&self.tree, near.number)?.map(|(key, _)| (near, key)));
             }
             self.fetch(keys.iter().map(|(_, key)| *key), search.field)?;
@@ -273,7 +283,7 @@ impl<'a> Evaluation<'a> {
                 if near.distance <= search.limit
                     && let Some(distance) = self.distance(key, search)?
                 {
-                    search.take(Near { distance, ..*near });
+                    search.take(Neighbour { distance, ..*near });
                 }
             }
         }
@@ -283,8 +293,12 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Takes the next batch of candidates to prefetch.
-    fn next_candidates<'c>(&self, rest: &mut &'c [Near], limit: f64) -> Option<&'c [Near]> {
-        let most = if self.view.is_paged() { FETCHED_FROM_DISK } else { FETCHED };
+    fn next_candidates<'c>(
+        &self,
+        rest: &mut &'c [Neighbour],
+        limit: f64,
+    ) -> Option<&'c [Neighbour]> {
+        let most = if self.view.is_paged() { DISK_PREFETCH_KEYS } else { PREFETCH_KEYS };
         let count = rest.iter().take(most).take_while(|near| near.distance <= limit).count();
         rest.split_off(..count).filter(|some| !some.is_empty())
     }
@@ -302,11 +316,11 @@ impl<'a> Evaluation<'a> {
     }
 
     /// The distance of a key's nearest vector.
-    fn distance(&mut self, key: &[u8], search: &Neighbours<'_>) -> Outcome<Option<f64>> {
+    fn distance(&mut self, key: &[u8], search: &KnnSearch<'_>) -> Outcome<Option<f64>> {
         let Some(record) = self.view.get(self.db, &self.view.key(key))? else { return Ok(None) };
         let (values, space) = (values_of(&self.view, &record, search.field)?, search.probe.space);
-        self.charge(FIELD_WORK + (values.len() / DIMENSIONS_AN_ELEMENT) as u64)?;
-        let distances = each(&values).filter_map(|value| match value {
+        self.charge(FIELD_WORK + (values.len() / DIMENSIONS_PER_ELEMENT) as u64)?;
+        let distances = decode_values(&values).filter_map(|value| match value {
             Value::Text(blob) => Some(space.distance(&search.probe.numbers, &space.numbers(blob)?)),
             _ => None,
         });

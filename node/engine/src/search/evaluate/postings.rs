@@ -4,14 +4,14 @@ use std::rc::Rc;
 
 use roaring::RoaringBitmap;
 
-use super::{Evaluation, LOOK_UP};
+use super::{Evaluation, LOOKUP_WORK};
 use crate::base::failure::Outcome;
-use crate::index::postings::{Number, term_name, word_of};
-use crate::index::runs::{Block, Column, POSTINGS_MAX, Source};
+use crate::index::postings::{DocId, term_name, word_of};
+use crate::index::runs::{Block, Column, ListSource, POSTINGS_MAX};
 use crate::query::budget::Budget;
 
 /// Packed postings that cost as much as one element.
-pub(crate) const POSTINGS_AN_ELEMENT: u64 = 8;
+pub(crate) const POSTINGS_PER_ELEMENT: u64 = 8;
 /// Memory per cached block.
 pub(super) const BLOCK_BYTES: u64 = size_of::<(u8, Block<'_>)>() as u64;
 
@@ -20,18 +20,18 @@ pub(crate) type Blocks<'a> = Rc<Vec<(u8, Block<'a>)>>;
 
 /// The work of unpacking a block.
 pub(crate) fn work_of(block: &Block<'_>) -> u64 {
-    (block.len() as u64).div_ceil(POSTINGS_AN_ELEMENT)
+    (block.len() as u64).div_ceil(POSTINGS_PER_ELEMENT)
 }
 
 impl<'a> Evaluation<'a> {
     /// Visits blocks from the list `from` onward, until `visit` returns `false`.
     pub(super) fn walk_in(
         &mut self,
-        source: Source,
+        source: ListSource,
         from: &[u8],
         mut visit: impl FnMut(&[u8], Block<'a>, &mut Budget) -> Outcome<bool>,
     ) -> Outcome {
-        self.charge(LOOK_UP)?;
+        self.charge(LOOKUP_WORK)?;
         let mut failure = None;
         source.walk(&self.tree, (from, false), &mut |list, block| {
             visit(list, block, &mut self.budget).unwrap_or_else(|it| {
@@ -70,7 +70,7 @@ impl<'a> Evaluation<'a> {
         let (name, mut all) = (term_name(term), Vec::new());
         let sources = self.lists.sources(&name);
         // Stem and document lookups follow, so defer early instead of starting under the lock.
-        self.budget.may_charge(4 * LOOK_UP * sources.len() as u64)?;
+        self.budget.check_work(4 * LOOKUP_WORK * sources.len() as u64)?;
         for source in sources {
             self.walk_in(source, &name, |list, block, budget| {
                 let Some((_, field)) = word_of(list).filter(|_| list.starts_with(&name)) else {
@@ -80,15 +80,19 @@ impl<'a> Evaluation<'a> {
                 // Charge as we go, so that a frequent term is deferred before all its blocks are
                 // read under the lock.
                 budget.charge(work_of(&block))?;
-                budget.hold(BLOCK_BYTES).map(|()| true)
+                budget.reserve(BLOCK_BYTES).map(|()| true)
             })?;
         }
-        Ok(self.keep_blocks(term, all))
+        Ok(self.cache_blocks(term, all))
     }
 
     /// Sorts a term's blocks by field, and caches them if packed. They must be in source order and
     /// already charged.
-    pub(super) fn keep_blocks(&mut self, term: &[u8], mut all: Vec<(u8, Block<'a>)>) -> Blocks<'a> {
+    pub(super) fn cache_blocks(
+        &mut self,
+        term: &[u8],
+        mut all: Vec<(u8, Block<'a>)>,
+    ) -> Blocks<'a> {
         all.sort_by_key(|(field, _)| *field);
         let all = Rc::new(all);
         if !self.lists.are_packed()
@@ -119,16 +123,16 @@ impl<'a> Evaluation<'a> {
 
     /// Appends a posting's positions that overflowed its block.
     #[cold]
-    pub(crate) fn positions_apart(
+    pub(crate) fn overflow_positions(
         &mut self,
         (term, field): (&[u8], u8),
-        number: Number,
+        number: DocId,
         out: &mut Vec<u32>,
     ) -> Outcome {
         let (mut list, before) = (term_name(term), out.len());
         list.push(field);
-        self.lists.positions_apart(&self.tree, (&list, number), out)?;
-        self.charge(LOOK_UP + (out.len() - before) as u64 / POSTINGS_AN_ELEMENT)
+        self.lists.overflow_positions(&self.tree, (&list, number), out)?;
+        self.charge(LOOKUP_WORK + (out.len() - before) as u64 / POSTINGS_PER_ELEMENT)
     }
 }
 
@@ -162,7 +166,7 @@ impl<'a> Positions<'a> {
     pub(super) fn read(
         &mut self,
         evaluation: &mut Evaluation<'_>,
-        number: Number,
+        number: DocId,
         out: &mut Vec<u32>,
     ) -> Outcome {
         if self.blocks.first().is_some_and(|(_, block)| block.last < number) {
@@ -176,7 +180,7 @@ impl<'a> Positions<'a> {
         };
         if self.next.is_none() {
             evaluation.charge(work_of(block))?;
-            block.numbers(&mut self.numbers);
+            block.doc_ids(&mut self.numbers);
             block.frequencies(&mut self.ends);
             let mut sum = 0;
             for end in &mut self.ends[..block.len()] {
@@ -191,7 +195,7 @@ impl<'a> Positions<'a> {
         };
         let before = at.checked_sub(1).map_or(0, |at| self.ends[at]);
         match self.ends[at] - before {
-            0 => return evaluation.positions_apart((self.term, *field), number, out),
+            0 => return evaluation.overflow_positions((self.term, *field), number, out),
             count => block.positions(before, count, out),
         }
         Ok(())

@@ -3,29 +3,29 @@
 
 use roaring::RoaringBitmap;
 
-use super::{Evaluation, LOOK_UP, area, is_within, terms_of};
+use super::{Evaluation, LOOKUP_WORK, area, is_within, terms_of};
 use crate::base::failure::Outcome;
-use crate::index::definition::Kind as FieldKind;
-use crate::index::document::{Value, each, values_of};
+use crate::index::definition::FieldType as FieldKind;
+use crate::index::document::{Value, decode_values, values_of};
 use crate::index::elements::document;
-use crate::index::postings::{Number, place, tag_name, term_name, with_number};
-use crate::query::syntax::ast::{Bound, Kind, Node, TagValue};
+use crate::index::postings::{DocId, parse_geo_point, tag_name, term_name, with_doc_id};
+use crate::query::syntax::ast::{Bound, Node, NodeKind, TagValue};
 
 impl Evaluation<'_> {
     /// Returns the lookups needed to test one document, or `None` if the node does not support it.
-    pub(super) fn look_ups(&self, node: &Node) -> Option<u64> {
+    pub(super) fn lookups_per_document(&self, node: &Node) -> Option<u64> {
         match &node.kind {
-            Kind::All | Kind::Nothing | Kind::Optional(_) => Some(1),
-            Kind::Word { .. } | Kind::Range { .. } | Kind::Geo { .. } => Some(1),
-            Kind::Tags { values, .. } => {
+            NodeKind::All | NodeKind::Nothing | NodeKind::Optional(_) => Some(1),
+            NodeKind::Word { .. } | NodeKind::Range { .. } | NodeKind::Geo { .. } => Some(1),
+            NodeKind::Tags { values, .. } => {
                 values.iter().map(|tag| matches!(tag, TagValue::Exact(_)).then_some(1)).sum()
             }
-            Kind::And(_) if node.slop.or(self.slop).is_some() => None,
-            Kind::And(_) if node.in_order.unwrap_or(self.in_order) => None,
-            Kind::And(parts) | Kind::Or(parts) => {
-                parts.iter().map(|part| self.look_ups(part)).sum()
+            NodeKind::And(_) if node.slop.or(self.slop).is_some() => None,
+            NodeKind::And(_) if node.in_order.unwrap_or(self.in_order) => None,
+            NodeKind::And(parts) | NodeKind::Or(parts) => {
+                parts.iter().map(|part| self.lookups_per_document(part)).sum()
             }
-            Kind::Not(part) => self.look_ups(part),
+            NodeKind::Not(part) => self.lookups_per_document(part),
             _ => None,
         }
     }
@@ -41,11 +41,11 @@ impl Evaluation<'_> {
         Ok(kept)
     }
 
-    fn is_match(&mut self, node: &Node, number: Number) -> Outcome<bool> {
-        self.charge(LOOK_UP)?;
+    fn is_match(&mut self, node: &Node, number: DocId) -> Outcome<bool> {
+        self.charge(LOOKUP_WORK)?;
         match &node.kind {
-            Kind::All | Kind::Optional(_) => Ok(true),
-            Kind::Word { word, stem } => {
+            NodeKind::All | NodeKind::Optional(_) => Ok(true),
+            NodeKind::Word { word, stem } => {
                 let fields = match self.fields_of(node) {
                     Some(fields) => fields,
                     None => (0..self.definition.fields.len()).map(|at| at as u8).collect(),
@@ -54,11 +54,11 @@ impl Evaluation<'_> {
                     matches!(self.definition.fields[usize::from(*at)].kind, FieldKind::Text { .. })
                 };
                 let fields: Vec<u8> = fields.into_iter().filter(is_text).collect();
-                self.charge(LOOK_UP * fields.len().saturating_sub(1) as u64)?;
+                self.charge(LOOKUP_WORK * fields.len().saturating_sub(1) as u64)?;
                 for term in terms_of(word, stem.as_deref()) {
                     for field in &fields {
                         let name = [&term_name(&term)[..], &[*field]].concat();
-                        if self.lists.get(&self.tree, &with_number(name, number))?.is_some()
+                        if self.lists.get(&self.tree, &with_doc_id(name, number))?.is_some()
                             && !self.has_expired(*field, number)?
                         {
                             return Ok(true);
@@ -67,14 +67,14 @@ impl Evaluation<'_> {
                 }
                 Ok(false)
             }
-            Kind::Tags { field, values } => {
+            NodeKind::Tags { field, values } => {
                 let Some((at, _)) = self.field(field, "TAG") else { return Ok(false) };
-                self.charge(LOOK_UP * values.len().saturating_sub(1) as u64)?;
+                self.charge(LOOKUP_WORK * values.len().saturating_sub(1) as u64)?;
                 for value in values {
                     if let TagValue::Exact(tag) = value
                         && self
                             .lists
-                            .get(&self.tree, &with_number(tag_name(at, tag), number))?
+                            .get(&self.tree, &with_doc_id(tag_name(at, tag), number))?
                             .is_some()
                     {
                         return Ok(!self.has_expired(at as u8, number)?);
@@ -82,7 +82,7 @@ impl Evaluation<'_> {
                 }
                 Ok(false)
             }
-            Kind::Range { field, min, max } => {
+            NodeKind::Range { field, min, max } => {
                 self.has_value((field, "NUMERIC"), number, &|value| {
                     let number = match value {
                         Value::Number(number) => Some(number),
@@ -92,19 +92,19 @@ impl Evaluation<'_> {
                     number.is_some_and(|number| is_between(number, *min, *max))
                 })
             }
-            Kind::Geo { field, lon, lat, radius, unit } => {
+            NodeKind::Geo { field, lon, lat, radius, unit } => {
                 let Some(area) = area(*lon, *lat, radius * unit.metres()) else { return Ok(false) };
                 self.has_value((field, "GEO"), number, &|value| match value {
                     Value::Text(text) => {
                         // Round to the index's precision.
-                        let place = place(text)
+                        let place = parse_geo_point(text)
                             .map(|place| crate::values::geo::Position::of_score(place.score()));
                         place.is_some_and(|place| is_within(&area, place))
                     }
                     _ => false,
                 })
             }
-            Kind::Or(parts) => {
+            NodeKind::Or(parts) => {
                 for part in parts {
                     if self.is_match(part, number)? {
                         return Ok(true);
@@ -112,7 +112,7 @@ impl Evaluation<'_> {
                 }
                 Ok(false)
             }
-            Kind::And(parts) => {
+            NodeKind::And(parts) => {
                 for part in parts {
                     if !self.is_match(part, number)? {
                         return Ok(false);
@@ -120,7 +120,7 @@ impl Evaluation<'_> {
                 }
                 Ok(true)
             }
-            Kind::Not(part) => Ok(!self.is_match(part, number)?),
+            NodeKind::Not(part) => Ok(!self.is_match(part, number)?),
             _ => Ok(false),
         }
     }
@@ -129,7 +129,7 @@ impl Evaluation<'_> {
     fn has_value(
         &mut self,
         (field, kind): (&[u8], &str),
-        number: Number,
+        number: DocId,
         fits: &dyn Fn(Value<'_>) -> bool,
     ) -> Outcome<bool> {
         let Some((at, field)) = self.field(field, kind) else { return Ok(false) };
@@ -140,7 +140,7 @@ impl Evaluation<'_> {
         let Some(record) = self.view.get(self.db, &self.view.key(key))? else { return Ok(false) };
         let values = values_of(&self.view, &record, field)?;
         self.budget.read(values.len() as u64)?;
-        Ok(each(&values).any(fits))
+        Ok(decode_values(&values).any(fits))
     }
 }
 

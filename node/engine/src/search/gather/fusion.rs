@@ -1,15 +1,15 @@
 //! FT.HYBRID: the best documents by text, and the nearest by vector.
 
-use super::Gathering;
+use super::ShardSearch;
 use crate::base::failure::{Failure, Outcome};
-use crate::index::definition::Kind as FieldKind;
-use crate::query::syntax::ast::{Effort, Kind, Node};
-use crate::search::evaluate::{Near, Reach};
-use crate::search::part::{Found, Hit};
+use crate::index::definition::FieldType as FieldKind;
+use crate::query::syntax::ast::{AnnOptions, Node, NodeKind};
+use crate::search::evaluate::{KnnLimits, Neighbour};
+use crate::search::part::{Hit, SearchHits};
 use crate::search::request::{Aggregation, Fusion};
 
-impl Gathering<'_> {
-    pub(super) fn fuse(&mut self, fusion: &Fusion<'_>, asked: &Aggregation) -> Outcome<Found> {
+impl ShardSearch<'_> {
+    pub(super) fn fuse(&mut self, fusion: &Fusion<'_>, asked: &Aggregation) -> Outcome<SearchHits> {
         let definition = self.evaluation.definition;
         let filter = fusion.filter.map(|text| self.matching.query(definition, text)).transpose()?;
         if self.query.knn.is_some() || filter.as_ref().is_some_and(|filter| filter.knn.is_some()) {
@@ -17,13 +17,15 @@ impl Gathering<'_> {
                 "ERR the vector of FT.HYBRID stands behind VSIM, not in a query",
             ));
         }
-        let filter = filter.map_or(Node::new(Kind::All), |filter| filter.root);
+        let filter = filter.map_or(Node::new(NodeKind::All), |filter| filter.root);
         // Exact fields ignore these options without validation, as released builds do.
         let is_approximate = definition
             .field(&fusion.field)
             .is_some_and(|(_, it)| it.described.is_approximate == Some(true));
-        let effort = if is_approximate { fusion.effort(self.matching)? } else { Effort::default() };
-        let reach = Reach::new(fusion.neighbours.min(fusion.window as u64), fusion.radius, &effort);
+        let effort =
+            if is_approximate { fusion.ann_options(self.matching)? } else { AnnOptions::default() };
+        let reach =
+            KnnLimits::new(fusion.neighbours.min(fusion.window as u64), fusion.radius, &effort);
         let nearest = self.nearest(&filter, (&fusion.field, fusion.blob(self.matching)?), reach)?;
         let matches = self.matches()?;
         let scores = self.scores(&matches.all, fusion.window)?;
@@ -38,7 +40,7 @@ impl Gathering<'_> {
         if let Some(FieldKind::Vector(space)) =
             definition.field(&fusion.field).map(|(_, field)| field.kind)
         {
-            for Near { distance, number } in nearest {
+            for Neighbour { distance, number } in nearest {
                 let score = if distance.is_nan() { 0.0 } else { space.metric.similarity(distance) };
                 found.neighbours.extend(self.hit(number, &columns)?.map(|hit| Hit {
                     score,

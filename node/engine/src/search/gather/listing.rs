@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use super::order::SortedBy;
-use super::{Gathering, has_words};
+use super::{ShardSearch, has_words};
 use crate::base::failure::Outcome;
-use crate::index::definition::{Definition, Field, Kind, Source};
-use crate::index::postings::Number;
+use crate::index::definition::{Definition, Field, FieldType, Source};
+use crate::index::postings::DocId;
 use crate::query::arguments::Load;
 use crate::query::expression::Value;
 use crate::query::syntax::ast::Query;
 use crate::query::text::excerpt::Marked;
-use crate::search::part::{Found, Hit};
+use crate::search::part::{Hit, SearchHits};
 use crate::search::request::{ForFields, Listing};
 use crate::search::score::Scores;
 
@@ -22,8 +22,8 @@ pub(super) fn is_scored(listing: &Listing<'_>, query: &Query, definition: &Defin
     listing.count > 0 && (listing.with_scores || decide)
 }
 
-impl Gathering<'_> {
-    pub(super) fn list(&mut self, listing: &Listing<'_>) -> Outcome<Found> {
+impl ShardSearch<'_> {
+    pub(super) fn list(&mut self, listing: &Listing<'_>) -> Outcome<SearchHits> {
         let matches = self.matches()?;
         let sorted_by =
             listing.sort_by.map(|(name, _)| self.sorted_by(name, listing)).transpose()?;
@@ -34,8 +34,8 @@ impl Gathering<'_> {
         let (mut found, end) = (self.found(&matches, &scores), listing.end());
         let is_descending = listing.sort_by.is_some_and(|(_, is_descending)| is_descending);
         let by_number =
-            |numbers: Vec<Number>| numbers.into_iter().map(|number| (number, 0.0)).collect();
-        let first: Vec<(Number, f64)> = match (&sorted_by, &self.query.knn) {
+            |numbers: Vec<DocId>| numbers.into_iter().map(|number| (number, 0.0)).collect();
+        let first: Vec<(DocId, f64)> = match (&sorted_by, &self.query.knn) {
             _ if end == 0 => Vec::new(),
             (_, Some(knn)) => {
                 // In any other order, all `k` are needed, since another shard's nearer documents
@@ -113,8 +113,10 @@ impl Gathering<'_> {
             let path = load.map_or(&*name, |load| &load.path);
             let field =
                 definition.fields.iter().find(|field| field.name == *path || field.path == *path);
-            let (Some(field @ Field { kind: Kind::Text { stemmed, .. }, .. }), Value::Text(text)) =
-                (field, value)
+            let (
+                Some(field @ Field { kind: FieldType::Text { stemmed, .. }, .. }),
+                Value::Text(text),
+            ) = (field, value)
             else {
                 continue;
             };
@@ -123,15 +125,15 @@ impl Gathering<'_> {
             let summary = meant(listing.summary.as_ref(), names);
             if tags.is_some() || summary.is_some() {
                 self.evaluation.charge(text.len() as u64)?;
-                self.evaluation.budget.may_hold(Marked::most_memory_bytes(text))?;
+                self.evaluation.budget.check_memory(Marked::max_memory_bytes(text))?;
                 let marked = Marked::new(
                     text,
                     terms,
-                    stemmed.then_some(self.evaluation.own_language(hit.number)?),
+                    stemmed.then_some(self.evaluation.document_language(hit.number)?),
                     definition.analysis.version,
                 );
-                self.evaluation.budget.hold(marked.most_bytes(tags, summary))?;
-                *text = marked.show(tags, summary);
+                self.evaluation.budget.reserve(marked.max_output_bytes(tags, summary))?;
+                *text = marked.render(tags, summary);
             }
         }
         Ok(())

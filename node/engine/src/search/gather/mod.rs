@@ -9,47 +9,47 @@ use cairn_protocol::glob;
 use cairn_store::{Role, Store, Tree};
 use roaring::RoaringBitmap;
 
-use super::evaluate::{Among, Evaluation, Near, Reach};
-use super::part::{Body, Facts, Found, Question};
-use super::request::{Asks, Form, Matching, Request, Search};
-use super::score::{Counts, Scorer, Scores, has_words};
+use super::evaluate::{DocFilter, Evaluation, KnnLimits, Neighbour};
+use super::part::{IndexInfo, ResultBody, SearchHits, ShardRequest};
+use super::request::{MatchOptions, ReplyForm, Request, RequestKind, Search};
+use super::score::{CorpusStats, Scorer, Scores, has_words};
 use crate::base::failure::{Failure, Outcome};
 use crate::index::catalogue;
-use crate::index::definition::{Field, Kind};
-use crate::index::elements::{Index, State, number_of};
+use crate::index::definition::{Field, FieldType};
+use crate::index::elements::{Index, IndexState, doc_id_of};
 use crate::index::postings::{ERROR, tag_name};
-use crate::index::runs::Lists;
+use crate::index::runs::PostingLists;
 use crate::keyspace::ReadContext;
-use crate::query::syntax::ast::{Kind as Asked, Node, Query, TagValue};
+use crate::query::syntax::ast::{Node, NodeKind as Asked, Query, TagValue};
 use crate::query::syntax::explain::explain;
 
 /// Returns the encoded index definition and this shard's partial result.
 pub(crate) fn gather(
     cx: &ReadContext<'_>,
     request: &Request<'_>,
-    question: &Question,
-) -> Outcome<(Vec<u8>, Body)> {
+    question: &ShardRequest,
+) -> Outcome<(Vec<u8>, ResultBody)> {
     let (index, tree) = catalogue::find(&cx.view, cx.db, request.index)?;
     let may_read = |patterns: &Vec<Vec<u8>>| {
         let prefixes = &index.definition.prefixes;
         prefixes.iter().all(|prefix| patterns.iter().any(|pattern| covers(pattern, prefix)))
     };
     if !question.readable.as_ref().is_none_or(may_read) {
-        return Ok((Vec::new(), Body::Denied));
+        return Ok((Vec::new(), ResultBody::Denied));
     }
     let mut evaluation = Evaluation::new(cx, &index.definition, tree)?;
     let body = match &request.asks {
-        Asks::Facts => {
+        RequestKind::Facts => {
             let mut facts = facts(cx, &index, &tree)?;
             // Outside snapshots, the leader deletes expired documents promptly.
             if cx.view.role(cx.db)? == Some(Role::Snapshot) {
-                let gone = evaluation.gone(cx, None)?.len();
+                let gone = evaluation.invisible(cx, None)?.len();
                 facts.state.documents = facts.state.documents.saturating_sub(gone);
             }
-            Body::Facts(facts)
+            ResultBody::Facts(facts)
         }
-        Asks::Tags(field) => Body::Tags(tags(cx, &mut evaluation, field)?),
-        Asks::Documents(search) => documents(cx, evaluation, search, question)?,
+        RequestKind::Tags(field) => ResultBody::Tags(tags(cx, &mut evaluation, field)?),
+        RequestKind::Documents(search) => documents(cx, evaluation, search, question)?,
     };
     Ok((index.kept, body))
 }
@@ -62,18 +62,18 @@ fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
         || pattern.ends_with(b"*") && names.iter().all(|name| glob::matches(pattern, name, false))
 }
 
-fn facts(cx: &ReadContext<'_>, index: &Index, tree: &Tree<'_>) -> Outcome<Facts> {
+fn facts(cx: &ReadContext<'_>, index: &Index, tree: &Tree<'_>) -> Outcome<IndexInfo> {
     let record = catalogue::elements(&cx.view, cx.db, &index.name)?;
     let left_out = tree.named(&[ERROR, 0])?.zip(tree.named(&[ERROR, 1])?);
-    let state = State::of(tree)?;
-    Ok(Facts {
+    let state = IndexState::of(tree)?;
+    Ok(IndexInfo {
         name: index.name.clone(),
         aliases: catalogue::aliases(&cx.view, cx.db, &index.name)?,
         state,
         keys: cx.view.len(cx.db),
-        elements: Lists::of(tree)?.elements(tree, state.documents)?,
+        elements: PostingLists::of(tree)?.elements(tree, state.documents)?,
         vectors: tree.len(),
-        bytes: record.map_or(0, |record| Store::counted_bytes(&record)),
+        bytes: record.map_or(0, |record| Store::accounted_bytes(&record)),
         left_out: left_out.map(|(reason, key)| (reason.to_vec(), key.to_vec())),
     })
 }
@@ -85,14 +85,14 @@ fn tags(
 ) -> Outcome<Vec<Vec<u8>>> {
     let shown = name.escape_ascii();
     match evaluation.definition.field(name) {
-        Some((at, Field { kind: Kind::Tag(_), .. })) => {
+        Some((at, Field { kind: FieldType::Tag(_), .. })) => {
             let all = evaluation.expand_tags(at, &TagValue::Infix(Vec::new()))?;
-            let (gone, mut shown) = (evaluation.gone(cx, None)?, Vec::new());
+            let (gone, mut shown) = (evaluation.invisible(cx, None)?, Vec::new());
             if gone.is_empty() && !evaluation.expired.exist() {
                 return Ok(all);
             }
             for tag in all {
-                let is_gone = evaluation.below(&tag_name(at, &tag))?.is_subset(&gone);
+                let is_gone = evaluation.with_prefix(&tag_name(at, &tag))?.is_subset(&gone);
                 shown.extend((!is_gone).then_some(tag));
             }
             Ok(shown)
@@ -103,60 +103,60 @@ fn tags(
 }
 
 /// A search in progress on this shard.
-struct Gathering<'a> {
+struct ShardSearch<'a> {
     cx: &'a ReadContext<'a>,
     evaluation: Evaluation<'a>,
-    matching: &'a Matching<'a>,
+    matching: &'a MatchOptions<'a>,
     query: &'a Query,
-    counts: Option<&'a Counts>,
+    counts: Option<&'a CorpusStats>,
 }
 
 /// The documents that a query matches.
 struct Matches {
     all: RoaringBitmap,
     /// The matches sorted by distance, for a KNN query.
-    nearest: Option<Vec<Near>>,
+    nearest: Option<Vec<Neighbour>>,
 }
 
 fn documents<'a>(
     cx: &'a ReadContext<'a>,
     mut evaluation: Evaluation<'a>,
     search: &'a Search<'a>,
-    question: &'a Question,
-) -> Outcome<Body> {
+    question: &'a ShardRequest,
+) -> Outcome<ResultBody> {
     let Search { matching, form, .. } = search;
     let query = matching.query(evaluation.definition, search.query)?;
     (evaluation.slop, evaluation.in_order) = (matching.slop, matching.in_order);
     evaluation.name_distances(&query.root)?;
     let is_scored = match form {
-        Form::Listing(listing) => listing::is_scored(listing, &query, evaluation.definition),
-        Form::Aggregation(aggregation) => aggregation.adds_scores,
-        Form::Fusion(..) => true,
+        ReplyForm::Listing(listing) => listing::is_scored(listing, &query, evaluation.definition),
+        ReplyForm::Aggregation(aggregation) => aggregation.adds_scores,
+        ReplyForm::Fusion(..) => true,
     };
     let needs_counts = is_scored && !matches!(matching.scorer, Scorer::DisMax | Scorer::DocScore);
     if needs_counts && question.is_shared && question.counts.is_none() {
-        return Ok(Body::Counts(evaluation.counts(&query.root)?));
+        return Ok(ResultBody::Counts(evaluation.counts(&query.root)?));
     }
     let counts = question.counts.as_ref();
-    let mut gathering = Gathering { cx, evaluation, matching, query: &query, counts };
+    let mut gathering = ShardSearch { cx, evaluation, matching, query: &query, counts };
     let mut found = match form {
-        Form::Listing(listing) => gathering.list(listing)?,
-        Form::Aggregation(aggregation) => gathering.rows(aggregation)?,
-        Form::Fusion(fusion, aggregation) => gathering.fuse(fusion, aggregation)?,
+        ReplyForm::Listing(listing) => gathering.list(listing)?,
+        ReplyForm::Aggregation(aggregation) => gathering.rows(aggregation)?,
+        ReplyForm::Fusion(fusion, aggregation) => gathering.fuse(fusion, aggregation)?,
     };
     if search.is_profiled {
         (found.plan, found.work) = (explain(&query).into_bytes(), gathering.evaluation.budget.work);
     }
-    Ok(Body::Found(found))
+    Ok(ResultBody::Found(found))
 }
 
-impl Gathering<'_> {
+impl ShardSearch<'_> {
     fn matches(&mut self) -> Outcome<Matches> {
         let Query { root, knn, .. } = self.query;
         let Some(knn) = knn else {
             return Ok(Matches { all: self.filtered(root)?, nearest: None });
         };
-        let reach = Reach::new(knn.k, None, &knn.effort);
+        let reach = KnnLimits::new(knn.k, None, &knn.effort);
         let nearest = self.nearest(root, (&knn.field, &knn.blob), reach)?;
         self.evaluation.yield_distances(&knn.distance_as, &nearest);
         Ok(Matches {
@@ -172,13 +172,13 @@ impl Gathering<'_> {
             Some(keys) => {
                 let mut named = RoaringBitmap::new();
                 for key in keys {
-                    named.extend(number_of(&evaluation.tree, key)?);
+                    named.extend(doc_id_of(&evaluation.tree, key)?);
                 }
                 evaluation.narrow(&named, filter)?
             }
             None => evaluation.matches(filter)?,
         };
-        let gone = evaluation.gone(self.cx, Some(&found))?;
+        let gone = evaluation.invisible(self.cx, Some(&found))?;
         Ok(found - gone)
     }
 
@@ -187,14 +187,14 @@ impl Gathering<'_> {
         &mut self,
         filter: &Node,
         vector: (&[u8], &[u8]),
-        reach: Reach,
-    ) -> Outcome<Vec<Near>> {
+        reach: KnnLimits,
+    ) -> Outcome<Vec<Neighbour>> {
         if filter.kind == Asked::All && self.matching.in_keys.is_none() {
-            let gone = self.evaluation.gone(self.cx, None)?;
-            return self.evaluation.nearest(vector, Among::AllBut(&gone), reach);
+            let gone = self.evaluation.invisible(self.cx, None)?;
+            return self.evaluation.nearest(vector, DocFilter::AllBut(&gone), reach);
         }
         let found = self.filtered(filter)?;
-        self.evaluation.nearest(vector, Among::These(&found), reach)
+        self.evaluation.nearest(vector, DocFilter::These(&found), reach)
     }
 
     /// The scores of at least the `most` best.
@@ -203,12 +203,12 @@ impl Gathering<'_> {
     }
 
     /// Builds a result without hits.
-    fn found(&self, matches: &Matches, scores: &Scores) -> Found {
-        Found {
+    fn found(&self, matches: &Matches, scores: &Scores) -> SearchHits {
+        SearchHits {
             total: matches.all.len(),
             nearest: self.query.knn.as_ref().map(|knn| knn.k),
             highest_score: scores.highest(),
-            ..Found::default()
+            ..SearchHits::default()
         }
     }
 }

@@ -3,12 +3,12 @@
 use cairn_protocol::number::parse_f64;
 use roaring::RoaringBitmap;
 
-use super::Gathering;
+use super::ShardSearch;
 use crate::base::failure::Outcome;
-use crate::index::definition::{Field, Kind};
-use crate::index::document::{Value as Stored, each, values_of};
-use crate::index::elements::State;
-use crate::index::postings::{NUMERIC, Number, behind, ordered_bits};
+use crate::index::definition::{Field, FieldType};
+use crate::index::document::{Value as Stored, decode_values, values_of};
+use crate::index::elements::IndexState;
+use crate::index::postings::{DocId, NUMERIC, ordered_bits, prefix_end};
 use crate::index::runs::POSTINGS_MAX;
 use crate::query::arguments::property_name;
 use crate::query::expression::Value;
@@ -18,9 +18,9 @@ use crate::search::evaluate::FIELD_WORK;
 use crate::search::request::Listing;
 
 /// Up to this many documents are always sorted by reading their keys.
-const FEW: u64 = 200;
+const FEW_DOCUMENTS: u64 = 200;
 /// Cost of reading one document's field, in scanned numeric postings.
-const NUMBERS_A_FIELD: u64 = 64;
+const POSTINGS_PER_FIELD_READ: u64 = 64;
 /// Extra sort key bytes buffered before truncating to the top results.
 const SPARE_BYTES: u64 = 16 << 20;
 
@@ -31,7 +31,7 @@ pub(super) enum SortedBy<'a> {
     Distance(usize),
 }
 
-impl<'a> Gathering<'a> {
+impl<'a> ShardSearch<'a> {
     pub(super) fn sorted_by(&self, name: &[u8], listing: &Listing<'_>) -> Outcome<SortedBy<'a>> {
         let (name, evaluation) = (property_name(name), &self.evaluation);
         let renamed = listing.returned.iter().flatten().find(|load| load.name == name);
@@ -49,7 +49,7 @@ impl<'a> Gathering<'a> {
     }
 
     /// Returns a document's sort key, charged to the budget.
-    pub(super) fn sort_key(&mut self, number: Number, by: &SortedBy<'_>) -> Outcome<Value> {
+    pub(super) fn sort_key(&mut self, number: DocId, by: &SortedBy<'_>) -> Outcome<Value> {
         let field = match by {
             SortedBy::Field(field) => field,
             SortedBy::Distance(at) => {
@@ -60,13 +60,13 @@ impl<'a> Gathering<'a> {
         let Some((_, record)) = self.evaluation.key_of(number)? else { return Ok(Value::Null) };
         let values = values_of(&self.evaluation.view, &record, field)?;
         self.evaluation.charge(FIELD_WORK / 2 + values.len() as u64 / 64)?;
-        Ok(match (field.kind, each(&values).next()) {
-            (Kind::Numeric, Some(Stored::Text(text))) => {
+        Ok(match (field.kind, decode_values(&values).next()) {
+            (FieldType::Numeric, Some(Stored::Text(text))) => {
                 parse_f64(text).map_or(Value::Null, |number| Value::Number(number + 0.0))
             }
             (_, Some(Stored::Number(number))) => Value::Number(number + 0.0),
             (_, Some(Stored::Text(text))) => {
-                self.evaluation.budget.hold(text.len() as u64)?;
+                self.evaluation.budget.reserve(text.len() as u64)?;
                 Value::Text(if field.unnormalised { text.to_vec() } else { lower_case(text) })
             }
             (_, Some(Stored::Bool(value))) => Value::Text(value.to_string().into_bytes()),
@@ -81,16 +81,16 @@ impl<'a> Gathering<'a> {
         by: &SortedBy<'_>,
         is_descending: bool,
         most: usize,
-    ) -> Outcome<Vec<Number>> {
+    ) -> Outcome<Vec<DocId>> {
         let most = most.min(found.len() as usize);
         if let SortedBy::Field(field) = by
-            && let Some(at) = self.numbers_in_order(found, field, most)?
+            && let Some(at) = self.sortable_by_index(found, field, most)?
         {
             return self.by_index(found, (at, by), is_descending, most);
         }
-        let mut all: Vec<(Value, Number)> = Vec::new();
-        let before = self.evaluation.budget.held_bytes();
-        let keep_first = |all: &mut Vec<(Value, Number)>| {
+        let mut all: Vec<(Value, DocId)> = Vec::new();
+        let before = self.evaluation.budget.reserved_bytes();
+        let keep_first = |all: &mut Vec<(Value, DocId)>| {
             all.sort_unstable_by(|one, other| {
                 let by_age = if is_descending { other.1.cmp(&one.1) } else { one.1.cmp(&other.1) };
                 compare(&one.0, &other.0, is_descending).then(by_age)
@@ -100,7 +100,7 @@ impl<'a> Gathering<'a> {
         let mut kept_bytes = 0;
         for number in found {
             all.push((self.sort_key(number, by)?, number));
-            let bytes = self.evaluation.budget.held_bytes() - before;
+            let bytes = self.evaluation.budget.reserved_bytes() - before;
             if all.len() > 2 * most + 1000 || bytes > 2 * kept_bytes + SPARE_BYTES {
                 keep_first(&mut all);
                 kept_bytes = all.iter().map(|(key, _)| key.bytes()).sum();
@@ -114,25 +114,26 @@ impl<'a> Gathering<'a> {
 
     /// Returns the field's number if scanning its numeric index is cheaper than reading each
     /// document.
-    fn numbers_in_order(
+    fn sortable_by_index(
         &self,
         found: &RoaringBitmap,
         field: &Field,
         most: usize,
     ) -> Outcome<Option<u8>> {
         let tree = self.evaluation.tree;
-        let Some((at, Field { kind: Kind::Numeric, unindexed: false, .. })) =
+        let Some((at, Field { kind: FieldType::Numeric, unindexed: false, .. })) =
             self.evaluation.definition.field(&field.name)
         else {
             return Ok(None);
         };
-        if found.len() <= FEW.max(2 * most as u64) || State::of(&tree)?.looked_at > 0 {
+        if found.len() <= FEW_DOCUMENTS.max(2 * most as u64) || IndexState::of(&tree)?.looked_at > 0
+        {
             return Ok(None);
         }
         // All matches may be at the far end, so even a full scan must be cheaper.
         let prefix = [NUMERIC, at as u8];
-        let numbers = self.evaluation.lists.count(&tree, &prefix, &behind(&prefix))?;
-        Ok((numbers < found.len() * NUMBERS_A_FIELD).then_some(at as u8))
+        let numbers = self.evaluation.lists.count(&tree, &prefix, &prefix_end(&prefix))?;
+        Ok((numbers < found.len() * POSTINGS_PER_FIELD_READ).then_some(at as u8))
     }
 
     /// Scans a numeric field's index in order until `most` matches are found.
@@ -142,11 +143,11 @@ impl<'a> Gathering<'a> {
         (at, by): (u8, &SortedBy<'_>),
         is_descending: bool,
         most: usize,
-    ) -> Outcome<Vec<Number>> {
+    ) -> Outcome<Vec<DocId>> {
         let (prefix, tree) = ([NUMERIC, at], self.evaluation.tree);
         let (mut first, mut left, mut outcome) = (Vec::new(), found.clone(), Ok(()));
         let sources = self.evaluation.lists.sources(&prefix);
-        let mut take = |name: &[u8], number, first: &mut Vec<Number>| -> Outcome {
+        let mut take = |name: &[u8], number, first: &mut Vec<DocId>| -> Outcome {
             self.evaluation.charge(1)?;
             if first.len() == most || !left.contains(number) {
                 return Ok(());
@@ -160,13 +161,13 @@ impl<'a> Gathering<'a> {
             }
             Ok(())
         };
-        let from = if is_descending { behind(&prefix) } else { prefix.to_vec() };
+        let from = if is_descending { prefix_end(&prefix) } else { prefix.to_vec() };
         let mut column = [0; POSTINGS_MAX];
         sources[0].walk(&tree, (&from, is_descending), &mut |name, block| {
             let goes_on = name.starts_with(&prefix) && first.len() < most;
             if goes_on {
-                let mut numbers = block.numbers(&mut column).iter();
-                let take = |number: &Number| take(name, *number, &mut first);
+                let mut numbers = block.doc_ids(&mut column).iter();
+                let take = |number: &DocId| take(name, *number, &mut first);
                 outcome = if is_descending {
                     numbers.rev().try_for_each(take)
                 } else {

@@ -4,18 +4,20 @@ use std::collections::BTreeSet;
 
 use cairn_store::Record;
 
-use super::{Gathering, Matches};
+use super::{Matches, ShardSearch};
 use crate::base::failure::{Failure, Outcome};
-use crate::index::definition::{Definition, Kind, Source};
-use crate::index::document::{Locator, Style, show_all, shown};
-use crate::index::postings::Number;
+use crate::index::definition::{Definition, FieldType, Source};
+use crate::index::document::{Locator, RenderStyle, load_all_values, load_value};
+use crate::index::postings::DocId;
 use crate::query::arguments::Load;
 use crate::query::expression::Value;
-use crate::query::pipeline::{KEY, Row, SCORE, Step, needed, property_bytes, unknown_property};
+use crate::query::pipeline::{
+    KEY, PipelineStep, Row, SCORE, property_bytes, required_properties, unknown_property,
+};
 use crate::query::text::case::lower_case;
 use crate::query::text::words::TextVersion;
 use crate::search::evaluate::FIELD_WORK;
-use crate::search::part::{Found, Hit};
+use crate::search::part::{Hit, SearchHits};
 use crate::search::request::Aggregation;
 use crate::search::score::Scores;
 
@@ -37,11 +39,14 @@ fn is_folded(definition: &Definition, asked: &Aggregation, name: &Vec<u8>) -> bo
     let has_sort_key = definition.field(name).is_some_and(|(_, field)| {
         field.sortable
             && !field.unnormalised
-            && matches!(field.kind, Kind::Tag(rules) if !rules.case_sensitive)
+            && matches!(field.kind, FieldType::Tag(rules) if !rules.case_sensitive)
     });
     has_sort_key
         && definition.source == Source::Hash
-        && asked.steps.iter().any(|step| matches!(step, Step::Group(by, _) if by.contains(name)))
+        && asked
+            .steps
+            .iter()
+            .any(|step| matches!(step, PipelineStep::Group(by, _) if by.contains(name)))
 }
 
 /// The origin of a property.
@@ -59,12 +64,12 @@ pub(super) struct Columns {
     named: Vec<(Vec<u8>, Origin)>,
     /// Also load all of the key's content, after the named properties.
     has_all: bool,
-    style: Style,
+    style: RenderStyle,
     /// The properties that are put in lower case.
     folded: Vec<Vec<u8>>,
 }
 
-impl Gathering<'_> {
+impl ShardSearch<'_> {
     /// Resolves a reply's columns. Call after matching, which produces the distances.
     pub(super) fn columns(
         &self,
@@ -86,7 +91,7 @@ impl Gathering<'_> {
             taken.extend(origin.is_some().then_some(name));
             named.extend(origin.map(|origin| (name.clone(), origin)));
         }
-        let style = Style { lists_matches: self.matching.lists_matches(), keeps_numbers };
+        let style = RenderStyle { lists_matches: self.matching.lists_matches(), keeps_numbers };
         Ok(Columns { named, has_all, style, folded: Vec::new() })
     }
 
@@ -96,23 +101,23 @@ impl Gathering<'_> {
     }
 
     /// A document with its key and its properties; `None` if the key is gone.
-    pub(super) fn hit(&mut self, number: Number, columns: &Columns) -> Outcome<Option<Hit>> {
+    pub(super) fn hit(&mut self, number: DocId, columns: &Columns) -> Outcome<Option<Hit>> {
         let Some((key, record)) = self.evaluation.key_of(number)? else { return Ok(None) };
         let properties = self.properties((number, key, &record), columns)?;
-        self.evaluation.budget.hold((size_of::<Hit>() + key.len()) as u64)?;
+        self.evaluation.budget.reserve((size_of::<Hit>() + key.len()) as u64)?;
         Ok(Some(Hit { key: key.to_vec(), number, properties, ..Hit::default() }))
     }
 
     fn properties(
         &mut self,
-        (number, key, record): (Number, &[u8], &Record<'_>),
+        (number, key, record): (DocId, &[u8], &Record<'_>),
         columns: &Columns,
     ) -> Outcome<Row> {
         let (view, mut row) = (self.evaluation.view, Row::new());
         if columns.has_all
             || columns.named.iter().any(|(_, origin)| matches!(origin, Origin::Locator(_)))
         {
-            self.cx.may_copy(cairn_store::Store::counted_bytes(record))?;
+            self.cx.check_copy_budget(cairn_store::Store::accounted_bytes(record))?;
             self.evaluation.charge(FIELD_WORK + 4 * columns.named.len() as u64)?;
         }
         for (name, origin) in &columns.named {
@@ -124,7 +129,7 @@ impl Gathering<'_> {
                     self.evaluation.distances[*at].1.get(&number).copied().map(Value::Number)
                 }
                 Origin::Locator(place) => {
-                    shown(&view, record, place, columns.style, &mut self.evaluation.budget)?
+                    load_value(&view, record, place, columns.style, &mut self.evaluation.budget)?
                 }
             };
             if let Some(mut value) = value {
@@ -133,12 +138,12 @@ impl Gathering<'_> {
                 {
                     *text = lower_case(text);
                 }
-                self.evaluation.budget.hold(property_bytes(name, &value))?;
+                self.evaluation.budget.reserve(property_bytes(name, &value))?;
                 row.push((name.clone(), value));
             }
         }
         if columns.has_all {
-            show_all(&view, record, columns.style, &mut row, &mut self.evaluation.budget)?;
+            load_all_values(&view, record, columns.style, &mut row, &mut self.evaluation.budget)?;
         }
         Ok(row)
     }
@@ -149,7 +154,7 @@ impl Gathering<'_> {
         &self,
         asked: &Aggregation,
         later: &[&[u8]],
-        found: &mut Found,
+        found: &mut SearchHits,
     ) -> Outcome<Columns> {
         let definition: &Definition = self.evaluation.definition;
         let mut loads: Vec<Load> = self.yielded().collect();
@@ -160,7 +165,7 @@ impl Gathering<'_> {
         // Older indexes keep their original replies, for compatibility.
         let is_older = definition.analysis.version == TextVersion::Ascii;
         let (loads_all, mut folded) = (asked.loads_all || asked.names_star && is_older, Vec::new());
-        for name in needed(&asked.steps)? {
+        for name in required_properties(&asked.steps)? {
             if !known.insert(name.clone()) {
                 continue;
             }
@@ -173,14 +178,14 @@ impl Gathering<'_> {
             }
         }
         let is_numeric = |load: &&Load| {
-            definition.field(&load.path).is_some_and(|(_, field)| field.kind == Kind::Numeric)
+            definition.field(&load.path).is_some_and(|(_, field)| field.kind == FieldType::Numeric)
         };
         found.numeric = loads.iter().filter(is_numeric).map(|load| load.name.clone()).collect();
         Ok(Columns { folded, ..self.columns(&loads, loads_all, true)? })
     }
 
     /// FT.AGGREGATE: all documents that match.
-    pub(super) fn rows(&mut self, asked: &Aggregation) -> Outcome<Found> {
+    pub(super) fn rows(&mut self, asked: &Aggregation) -> Outcome<SearchHits> {
         let matches = self.matches()?;
         let scores = if asked.adds_scores {
             self.scores(&matches.all, usize::MAX)?
@@ -196,7 +201,7 @@ impl Gathering<'_> {
                 true => self
                     .evaluation
                     .budget
-                    .hold(size_of::<Hit>() as u64)
+                    .reserve(size_of::<Hit>() as u64)
                     .map(|()| Some(Hit::default()))?,
                 false => self.hit(number, &columns)?,
             };
@@ -209,7 +214,7 @@ impl Gathering<'_> {
 
 impl Matches {
     /// The documents with their distances, the nearest first; without a KNN the oldest first.
-    pub(super) fn in_order(&self) -> Box<dyn Iterator<Item = (Number, f64)> + '_> {
+    pub(super) fn in_order(&self) -> Box<dyn Iterator<Item = (DocId, f64)> + '_> {
         match &self.nearest {
             Some(nearest) => Box::new(nearest.iter().map(|near| (near.number, near.distance))),
             None => Box::new(self.all.iter().map(|number| (number, 0.0))),

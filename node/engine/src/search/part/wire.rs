@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Body, Counts, Facts, Found, Hit, Part, Question, State, Value};
+use super::{
+    CorpusStats, Hit, IndexInfo, IndexState, ResultBody, SearchHits, ShardRequest, ShardResult,
+    Value,
+};
 
 /// The first byte. Increment it on any change to the formats below.
 const VERSION: u8 = 1;
@@ -83,12 +86,12 @@ macro_rules! fields {
     )*};
 }
 fields! {
-    Question { readable, is_shared, counts }
-    Part { units, definition, body }
-    Counts { documents, words, with_term }
-    State { last, documents, words, failures, cursor, looked_at, identity }
-    Facts { name, aliases, state, keys, elements, vectors, bytes, left_out }
-    Found { total, nearest, highest_score, hits, neighbours, numeric, marks_numbers, plan, work }
+    ShardRequest { readable, is_shared, counts }
+    ShardResult { units, definition, body }
+    CorpusStats { documents, words, with_term }
+    IndexState { last, documents, words, failures, cursor, looked_at, identity }
+    IndexInfo { name, aliases, state, keys, elements, vectors, bytes, left_out }
+    SearchHits { total, nearest, highest_score, hits, neighbours, numeric, marks_numbers, plan, work }
     Hit { key, number, score, distance, sort_key, properties }
 }
 
@@ -180,26 +183,26 @@ impl Wire for Value {
     }
 }
 
-impl Wire for Body {
+impl Wire for ResultBody {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Body::Nothing => out.push(0),
-            Body::Denied => out.push(1),
-            Body::Counts(counts) => put_kind(2, counts, out),
-            Body::Facts(facts) => put_kind(3, facts, out),
-            Body::Tags(tags) => put_kind(4, tags, out),
-            Body::Found(found) => put_kind(5, found, out),
+            ResultBody::Nothing => out.push(0),
+            ResultBody::Denied => out.push(1),
+            ResultBody::Counts(counts) => put_kind(2, counts, out),
+            ResultBody::Facts(facts) => put_kind(3, facts, out),
+            ResultBody::Tags(tags) => put_kind(4, tags, out),
+            ResultBody::Found(found) => put_kind(5, found, out),
         }
     }
 
-    fn take(rest: &mut &[u8]) -> Option<Body> {
+    fn take(rest: &mut &[u8]) -> Option<ResultBody> {
         match u8::take(rest)? {
-            0 => Some(Body::Nothing),
-            1 => Some(Body::Denied),
-            2 => Wire::take(rest).map(Body::Counts),
-            3 => Wire::take(rest).map(Body::Facts),
-            4 => Wire::take(rest).map(Body::Tags),
-            5 => Wire::take(rest).map(Body::Found),
+            0 => Some(ResultBody::Nothing),
+            1 => Some(ResultBody::Denied),
+            2 => Wire::take(rest).map(ResultBody::Counts),
+            3 => Wire::take(rest).map(ResultBody::Facts),
+            4 => Wire::take(rest).map(ResultBody::Tags),
+            5 => Wire::take(rest).map(ResultBody::Found),
             _ => None,
         }
     }
@@ -210,20 +213,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_arrives_whole_and_no_damaged_one_panics() {
+    fn result_round_trips_and_corruption_does_not_panic() {
         let properties = vec![(b"a".to_vec(), Value::Text(b"b".to_vec()))];
         let hit =
             Hit { key: b"k".to_vec(), sort_key: Value::Number(1.5), properties, ..Hit::default() };
-        let found = Found { total: 7, nearest: Some(3), hits: vec![hit], ..Found::default() };
-        let part =
-            Part { units: vec![(0, 9)], definition: b"d".to_vec(), body: Body::Found(found) };
+        let found =
+            SearchHits { total: 7, nearest: Some(3), hits: vec![hit], ..SearchHits::default() };
+        let part = ShardResult {
+            units: vec![(0, 9)],
+            definition: b"d".to_vec(),
+            body: ResultBody::Found(found),
+        };
         let bytes = encode(&part);
         assert_eq!(decode(&bytes), Some(part));
         for at in 0..bytes.len() {
-            assert_eq!(decode::<Part>(&bytes[..at]), None);
+            assert_eq!(decode::<ShardResult>(&bytes[..at]), None);
             let mut damaged = bytes.clone();
             damaged[at] = 0xff;
-            drop(decode::<Part>(&damaged));
+            drop(decode::<ShardResult>(&damaged));
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use cairn_protocol::command::Args;
 
-use super::{Fusion, Matching};
+use super::{Fusion, MatchOptions};
 use crate::base::failure::{Failure, Outcome};
 use crate::query::arguments::{Load, loads, property_name, size, unknown};
-use crate::query::pipeline::{self, KEY, SCORE, Step};
+use crate::query::pipeline::{self, KEY, PipelineStep, SCORE};
 
 /// Rows that FT.HYBRID answers unless LIMIT says otherwise.
 const FUSED_ROWS: usize = 10;
@@ -13,7 +13,7 @@ const FUSED_ROWS: usize = 10;
 const IDLE_MS_MAX: u64 = 300_000;
 
 /// Options that FT.HYBRID lacks, each with the reason.
-const REFUSED_IN_FUSION: [(&str, &str); 2] = [
+const UNSUPPORTED_IN_HYBRID: [(&str, &str); 2] = [
     ("WITHCURSOR", "FT.HYBRID answers all rows at once; LIMIT takes them page by page"),
     ("EXPLAINSCORE", "YIELD_SCORE_AS gives the scores of the text and of the vector"),
 ];
@@ -26,7 +26,7 @@ pub(crate) struct Aggregation {
     pub(crate) loads_all: bool,
     /// `LOAD 1 *`, which loads nothing in FT.AGGREGATE of RediSearch.
     pub(crate) names_star: bool,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<PipelineStep>,
     pub(crate) adds_scores: bool,
     pub(crate) paging: Option<Paging>,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Paging {
 impl Aggregation {
     pub(super) fn parse<'a>(
         mut args: Args<'a>,
-        matching: &mut Matching<'a>,
+        matching: &mut MatchOptions<'a>,
     ) -> Outcome<Aggregation> {
         let mut read = Aggregation::default();
         while let Some(word) = args.peek() {
@@ -58,16 +58,16 @@ impl Aggregation {
     }
 
     /// Parses the FT.HYBRID options that follow its two searches.
-    pub(super) fn parse_behind_fusion<'a>(
+    pub(super) fn parse_after_fusion<'a>(
         mut args: Args<'a>,
         fusion: &Fusion<'_>,
-        matching: &mut Matching<'a>,
+        matching: &mut MatchOptions<'a>,
     ) -> Outcome<Aggregation> {
         let mut read = Aggregation::default();
         while let Some(word) = args.peek() {
             // Fusing sorts the rows anyway.
             if !(args.keyword("NOSORT") || read.take(&mut args)? || matching.take(&mut args)?) {
-                return Err(unknown("FT.HYBRID", word, &REFUSED_IN_FUSION));
+                return Err(unknown("FT.HYBRID", word, &UNSUPPORTED_IN_HYBRID));
             }
         }
         read.loads_all |= read.names_star;
@@ -75,9 +75,10 @@ impl Aggregation {
             read.loads.push(Load::of(KEY));
             read.adds_scores = fusion.score_as.is_none();
         }
-        read.adds_scores |= pipeline::needed(&read.steps)?.iter().any(|name| name == SCORE);
-        if !read.steps.iter().any(|step| matches!(step, Step::Limit(..))) {
-            read.steps.push(Step::Limit(0, FUSED_ROWS));
+        read.adds_scores |=
+            pipeline::required_properties(&read.steps)?.iter().any(|name| name == SCORE);
+        if !read.steps.iter().any(|step| matches!(step, PipelineStep::Limit(..))) {
+            read.steps.push(PipelineStep::Limit(0, FUSED_ROWS));
         }
         Ok(read)
     }

@@ -3,17 +3,17 @@
 use cairn_protocol::command::Args;
 use cairn_protocol::number::{parse_f64, parse_u64};
 
-use super::Matching;
+use super::MatchOptions;
 use crate::base::failure::{Failure, Outcome};
 use crate::query::arguments::{counted, property_name, size, unknown};
 use crate::query::syntax::Dialect;
-use crate::query::syntax::ast::Effort;
+use crate::query::syntax::ast::AnnOptions;
 use crate::search::score::Scorer;
 
 /// Default K.
 const NEIGHBOURS: u64 = 10;
 /// Options that tune an approximate search, and mean nothing to an exact one.
-const EFFORTS: [&str; 6] =
+const ANN_OPTIONS: [&str; 6] =
     ["EF_RUNTIME", "EPSILON", "SEARCH_WINDOW_SIZE", "SHARD_K_RATIO", "POLICY", "BATCH_SIZE"];
 
 /// FT.HYBRID's two searches, excluding the text query itself.
@@ -47,7 +47,10 @@ pub(crate) enum Method {
 }
 
 impl<'a> Fusion<'a> {
-    pub(super) fn parse(args: &mut Args<'a>, matching: &mut Matching<'a>) -> Outcome<Fusion<'a>> {
+    pub(super) fn parse(
+        args: &mut Args<'a>,
+        matching: &mut MatchOptions<'a>,
+    ) -> Outcome<Fusion<'a>> {
         matching.dialect = Some(Dialect::Two);
         let mut text_score_as = None;
         while !args.keyword("VSIM") {
@@ -74,7 +77,7 @@ impl<'a> Fusion<'a> {
             vector_score_as: None,
             score_as: None,
         };
-        while fusion.take_of_vectors(args)? {}
+        while fusion.take_vector_option(args)? {}
         if args.keyword("COMBINE") {
             fusion.take_method(args)?;
         }
@@ -82,13 +85,13 @@ impl<'a> Fusion<'a> {
     }
 
     /// The vector as the client sent it.
-    pub(crate) fn blob<'m>(&'m self, matching: &'m Matching<'_>) -> Outcome<&'m [u8]> {
+    pub(crate) fn blob<'m>(&'m self, matching: &'m MatchOptions<'_>) -> Outcome<&'m [u8]> {
         resolved(self.vector, matching)
     }
 
     /// The options of an approximate search.
-    pub(crate) fn effort(&self, matching: &Matching<'_>) -> Outcome<Effort> {
-        let mut effort = Effort::default();
+    pub(crate) fn ann_options(&self, matching: &MatchOptions<'_>) -> Outcome<AnnOptions> {
+        let mut effort = AnnOptions::default();
         for [name, value] in &self.efforts {
             let value = resolved(value, matching)?;
             match &name.to_ascii_uppercase()[..] {
@@ -103,7 +106,7 @@ impl<'a> Fusion<'a> {
         Ok(effort)
     }
 
-    fn take_of_vectors(&mut self, args: &mut Args<'a>) -> Outcome<bool> {
+    fn take_vector_option(&mut self, args: &mut Args<'a>) -> Outcome<bool> {
         if let Some(clause) = ["KNN", "RANGE"].into_iter().find(|clause| args.keyword(clause)) {
             for [name, value] in pairs(args, clause)? {
                 match (clause, &name.to_ascii_uppercase()[..]) {
@@ -112,7 +115,7 @@ impl<'a> Fusion<'a> {
                         (self.neighbours, self.radius) = (u64::MAX, Some(number(name, value)?));
                     }
                     (_, b"YIELD_SCORE_AS") => self.vector_score_as = Some(value),
-                    _ if is_effort(name) => self.efforts.push([name, value]),
+                    _ if is_ann_option(name) => self.efforts.push([name, value]),
                     _ => return Err(unknown(clause, name, &[])),
                 }
             }
@@ -124,7 +127,7 @@ impl<'a> Fusion<'a> {
             self.efforts.extend(words.get(1..).unwrap_or_default().as_chunks().0);
         } else if args.keyword("YIELD_SCORE_AS") {
             self.vector_score_as = Some(args.take()?);
-        } else if args.peek().is_some_and(is_effort) {
+        } else if args.peek().is_some_and(is_ann_option) {
             self.efforts.push([args.take()?, args.take()?]);
         } else {
             return Ok(false);
@@ -156,7 +159,7 @@ impl<'a> Fusion<'a> {
 }
 
 /// Resolves a `$` parameter, or returns the literal argument.
-fn resolved<'m>(word: &'m [u8], matching: &'m Matching<'_>) -> Outcome<&'m [u8]> {
+fn resolved<'m>(word: &'m [u8], matching: &'m MatchOptions<'_>) -> Outcome<&'m [u8]> {
     let name = word.strip_prefix(b"$").unwrap_or_default();
     let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     match matching.params.get(name) {
@@ -168,8 +171,8 @@ fn resolved<'m>(word: &'m [u8], matching: &'m Matching<'_>) -> Outcome<&'m [u8]>
     }
 }
 
-fn is_effort(word: &[u8]) -> bool {
-    EFFORTS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+fn is_ann_option(word: &[u8]) -> bool {
+    ANN_OPTIONS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// `count name value ...`, or nothing.

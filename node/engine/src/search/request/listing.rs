@@ -3,17 +3,17 @@
 use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_f64;
 
-use super::Matching;
+use super::MatchOptions;
 use crate::base::failure::{Failure, Outcome};
 use crate::query::arguments::{Load, counted, loads, size, unknown};
-use crate::query::syntax::ast::{Bound, Kind, Node, Unit};
+use crate::query::syntax::ast::{Bound, DistanceUnit, Node, NodeKind};
 use crate::query::text::excerpt::{Summary, Tags};
 
 /// Documents that one reply may have, as in RediSearch.
 pub(crate) const RESULTS_MAX: u64 = 1_000_000;
 
 /// Unsupported options, with the reason.
-const REFUSED: [(&str, &str); 3] = [
+const UNSUPPORTED_OPTIONS: [(&str, &str); 3] = [
     ("PAYLOAD", "documents have no payloads"),
     ("EXPANDER", "words are found by their stems and synonyms; VERBATIM switches that off"),
     ("EXPLAINSCORE", "the manual has the formula of each scorer"),
@@ -41,14 +41,17 @@ pub(crate) struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
-    pub(super) fn parse(mut args: Args<'a>, matching: &mut Matching<'a>) -> Outcome<Listing<'a>> {
+    pub(super) fn parse(
+        mut args: Args<'a>,
+        matching: &mut MatchOptions<'a>,
+    ) -> Outcome<Listing<'a>> {
         let mut listing = Listing { count: 10, ..Listing::default() };
         while let Some(word) = args.peek() {
             if !(listing.take(&mut args)?
                 || filter(&mut args, matching)?
                 || matching.take(&mut args)?)
             {
-                return Err(unknown("FT.SEARCH", word, &REFUSED));
+                return Err(unknown("FT.SEARCH", word, &UNSUPPORTED_OPTIONS));
             }
         }
         Ok(listing)
@@ -75,7 +78,7 @@ impl<'a> Listing<'a> {
             // Synonyms are always expanded.
             args.keyword("SYNONYM")
                 .then_some(())
-                .ok_or_else(|| unknown("FT.SEARCH", b"EXPANDER", &REFUSED))?;
+                .ok_or_else(|| unknown("FT.SEARCH", b"EXPANDER", &UNSUPPORTED_OPTIONS))?;
         } else if args.keyword("WITHSORTKEYS") {
             self.with_sort_keys = true;
         } else if args.keyword("RETURN") {
@@ -126,16 +129,16 @@ fn summary<'a>(args: &mut Args<'a>) -> Outcome<Summary<'a>> {
 }
 
 /// Parses FILTER or GEOFILTER, if present.
-fn filter(args: &mut Args<'_>, matching: &mut Matching<'_>) -> Outcome<bool> {
+fn filter(args: &mut Args<'_>, matching: &mut MatchOptions<'_>) -> Outcome<bool> {
     let kind = if args.keyword("FILTER") {
         let field = args.take()?.to_vec();
-        Kind::Range { field, min: bound(args.take()?)?, max: bound(args.take()?)? }
+        NodeKind::Range { field, min: bound(args.take()?)?, max: bound(args.take()?)? }
     } else if args.keyword("GEOFILTER") {
         let field = args.take()?.to_vec();
         let (lon, lat, radius) = (args.float()?, args.float()?, args.float()?);
-        let unit = Unit::named(args.take()?);
+        let unit = DistanceUnit::named(args.take()?);
         let unit = unit.ok_or(Failure::reply("ERR a distance is in m, km, ft or mi"))?;
-        Kind::Geo { field, lon, lat, radius, unit }
+        NodeKind::Geo { field, lon, lat, radius, unit }
     } else {
         return Ok(false);
     };

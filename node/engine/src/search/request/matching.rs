@@ -7,7 +7,7 @@ use cairn_protocol::command::Args;
 use crate::base::failure::{Failure, Outcome};
 use crate::index::definition::Definition;
 use crate::query::arguments::counted;
-use crate::query::syntax::ast::{Kind, Node, Query};
+use crate::query::syntax::ast::{Node, NodeKind, Query};
 use crate::query::syntax::{self, Dialect};
 use crate::query::text::language::Language;
 use crate::query::text::stop_words::StopWords;
@@ -15,7 +15,7 @@ use crate::search::score::Scorer;
 
 /// Options that all queries may have.
 #[derive(Debug, Default)]
-pub(crate) struct Matching<'a> {
+pub(crate) struct MatchOptions<'a> {
     /// None stands for the command's default.
     pub(crate) dialect: Option<Dialect>,
     pub(crate) params: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -31,7 +31,7 @@ pub(crate) struct Matching<'a> {
     in_fields: Option<Vec<Vec<u8>>>,
 }
 
-impl<'a> Matching<'a> {
+impl<'a> MatchOptions<'a> {
     /// Parses the next argument if it is one of these options.
     pub(super) fn take(&mut self, args: &mut Args<'a>) -> Outcome<bool> {
         if args.keyword("VERBATIM") {
@@ -90,7 +90,7 @@ impl<'a> Matching<'a> {
         if self.no_stop_words {
             analysis.stop_words = StopWords::only([]);
         }
-        let request = syntax::Request {
+        let request = syntax::ParseOptions {
             dialect: self.dialect.unwrap_or(Dialect::One),
             schema: definition,
             analysis: &analysis,
@@ -105,7 +105,7 @@ impl<'a> Matching<'a> {
                 self.filters.iter().try_for_each(|filter| check_field(definition, filter))?;
             }
             let parts = std::iter::once(query.root).chain(self.filters.iter().cloned());
-            query.root = Node::new(Kind::And(parts.collect()));
+            query.root = Node::new(NodeKind::And(parts.collect()));
         }
         Ok(query)
     }
@@ -114,8 +114,8 @@ impl<'a> Matching<'a> {
 /// Refuses a FILTER or a GEOFILTER whose field the index lacks, or has with another type.
 fn check_field(definition: &Definition, filter: &Node) -> Outcome {
     let (name, wanted) = match &filter.kind {
-        Kind::Range { field, .. } => (field, "NUMERIC"),
-        Kind::Geo { field, .. } => (field, "GEO"),
+        NodeKind::Range { field, .. } => (field, "NUMERIC"),
+        NodeKind::Geo { field, .. } => (field, "GEO"),
         _ => return Ok(()),
     };
     let shown = name.escape_ascii();

@@ -11,7 +11,7 @@ use cairn_protocol::resp::Argv;
 pub(crate) use aggregation::{Aggregation, Paging};
 pub(crate) use fusion::{Fusion, Method};
 pub(crate) use listing::{ForFields, Listing, RESULTS_MAX};
-pub(crate) use matching::Matching;
+pub(crate) use matching::MatchOptions;
 
 use crate::base::failure::{Failure, Outcome};
 
@@ -19,12 +19,12 @@ use crate::base::failure::{Failure, Outcome};
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
     pub(crate) index: &'a [u8],
-    pub(crate) asks: Asks<'a>,
+    pub(crate) asks: RequestKind<'a>,
 }
 
 /// The kinds of requests.
 #[derive(Debug)]
-pub(crate) enum Asks<'a> {
+pub(crate) enum RequestKind<'a> {
     /// FT.INFO
     Facts,
     /// FT.TAGVALS, of this field.
@@ -36,15 +36,15 @@ pub(crate) enum Asks<'a> {
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
     pub(crate) query: &'a [u8],
-    pub(crate) matching: Matching<'a>,
-    pub(crate) form: Form<'a>,
+    pub(crate) matching: MatchOptions<'a>,
+    pub(crate) form: ReplyForm<'a>,
     /// FT.PROFILE: the reply includes execution statistics.
     pub(crate) is_profiled: bool,
 }
 
 /// The forms of a reply.
 #[derive(Debug)]
-pub(crate) enum Form<'a> {
+pub(crate) enum ReplyForm<'a> {
     /// FT.SEARCH
     Listing(Listing<'a>),
     /// FT.AGGREGATE
@@ -58,10 +58,10 @@ impl<'a> Request<'a> {
     pub(crate) fn parse(command: CommandId, argv: Argv<'a>) -> Outcome<Request<'a>> {
         let mut args = Args::new(argv, 1);
         let index = args.take()?;
-        let documents = |search| Asks::Documents(Box::new(search));
+        let documents = |search| RequestKind::Documents(Box::new(search));
         let asks = match command {
-            CommandId::FtInfo => Asks::Facts,
-            CommandId::FtTagVals => Asks::Tags(args.take()?),
+            CommandId::FtInfo => RequestKind::Facts,
+            CommandId::FtTagVals => RequestKind::Tags(args.take()?),
             CommandId::FtProfile => {
                 let command = profiled(&mut args)?;
                 documents(Search { is_profiled: true, ..Search::parse(command, args)? })
@@ -99,15 +99,17 @@ impl<'a> Search<'a> {
         if command == CommandId::FtHybrid && !args.keyword("SEARCH") {
             return Err(Failure::reply("ERR FT.HYBRID index SEARCH query VSIM @field $vector ..."));
         }
-        let (query, mut matching) = (args.take()?, Matching::default());
+        let (query, mut matching) = (args.take()?, MatchOptions::default());
         let form = match command {
-            CommandId::FtAggregate => Form::Aggregation(Aggregation::parse(args, &mut matching)?),
+            CommandId::FtAggregate => {
+                ReplyForm::Aggregation(Aggregation::parse(args, &mut matching)?)
+            }
             CommandId::FtHybrid => {
                 let fusion = Fusion::parse(&mut args, &mut matching)?;
-                let aggregation = Aggregation::parse_behind_fusion(args, &fusion, &mut matching)?;
-                Form::Fusion(fusion, aggregation)
+                let aggregation = Aggregation::parse_after_fusion(args, &fusion, &mut matching)?;
+                ReplyForm::Fusion(fusion, aggregation)
             }
-            _ => Form::Listing(Listing::parse(args, &mut matching)?),
+            _ => ReplyForm::Listing(Listing::parse(args, &mut matching)?),
         };
         Ok(Search { query, matching, form, is_profiled: false })
     }

@@ -52,7 +52,7 @@ impl Area {
     pub(crate) fn distance_m(&self, place: Position) -> Option<f64> {
         match self.shape {
             Shape::Polygon(ref vertices) => {
-                is_between(vertices, place).then(|| self.centre.distance_m(place))
+                polygon_contains(vertices, place).then(|| self.centre.distance_m(place))
             }
             Shape::Circle { radius } => {
                 let distance = self.centre.distance_m(place);
@@ -60,7 +60,7 @@ impl Area {
             }
             Shape::Box { width, height } => {
                 // The side that costs less to compute comes first.
-                if self.centre.northwards_m(place) > height / 2.0 {
+                if self.centre.latitude_distance_m(place) > height / 2.0 {
                     return None;
                 }
                 let beside = Position { latitude: place.latitude, ..self.centre };
@@ -92,7 +92,7 @@ impl Area {
         };
         let reached = NEIGHBOURS.into_iter().filter(|side| is_reached(*side));
         let mut cells = vec![middle];
-        cells.extend(reached.map(|(east, north)| middle.beside(east, north)));
+        cells.extend(reached.map(|(east, north)| middle.neighbour(east, north)));
         cells.dedup();
         cells
     }
@@ -174,7 +174,7 @@ fn bounds_of(places: &[Position]) -> Bounds {
 }
 
 /// Point-in-polygon test: casts a ray east and counts edge crossings.
-fn is_between(vertices: &[Position], place: Position) -> bool {
+fn polygon_contains(vertices: &[Position], place: Position) -> bool {
     let Some(mut from) = vertices.last() else { return false };
     let mut is_inside = false;
     for to in vertices {
@@ -192,7 +192,7 @@ fn is_between(vertices: &[Position], place: Position) -> bool {
 
 /// Whether the neighbours of a cell reach as far as the bounds.
 fn covers(cell: Cell, reach: &Bounds) -> bool {
-    let ends = |east, north| cell.beside(east, north).bounds();
+    let ends = |east, north| cell.neighbour(east, north).bounds();
     !(ends(0, 1).north < reach.north
         || ends(0, -1).south > reach.south
         || ends(1, 0).east < reach.east
@@ -202,19 +202,19 @@ fn covers(cell: Cell, reach: &Bounds) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::Draws;
+    use crate::base::seed::SeededRng;
     use crate::values::geo::Side;
 
     /// A number between -1 and 1.
-    fn part(draws: &mut Draws) -> f64 {
+    fn part(draws: &mut SeededRng) -> f64 {
         draws.below(2_000_001) as f64 / 1_000_000.0 - 1.0
     }
 
     #[test]
-    fn whatever_lies_in_an_area_lies_in_its_cells() {
+    fn cells_cover_the_area() {
         let mut found = 0;
         for seed in 0..200_000 {
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             // Where Mercator's cells get narrow, Redis misses some too.
             let (longitude, latitude) = (part(&mut draws) * 179.0, part(&mut draws) * 60.0);
             let size = libm::pow(10.0, 3.5 + 2.5 * part(&mut draws));
@@ -253,11 +253,11 @@ mod tests {
     }
 
     #[test]
-    fn the_window_of_an_area_of_any_size_has_all_of_the_area() {
+    fn window_covers_areas_of_any_size() {
         const SIZES: [f64; 9] = [0.0, 1e3, 2e5, 3e6, 1e7, 2.2e7, 1e9, f64::MAX, f64::INFINITY];
         let boxes =
             SIZES.iter().flat_map(|&width| SIZES.map(|height| Shape::Box { width, height }));
-        let mut draws = Draws::new(1);
+        let mut draws = SeededRng::new(1);
         let mut anywhere =
             || Position { longitude: part(&mut draws) * 180.0, latitude: part(&mut draws) * 85.0 };
         for shape in boxes.chain(SIZES.map(|radius| Shape::Circle { radius })) {
@@ -276,7 +276,7 @@ mod tests {
     fn the_window_of_a_circle_agrees_with_distances_up_to_its_very_edge() {
         let (mut tried, mut told) = (0, 0);
         for seed in 0..200_000 {
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             let (longitude, latitude) = (part(&mut draws) * 180.0, part(&mut draws) * 85.0);
             let near = libm::pow(10.0, -3.0 + 5.0 * part(&mut draws));
             let east = longitude + near * part(&mut draws);

@@ -54,7 +54,7 @@ impl Cell {
     /// Decodes a score into a cell of the finest grid.
     pub(super) fn of_score(score: f64) -> Cell {
         let number = as_u64(score);
-        Cell { x: joined(number >> 1), y: joined(number), step: STEPS }
+        Cell { x: deinterleave(number >> 1), y: deinterleave(number), step: STEPS }
     }
 
     pub(super) fn number(self) -> u64 {
@@ -68,7 +68,7 @@ impl Cell {
     }
 
     /// Returns the cell `east` columns and `north` rows away. The grid wraps around.
-    pub(super) fn beside(self, east: i32, north: i32) -> Cell {
+    pub(super) fn neighbour(self, east: i32, north: i32) -> Cell {
         let last = (1u32 << self.step) - 1;
         let moved = |at: u32, by: i32| match by {
             0 => at,
@@ -128,7 +128,7 @@ fn spread(bits: u32) -> u64 {
 }
 
 /// Extracts the bits at even positions.
-fn joined(bits: u64) -> u32 {
+fn deinterleave(bits: u64) -> u32 {
     let places = SPREAD.iter().rev().skip(1).map(|(_, places)| *places).chain([u32::MAX.into()]);
     let moves = SPREAD.iter().rev().map(|(by, _)| by).zip(places);
     moves.fold(bits & SPREAD[4].1, |bits, (by, places)| (bits | bits >> by) & places) as u32
@@ -143,12 +143,12 @@ mod tests {
         for bits in [0, 1, 2, 0b1011, 0x8000_0001, 0xdead_beef, u32::MAX] {
             let one_by_one = (0..32).fold(0, |sum, at| sum | u64::from(bits >> at & 1) << (2 * at));
             assert_eq!(spread(bits), one_by_one, "{bits:x}");
-            assert_eq!(joined(one_by_one | one_by_one << 1), bits, "{bits:x}");
+            assert_eq!(deinterleave(one_by_one | one_by_one << 1), bits, "{bits:x}");
         }
     }
 
     #[test]
-    fn a_cell_has_the_scores_of_what_lies_in_it() {
+    fn cell_range_contains_its_positions() {
         let place = Position { longitude: 13.361389, latitude: 38.115556 };
         for step in 1..=STEPS {
             let (from, to) = Cell::of(place, step).scores();
@@ -160,13 +160,13 @@ mod tests {
     }
 
     #[test]
-    fn the_grid_has_no_ends() {
+    fn grid_wraps_around() {
         let corner = Cell { x: 0, y: 3, step: 2 };
-        assert_eq!(corner.beside(-1, 1), Cell { x: 3, y: 0, step: 2 });
-        assert_eq!(corner.beside(1, -1), Cell { x: 1, y: 2, step: 2 });
+        assert_eq!(corner.neighbour(-1, 1), Cell { x: 3, y: 0, step: 2 });
+        assert_eq!(corner.neighbour(1, -1), Cell { x: 1, y: 2, step: 2 });
         // On the edge of the map.
         let edge = Cell { x: 4, y: 4, step: 2 };
-        assert_eq!(edge.beside(0, -1), Cell { x: 4, y: 3, step: 2 });
-        assert_eq!(edge.beside(1, 0), Cell { x: 1, y: 4, step: 2 });
+        assert_eq!(edge.neighbour(0, -1), Cell { x: 4, y: 3, step: 2 });
+        assert_eq!(edge.neighbour(1, 0), Cell { x: 1, y: 4, step: 2 });
     }
 }

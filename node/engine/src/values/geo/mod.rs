@@ -64,7 +64,7 @@ impl Position {
     pub(crate) fn distance_m(self, other: Position) -> f64 {
         let east = libm::sin((radians(other.longitude) - radians(self.longitude)) / 2.0);
         if east == 0.0 {
-            return self.northwards_m(other);
+            return self.latitude_distance_m(other);
         }
         let (from, to) = (radians(self.latitude), radians(other.latitude));
         let north = libm::sin((to - from) / 2.0);
@@ -74,7 +74,7 @@ impl Position {
     }
 
     /// Metres between the two circles of latitude.
-    fn northwards_m(self, other: Position) -> f64 {
+    fn latitude_distance_m(self, other: Position) -> f64 {
         EARTH_RADIUS_M * (radians(other.latitude) - radians(self.latitude)).abs()
     }
 }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_comes_back_within_a_metre() {
+    fn positions_round_trip_within_a_metre() {
         for longitude in [-180.0, -179.9999, -0.000001, 0.0, 77.7, 179.999999] {
             for latitude in [-85.05112878, -45.5, 0.0, 0.000001, 85.05] {
                 let place = Position::new(longitude, latitude).expect("on the map");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_are_numbers_wherever_places_lie() {
+    fn antipodal_distances_are_finite() {
         let half = PI * EARTH_RADIUS_M;
         for latitude in 0..=85 {
             for longitude in 0..180 {

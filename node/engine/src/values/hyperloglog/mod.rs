@@ -95,7 +95,7 @@ impl<'a> Sketch<'a> {
         // A sparse sketch needs at most one byte per register.
         if len <= (HEADER_BYTES + REGISTERS) as u64 {
             let sketch = Sketch(string::bytes(record)?);
-            if sketch.is_dense() || sparse::is_sound(&sketch.0[HEADER_BYTES..]) {
+            if sketch.is_dense() || sparse::is_valid(&sketch.0[HEADER_BYTES..]) {
                 return Ok(sketch);
             }
         }
@@ -142,7 +142,7 @@ impl<'a> Sketch<'a> {
 
     /// Adds an element, and returns whether a register changed.
     pub(crate) fn add(&mut self, element: &[u8]) -> bool {
-        let (index, rank) = place(element);
+        let (index, rank) = index_and_rank(element);
         self.raise(index, rank)
     }
 
@@ -151,7 +151,7 @@ impl<'a> Sketch<'a> {
         if !self.is_dense() || self.0[STALE_AT] & STALE == 0 {
             return None;
         }
-        let (index, rank) = place(element);
+        let (index, rank) = index_and_rank(element);
         if dense(&self.0, index) >= rank {
             return Some(Patch::Nothing);
         }
@@ -163,25 +163,25 @@ impl<'a> Sketch<'a> {
     pub(crate) fn raise(&mut self, index: usize, value: u8) -> bool {
         if !self.is_dense() {
             match sparse::raise(&self.0, index, value) {
-                sparse::Raised::Not => return false,
-                sparse::Raised::To(edit) => {
+                sparse::RaiseResult::Not => return false,
+                sparse::RaiseResult::To(edit) => {
                     edit.apply(self.0.to_mut());
-                    self.forget_count();
+                    self.invalidate_count();
                     return true;
                 }
-                sparse::Raised::OnlyDense => self.make_dense(),
+                sparse::RaiseResult::OnlyDense => self.make_dense(),
             }
         }
         if dense(&self.0, index) >= value {
             return false;
         }
         set_dense(self.0.to_mut(), index, value);
-        self.forget_count();
+        self.invalidate_count();
         true
     }
 
     /// Marks the cached cardinality as stale.
-    pub(crate) fn forget_count(&mut self) {
+    pub(crate) fn invalidate_count(&mut self) {
         self.0.to_mut()[STALE_AT] |= STALE;
     }
 
@@ -247,7 +247,7 @@ fn with_register([a, b, c]: [u8; 3], shift: usize, value: u8) -> [u8; 3] {
 }
 
 /// Returns an element's register index and rank.
-fn place(element: &[u8]) -> (usize, u8) {
+fn index_and_rank(element: &[u8]) -> (usize, u8) {
     let hash = estimate::hash(element);
     // A sentinel bit bounds the rank if the remaining bits are all zero.
     let rest = hash >> INDEX_BITS | 1 << RANK_BITS;
@@ -269,13 +269,13 @@ mod tests {
         let (mut sketch, mut plain) = (Sketch::new(), vec![0; REGISTERS]);
         let mut was_sparse = 0;
         for n in 0..20_000u32 {
-            let (index, rank) = place(&n.to_le_bytes());
+            let (index, rank) = index_and_rank(&n.to_le_bytes());
             let is_more = rank > plain[index];
             plain[index] = plain[index].max(rank);
             assert_eq!(sketch.add(&n.to_le_bytes()), is_more);
             if !sketch.is_dense() {
                 assert!(sketch.0.len() <= SPARSE_BYTES_MAX);
-                assert!(sparse::is_sound(&sketch.0[HEADER_BYTES..]));
+                assert!(sparse::is_valid(&sketch.0[HEADER_BYTES..]));
                 was_sparse = n;
             }
             if n % 500 == 0 {
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn merged_sketches_have_seen_what_each_has() {
+    fn merge_counts_the_union() {
         let (mut registers, mut all) = ([0; REGISTERS], Sketch::new());
         for from in [0u64, 500, 5000] {
             let mut one = Sketch::new();

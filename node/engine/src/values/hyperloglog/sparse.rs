@@ -18,7 +18,7 @@ const VALUES_MAX: usize = 4;
 /// The highest value that a run may have.
 const VALUE_MAX: u8 = 32;
 /// Runs checked for merging after an update, starting with the preceding one.
-const JOINED_AMONG: usize = 5;
+const MERGE_WINDOW_RUNS: usize = 5;
 
 /// Some registers with the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Run {
 }
 
 /// Returns whether the runs cover exactly all registers.
-pub(super) fn is_sound(mut bytes: &[u8]) -> bool {
+pub(super) fn is_valid(mut bytes: &[u8]) -> bool {
     let mut covered = 0;
     while let Some((run, len)) = Run::first_of(bytes) {
         covered += run.len;
@@ -67,7 +67,7 @@ pub(super) fn is_sound(mut bytes: &[u8]) -> bool {
 }
 
 /// The result of raising a register.
-pub(super) enum Raised {
+pub(super) enum RaiseResult {
     /// The register is already at least as high.
     Not,
     To(Edit),
@@ -85,30 +85,30 @@ pub(super) struct Edit {
 }
 
 /// Plans raising a register of a sparse sketch to `value`.
-pub(super) fn raise(sketch: &[u8], index: usize, value: u8) -> Raised {
+pub(super) fn raise(sketch: &[u8], index: usize, value: u8) -> RaiseResult {
     if value > VALUE_MAX {
-        return Raised::OnlyDense;
+        return RaiseResult::OnlyDense;
     }
     let (mut before, mut at, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
     let (run, replaced) = loop {
         // A valid sketch covers every register.
-        let Some((run, len)) = Run::first_of(&sketch[at..]) else { return Raised::Not };
+        let Some((run, len)) = Run::first_of(&sketch[at..]) else { return RaiseResult::Not };
         if index < first + run.len {
             break (run, len);
         }
         (before, at, first) = (at, at + len, first + run.len);
     };
     if run.value >= value {
-        return Raised::Not;
+        return RaiseResult::Not;
     }
     let mut new = Vec::with_capacity(5);
     Run { len: index - first, ..run }.push_to(&mut new);
     Run { value, len: 1 }.push_to(&mut new);
     Run { len: first + run.len - index - 1, ..run }.push_to(&mut new);
     if new.len() > replaced && sketch.len() + new.len() - replaced > SPARSE_BYTES_MAX {
-        return Raised::OnlyDense;
+        return RaiseResult::OnlyDense;
     }
-    Raised::To(Edit { at, replaced, new, before })
+    RaiseResult::To(Edit { at, replaced, new, before })
 }
 
 impl Edit {
@@ -120,7 +120,7 @@ impl Edit {
 
 /// Merges adjacent runs of the same value where the result fits one run.
 fn join(sketch: &mut Vec<u8>, mut at: usize) {
-    for _ in 0..JOINED_AMONG {
+    for _ in 0..MERGE_WINDOW_RUNS {
         let Some((run, len)) = Run::first_of(&sketch[at..]) else { return };
         let next = Run::first_of(&sketch[at + len..]).map(|(next, _)| next);
         match next {
@@ -155,10 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn only_runs_that_come_to_all_registers_are_sound() {
+    fn runs_must_cover_all_registers() {
         let sound: [&[u8]; 3] = [&[0x7f, 0xff], &[0x7f, 0xfe, 0x80], &[0x3f, 0x7f, 0xbf]];
         for bytes in sound {
-            assert!(is_sound(bytes), "{bytes:?}");
+            assert!(is_valid(bytes), "{bytes:?}");
         }
         let unsound: [&[u8]; 6] = [
             &[],
@@ -169,7 +169,7 @@ mod tests {
             &[0xff; 4000],
         ];
         for bytes in unsound {
-            assert!(!is_sound(bytes), "{bytes:?}");
+            assert!(!is_valid(bytes), "{bytes:?}");
         }
     }
 }

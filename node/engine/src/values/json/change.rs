@@ -5,14 +5,14 @@ use std::ops::Range;
 
 use cairn_store::{Edit, Result, Store};
 
-use super::document::{Document, Parts};
+use super::document::{Document, DocumentChunks};
 
 /// Maximum size of an unchunked document. It fits a vector of 1,536 doubles plus some text.
 pub(crate) const WHOLE_BYTES_MAX: usize = 16_000;
 /// Maximum chunk size. With its header, a chunk fills a 4 KiB block.
-pub(crate) const PART_BYTES: usize = 4080;
+pub(crate) const CHUNK_BYTES: usize = 4080;
 /// A chunk that shrinks below this is merged with the next.
-pub(crate) const PART_BYTES_MIN: usize = 1024;
+pub(crate) const CHUNK_BYTES_MIN: usize = 1024;
 
 /// A replacement for a byte range.
 pub(super) struct Splice<'v> {
@@ -21,7 +21,7 @@ pub(super) struct Splice<'v> {
 }
 
 impl Splice<'_> {
-    pub(super) fn nothing(at: usize) -> Self {
+    pub(super) fn noop(at: usize) -> Self {
         Splice { range: at..at, bytes: Cow::Borrowed(&[]) }
     }
 
@@ -31,54 +31,54 @@ impl Splice<'_> {
 }
 
 /// A new state of a document. It borrows nothing from the store.
-pub(crate) enum Change {
+pub(crate) enum DocumentChange {
     /// All its bytes.
     Whole(Vec<u8>),
     Parts {
         /// In the order of the document.
-        runs: Vec<Run>,
+        runs: Vec<ChunkRun>,
         /// The new lengths of all chunks, if any changed.
         lengths: Option<Vec<u8>>,
     },
 }
 
 /// A replacement for consecutive chunks.
-pub(crate) struct Run {
+pub(crate) struct ChunkRun {
     parts: Range<usize>,
     bytes: Vec<u8>,
 }
 
-impl Change {
+impl DocumentChange {
     /// Builds a change from sorted, non-overlapping splices. `len` is the resulting size in bytes.
     pub(super) fn of(
         document: &Document<'_>,
         splices: &[Splice<'_>],
         len: usize,
-    ) -> Result<Change> {
+    ) -> Result<DocumentChange> {
         match document {
             // Hysteresis, so that a document near the limit does not keep switching representation.
             Document::Cut(parts) if len > WHOLE_BYTES_MAX / 2 => {
                 let runs = runs_of(document, parts, splices)?;
-                Ok(Change::Parts { lengths: lengths_with(parts, &runs), runs })
+                Ok(DocumentChange::Parts { lengths: lengths_with(parts, &runs), runs })
             }
-            _ => spliced(document, 0..document.len_bytes(), splices).map(Change::Whole),
+            _ => spliced(document, 0..document.len_bytes(), splices).map(DocumentChange::Whole),
         }
     }
 
     /// The change that leaves a document as it is.
-    pub(crate) fn nothing(document: &Document<'_>) -> Change {
+    pub(crate) fn noop(document: &Document<'_>) -> DocumentChange {
         match document {
-            Document::Whole(bytes) => Change::Whole(bytes.to_vec()),
-            Document::Cut(_) => Change::Parts { runs: Vec::new(), lengths: None },
+            Document::Whole(bytes) => DocumentChange::Whole(bytes.to_vec()),
+            Document::Cut(_) => DocumentChange::Parts { runs: Vec::new(), lengths: None },
         }
     }
 
     /// Returns the whole document with the change applied.
     pub(crate) fn into_whole(self, document: &Document<'_>) -> Result<Vec<u8>> {
         match (self, document) {
-            (Change::Whole(bytes), _) => Ok(bytes),
-            (Change::Parts { runs, .. }, Document::Cut(parts)) => {
-                let splice = |run: Run| {
+            (DocumentChange::Whole(bytes), _) => Ok(bytes),
+            (DocumentChange::Parts { runs, .. }, Document::Cut(parts)) => {
+                let splice = |run: ChunkRun| {
                     let range =
                         parts.range(run.parts.start).start..parts.range(run.parts.end - 1).end;
                     Splice { range, bytes: run.bytes.into() }
@@ -86,16 +86,21 @@ impl Change {
                 let splices: Vec<_> = runs.into_iter().map(splice).collect();
                 spliced(document, 0..document.len_bytes(), &splices)
             }
-            (Change::Parts { .. }, Document::Whole(_)) => Err(super::form::damaged()),
+            (DocumentChange::Parts { .. }, Document::Whole(_)) => {
+                Err(super::form::corrupt_document())
+            }
         }
     }
 
     /// The bytes that the change may add to the content.
     pub(crate) fn cost(&self, key_len: usize) -> u64 {
         match self {
-            Change::Whole(bytes) => Change::cost_of_whole(key_len, bytes.len() as u64),
-            Change::Parts { runs, lengths } => {
-                let pieces = runs.iter().flat_map(|run| cut(&run.bytes)).chain(lengths.as_deref());
+            DocumentChange::Whole(bytes) => {
+                DocumentChange::cost_of_whole(key_len, bytes.len() as u64)
+            }
+            DocumentChange::Parts { runs, lengths } => {
+                let pieces =
+                    runs.iter().flat_map(|run| split_chunks(&run.bytes)).chain(lengths.as_deref());
                 pieces.map(|piece| Store::element_cost(piece.len() as u64)).sum()
             }
         }
@@ -103,24 +108,26 @@ impl Change {
 
     /// Returns an upper bound on the accounted size of a key with a document of `len` bytes.
     pub(crate) fn cost_of_whole(key_len: usize, len: u64) -> u64 {
-        if Store::holds_inline(key_len, len) && len <= WHOLE_BYTES_MAX as u64 {
+        if Store::fits_inline(key_len, len) && len <= WHOLE_BYTES_MAX as u64 {
             return Store::cost(key_len, len);
         }
-        let count = len.div_ceil(PART_BYTES as u64);
-        let parts = count * Store::element_cost(PART_BYTES as u64) + Store::element_cost(2 * count);
+        let count = len.div_ceil(CHUNK_BYTES as u64);
+        let parts =
+            count * Store::element_cost(CHUNK_BYTES as u64) + Store::element_cost(2 * count);
         // The blob holds a list header instead of a value.
         Store::cost(key_len, 32) + Store::list_cost() + parts
     }
 
     /// Writes the chunks to the document's list, which must be empty for a whole document.
-    pub(crate) fn write_parts(&self, edit: &mut Edit<'_>) -> Result<()> {
+    pub(crate) fn write_chunks(&self, edit: &mut Edit<'_>) -> Result<()> {
         match self {
-            Change::Whole(bytes) => {
-                let lengths = cut(bytes).flat_map(|part| (part.len() as u16).to_le_bytes());
+            DocumentChange::Whole(bytes) => {
+                let lengths =
+                    split_chunks(bytes).flat_map(|part| (part.len() as u16).to_le_bytes());
                 edit.list_push_back(&lengths.collect::<Vec<u8>>())?;
-                cut(bytes).try_for_each(|part| edit.list_push_back(part))
+                split_chunks(bytes).try_for_each(|part| edit.list_push_back(part))
             }
-            Change::Parts { runs, lengths } => {
+            DocumentChange::Parts { runs, lengths } => {
                 // In reverse, so that the indexes of the other runs stay valid.
                 runs.iter().rev().try_for_each(|run| run.write(edit))?;
                 lengths.iter().try_for_each(|lengths| edit.list_set(0, lengths).map(drop))
@@ -129,10 +136,10 @@ impl Change {
     }
 }
 
-impl Run {
+impl ChunkRun {
     fn write(&self, edit: &mut Edit<'_>) -> Result<()> {
         let (mut index, end) = (self.parts.start as u64 + 1, self.parts.end as u64 + 1);
-        for part in cut(&self.bytes) {
+        for part in split_chunks(&self.bytes) {
             match index < end {
                 true => drop(edit.list_set(index, part)?),
                 false => edit.list_insert(index, part)?,
@@ -144,8 +151,8 @@ impl Run {
 }
 
 /// Splits `bytes` into as few chunks as possible, of nearly equal size.
-fn cut(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let count = bytes.len().div_ceil(PART_BYTES) as u64;
+fn split_chunks(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let count = bytes.len().div_ceil(CHUNK_BYTES) as u64;
     let border = move |number: u64| (bytes.len() as u64 * number / count) as usize;
     (0..count).map(move |number| &bytes[border(number)..border(number + 1)])
 }
@@ -160,7 +167,7 @@ fn spliced(
     let (mut out, mut old) =
         (Vec::with_capacity(range.len().saturating_add_signed(growth)), document.start());
     old.skip(range.start);
-    for splice in splices.iter().filter(|splice| !is_nothing(splice)) {
+    for splice in splices.iter().filter(|splice| !is_noop(splice)) {
         old.copy(splice.range.start - old.at, &mut out)?;
         out.extend_from_slice(&splice.bytes);
         old.skip(splice.range.len());
@@ -169,50 +176,50 @@ fn spliced(
     Ok(out)
 }
 
-fn is_nothing(splice: &Splice<'_>) -> bool {
+fn is_noop(splice: &Splice<'_>) -> bool {
     splice.range.is_empty() && splice.bytes.is_empty()
 }
 
 fn runs_of(
     document: &Document<'_>,
-    parts: &Parts<'_>,
+    parts: &DocumentChunks<'_>,
     mut splices: &[Splice<'_>],
-) -> Result<Vec<Run>> {
+) -> Result<Vec<ChunkRun>> {
     let mut runs = Vec::new();
-    while let Some(skipped) = splices.iter().position(|splice| !is_nothing(splice)) {
+    while let Some(skipped) = splices.iter().position(|splice| !is_noop(splice)) {
         splices = &splices[skipped..];
-        let first = parts.number_at(splices[0].range.start);
+        let first = parts.index_at(splices[0].range.start);
         let (start, mut last) = (parts.range(first).start, first);
         let (mut taken, mut growth) = (0, 0);
         loop {
             while let Some(splice) = splices.get(taken)
-                && parts.number_at(splice.range.start) <= last
+                && parts.index_at(splice.range.start) <= last
             {
-                last = last.max(parts.number_at(splice.range.end.saturating_sub(1)));
+                last = last.max(parts.index_at(splice.range.end.saturating_sub(1)));
                 (taken, growth) = (taken + 1, growth + splice.growth());
             }
             let len = (parts.range(last).end - start).saturating_add_signed(growth);
-            if len >= PART_BYTES_MIN || last + 1 == parts.count() {
+            if len >= CHUNK_BYTES_MIN || last + 1 == parts.count() {
                 break;
             }
             last += 1;
         }
         let bytes = spliced(document, start..parts.range(last).end, &splices[..taken])?;
-        runs.push(Run { parts: first..last + 1, bytes });
+        runs.push(ChunkRun { parts: first..last + 1, bytes });
         splices = &splices[taken..];
     }
     Ok(runs)
 }
 
 /// Returns the lengths of all chunks after writing `runs`, or `None` if they are unchanged.
-fn lengths_with(parts: &Parts<'_>, runs: &[Run]) -> Option<Vec<u8>> {
+fn lengths_with(parts: &DocumentChunks<'_>, runs: &[ChunkRun]) -> Option<Vec<u8>> {
     let old = |numbers: Range<usize>| numbers.map(|number| parts.range(number).len());
-    if runs.iter().all(|run| cut(&run.bytes).map(<[u8]>::len).eq(old(run.parts.clone()))) {
+    if runs.iter().all(|run| split_chunks(&run.bytes).map(<[u8]>::len).eq(old(run.parts.clone()))) {
         return None;
     }
     let (mut lengths, mut done) = (Vec::with_capacity(parts.count() + 1), 0);
     for run in runs {
-        lengths.extend(old(done..run.parts.start).chain(cut(&run.bytes).map(<[u8]>::len)));
+        lengths.extend(old(done..run.parts.start).chain(split_chunks(&run.bytes).map(<[u8]>::len)));
         done = run.parts.end;
     }
     lengths.extend(old(done..parts.count()));

@@ -10,17 +10,17 @@ use std::ops::Range;
 
 use cairn_store::{Record, Result, Tree, Type, Value, View};
 
-use super::form::{HEAD_BYTES_MAX, Head, damaged};
+use super::form::{HEADER_BYTES_MAX, Header, corrupt_document};
 use super::node::Node;
 
 /// A read-only document.
 pub(crate) enum Document<'a> {
     Whole(Cow<'a, [u8]>),
-    Cut(Parts<'a>),
+    Cut(DocumentChunks<'a>),
 }
 
 /// The chunks of a large document.
-pub(crate) struct Parts<'a> {
+pub(crate) struct DocumentChunks<'a> {
     tree: Tree<'a>,
     /// The end offset of each chunk.
     ends: Vec<u32>,
@@ -34,9 +34,9 @@ impl<'a> Document<'a> {
             return Ok(None);
         }
         let Some(tree) = view.tree(record) else {
-            return Ok(Some(Document::Whole(in_one_piece(record.value())?)));
+            return Ok(Some(Document::Whole(contiguous(record.value())?)));
         };
-        let first = in_one_piece(tree.element(0)?.ok_or_else(damaged)?)?;
+        let first = contiguous(tree.element(0)?.ok_or_else(corrupt_document)?)?;
         if tree.len() == 1 {
             return Ok(Some(Document::Whole(first)));
         }
@@ -47,9 +47,9 @@ impl<'a> Document<'a> {
         });
         let ends: Vec<u32> = ends.collect();
         if ends.len() as u64 + 1 != tree.len() {
-            return Err(damaged());
+            return Err(corrupt_document());
         }
-        Ok(Some(Document::Cut(Parts { tree, ends })))
+        Ok(Some(Document::Cut(DocumentChunks { tree, ends })))
     }
 
     /// Wraps an encoded value that is not stored under a key.
@@ -87,21 +87,21 @@ impl<'a> Document<'a> {
     }
 }
 
-fn in_one_piece(value: Value<'_>) -> Result<Cow<'_, [u8]>> {
+fn contiguous(value: Value<'_>) -> Result<Cow<'_, [u8]>> {
     match value.as_inline() {
         Some(bytes) => Ok(Cow::Borrowed(bytes)),
         None => value.to_vec().map(Cow::Owned),
     }
 }
 
-impl<'a> Parts<'a> {
+impl<'a> DocumentChunks<'a> {
     pub(super) fn count(&self) -> usize {
         self.ends.len()
     }
 
     /// Returns the index of the chunk that contains offset `at`, or the last one if `at` is past
     /// the end.
-    pub(super) fn number_at(&self, at: usize) -> usize {
+    pub(super) fn index_at(&self, at: usize) -> usize {
         self.ends.partition_point(|end| *end as usize <= at).min(self.count() - 1)
     }
 
@@ -113,13 +113,13 @@ impl<'a> Parts<'a> {
 
     /// Returns the bytes from `at` to the end of its chunk. Never empty.
     fn window(&self, at: usize) -> Result<&'a [u8]> {
-        let number = self.number_at(at);
+        let number = self.index_at(at);
         let (part, range) = (self.tree.element(number as u64 + 1)?, self.range(number));
         match part.and_then(|part| part.as_inline()) {
             Some(part) if part.len() == range.len() && at < range.end => {
                 Ok(&part[at - range.start..])
             }
-            _ => Err(damaged()),
+            _ => Err(corrupt_document()),
         }
     }
 }
@@ -127,7 +127,7 @@ impl<'a> Parts<'a> {
 /// A position in a document. Loads chunks lazily.
 #[derive(Clone, Copy)]
 pub(super) struct Cursor<'d> {
-    parts: Option<&'d Parts<'d>>,
+    parts: Option<&'d DocumentChunks<'d>>,
     pub(super) at: usize,
     /// The rest of the current chunk; empty until it is loaded.
     window: &'d [u8],
@@ -172,23 +172,23 @@ impl<'d> Cursor<'d> {
 
     /// Reads a value's header, and advances to its body.
     #[inline]
-    pub(super) fn head(&mut self) -> Result<Head> {
-        let (head, len) = match Head::read(self.window) {
+    pub(super) fn read_header(&mut self) -> Result<Header> {
+        let (head, len) = match Header::read(self.window) {
             Some(read) => read,
-            None => self.head_across()?,
+            None => self.read_split_header()?,
         };
         self.skip(len);
         Ok(head)
     }
 
-    fn head_across(&mut self) -> Result<(Head, usize)> {
+    fn read_split_header(&mut self) -> Result<(Header, usize)> {
         self.load()?;
-        let len = HEAD_BYTES_MAX.min(self.document_bytes() - self.at);
-        Head::read(&{ *self }.take(len)?).ok_or_else(damaged)
+        let len = HEADER_BYTES_MAX.min(self.document_bytes() - self.at);
+        Header::read(&{ *self }.take(len)?).ok_or_else(corrupt_document)
     }
 
     fn load(&mut self) -> Result<()> {
-        self.window = self.parts.ok_or_else(damaged)?.window(self.at)?;
+        self.window = self.parts.ok_or_else(corrupt_document)?.window(self.at)?;
         Ok(())
     }
 

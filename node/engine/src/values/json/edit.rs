@@ -7,12 +7,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::change::{Change, Splice};
+use super::change::{DocumentChange, Splice};
 use super::document::Document;
-use super::form::{self, Head, Kind, Number, damaged};
+use super::form::{self, Header, JsonType, Number, corrupt_document};
 use super::node::Node;
-use super::packed::{self, Pack};
-use super::parse::Parsed;
+use super::packed::{self, PackedType};
+use super::parse::EncodedValue;
 use super::{BYTES_MAX, DEPTH_MAX, too_deep, too_long};
 use crate::base::failure::Outcome;
 
@@ -35,25 +35,25 @@ pub(crate) struct Edits<'v> {
 
 impl<'v> Edits<'v> {
     /// Replaces a node. If it is replaced several times, the first wins.
-    pub(crate) fn set(&mut self, node: &Node<'_>, value: &'v Parsed) -> Outcome {
+    pub(crate) fn set(&mut self, node: &Node<'_>, value: &'v EncodedValue) -> Outcome {
         check_depth(node, value.depth)?;
         self.replace(node, Cow::Borrowed(&value.bytes))
     }
 
     pub(crate) fn set_number(&mut self, node: &Node<'_>, number: Number) -> Outcome {
-        self.replace(node, written(Head::Number(number)))
+        self.replace(node, encode_header(Header::Number(number)))
     }
 
     pub(crate) fn set_bool(&mut self, node: &Node<'_>, value: bool) -> Outcome {
-        self.replace(node, written(Head::Boolean(value)))
+        self.replace(node, encode_header(Header::Boolean(value)))
     }
 
     /// Empties an array or an object.
     pub(crate) fn clear(&mut self, node: &Node<'_>) -> Outcome {
         let (bytes, count) = (0, 0);
         match node.kind() {
-            Kind::Object => self.replace(node, written(Head::Object { bytes, count })),
-            _ => self.replace(node, written(Head::Array { bytes, count })),
+            JsonType::Object => self.replace(node, encode_header(Header::Object { bytes, count })),
+            _ => self.replace(node, encode_header(Header::Array { bytes, count })),
         }
     }
 
@@ -68,25 +68,30 @@ impl<'v> Edits<'v> {
             return Ok(());
         }
         let range = offset_of(array, indices.start)?..offset_of(array, indices.end)?;
-        self.add(array.place(), range, Cow::Borrowed(&[]), -(indices.len() as isize))
+        self.add(array.offset(), range, Cow::Borrowed(&[]), -(indices.len() as isize))
     }
 
-    /// Inserts `count` [joined](Parsed::joined) values at `index`, which may equal the array's
+    /// Inserts `count` [joined](EncodedValue::joined) values at `index`, which may equal the array's
     /// length.
     pub(crate) fn insert(
         &mut self,
         array: &Node<'_>,
         index: usize,
-        values: &'v Parsed,
+        values: &'v EncodedValue,
         count: usize,
     ) -> Outcome {
         check_depth(array, 1 + values.depth)?;
         let at = offset_of(array, index)?;
-        self.add(array.place(), at..at, Cow::Borrowed(&values.bytes), count as isize)
+        self.add(array.offset(), at..at, Cow::Borrowed(&values.bytes), count as isize)
     }
 
     /// Appends a member to an object. `name` must be new and already escaped.
-    pub(crate) fn add_member(&mut self, object: &Node<'_>, name: &[u8], value: &Parsed) -> Outcome {
+    pub(crate) fn add_member(
+        &mut self,
+        object: &Node<'_>,
+        name: &[u8],
+        value: &EncodedValue,
+    ) -> Outcome {
         check_depth(object, 1 + value.depth)?;
         let mut member = Vec::new();
         form::write_string(name, &mut member);
@@ -114,14 +119,14 @@ impl<'v> Edits<'v> {
     }
 
     /// Appends the text of the string `more` to a string.
-    pub(crate) fn append(&mut self, string: &Node<'_>, more: &'v Parsed) -> Outcome {
-        let (end, text) = (string.range().end, Head::split(&mut &more.bytes[..])?.1);
-        self.add(string.place(), end..end, Cow::Borrowed(text), 0)
+    pub(crate) fn append(&mut self, string: &Node<'_>, more: &'v EncodedValue) -> Outcome {
+        let (end, text) = (string.range().end, Header::split(&mut &more.bytes[..])?.1);
+        self.add(string.offset(), end..end, Cow::Borrowed(text), 0)
     }
 
     pub(super) fn push_member(&mut self, object: &Node<'_>, member: Vec<u8>) -> Outcome {
         let end = object.range().end;
-        self.add(object.place(), end..end, Cow::Owned(member), 1)
+        self.add(object.offset(), end..end, Cow::Owned(member), 1)
     }
 
     pub(super) fn replace(&mut self, node: &Node<'_>, bytes: Cow<'v, [u8]>) -> Outcome {
@@ -140,7 +145,7 @@ impl<'v> Edits<'v> {
         more: isize,
     ) -> Outcome {
         self.new_bytes += bytes.len();
-        cairn_protocol::fuel::hold(self.new_bytes);
+        cairn_protocol::fuel::check_size(self.new_bytes);
         if self.new_bytes > BYTES_MAX {
             return Err(too_long());
         }
@@ -152,9 +157,9 @@ impl<'v> Edits<'v> {
     }
 
     /// The change that writes these edits; None if there are none.
-    pub(crate) fn finish(mut self, document: &Document<'_>) -> Outcome<Option<Change>> {
+    pub(crate) fn finish(mut self, document: &Document<'_>) -> Outcome<Option<DocumentChange>> {
         if let Some(bytes) = self.root {
-            return Ok(Some(Change::Whole(bytes.into_owned())));
+            return Ok(Some(DocumentChange::Whole(bytes.into_owned())));
         }
         if self.by_owner.is_empty() {
             return Ok(None);
@@ -165,16 +170,16 @@ impl<'v> Edits<'v> {
         if growth > 0 && len > BYTES_MAX {
             return Err(too_long());
         }
-        Ok(Some(Change::of(document, &splices, len)?))
+        Ok(Some(DocumentChange::of(document, &splices, len)?))
     }
 
     /// Appends the splices for all edits within a node in offset order, including new headers for
     /// the enclosing containers. Returns the node's growth in bytes.
     fn rewrite(&mut self, node: &Node<'_>, splices: &mut Vec<Splice<'v>>) -> Outcome<isize> {
-        let mut own = self.by_owner.remove(&node.place()).unwrap_or_default();
+        let mut own = self.by_owner.remove(&node.offset()).unwrap_or_default();
         own.sort_by_key(|edit| (edit.splice.range.start, !edit.splice.range.is_empty()));
         own.dedup_by(|later, earlier| later.splice.range.start < earlier.splice.range.end);
-        if let Head::Packed { pack, .. } = node.head {
+        if let Header::Packed { pack, .. } = node.head {
             let splice = Splice { range: node.range(), bytes: repacked(node, pack, &own)?.into() };
             let growth = splice.growth();
             splices.push(splice);
@@ -183,7 +188,7 @@ impl<'v> Edits<'v> {
         let more = own.iter().map(|edit| edit.more).sum();
         let mut growth: isize = own.iter().map(|edit| edit.splice.growth()).sum();
         let head_at = splices.len();
-        splices.push(Splice { range: node.place()..node.body.at, bytes: Cow::Borrowed(&[]) });
+        splices.push(Splice { range: node.offset()..node.body.at, bytes: Cow::Borrowed(&[]) });
         let mut own = own.into_iter().map(|edit| edit.splice).peekable();
         let (mut children, mut done) = (node.children(), node.body.at);
         while let Some((&inner, _)) = self.by_owner.range(done..node.range().end).next() {
@@ -194,7 +199,7 @@ impl<'v> Edits<'v> {
             }
             let holds = |child: &Node<'_>| child.range().contains(&inner);
             let child = children.find(|child| child.as_ref().map_or(true, holds));
-            let child = child.ok_or_else(damaged)??;
+            let child = child.ok_or_else(corrupt_document)??;
             growth += self.rewrite(&child, splices)?;
             done = child.range().end;
         }
@@ -202,14 +207,14 @@ impl<'v> Edits<'v> {
         let bytes = node.head.body_bytes().saturating_add_signed(growth) as u32;
         let count = node.len().saturating_add_signed(more) as u32;
         let head = match node.head {
-            Head::Object { .. } => Head::Object { bytes, count },
-            Head::Array { .. } => Head::Array { bytes, count },
-            _ => Head::String { bytes },
+            Header::Object { .. } => Header::Object { bytes, count },
+            Header::Array { .. } => Header::Array { bytes, count },
+            _ => Header::String { bytes },
         };
         // An unchanged header must not dirty its chunk.
         splices[head_at] = match head == node.head {
-            true => Splice::nothing(node.place()),
-            false => Splice { range: node.place()..node.body.at, bytes: written(head) },
+            true => Splice::noop(node.offset()),
+            false => Splice { range: node.offset()..node.body.at, bytes: encode_header(head) },
         };
         Ok(growth + splices[head_at].growth())
     }
@@ -220,7 +225,7 @@ pub(super) fn check_depth(node: &Node<'_>, levels: usize) -> Outcome {
     if node.depth() + levels > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
 }
 
-fn written(head: Head) -> Cow<'static, [u8]> {
+fn encode_header(head: Header) -> Cow<'static, [u8]> {
     let mut bytes = Vec::new();
     head.write(&mut bytes);
     Cow::Owned(bytes)
@@ -231,28 +236,28 @@ fn offset_of(array: &Node<'_>, index: usize) -> Outcome<usize> {
     if index >= array.len() {
         return Ok(array.range().end);
     }
-    Ok(array.children().nth(index).ok_or_else(damaged)??.place())
+    Ok(array.children().nth(index).ok_or_else(corrupt_document)??.offset())
 }
 
 /// Re-encodes a packed array with its edits applied. It stays packed if the new elements allow it.
-fn repacked(array: &Node<'_>, pack: Pack, edits: &[Edit<'_>]) -> Outcome<Vec<u8>> {
+fn repacked(array: &Node<'_>, pack: PackedType, edits: &[Edit<'_>]) -> Outcome<Vec<u8>> {
     let (mut body, mut done) = (Vec::new(), 0);
     let mut pending = edits.iter().map(|edit| &edit.splice).peekable();
     for child in array.children() {
         let child = child?;
-        while let Some(splice) = pending.next_if(|splice| splice.range.start <= child.place()) {
+        while let Some(splice) = pending.next_if(|splice| splice.range.start <= child.offset()) {
             body.extend_from_slice(&splice.bytes);
             done = splice.range.end;
         }
-        if child.place() >= done {
+        if child.offset() >= done {
             child.head.write(&mut body);
         }
     }
     pending.for_each(|splice| body.extend_from_slice(&splice.bytes));
     let (mut numbers, mut out) = (Vec::new(), Vec::new());
     let pack = match packed::read_numbers(&body, &mut numbers) {
-        true if pack.keeps(&numbers) => Some(pack),
-        true => Pack::fitting(&numbers),
+        true if pack.preserves(&numbers) => Some(pack),
+        true => PackedType::narrowest_for(&numbers),
         false => None,
     };
     if let Some(pack) = pack {
@@ -260,7 +265,7 @@ fn repacked(array: &Node<'_>, pack: Pack, edits: &[Edit<'_>]) -> Outcome<Vec<u8>
         return Ok(out);
     }
     let count = array.len().saturating_add_signed(edits.iter().map(|edit| edit.more).sum());
-    Head::Array { bytes: body.len() as u32, count: count as u32 }.write(&mut out);
+    Header::Array { bytes: body.len() as u32, count: count as u32 }.write(&mut out);
     out.extend_from_slice(&body);
     Ok(out)
 }

@@ -13,7 +13,7 @@ use std::cmp::Ordering;
 
 use cairn_store::{Result, StoreError};
 
-use super::packed::Pack;
+use super::packed::PackedType;
 
 pub(super) const NULL: u8 = 0;
 pub(super) const FALSE: u8 = 1;
@@ -33,11 +33,11 @@ const LONG_OBJECT: u8 = 14;
 const PACKED: u8 = 16;
 
 /// Maximum size of a header.
-pub(super) const HEAD_BYTES_MAX: usize = 9;
+pub(super) const HEADER_BYTES_MAX: usize = 9;
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum JsonType {
     Null,
     Boolean,
     Integer,
@@ -82,57 +82,58 @@ impl Number {
 
 /// A value's decoded header. Null, booleans and numbers have no body.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Head {
+pub(super) enum Header {
     Null,
     Boolean(bool),
     Number(Number),
     String { bytes: u32 },
     Array { bytes: u32, count: u32 },
     Object { bytes: u32, count: u32 },
-    Packed { pack: Pack, count: u16 },
+    Packed { pack: PackedType, count: u16 },
 }
 
 #[cold]
-pub(super) fn damaged() -> StoreError {
+pub(super) fn corrupt_document() -> StoreError {
     StoreError::corrupt("a JSON document that makes no sense", 0)
 }
 
-impl Head {
+impl Header {
     /// Decodes a header, and returns it with its length. Returns `None` if it is truncated or
     /// invalid.
     #[inline(always)]
-    pub(super) fn read(bytes: &[u8]) -> Option<(Head, usize)> {
+    pub(super) fn read(bytes: &[u8]) -> Option<(Header, usize)> {
         let (&tag, rest) = bytes.split_first()?;
         let short = |at: usize| rest.get(at).map(|byte| u32::from(*byte));
         let long = |at: usize| Some(u32::from_le_bytes(*rest.get(at..)?.first_chunk()?));
-        let signed = |value: i64| Head::Number(Number::Signed(value));
+        let signed = |value: i64| Header::Number(Number::Signed(value));
         Some(match tag {
-            NULL => (Head::Null, 1),
-            FALSE | TRUE => (Head::Boolean(tag == TRUE), 1),
+            NULL => (Header::Null, 1),
+            FALSE | TRUE => (Header::Boolean(tag == TRUE), 1),
             I8 => (signed(i8::from_le_bytes(*rest.first_chunk()?).into()), 2),
             I16 => (signed(i16::from_le_bytes(*rest.first_chunk()?).into()), 3),
             I32 => (signed(i32::from_le_bytes(*rest.first_chunk()?).into()), 5),
             I64 => (signed(i64::from_le_bytes(*rest.first_chunk()?)), 9),
-            U64 => (Head::Number(Number::Unsigned(u64::from_le_bytes(*rest.first_chunk()?))), 9),
-            F64 => (Head::Number(Number::Float(f64::from_le_bytes(*rest.first_chunk()?))), 9),
-            STRING => (Head::String { bytes: short(0)? }, 2),
-            LONG_STRING => (Head::String { bytes: long(0)? }, 5),
-            ARRAY => (Head::Array { bytes: short(0)?, count: short(1)? }, 3),
-            LONG_ARRAY => (Head::Array { bytes: long(0)?, count: long(4)? }, 9),
-            OBJECT => (Head::Object { bytes: short(0)?, count: short(1)? }, 3),
-            LONG_OBJECT => (Head::Object { bytes: long(0)?, count: long(4)? }, 9),
+            U64 => (Header::Number(Number::Unsigned(u64::from_le_bytes(*rest.first_chunk()?))), 9),
+            F64 => (Header::Number(Number::Float(f64::from_le_bytes(*rest.first_chunk()?))), 9),
+            STRING => (Header::String { bytes: short(0)? }, 2),
+            LONG_STRING => (Header::String { bytes: long(0)? }, 5),
+            ARRAY => (Header::Array { bytes: short(0)?, count: short(1)? }, 3),
+            LONG_ARRAY => (Header::Array { bytes: long(0)?, count: long(4)? }, 9),
+            OBJECT => (Header::Object { bytes: short(0)?, count: short(1)? }, 3),
+            LONG_OBJECT => (Header::Object { bytes: long(0)?, count: long(4)? }, 9),
             _ => {
-                let pack = *Pack::ALL.get(usize::from(tag.checked_sub(PACKED)?))?;
-                (Head::Packed { pack, count: u16::from_le_bytes(*rest.first_chunk()?) }, 3)
+                let pack = *PackedType::ALL.get(usize::from(tag.checked_sub(PACKED)?))?;
+                (Header::Packed { pack, count: u16::from_le_bytes(*rest.first_chunk()?) }, 3)
             }
         })
     }
 
     /// Splits the first value off `bytes`, and returns its header and body.
     #[inline(always)]
-    pub(super) fn split<'b>(bytes: &mut &'b [u8]) -> Result<(Head, &'b [u8])> {
-        let (head, len) = Head::read(bytes).ok_or_else(damaged)?;
-        let (body, rest) = bytes[len..].split_at_checked(head.body_bytes()).ok_or_else(damaged)?;
+    pub(super) fn split<'b>(bytes: &mut &'b [u8]) -> Result<(Header, &'b [u8])> {
+        let (head, len) = Header::read(bytes).ok_or_else(corrupt_document)?;
+        let (body, rest) =
+            bytes[len..].split_at_checked(head.body_bytes()).ok_or_else(corrupt_document)?;
         *bytes = rest;
         Ok((head, body))
     }
@@ -141,11 +142,11 @@ impl Head {
     #[inline(always)]
     pub(super) fn body_bytes(self) -> usize {
         match self {
-            Head::Null | Head::Boolean(_) | Head::Number(_) => 0,
-            Head::String { bytes } | Head::Array { bytes, .. } | Head::Object { bytes, .. } => {
-                bytes as usize
-            }
-            Head::Packed { pack, count } => pack.width() * usize::from(count),
+            Header::Null | Header::Boolean(_) | Header::Number(_) => 0,
+            Header::String { bytes }
+            | Header::Array { bytes, .. }
+            | Header::Object { bytes, .. } => bytes as usize,
+            Header::Packed { pack, count } => pack.width() * usize::from(count),
         }
     }
 
@@ -153,16 +154,16 @@ impl Head {
     #[inline(always)]
     pub(super) fn write(self, out: &mut Vec<u8>) {
         match self {
-            Head::Null => out.push(NULL),
-            Head::Boolean(value) => out.push(if value { TRUE } else { FALSE }),
-            Head::Number(Number::Signed(value)) => write_signed(value, out),
-            Head::Number(Number::Unsigned(value)) => tagged(U64, value.to_le_bytes(), out),
-            Head::Number(Number::Float(value)) => tagged(F64, value.to_le_bytes(), out),
-            Head::String { bytes: bytes @ ..=255 } => tagged(STRING, [bytes as u8], out),
-            Head::String { bytes } => tagged(LONG_STRING, bytes.to_le_bytes(), out),
-            Head::Array { bytes, count } => write_container(ARRAY, bytes, count, out),
-            Head::Object { bytes, count } => write_container(OBJECT, bytes, count, out),
-            Head::Packed { pack, count } => tagged(PACKED + pack as u8, count.to_le_bytes(), out),
+            Header::Null => out.push(NULL),
+            Header::Boolean(value) => out.push(if value { TRUE } else { FALSE }),
+            Header::Number(Number::Signed(value)) => write_signed(value, out),
+            Header::Number(Number::Unsigned(value)) => tagged(U64, value.to_le_bytes(), out),
+            Header::Number(Number::Float(value)) => tagged(F64, value.to_le_bytes(), out),
+            Header::String { bytes: bytes @ ..=255 } => tagged(STRING, [bytes as u8], out),
+            Header::String { bytes } => tagged(LONG_STRING, bytes.to_le_bytes(), out),
+            Header::Array { bytes, count } => write_container(ARRAY, bytes, count, out),
+            Header::Object { bytes, count } => write_container(OBJECT, bytes, count, out),
+            Header::Packed { pack, count } => tagged(PACKED + pack as u8, count.to_le_bytes(), out),
         }
     }
 }
@@ -199,24 +200,24 @@ fn write_container(short_tag: u8, bytes: u32, count: u32, out: &mut Vec<u8>) {
 /// Appends a string that is already escaped.
 #[inline]
 pub(super) fn write_string(printed: &[u8], out: &mut Vec<u8>) {
-    Head::String { bytes: printed.len() as u32 }.write(out);
+    Header::String { bytes: printed.len() as u32 }.write(out);
     out.extend_from_slice(printed);
 }
 
 /// Starts a value by reserving `room` bytes for its header. Returns its offset.
 #[inline]
 pub(super) fn begin(room: usize, out: &mut Vec<u8>) -> usize {
-    out.extend_from_slice(&[0; HEAD_BYTES_MAX][..room]);
+    out.extend_from_slice(&[0; HEADER_BYTES_MAX][..room]);
     out.len() - room
 }
 
 /// Writes the header of a value started with [`begin`], moving the body if the reserved size
 /// differs.
 #[inline]
-pub(super) fn end(start: usize, room: usize, head: Head, out: &mut Vec<u8>) {
+pub(super) fn end(start: usize, room: usize, head: Header, out: &mut Vec<u8>) {
     let end = out.len();
     head.write(out);
-    let (mut bytes, len) = ([0; HEAD_BYTES_MAX], out.len() - end);
+    let (mut bytes, len) = ([0; HEADER_BYTES_MAX], out.len() - end);
     bytes[..len].copy_from_slice(&out[end..]);
     if len != room {
         out.copy_within(start + room..end, start + len);

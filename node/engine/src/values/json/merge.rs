@@ -6,20 +6,20 @@ use cairn_store::Result;
 
 use super::document::Document;
 use super::edit::{Edits, check_depth};
-use super::form::{self, HEAD_BYTES_MAX, Head, Kind};
+use super::form::{self, HEADER_BYTES_MAX, Header, JsonType};
 use super::node::Node;
-use super::parse::Parsed;
+use super::parse::EncodedValue;
 use super::{BYTES_MAX, too_long};
 use crate::base::failure::Outcome;
 
 /// Adds the edits that merge `patch` into each target. If targets are nested, the outer one's patch
 /// wins.
-pub(crate) fn merge(edits: &mut Edits<'_>, targets: &[Node<'_>], patch: &Parsed) -> Outcome {
+pub(crate) fn merge(edits: &mut Edits<'_>, targets: &[Node<'_>], patch: &EncodedValue) -> Outcome {
     if targets.len().saturating_mul(patch.bytes.len()) > BYTES_MAX {
         return Err(too_long());
     }
     let (document, mut targets) = (Document::of(&patch.bytes), targets.to_vec());
-    targets.sort_unstable_by_key(Node::place);
+    targets.sort_unstable_by_key(Node::offset);
     let mut merged = BTreeSet::new();
     for target in &targets {
         check_depth(target, patch.depth)?;
@@ -36,10 +36,10 @@ fn merge_node(
     patch: &Node<'_>,
     merged: &mut BTreeSet<usize>,
 ) -> Outcome {
-    if !merged.insert(target.place()) {
+    if !merged.insert(target.offset()) {
         return Ok(());
     }
-    if target.kind() != Kind::Object || patch.kind() != Kind::Object {
+    if target.kind() != JsonType::Object || patch.kind() != JsonType::Object {
         let mut bytes = Vec::new();
         write_without_nulls(patch, &mut bytes)?;
         return edits.replace(target, bytes.into());
@@ -51,13 +51,14 @@ fn merge_node(
     {
         let (name, old) = member?;
         match unmet.remove(&*name) {
-            Some(new) if new.kind() == Kind::Null => edits.remove(&old)?,
+            Some(new) if new.kind() == JsonType::Null => edits.remove(&old)?,
             Some(new) => merge_node(edits, &old, &new, merged)?,
             None => {}
         }
     }
-    let mut added: Vec<_> = unmet.into_iter().filter(|(_, new)| new.kind() != Kind::Null).collect();
-    added.sort_by_key(|(_, new)| new.place());
+    let mut added: Vec<_> =
+        unmet.into_iter().filter(|(_, new)| new.kind() != JsonType::Null).collect();
+    added.sort_by_key(|(_, new)| new.offset());
     for (name, new) in added {
         let mut member = Vec::new();
         form::write_string(&name, &mut member);
@@ -69,19 +70,19 @@ fn merge_node(
 
 /// Appends the result of applying `patch` to a missing value: the patch without its null members.
 fn write_without_nulls(patch: &Node<'_>, out: &mut Vec<u8>) -> Result<()> {
-    if patch.kind() != Kind::Object {
+    if patch.kind() != JsonType::Object {
         return patch.write(out);
     }
-    let (start, mut count) = (form::begin(HEAD_BYTES_MAX, out), 0);
+    let (start, mut count) = (form::begin(HEADER_BYTES_MAX, out), 0);
     for member in patch.members() {
         let (name, value) = member?;
-        if value.kind() != Kind::Null {
+        if value.kind() != JsonType::Null {
             form::write_string(&name, out);
             write_without_nulls(&value, out)?;
             count += 1;
         }
     }
-    let bytes = (out.len() - start - HEAD_BYTES_MAX) as u32;
-    form::end(start, HEAD_BYTES_MAX, Head::Object { bytes, count }, out);
+    let bytes = (out.len() - start - HEADER_BYTES_MAX) as u32;
+    form::end(start, HEADER_BYTES_MAX, Header::Object { bytes, count }, out);
     Ok(())
 }

@@ -24,7 +24,7 @@
 //! # Writing
 //!
 //! [`parse`] converts text to the binary encoding. [`Edits`] collects edits to nodes into one
-//! [`Change`], which `keyspace` stores. Nothing is modified before that, so a failed command leaves
+//! [`DocumentChange`], which `keyspace` stores. Nothing is modified before that, so a failed command leaves
 //! the document unchanged.
 //!
 //! | file | contents |
@@ -54,15 +54,15 @@ mod sets;
 mod tests;
 mod text;
 
-pub(crate) use change::{Change, WHOLE_BYTES_MAX};
+pub(crate) use change::{DocumentChange, WHOLE_BYTES_MAX};
 pub(crate) use document::Document;
 pub(crate) use edit::Edits;
-pub(crate) use form::{Kind, Number};
+pub(crate) use form::{JsonType, Number};
 pub(crate) use merge::merge;
 pub(crate) use node::{Node, bytes_of};
 pub(crate) use packed::Precision;
-pub(crate) use parse::{Parsed, parse, parse_restored};
-pub(crate) use path::{Path, Turn, Work};
+pub(crate) use parse::{EncodedValue, parse, parse_restored};
+pub(crate) use path::{Path, PathBudget, StaticStep};
 pub(crate) use print::{Layout, print_number};
 pub(crate) use sets::set_all;
 pub(crate) use text::{escape, push_step};

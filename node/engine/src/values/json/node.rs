@@ -7,13 +7,13 @@ use std::ops::Range;
 use cairn_store::Result;
 
 use super::document::Cursor;
-use super::form::{Head, Kind, Number, damaged};
+use super::form::{Header, JsonType, Number, corrupt_document};
 use super::{DEPTH_MAX, print, text};
 
 /// A value and its position in the document.
 #[derive(Clone, Copy)]
 pub(crate) struct Node<'d> {
-    pub(super) head: Head,
+    pub(super) head: Header,
     /// A cursor at the start of the body.
     pub(super) body: Cursor<'d>,
     /// Offset of the header.
@@ -35,27 +35,27 @@ type Matched<'d, const N: usize> = (Cow<'d, [u8]>, [Option<Node<'d>>; N]);
 impl<'d> Node<'d> {
     #[inline]
     pub(super) fn root(mut body: Cursor<'d>) -> Result<Node<'d>> {
-        Ok(Node { head: body.head()?, body, at: 0, from: 0, parent: 0, depth: 0 })
+        Ok(Node { head: body.read_header()?, body, at: 0, from: 0, parent: 0, depth: 0 })
     }
 
-    pub(crate) fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> JsonType {
         match self.head {
-            Head::Null => Kind::Null,
-            Head::Boolean(_) => Kind::Boolean,
-            Head::Number(Number::Float(_)) => Kind::Float,
-            Head::Number(_) => Kind::Integer,
-            Head::String { .. } => Kind::String,
-            Head::Array { .. } | Head::Packed { .. } => Kind::Array,
-            Head::Object { .. } => Kind::Object,
+            Header::Null => JsonType::Null,
+            Header::Boolean(_) => JsonType::Boolean,
+            Header::Number(Number::Float(_)) => JsonType::Float,
+            Header::Number(_) => JsonType::Integer,
+            Header::String { .. } => JsonType::String,
+            Header::Array { .. } | Header::Packed { .. } => JsonType::Array,
+            Header::Object { .. } => JsonType::Object,
         }
     }
 
     pub(crate) fn as_bool(&self) -> Option<bool> {
-        if let Head::Boolean(value) = self.head { Some(value) } else { None }
+        if let Header::Boolean(value) = self.head { Some(value) } else { None }
     }
 
     pub(crate) fn number(&self) -> Option<Number> {
-        if let Head::Number(number) = self.head { Some(number) } else { None }
+        if let Header::Number(number) = self.head { Some(number) } else { None }
     }
 
     pub(crate) fn as_f64(&self) -> Option<f64> {
@@ -65,7 +65,7 @@ impl<'d> Node<'d> {
     /// The text of a string, without escapes.
     pub(crate) fn string(&self) -> Result<Option<Cow<'d, [u8]>>> {
         match self.head {
-            Head::String { .. } => Ok(Some(text::unescape(self.body_bytes()?))),
+            Header::String { .. } => Ok(Some(text::unescape(self.body_bytes()?))),
             _ => Ok(None),
         }
     }
@@ -73,8 +73,8 @@ impl<'d> Node<'d> {
     /// Returns the number of elements or members, or 0 for a scalar.
     pub(crate) fn len(&self) -> usize {
         match self.head {
-            Head::Array { count, .. } | Head::Object { count, .. } => count as usize,
-            Head::Packed { count, .. } => count.into(),
+            Header::Array { count, .. } | Header::Object { count, .. } => count as usize,
+            Header::Packed { count, .. } => count.into(),
             _ => 0,
         }
     }
@@ -96,7 +96,7 @@ impl<'d> Node<'d> {
     }
 
     /// The members of several objects, matched by name, in the order in which they first appear.
-    pub(crate) fn side_by_side<const N: usize>(
+    pub(crate) fn zip_members<const N: usize>(
         objects: [Option<Node<'d>>; N],
     ) -> Result<Vec<Matched<'d, N>>> {
         let (mut all, mut places) = (Vec::new(), BTreeMap::new());
@@ -115,11 +115,11 @@ impl<'d> Node<'d> {
     /// Appends the elements of a numeric array. For any other value, returns `false` and appends
     /// nothing.
     pub(crate) fn floats(&self, out: &mut Vec<f64>) -> Result<bool> {
-        if let Head::Packed { pack, .. } = self.head {
+        if let Header::Packed { pack, .. } = self.head {
             out.extend(self.body_bytes()?.chunks_exact(pack.width()).map(|bits| pack.exact(bits)));
             return Ok(true);
         }
-        if self.kind() != Kind::Array {
+        if self.kind() != JsonType::Array {
             return Ok(false);
         }
         let before = out.len();
@@ -149,7 +149,7 @@ impl<'d> Node<'d> {
             return Ok(false);
         }
         match self.kind() {
-            Kind::Array => {
+            JsonType::Array => {
                 for (one, other) in self.children().zip(other.children()) {
                     if !one?.equals(&other?)? {
                         return Ok(false);
@@ -157,7 +157,7 @@ impl<'d> Node<'d> {
                 }
                 Ok(true)
             }
-            Kind::Object => self.has_members_of(other),
+            JsonType::Object => self.has_members_of(other),
             _ => Ok(self.head == other.head && self.body_bytes()? == other.body_bytes()?),
         }
     }
@@ -175,13 +175,13 @@ impl<'d> Node<'d> {
     }
 
     /// Returns the node's byte offset, which is unique in its document.
-    pub(crate) fn place(&self) -> usize {
+    pub(crate) fn offset(&self) -> usize {
         self.at as usize
     }
 
     /// Returns the node's byte range.
     pub(crate) fn range(&self) -> Range<usize> {
-        self.place()..self.body.at + self.head.body_bytes()
+        self.offset()..self.body.at + self.head.body_bytes()
     }
 
     pub(crate) fn is_root(&self) -> bool {
@@ -242,21 +242,23 @@ impl<'d> Children<'d> {
     fn read(&mut self) -> Result<Member<'d>> {
         let from = self.next.at as u32;
         let name = match self.of.head {
-            Head::Object { .. } => {
-                let len = self.next.head()?.body_bytes();
+            Header::Object { .. } => {
+                let len = self.next.read_header()?.body_bytes();
                 self.next.take(len)?
             }
             _ => Cow::Borrowed(&[][..]),
         };
         let at = self.next.at as u32;
         let head = match self.of.head {
-            Head::Packed { pack, .. } => Head::Number(pack.number(&self.next.take(pack.width())?)),
-            _ => self.next.head()?,
+            Header::Packed { pack, .. } => {
+                Header::Number(pack.number(&self.next.take(pack.width())?))
+            }
+            _ => self.next.read_header()?,
         };
         let body = self.next;
         self.next.skip(head.body_bytes());
         if self.next.at > self.of.range().end || self.of.depth() >= DEPTH_MAX {
-            return Err(damaged());
+            return Err(corrupt_document());
         }
         let (parent, depth) = (self.of.at, self.of.depth + 1);
         Ok((name, Node { head, body, at, from, parent, depth }))
@@ -274,7 +276,7 @@ impl<'d> Iterator for Children<'d> {
     /// Skips packed numbers without decoding them.
     fn nth(&mut self, skipped: usize) -> Option<Self::Item> {
         let skipped = skipped.min(self.left);
-        if let Head::Packed { pack, .. } = self.of.head {
+        if let Header::Packed { pack, .. } = self.of.head {
             self.next.skip(skipped * pack.width());
             self.left -= skipped;
         } else if let Some(damage) = self.by_ref().take(skipped).find(Result::is_err) {

@@ -5,14 +5,14 @@
 
 use half::{bf16, f16};
 
-use super::form::{Head, Number};
+use super::form::{Header, Number};
 
 /// Maximum length of a packed array. It bounds the cost of an edit, which rewrites the whole array.
 pub(super) const COUNT_MAX: usize = 4096;
 
 /// The type of the numbers in a packed array. The order is part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pack {
+pub(super) enum PackedType {
     I8,
     I16,
     I32,
@@ -29,30 +29,34 @@ pub(super) enum Pack {
 
 /// The float type that FPHA rounds numeric arrays to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Precision(pub(super) Pack);
+pub(crate) struct Precision(pub(super) PackedType);
 
 impl Precision {
     pub(crate) fn named(name: &[u8]) -> Option<Precision> {
-        let all =
-            [("FP64", Pack::F64), ("FP32", Pack::F32), ("FP16", Pack::F16), ("BF16", Pack::Bf16)];
+        let all = [
+            ("FP64", PackedType::F64),
+            ("FP32", PackedType::F32),
+            ("FP16", PackedType::F16),
+            ("BF16", PackedType::Bf16),
+        ];
         let found = all.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         found.map(|(_, pack)| Precision(pack))
     }
 }
 
-impl Pack {
-    pub(super) const ALL: [Pack; 9] = {
-        use Pack::*;
+impl PackedType {
+    pub(super) const ALL: [PackedType; 9] = {
+        use PackedType::*;
         [I8, I16, I32, I64, F64, Narrowed, F32, F16, Bf16]
     };
 
     #[inline]
     pub(super) fn width(self) -> usize {
         match self {
-            Pack::I8 => 1,
-            Pack::I16 | Pack::F16 | Pack::Bf16 => 2,
-            Pack::I32 | Pack::Narrowed | Pack::F32 => 4,
-            Pack::I64 | Pack::F64 => 8,
+            PackedType::I8 => 1,
+            PackedType::I16 | PackedType::F16 | PackedType::Bf16 => 2,
+            PackedType::I32 | PackedType::Narrowed | PackedType::F32 => 4,
+            PackedType::I64 | PackedType::F64 => 8,
         }
     }
 
@@ -60,9 +64,13 @@ impl Pack {
     #[inline]
     pub(super) fn number(self, bytes: &[u8]) -> Number {
         match self {
-            Pack::I8 | Pack::I16 | Pack::I32 | Pack::I64 => Number::Signed(signed(bytes)),
-            Pack::F64 | Pack::Narrowed => Number::Float(self.exact(bytes)),
-            Pack::F32 | Pack::F16 | Pack::Bf16 => Number::Float(self.shortest(self.exact(bytes))),
+            PackedType::I8 | PackedType::I16 | PackedType::I32 | PackedType::I64 => {
+                Number::Signed(signed(bytes))
+            }
+            PackedType::F64 | PackedType::Narrowed => Number::Float(self.exact(bytes)),
+            PackedType::F32 | PackedType::F16 | PackedType::Bf16 => {
+                Number::Float(self.shortest(self.exact(bytes)))
+            }
         }
     }
 
@@ -71,11 +79,11 @@ impl Pack {
     pub(super) fn exact(self, bytes: &[u8]) -> f64 {
         let bits = signed(bytes);
         match self {
-            Pack::I8 | Pack::I16 | Pack::I32 | Pack::I64 => bits as f64,
-            Pack::F64 => f64::from_bits(bits as u64),
-            Pack::Narrowed | Pack::F32 => f32::from_bits(bits as u32).into(),
-            Pack::F16 => f16::from_bits(bits as u16).to_f32().into(),
-            Pack::Bf16 => bf16::from_bits(bits as u16).to_f32().into(),
+            PackedType::I8 | PackedType::I16 | PackedType::I32 | PackedType::I64 => bits as f64,
+            PackedType::F64 => f64::from_bits(bits as u64),
+            PackedType::Narrowed | PackedType::F32 => f32::from_bits(bits as u32).into(),
+            PackedType::F16 => f16::from_bits(bits as u16).to_f32().into(),
+            PackedType::Bf16 => bf16::from_bits(bits as u16).to_f32().into(),
         }
     }
 
@@ -85,10 +93,13 @@ impl Pack {
     fn bits(self, number: Number) -> [u8; 8] {
         let value = number.as_f64();
         let bits = match (self, number) {
-            (Pack::I8 | Pack::I16 | Pack::I32 | Pack::I64, Number::Signed(value)) => value as u64,
-            (Pack::Narrowed | Pack::F32, _) => (value as f32).to_bits().into(),
-            (Pack::F16, _) => f16::from_f32(value as f32).to_bits().into(),
-            (Pack::Bf16, _) => bf16::from_f32(value as f32).to_bits().into(),
+            (
+                PackedType::I8 | PackedType::I16 | PackedType::I32 | PackedType::I64,
+                Number::Signed(value),
+            ) => value as u64,
+            (PackedType::Narrowed | PackedType::F32, _) => (value as f32).to_bits().into(),
+            (PackedType::F16, _) => f16::from_f32(value as f32).to_bits().into(),
+            (PackedType::Bf16, _) => bf16::from_f32(value as f32).to_bits().into(),
             _ => value.to_bits(),
         };
         bits.to_le_bytes()
@@ -100,7 +111,7 @@ impl Pack {
     }
 
     fn shortest(self, exact: f64) -> f64 {
-        if self == Pack::F32 {
+        if self == PackedType::F32 {
             return ryu::Buffer::new().format(exact as f32).parse().unwrap_or(exact);
         }
         let tried = (0..5).filter_map(|decimals| format!("{exact:.decimals$e}").parse().ok());
@@ -113,7 +124,7 @@ impl Pack {
     }
 
     /// The narrowest type that holds these numbers unchanged.
-    pub(super) fn fitting(numbers: &[Number]) -> Option<Pack> {
+    pub(super) fn narrowest_for(numbers: &[Number]) -> Option<PackedType> {
         if !(2..=COUNT_MAX).contains(&numbers.len()) {
             return None;
         }
@@ -123,15 +134,15 @@ impl Pack {
                 let Number::Float(value) = *number else { return None };
                 is_narrow &= f64::from(value as f32) == value;
             }
-            return Some(if is_narrow { Pack::Narrowed } else { Pack::F64 });
+            return Some(if is_narrow { PackedType::Narrowed } else { PackedType::F64 });
         }
-        let (mut widest, mut tagged_bytes) = (Pack::I8, 0);
+        let (mut widest, mut tagged_bytes) = (PackedType::I8, 0);
         for number in numbers {
             let pack = match *number {
-                Number::Signed(-0x80..0x80) => Pack::I8,
-                Number::Signed(-0x8000..0x8000) => Pack::I16,
-                Number::Signed(-0x8000_0000..0x8000_0000) => Pack::I32,
-                Number::Signed(_) => Pack::I64,
+                Number::Signed(-0x80..0x80) => PackedType::I8,
+                Number::Signed(-0x8000..0x8000) => PackedType::I16,
+                Number::Signed(-0x8000_0000..0x8000_0000) => PackedType::I32,
+                Number::Signed(_) => PackedType::I64,
                 Number::Unsigned(_) | Number::Float(_) => return None,
             };
             tagged_bytes += 1 + pack.width();
@@ -144,15 +155,15 @@ impl Pack {
     }
 
     /// Returns whether this is a lossy type that still represents all `numbers` unchanged.
-    pub(super) fn keeps(self, numbers: &[Number]) -> bool {
-        matches!(self, Pack::F32 | Pack::F16 | Pack::Bf16)
+    pub(super) fn preserves(self, numbers: &[Number]) -> bool {
+        matches!(self, PackedType::F32 | PackedType::F16 | PackedType::Bf16)
             && (1..=COUNT_MAX).contains(&numbers.len())
             && numbers.iter().all(|number| self.rounded(*number) == *number)
     }
 
     /// Appends an array of at most [`COUNT_MAX`] numbers.
     pub(super) fn write(self, numbers: &[Number], out: &mut Vec<u8>) {
-        Head::Packed { pack: self, count: numbers.len() as u16 }.write(out);
+        Header::Packed { pack: self, count: numbers.len() as u16 }.write(out);
         for number in numbers {
             out.extend_from_slice(&self.bits(*number)[..self.width()]);
         }
@@ -172,7 +183,7 @@ fn signed(bytes: &[u8]) -> i64 {
 /// Reads an array's body into `numbers`. Returns `false` if an element is not a number.
 pub(super) fn read_numbers(mut body: &[u8], numbers: &mut Vec<Number>) -> bool {
     numbers.clear();
-    while let Some((Head::Number(number), len)) = Head::read(body) {
+    while let Some((Header::Number(number), len)) = Header::read(body) {
         numbers.push(number);
         body = &body[len..];
     }

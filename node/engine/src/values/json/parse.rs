@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use cairn_protocol::WireError;
 
-use super::form::{self, HEAD_BYTES_MAX, Head, Number};
-use super::packed::{self, COUNT_MAX, Pack, Precision};
+use super::form::{self, HEADER_BYTES_MAX, Header, Number};
+use super::packed::{self, COUNT_MAX, PackedType, Precision};
 use super::{BYTES_MAX, DEPTH_MAX, RESTORED_BYTES_MAX, text, too_deep, too_long};
 use crate::base::failure::{Failure, Outcome};
 
@@ -15,18 +15,20 @@ const FEW_MEMBERS: usize = 16;
 
 /// A value in its binary form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Parsed {
+pub(crate) struct EncodedValue {
     pub(crate) bytes: Vec<u8>,
     /// Nesting depth.
     pub(super) depth: usize,
 }
 
-impl Parsed {
+impl EncodedValue {
     /// Concatenates values, as in an array's body.
-    pub(crate) fn joined(values: impl Iterator<Item = Outcome<Parsed>>) -> Outcome<Parsed> {
-        let mut all = Parsed { bytes: Vec::new(), depth: 0 };
+    pub(crate) fn joined(
+        values: impl Iterator<Item = Outcome<EncodedValue>>,
+    ) -> Outcome<EncodedValue> {
+        let mut all = EncodedValue { bytes: Vec::new(), depth: 0 };
         for value in values {
-            let Parsed { bytes, depth } = value?;
+            let EncodedValue { bytes, depth } = value?;
             if all.bytes.len() + bytes.len() > BYTES_MAX {
                 return Err(too_long());
             }
@@ -38,16 +40,20 @@ impl Parsed {
 }
 
 /// Parses JSON text. With a `precision`, numeric arrays are rounded to it.
-pub(crate) fn parse(text: &[u8], precision: Option<Precision>) -> Outcome<Parsed> {
+pub(crate) fn parse(text: &[u8], precision: Option<Precision>) -> Outcome<EncodedValue> {
     parse_up_to(text, precision, BYTES_MAX)
 }
 
 /// Parses the text of a dumped document, with a higher size limit.
-pub(crate) fn parse_restored(text: &[u8]) -> Outcome<Parsed> {
+pub(crate) fn parse_restored(text: &[u8]) -> Outcome<EncodedValue> {
     parse_up_to(text, None, RESTORED_BYTES_MAX)
 }
 
-fn parse_up_to(text: &[u8], precision: Option<Precision>, bytes_max: usize) -> Outcome<Parsed> {
+fn parse_up_to(
+    text: &[u8],
+    precision: Option<Precision>,
+    bytes_max: usize,
+) -> Outcome<EncodedValue> {
     let Ok(text) = str::from_utf8(text) else {
         return Err(Failure::reply("ERR the JSON text is not valid UTF-8"));
     };
@@ -63,8 +69,8 @@ fn parse_up_to(text: &[u8], precision: Option<Precision>, bytes_max: usize) -> O
     };
     parser.value(0)?;
     match parser.next() {
-        Some(_) => Err(parser.wrong("trailing characters")),
-        None => Ok(Parsed { bytes: parser.out, depth: parser.deepest }),
+        Some(_) => Err(parser.syntax_error("trailing characters")),
+        None => Ok(EncodedValue { bytes: parser.out, depth: parser.deepest }),
     }
 }
 
@@ -108,7 +114,7 @@ impl<'t> Parser<'t> {
     }
 
     #[cold]
-    fn wrong(&self, what: &str) -> Failure {
+    fn syntax_error(&self, what: &str) -> Failure {
         let before = &self.text.as_bytes()[..self.at];
         let line = 1 + memchr::memchr_iter(b'\n', before).count();
         let column = self.at + 1 - memchr::memrchr(b'\n', before).map_or(0, |at| at + 1);
@@ -120,21 +126,21 @@ impl<'t> Parser<'t> {
     fn value(&mut self, depth: usize) -> Outcome {
         match self.next() {
             Some(b'"') => self.string()?,
-            Some(b'-' | b'0'..=b'9') => Head::Number(self.number()?).write(&mut self.out),
+            Some(b'-' | b'0'..=b'9') => Header::Number(self.number()?).write(&mut self.out),
             Some(b'{' | b'[') if depth == DEPTH_MAX => return Err(too_deep()),
             Some(b'{') => self.object(depth + 1)?,
             Some(b'[') => self.array(depth + 1)?,
             Some(b't') => self.word("true", form::TRUE)?,
             Some(b'f') => self.word("false", form::FALSE)?,
             Some(b'n') => self.word("null", form::NULL)?,
-            _ => return Err(self.wrong("expected value")),
+            _ => return Err(self.syntax_error("expected value")),
         }
         if self.out.len() > self.bytes_max { Err(too_long()) } else { Ok(()) }
     }
 
     fn word(&mut self, word: &str, tag: u8) -> Outcome {
         if !self.rest().starts_with(word.as_bytes()) {
-            return Err(self.wrong("expected value"));
+            return Err(self.syntax_error("expected value"));
         }
         self.at += word.len();
         self.out.push(tag);
@@ -165,16 +171,17 @@ impl<'t> Parser<'t> {
                 Some(b'"') => break,
                 Some(b'\\') => {
                     let escape = text::read_escape(&self.rest()[1..]);
-                    let (character, len) = escape.ok_or_else(|| self.wrong("invalid escape"))?;
+                    let (character, len) =
+                        escape.ok_or_else(|| self.syntax_error("invalid escape"))?;
                     text::push_char(character, &mut self.out);
                     self.at += 1 + len;
                 }
-                _ => return Err(self.wrong("control character in a string")),
+                _ => return Err(self.syntax_error("control character in a string")),
             }
         }
         self.at += 1;
         let bytes = (self.out.len() - start - ROOM) as u32;
-        form::end(start, ROOM, Head::String { bytes }, &mut self.out);
+        form::end(start, ROOM, Header::String { bytes }, &mut self.out);
         Ok(())
     }
 
@@ -184,7 +191,7 @@ impl<'t> Parser<'t> {
         let rest = self.rest();
         let len = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         self.at += len;
-        if len == 0 { Err(self.wrong("invalid number")) } else { Ok(&rest[..len]) }
+        if len == 0 { Err(self.syntax_error("invalid number")) } else { Ok(&rest[..len]) }
     }
 
     fn number(&mut self) -> Outcome<Number> {
@@ -193,7 +200,7 @@ impl<'t> Parser<'t> {
         let digits = self.digits()?;
         if digits.len() > 1 && digits[0] == b'0' {
             self.at = start;
-            return Err(self.wrong("invalid number"));
+            return Err(self.syntax_error("invalid number"));
         }
         let whole_end = self.at;
         if self.peek() == Some(b'.') {
@@ -214,25 +221,25 @@ impl<'t> Parser<'t> {
             Ok(value) if value.is_finite() => Ok(Number::Float(value)),
             _ => {
                 self.at = start;
-                Err(self.wrong("number out of range"))
+                Err(self.syntax_error("number out of range"))
             }
         }
     }
 
     /// Consumes a comma and returns `true`, or the closing bracket and returns `false`.
     #[inline]
-    fn goes_on(&mut self, closing: u8, expected: &str) -> Outcome<bool> {
+    fn has_more(&mut self, closing: u8, expected: &str) -> Outcome<bool> {
         if self.takes(b',') {
             return Ok(true);
         }
-        if self.takes(closing) { Ok(false) } else { Err(self.wrong(expected)) }
+        if self.takes(closing) { Ok(false) } else { Err(self.syntax_error(expected)) }
     }
 
     /// Consumes an opening bracket, and returns the container's offset in `out`.
     fn open(&mut self, depth: usize) -> usize {
         self.at += 1;
         self.deepest = self.deepest.max(depth);
-        form::begin(HEAD_BYTES_MAX, &mut self.out)
+        form::begin(HEADER_BYTES_MAX, &mut self.out)
     }
 
     fn array(&mut self, depth: usize) -> Outcome {
@@ -241,14 +248,14 @@ impl<'t> Parser<'t> {
         while goes_on {
             self.value(depth)?;
             count += 1;
-            goes_on = self.goes_on(b']', "expected `,` or `]`")?;
+            goes_on = self.has_more(b']', "expected `,` or `]`")?;
         }
-        let body = start + HEAD_BYTES_MAX;
+        let body = start + HEADER_BYTES_MAX;
         let may_pack = count > 0 && (count <= COUNT_MAX || self.precision.is_some());
         if may_pack && packed::read_numbers(&self.out[body..], &mut self.numbers) {
             let pack = match self.precision {
                 Some(Precision(pack)) => self.round(pack, body)?,
-                None => Pack::fitting(&self.numbers),
+                None => PackedType::narrowest_for(&self.numbers),
             };
             if let Some(pack) = pack {
                 self.out.truncate(start);
@@ -256,14 +263,14 @@ impl<'t> Parser<'t> {
                 return Ok(());
             }
         }
-        let head = Head::Array { bytes: (self.out.len() - body) as u32, count: count as u32 };
-        form::end(start, HEAD_BYTES_MAX, head, &mut self.out);
+        let head = Header::Array { bytes: (self.out.len() - body) as u32, count: count as u32 };
+        form::end(start, HEADER_BYTES_MAX, head, &mut self.out);
         Ok(())
     }
 
     /// Returns the type to pack the numbers in. If there are too many to pack, rounds them in place
     /// and returns `None`.
-    fn round(&mut self, pack: Pack, body: usize) -> Outcome<Option<Pack>> {
+    fn round(&mut self, pack: PackedType, body: usize) -> Outcome<Option<PackedType>> {
         if self.numbers.iter().any(|number| pack.round(number.as_f64()).is_infinite()) {
             return Err(Failure::reply("ERR value out of range for the FPHA type"));
         }
@@ -272,7 +279,7 @@ impl<'t> Parser<'t> {
         }
         self.out.truncate(body);
         for number in &self.numbers {
-            Head::Number(pack.rounded(*number)).write(&mut self.out);
+            Header::Number(pack.rounded(*number)).write(&mut self.out);
         }
         Ok(None)
     }
@@ -283,33 +290,33 @@ impl<'t> Parser<'t> {
         let mut goes_on = !self.takes(b'}');
         while goes_on {
             if self.next() != Some(b'"') {
-                return Err(self.wrong("key must be a string"));
+                return Err(self.syntax_error("key must be a string"));
             }
             let name = self.out.len() as u32;
             self.string()?;
             self.names.push(name..self.out.len() as u32);
             if !self.takes(b':') {
-                return Err(self.wrong("expected `:`"));
+                return Err(self.syntax_error("expected `:`"));
             }
             self.value(depth)?;
-            goes_on = self.goes_on(b'}', "expected `,` or `}`")?;
+            goes_on = self.has_more(b'}', "expected `,` or `}`")?;
         }
-        let count = match self.repeats_a_name(first) {
+        let count = match self.has_duplicate_name(first) {
             true => self.keep_last_values(first),
             false => self.names.len() - first,
         };
         self.names.truncate(first);
-        let bytes = (self.out.len() - start - HEAD_BYTES_MAX) as u32;
+        let bytes = (self.out.len() - start - HEADER_BYTES_MAX) as u32;
         form::end(
             start,
-            HEAD_BYTES_MAX,
-            Head::Object { bytes, count: count as u32 },
+            HEADER_BYTES_MAX,
+            Header::Object { bytes, count: count as u32 },
             &mut self.out,
         );
         Ok(())
     }
 
-    fn repeats_a_name(&mut self, first: usize) -> bool {
+    fn has_duplicate_name(&mut self, first: usize) -> bool {
         let (out, names) = (&self.out, &mut self.names[first..]);
         let of = |name: &Range<u32>| &out[name.start as usize..name.end as usize];
         if names.len() <= FEW_MEMBERS {

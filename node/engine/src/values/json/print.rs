@@ -4,7 +4,7 @@ use cairn_protocol::number::IntText;
 use cairn_store::Result;
 
 use super::DEPTH_MAX;
-use super::form::{Head, Kind, Number, damaged};
+use super::form::{Header, JsonType, Number, corrupt_document};
 use super::node::Node;
 use crate::base::failure::{Failure, Outcome};
 use crate::values::string::LEN_BYTES_MAX;
@@ -21,35 +21,35 @@ pub(crate) fn print_number(number: Number, out: &mut Vec<u8>) {
 
 /// Appends a value at nesting level `depth` as compact JSON.
 #[inline]
-pub(super) fn compact(head: Head, body: &[u8], depth: usize, out: &mut Vec<u8>) -> Result<()> {
+pub(super) fn compact(head: Header, body: &[u8], depth: usize, out: &mut Vec<u8>) -> Result<()> {
     match head {
-        Head::Null => out.extend_from_slice(b"null"),
-        Head::Boolean(true) => out.extend_from_slice(b"true"),
-        Head::Boolean(false) => out.extend_from_slice(b"false"),
-        Head::Number(number) => print_number(number, out),
-        Head::String { .. } => quoted(body, out),
+        Header::Null => out.extend_from_slice(b"null"),
+        Header::Boolean(true) => out.extend_from_slice(b"true"),
+        Header::Boolean(false) => out.extend_from_slice(b"false"),
+        Header::Number(number) => print_number(number, out),
+        Header::String { .. } => quoted(body, out),
         _ => return container(head, body, depth, out),
     }
     Ok(())
 }
 
-fn container(head: Head, mut body: &[u8], depth: usize, out: &mut Vec<u8>) -> Result<()> {
+fn container(head: Header, mut body: &[u8], depth: usize, out: &mut Vec<u8>) -> Result<()> {
     if depth >= DEPTH_MAX {
-        return Err(damaged());
+        return Err(corrupt_document());
     }
-    let is_object = matches!(head, Head::Object { .. });
+    let is_object = matches!(head, Header::Object { .. });
     out.push(if is_object { b'{' } else { b'[' });
     while !body.is_empty() {
-        if let Head::Packed { pack, .. } = head {
+        if let Header::Packed { pack, .. } = head {
             let number;
-            (number, body) = body.split_at_checked(pack.width()).ok_or_else(damaged)?;
+            (number, body) = body.split_at_checked(pack.width()).ok_or_else(corrupt_document)?;
             print_number(pack.number(number), out);
         } else {
             if is_object {
-                quoted(Head::split(&mut body)?.1, out);
+                quoted(Header::split(&mut body)?.1, out);
                 out.push(b':');
             }
-            let (head, inner) = Head::split(&mut body)?;
+            let (head, inner) = Header::split(&mut body)?;
             compact(head, inner, depth + 1, out)?;
         }
         if !body.is_empty() {
@@ -88,14 +88,16 @@ impl Layout<'_> {
     pub(crate) fn value(&self, node: &Node<'_>, level: usize, out: &mut Vec<u8>) -> Outcome {
         match node.kind() {
             _ if self.bytes() == 0 => Ok(node.print(out)?),
-            Kind::Array => self.container(*b"[]", node.children(), level, out, |child, out| {
+            JsonType::Array => self.container(*b"[]", node.children(), level, out, |child, out| {
                 self.value(&child?, level + 1, out)
             }),
-            Kind::Object => self.container(*b"{}", node.members(), level, out, |member, out| {
-                let (name, value) = member?;
-                self.name(&name, out);
-                self.value(&value, level + 1, out)
-            }),
+            JsonType::Object => {
+                self.container(*b"{}", node.members(), level, out, |member, out| {
+                    let (name, value) = member?;
+                    self.name(&name, out);
+                    self.value(&value, level + 1, out)
+                })
+            }
             _ => Ok(node.print(out)?),
         }
     }
@@ -137,7 +139,7 @@ impl Layout<'_> {
         const SHORT_BYTES: u64 = 1 << 20;
         let len_bytes = out.len() as u64 + self.indent.len() as u64 * level as u64;
         if len_bytes > SHORT_BYTES {
-            cairn_protocol::fuel::hold(len_bytes as usize);
+            cairn_protocol::fuel::check_size(len_bytes as usize);
             if len_bytes > LEN_BYTES_MAX {
                 return Err(Failure::reply("ERR the reply would be longer than 512 MiB"));
             }

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::change::Change;
+use super::change::DocumentChange;
 use super::document::Document;
 use super::edit::Edits;
-use super::form::{self, Kind};
+use super::form::{self, JsonType};
 use super::node::Node;
-use super::parse::Parsed;
-use super::path::{Path, Turn, clamped};
+use super::parse::EncodedValue;
+use super::path::{Path, StaticStep, clamped};
 use super::{DEPTH_MAX, out_of_range, too_deep};
 use crate::base::failure::Outcome;
 
@@ -19,14 +19,17 @@ use crate::base::failure::Outcome;
 #[derive(Clone, Copy)]
 struct Set<'s> {
     path: &'s Path,
-    value: &'s Parsed,
+    value: &'s EncodedValue,
     /// Index in the sequence. New members are added in this order.
     number: usize,
 }
 
-/// Plans `sets`, whose paths must be [static](Path::is_single). Each sees the effects of earlier
+/// Plans `sets`, whose paths must be [static](Path::is_static). Each sees the effects of earlier
 /// ones, and adds its member if it is missing. Returns `None` if none applies.
-pub(crate) fn set_all(document: &Document<'_>, sets: &[(Path, Parsed)]) -> Outcome<Option<Change>> {
+pub(crate) fn set_all(
+    document: &Document<'_>,
+    sets: &[(Path, EncodedValue)],
+) -> Outcome<Option<DocumentChange>> {
     let sets = sets.iter().enumerate().map(|(number, (path, value))| Set { path, value, number });
     let mut edits = Edits::default();
     set_at(&mut edits, &document.root()?, &sets.collect::<Vec<_>>(), 0)?;
@@ -64,7 +67,7 @@ fn last_value(sets: &[Set<'_>], depth: usize) -> Outcome<Vec<u8>> {
         set_within(&mut edits, &document.root()?, &run[1..], depth)?;
         bytes = edits
             .finish(&document)?
-            .unwrap_or_else(|| Change::nothing(&document))
+            .unwrap_or_else(|| DocumentChange::noop(&document))
             .into_whole(&document)?;
     }
     Ok(bytes)
@@ -75,17 +78,21 @@ fn set_within(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: u
     let mut by_name: BTreeMap<&[u8], Vec<Set<'_>>> = BTreeMap::new();
     let mut by_index: BTreeMap<usize, Vec<Set<'_>>> = BTreeMap::new();
     for set in sets {
-        match (set.path.turn(depth), node.kind()) {
-            (Some(Turn::Name(name)), Kind::Object) => by_name.entry(name).or_default().push(*set),
-            (Some(Turn::Index(index)), Kind::Array) if clamped(index, node.len()) < node.len() => {
+        match (set.path.static_step(depth), node.kind()) {
+            (Some(StaticStep::Name(name)), JsonType::Object) => {
+                by_name.entry(name).or_default().push(*set)
+            }
+            (Some(StaticStep::Index(index)), JsonType::Array)
+                if clamped(index, node.len()) < node.len() =>
+            {
                 by_index.entry(clamped(index, node.len())).or_default().push(*set);
             }
-            _ => without_place(set)?,
+            _ => missing_target(set)?,
         }
     }
     let (mut elements, mut passed) = (node.children(), 0);
     for (index, sets) in by_index {
-        let element = elements.nth(index - passed).ok_or_else(form::damaged)??;
+        let element = elements.nth(index - passed).ok_or_else(form::corrupt_document)??;
         set_at(edits, &element, &sets, depth + 1)?;
         passed = index + 1;
     }
@@ -101,7 +108,7 @@ fn set_within(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: u
     let mut added = BTreeMap::new();
     for (name, sets) in by_name {
         let (early, adding) = split_at_first_value(&sets, depth + 1);
-        early.iter().try_for_each(without_place)?;
+        early.iter().try_for_each(missing_target)?;
         if let Some(first) = adding.first() {
             let mut member = Vec::new();
             form::write_string(name, &mut member);
@@ -113,9 +120,9 @@ fn set_within(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: u
 }
 
 /// Handles a set whose target is missing: an error for an array index, otherwise a no-op.
-fn without_place(set: &Set<'_>) -> Outcome {
-    match set.path.turn(set.path.len() - 1) {
-        Some(Turn::Index(_)) => Err(out_of_range()),
+fn missing_target(set: &Set<'_>) -> Outcome {
+    match set.path.static_step(set.path.len() - 1) {
+        Some(StaticStep::Index(_)) => Err(out_of_range()),
         _ => Ok(()),
     }
 }

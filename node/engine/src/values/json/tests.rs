@@ -1,7 +1,7 @@
 //! Tests of the parsers on corrupt input, and of the read API that indexes use.
 
 use super::*;
-use crate::base::seed::Draws;
+use crate::base::seed::SeededRng;
 
 const TEXTS: [&str; 5] = [
     r#"{"a":[1,-2,300,70000,5000000000],"b":{"a":null,"a":true,"":"x"},"c":[0.5,1e3,-0,1.5E-7]}"#,
@@ -20,7 +20,7 @@ const PATHS: [&str; 5] = [
 ];
 
 /// One of the texts, with a few bytes changed.
-fn damaged(draws: &mut Draws, texts: &[&str]) -> Vec<u8> {
+fn mutate(draws: &mut SeededRng, texts: &[&str]) -> Vec<u8> {
     let mut pick = || texts[draws.below(texts.len() as u64) as usize].as_bytes();
     let (mut text, other) = (pick().to_vec(), pick());
     for _ in 0..draws.below(4) {
@@ -54,10 +54,10 @@ fn coarse(value: &serde_json::Value) -> String {
 
 #[test]
 #[ignore = "slow"]
-fn texts_are_taken_and_refused_as_another_parser_does() {
-    let (mut draws, mut taken) = (Draws::new(1), 0);
+fn parser_agrees_with_serde_json() {
+    let (mut draws, mut taken) = (SeededRng::new(1), 0);
     for _ in 0..60_000 {
-        let text = damaged(&mut draws, &TEXTS);
+        let text = mutate(&mut draws, &TEXTS);
         let (ours, theirs) =
             (parse(&text, None), serde_json::from_slice::<serde_json::Value>(&text));
         assert_eq!(ours.is_ok(), theirs.is_ok(), "{}", text.escape_ascii());
@@ -71,15 +71,15 @@ fn texts_are_taken_and_refused_as_another_parser_does() {
 }
 
 #[test]
-fn damaged_paths_are_refused_or_followed() {
-    let (mut draws, mut matched) = (Draws::new(2), 0);
+fn mutated_paths_are_rejected_or_evaluated() {
+    let (mut draws, mut matched) = (SeededRng::new(2), 0);
     let documents = TEXTS.map(|text| parse(text.as_bytes(), None).unwrap());
     for _ in 0..30_000 {
-        let Ok(path) = Path::parse(&damaged(&mut draws, &PATHS)) else { continue };
+        let Ok(path) = Path::parse(&mutate(&mut draws, &PATHS)) else { continue };
         for parsed in &documents {
             let document = Document::of(&parsed.bytes);
             let nodes = path.find(document.root().unwrap()).unwrap();
-            assert!(nodes.len() <= 1 || !path.is_single(), "{path:?}");
+            assert!(nodes.len() <= 1 || !path.is_static(), "{path:?}");
             matched += nodes.len();
         }
     }
@@ -87,8 +87,8 @@ fn damaged_paths_are_refused_or_followed() {
 }
 
 #[test]
-fn a_damaged_binary_form_is_an_error_and_no_panic() {
-    let (mut draws, mut refused) = (Draws::new(3), 0);
+fn corrupt_encoding_does_not_panic() {
+    let (mut draws, mut refused) = (SeededRng::new(3), 0);
     let all = Path::parse(b"$..*").unwrap();
     for _ in 0..20_000 {
         let mut bytes = parse(TEXTS[draws.below(4) as usize].as_bytes(), None).unwrap().bytes;

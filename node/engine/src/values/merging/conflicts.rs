@@ -14,7 +14,7 @@ pub(crate) enum Side {
 
 /// The location of a conflict.
 #[derive(Clone, Copy)]
-pub(crate) enum Place<'p> {
+pub(crate) enum ConflictLocation<'p> {
     Key,
     Field(&'p [u8]),
     Member(&'p [u8]),
@@ -45,18 +45,23 @@ pub(crate) struct Conflicts {
 impl Conflicts {
     /// Records a conflict, and returns the winning side. `is_equal` means that both results are the
     /// same.
-    pub(crate) fn winner(&mut self, name: &[u8], place: Place<'_>, is_equal: bool) -> Side {
+    pub(crate) fn resolve(
+        &mut self,
+        name: &[u8],
+        place: ConflictLocation<'_>,
+        is_equal: bool,
+    ) -> Side {
         if is_equal && self.allows_equal {
             return Side::Ours;
         }
         self.count += 1;
         if self.listed.len() < LISTED_MAX && self.listed_bytes < LISTED_BYTES_MAX {
             let (kind, part) = match place {
-                Place::Key => ("key", None),
-                Place::Field(field) => ("field", Some(field.to_vec())),
-                Place::Member(member) => ("member", Some(member.to_vec())),
-                Place::Path(path) => ("path", Some(path.to_vec())),
-                Place::Index => ("index", None),
+                ConflictLocation::Key => ("key", None),
+                ConflictLocation::Field(field) => ("field", Some(field.to_vec())),
+                ConflictLocation::Member(member) => ("member", Some(member.to_vec())),
+                ConflictLocation::Path(path) => ("path", Some(path.to_vec())),
+                ConflictLocation::Index => ("index", None),
             };
             self.listed_bytes += name.len() + part.as_ref().map_or(0, Vec::len);
             self.listed.push(Conflict { name: name.to_vec(), kind, part });

@@ -2,10 +2,10 @@
 
 use cairn_store::View;
 
-use super::{Conflicts, Edit, Place, Side, Sides};
+use super::{ConflictLocation, Conflicts, MergeEdit, Side, Sides};
 use crate::base::failure::Outcome;
 use crate::values::equal::same_nodes;
-use crate::values::json::{Document, Edits, Kind, Node, push_step};
+use crate::values::json::{Document, Edits, JsonType, Node, push_step};
 
 type Nodes<'d> = [Option<Node<'d>>; 3];
 
@@ -15,7 +15,7 @@ pub(super) fn merge<'a>(
     key: &[u8],
     sides: Sides<'_, 'a>,
     conflicts: &mut Conflicts,
-) -> Outcome<Option<Edit>> {
+) -> Outcome<Option<MergeEdit>> {
     let [base, ours, theirs] = sides.map(|it| it.map_or(Ok(None), |it| Document::open(view, it)));
     let (base, Some(ours), Some(theirs)) = (base?, ours?, theirs?) else { return Ok(None) };
     let roots =
@@ -24,7 +24,7 @@ pub(super) fn merge<'a>(
     if !merger.objects(roots)? {
         return Ok(None);
     }
-    Ok(Some(merger.edits.finish(&ours)?.map_or(Edit::Keep, Edit::Document)))
+    Ok(Some(merger.edits.finish(&ours)?.map_or(MergeEdit::Keep, MergeEdit::Document)))
 }
 
 struct Merger<'m> {
@@ -37,9 +37,9 @@ struct Merger<'m> {
 impl Merger<'_> {
     /// Merges the members of objects; false if the nodes are something else. The base may lack the object.
     fn objects(&mut self, nodes: Nodes<'_>) -> Outcome<bool> {
-        let are_objects = nodes.iter().flatten().all(|node| node.kind() == Kind::Object);
+        let are_objects = nodes.iter().flatten().all(|node| node.kind() == JsonType::Object);
         let (true, [_, Some(object), Some(_)]) = (are_objects, nodes) else { return Ok(false) };
-        for (name, members) in Node::side_by_side(nodes)? {
+        for (name, members) in Node::zip_members(nodes)? {
             let len = push_step(&mut self.path, &name);
             if !self.objects(members)? && self.takes_theirs(members)? {
                 match members {
@@ -57,9 +57,9 @@ impl Merger<'_> {
         if ours.or(theirs).is_none() || same(base, theirs)? {
             return Ok(false);
         }
-        let place = Place::Path(&self.path);
+        let place = ConflictLocation::Path(&self.path);
         Ok(same(base, ours)?
-            || self.conflicts.winner(self.key, place, same(ours, theirs)?) == Side::Theirs)
+            || self.conflicts.resolve(self.key, place, same(ours, theirs)?) == Side::Theirs)
     }
 }
 

@@ -8,14 +8,14 @@ mod conflicts;
 mod documents;
 mod sequences;
 
-pub(crate) use conflicts::{Conflict, Conflicts, Place, Side};
+pub(crate) use conflicts::{Conflict, ConflictLocation, Conflicts, Side};
 
 use cairn_store::{Record, Store, Type, View};
 
-use super::json::Change;
-use super::module::{Module, Shape};
-use super::parts::{ByName, Part};
-use super::stream::Totals;
+use super::json::DocumentChange;
+use super::module::{ModuleType, ModuleValue};
+use super::parts::{ElementValue, KeyedCollection};
+use super::stream::StreamMeta;
 use super::typed::same_value;
 use crate::base::failure::Outcome;
 
@@ -23,27 +23,27 @@ use crate::base::failure::Outcome;
 pub(crate) type Sides<'r, 'a> = [Option<&'r Record<'a>>; 3];
 
 /// The change that a merge makes to our value.
-pub(crate) enum Edit {
+pub(crate) enum MergeEdit {
     Keep,
     Remove,
     /// Replace our value with theirs.
     Take,
     /// Add, change or remove fields or members.
-    Parts(Type, Vec<(Vec<u8>, Option<Part>)>),
+    Parts(Type, Vec<(Vec<u8>, Option<ElementValue>)>),
     /// Append to a list.
     Append(Vec<Vec<u8>>),
     /// Replace a stream's entries from index `from` on.
     Entries {
         from: u64,
         entries: Vec<Vec<u8>>,
-        totals: Totals,
+        totals: StreamMeta,
     },
-    Document(Change),
+    Document(DocumentChange),
 }
 
 /// The result for a key that the merge changes.
-pub(crate) struct Merged {
-    pub(crate) edit: Edit,
+pub(crate) struct MergedKey {
+    pub(crate) edit: MergeEdit,
     pub(crate) deadline_ms: Option<u64>,
     /// Approximate change in the key's accounted size.
     pub(crate) growth_bytes: i64,
@@ -57,18 +57,18 @@ pub(crate) fn merge<'a>(
     sides: Sides<'_, 'a>,
     is_whole: bool,
     conflicts: &mut Conflicts,
-) -> Outcome<Option<Merged>> {
-    let ([base, ours, theirs], mut deadline_ms) = (sides, merge_deadlines(sides));
-    let whole = if theirs.is_some() { Edit::Take } else { Edit::Remove };
-    let of_parts = if is_whole { None } else { by_parts(view, key, sides, conflicts)? };
+) -> Outcome<Option<MergedKey>> {
+    let ([base, ours, theirs], mut deadline_ms) = (sides, merge_expiry(sides));
+    let whole = if theirs.is_some() { MergeEdit::Take } else { MergeEdit::Remove };
+    let of_parts = if is_whole { None } else { merge_elements(view, key, sides, conflicts)? };
     let edit = match of_parts {
         Some(edit) => edit,
-        None if ours.or(theirs).is_none() || same(view, base, theirs)? => Edit::Keep,
+        None if ours.or(theirs).is_none() || same(view, base, theirs)? => MergeEdit::Keep,
         None if same(view, base, ours)? => whole,
         None => {
             let is_equal = same(view, ours, theirs)?;
-            match conflicts.winner(key, Place::Key, is_equal) {
-                _ if is_equal => Edit::Keep,
+            match conflicts.resolve(key, ConflictLocation::Key, is_equal) {
+                _ if is_equal => MergeEdit::Keep,
                 Side::Ours => return Ok(None),
                 Side::Theirs => {
                     deadline_ms = theirs.and_then(Record::deadline_ms);
@@ -78,23 +78,25 @@ pub(crate) fn merge<'a>(
         }
     };
     let [base_bytes, our_bytes, their_bytes] =
-        sides.map(|record| record.map_or(0, Store::counted_bytes) as i64);
+        sides.map(|record| record.map_or(0, Store::accounted_bytes) as i64);
     // The origin grows as the branch did, or by more where it lacks the parts that the branch has replaced.
     let with_parts = |written_bytes: u64| {
         (their_bytes - base_bytes).max((their_bytes - our_bytes).min(written_bytes as i64))
     };
     let growth_bytes = match &edit {
-        Edit::Keep if ours.is_none_or(|it| it.deadline_ms() == deadline_ms) => return Ok(None),
-        Edit::Keep => 0,
-        Edit::Remove => -our_bytes,
-        Edit::Take => their_bytes - our_bytes,
-        Edit::Append(_) | Edit::Entries { .. } => their_bytes - base_bytes,
-        Edit::Parts(_, parts) => with_parts(
+        MergeEdit::Keep if ours.is_none_or(|it| it.deadline_ms() == deadline_ms) => {
+            return Ok(None);
+        }
+        MergeEdit::Keep => 0,
+        MergeEdit::Remove => -our_bytes,
+        MergeEdit::Take => their_bytes - our_bytes,
+        MergeEdit::Append(_) | MergeEdit::Entries { .. } => their_bytes - base_bytes,
+        MergeEdit::Parts(_, parts) => with_parts(
             parts.iter().filter_map(|(name, part)| Some(part.as_ref()?.cost(name))).sum(),
         ),
-        Edit::Document(change) => with_parts(change.cost(key.len())),
+        MergeEdit::Document(change) => with_parts(change.cost(key.len())),
     };
-    Ok(Some(Merged { edit, deadline_ms, growth_bytes }))
+    Ok(Some(MergedKey { edit, deadline_ms, growth_bytes }))
 }
 
 fn same<'a>(view: &View<'a>, a: Option<&Record<'a>>, b: Option<&Record<'a>>) -> Outcome<bool> {
@@ -102,7 +104,7 @@ fn same<'a>(view: &View<'a>, a: Option<&Record<'a>>, b: Option<&Record<'a>>) -> 
 }
 
 /// TTLs never conflict, since many applications extend them on every read.
-fn merge_deadlines(sides: Sides<'_, '_>) -> Option<u64> {
+fn merge_expiry(sides: Sides<'_, '_>) -> Option<u64> {
     match sides.map(|record| record.map(Record::deadline_ms)) {
         [_, None, only] | [_, only, None] => only.flatten(),
         [base, ours, Some(theirs)] if base == ours => theirs,
@@ -112,21 +114,21 @@ fn merge_deadlines(sides: Sides<'_, '_>) -> Option<u64> {
 }
 
 /// Merges element by element. Returns `None` if the value must be treated as a whole.
-fn by_parts<'a>(
+fn merge_elements<'a>(
     view: &View<'a>,
     key: &[u8],
     sides: Sides<'_, 'a>,
     conflicts: &mut Conflicts,
-) -> Outcome<Option<Edit>> {
+) -> Outcome<Option<MergeEdit>> {
     let [base, ours, theirs] = sides;
     let is_of_all = |ty: &Type| sides.iter().flatten().all(|record| record.ty() == *ty);
     let Some(ty) = base.or(ours).map(Record::ty).filter(is_of_all) else { return Ok(None) };
     match ty {
-        _ if theirs.is_none() && same(view, base, ours)? => Ok(Some(Edit::Remove)),
+        _ if theirs.is_none() && same(view, base, ours)? => Ok(Some(MergeEdit::Remove)),
         Type::Module if !have_one_shape(view, sides)? => Ok(None),
         Type::Hash | Type::Set | Type::ZSet | Type::Module => {
-            let [base, ours, theirs] = sides.map(|record| ByName::of(view, record));
-            by_name(key, ty, [base?, ours?, theirs?], conflicts).map(Some)
+            let [base, ours, theirs] = sides.map(|record| KeyedCollection::of(view, record));
+            merge_keyed(key, ty, [base?, ours?, theirs?], conflicts).map(Some)
         }
         _ if ours.and(theirs).is_none() => Ok(None),
         Type::List | Type::Stream => sequences::merge(view, sides),
@@ -136,35 +138,41 @@ fn by_parts<'a>(
 }
 
 fn have_one_shape<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<bool> {
-    let shapes = sides.into_iter().flatten().map(|record| Ok(Module::of(view, record)?.shape));
+    let shapes = sides.into_iter().flatten().map(|record| Ok(ModuleValue::of(view, record)?.shape));
     Ok(shapes.collect::<Outcome<Vec<_>>>()?.windows(2).all(|pair| pair[0] == pair[1]))
 }
 
-fn by_name(
+fn merge_keyed(
     key: &[u8],
     ty: Type,
-    [base, ours, theirs]: [ByName<'_>; 3],
+    [base, ours, theirs]: [KeyedCollection<'_>; 3],
     conflicts: &mut Conflicts,
-) -> Outcome<Edit> {
+) -> Outcome<MergeEdit> {
     let (mut parts, mut len) = (Vec::new(), ours.len());
     theirs.changes_since(&base, &mut |name, old, new| {
         let own = ours.get(name)?;
         // These changes are idempotent.
-        let is_idempotent =
-            matches!((&old, &new), (_, None | Some(Part::Member)) | (None, Some(Part::Score(0.0))));
+        let is_idempotent = matches!(
+            (&old, &new),
+            (_, None | Some(ElementValue::Member)) | (None, Some(ElementValue::Score(0.0)))
+        );
         let is_idempotent = is_idempotent
-            || matches!((&old, &new), (None, Some(Part::Entry(Shape::Vectors(_), _))));
-        let place = if ty == Type::Hash { Place::Field(name) } else { Place::Member(name) };
+            || matches!((&old, &new), (None, Some(ElementValue::Entry(ModuleType::Vectors(_), _))));
+        let place = if ty == Type::Hash {
+            ConflictLocation::Field(name)
+        } else {
+            ConflictLocation::Member(name)
+        };
         let is_agreed = own == old || own == new && is_idempotent;
-        if (is_agreed || conflicts.winner(key, place, own == new) == Side::Theirs) && own != new {
+        if (is_agreed || conflicts.resolve(key, place, own == new) == Side::Theirs) && own != new {
             len = (len + u64::from(own.is_none())).saturating_sub(new.is_none().into());
             parts.push((name.to_vec(), new));
         }
         Ok(())
     })?;
     Ok(match len {
-        _ if parts.is_empty() => Edit::Keep,
-        0 => Edit::Remove,
-        _ => Edit::Parts(ty, parts),
+        _ if parts.is_empty() => MergeEdit::Keep,
+        0 => MergeEdit::Remove,
+        _ => MergeEdit::Parts(ty, parts),
     })
 }

@@ -2,35 +2,35 @@
 
 use cairn_store::{Result, View};
 
-use super::{Edit, Sides};
+use super::{MergeEdit, Sides};
 use crate::base::failure::Outcome;
-use crate::values::equal::{same_bytes, same_readers};
+use crate::values::equal::{same_bytes, same_consumer_groups};
 use crate::values::parts::Sequence;
 use crate::values::stream::id::StreamId;
-use crate::values::stream::{Stream, Totals};
+use crate::values::stream::{Stream, StreamMeta};
 
 /// Appends their new elements to ours. Returns `None` if there are none, or if that would lose a
 /// change.
-pub(super) fn merge<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<Option<Edit>> {
+pub(super) fn merge<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<Option<MergeEdit>> {
     let [base, ours, theirs] = sides.map(|record| Sequence::of(view, record));
     let (base, ours, theirs) = (base?, ours?, theirs?);
-    if theirs.len() <= base.len() || theirs.common_head(&base)? < base.len() {
+    if theirs.len() <= base.len() || theirs.common_prefix_len(&base)? < base.len() {
         return Ok(None);
     }
     let mut entries = theirs.copies(base.len())?;
     let (Sequence::Stream(our_stream), Sequence::Stream(their_stream)) = (&ours, &theirs) else {
-        return Ok(has_in_order(&ours, &base)?.then_some(Edit::Append(entries)));
+        return Ok(has_subsequence(&ours, &base)?.then_some(MergeEdit::Append(entries)));
     };
-    let Some((from, totals)) = place_in_stream(&base, our_stream, their_stream)? else {
+    let Some((from, totals)) = stream_insert_position(&base, our_stream, their_stream)? else {
         return Ok(None);
     };
     entries.extend(ours.copies(from)?);
-    Ok(Some(Edit::Entries { from, entries, totals }))
+    Ok(Some(MergeEdit::Entries { from, entries, totals }))
 }
 
 /// Returns whether `base` is a subsequence of `list`. An earlier merge may have interleaved our own
 /// elements.
-fn has_in_order<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool> {
+fn has_subsequence<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool> {
     let mut wanted = base.elements(0);
     let mut next = wanted.next().transpose()?;
     for element in list.elements(0) {
@@ -43,21 +43,27 @@ fn has_in_order<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool> {
 }
 
 /// Returns the index for their new entries in our stream, and the resulting totals.
-fn place_in_stream(
+fn stream_insert_position(
     base: &Sequence<'_>,
     ours: &Stream<'_>,
     theirs: &Stream<'_>,
-) -> Result<Option<(u64, Totals)>> {
+) -> Result<Option<(u64, StreamMeta)>> {
     let (old, has_same_readers) = match base {
-        Sequence::Stream(base) => (base.totals()?, same_readers(base, theirs)?),
-        _ => (Totals::default(), theirs.totals()?.next_group == Totals::default().next_group),
+        Sequence::Stream(base) => (base.metadata()?, same_consumer_groups(base, theirs)?),
+        _ => (
+            StreamMeta::default(),
+            theirs.metadata()?.next_group == StreamMeta::default().next_group,
+        ),
     };
-    let (own, new, count) = (ours.totals()?, theirs.totals()?, theirs.len() - base.len());
+    let (own, new, count) = (ours.metadata()?, theirs.metadata()?, theirs.len() - base.len());
     let ids = theirs.id_at(base.len())?.zip(theirs.id_at(theirs.len() - 1)?);
     let (first, last) = ids.unwrap_or_default();
-    let with_new =
-        |it: Totals| Totals { last: it.last.max(last), added: it.added.wrapping_add(count), ..it };
-    if !has_same_readers || with_new(Totals { next_group: new.next_group, ..old }) != new {
+    let with_new = |it: StreamMeta| StreamMeta {
+        last: it.last.max(last),
+        added: it.added.wrapping_add(count),
+        ..it
+    };
+    if !has_same_readers || with_new(StreamMeta { next_group: new.next_group, ..old }) != new {
         return Ok(None);
     }
     if first > own.last {

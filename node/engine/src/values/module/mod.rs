@@ -16,41 +16,41 @@ use cairn_protocol::WireError;
 use cairn_store::{Edit, Encoding, Record, Result, Store, StoreError, Tree, Type, Value, View};
 
 use crate::base::failure::Outcome;
-use quantized::Format;
+use quantized::VectorFormat;
 use suggestions::Suggestions;
 use vector_set::VectorSet;
 
 /// A module type, with the parameters that its entries share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
-    Vectors(Format),
+pub enum ModuleType {
+    Vectors(VectorFormat),
     Suggestions,
 }
 
 /// Callback for an entry's name and body. Returns `false` to stop.
-pub(crate) type EachEntry<'e> = dyn FnMut(&[u8], &[u8]) -> Result<bool> + 'e;
+pub(crate) type EntryVisitor<'e> = dyn FnMut(&[u8], &[u8]) -> Result<bool> + 'e;
 
-impl Shape {
+impl ModuleType {
     pub(crate) fn encoding(self) -> Encoding {
         match self {
-            Shape::Vectors(_) => Encoding::VectorSet,
-            Shape::Suggestions => Encoding::Suggestions,
+            ModuleType::Vectors(_) => Encoding::VectorSet,
+            ModuleType::Suggestions => Encoding::Suggestions,
         }
     }
 
-    /// Validates an entry for [`Shape::put`].
+    /// Validates an entry for [`ModuleType::put`].
     pub(crate) fn check(self, name: &[u8], body: &[u8]) -> Outcome {
         match self {
-            Shape::Vectors(format) => vector_set::check(format, name, body),
-            Shape::Suggestions => suggestions::check(name, body),
+            ModuleType::Vectors(format) => vector_set::check(format, name, body),
+            ModuleType::Suggestions => suggestions::check(name, body),
         }
     }
 
     /// Returns the accounted size of a key without its entries.
     pub(crate) fn key_cost(self, key_len: usize) -> u64 {
         let index_bytes = match self {
-            Shape::Vectors(format) => vector_set::partitions(format).added_bytes(),
-            Shape::Suggestions => 0,
+            ModuleType::Vectors(format) => vector_set::partitions(format).added_bytes(),
+            ModuleType::Suggestions => 0,
         };
         Store::cost(key_len, 0) + 2 * Store::list_cost() + index_bytes
     }
@@ -58,8 +58,8 @@ impl Shape {
     /// Returns a conservative estimate of an entry's accounted size.
     pub(crate) fn cost(self, name: &[u8], body: &[u8]) -> u64 {
         let index_bytes = match self {
-            Shape::Vectors(format) => format.dimensions as u64 / 4 + 64,
-            Shape::Suggestions => name.len() as u64,
+            ModuleType::Vectors(format) => format.dimensions as u64 / 4 + 64,
+            ModuleType::Suggestions => name.len() as u64,
         };
         let [name, body] = [name, body].map(|bytes| bytes.len() as u64);
         Store::element_cost(name + body + 8) + Store::element_cost(name + 8) + index_bytes
@@ -68,27 +68,27 @@ impl Shape {
     /// Adds or replaces an entry, and returns whether it is new.
     pub(crate) fn put(self, edit: &mut Edit<'_>, name: &[u8], body: &[u8]) -> Result<bool> {
         match self {
-            Shape::Vectors(format) => vector_set::put(edit, format, name, body),
-            Shape::Suggestions => suggestions::put(edit, name, body),
+            ModuleType::Vectors(format) => vector_set::put(edit, format, name, body),
+            ModuleType::Suggestions => suggestions::put(edit, name, body),
         }
     }
 
     /// Removes an entry, if it is there.
     pub(crate) fn remove(self, edit: &mut Edit<'_>, name: &[u8]) -> Result<()> {
         match self {
-            Shape::Vectors(format) => vector_set::remove(edit, format, name),
-            Shape::Suggestions => suggestions::remove(edit, name),
+            ModuleType::Vectors(format) => vector_set::remove(edit, format, name),
+            ModuleType::Suggestions => suggestions::remove(edit, name),
         }
     }
 
     /// Formats a body for display: the vector or score, then the attributes or payload.
     pub(crate) fn text(self, body: &[u8]) -> Vec<u8> {
         let (head, rest) = match self {
-            Shape::Vectors(format) => {
+            ModuleType::Vectors(format) => {
                 let (vector, attributes) = vector_set::split(format, body);
-                (format!("{:?}", format.numbers(vector)), attributes.unwrap_or_default())
+                (format!("{:?}", format.decode(vector)), attributes.unwrap_or_default())
             }
-            Shape::Suggestions => {
+            ModuleType::Suggestions => {
                 let (score, payload) = suggestions::split(body);
                 (score.to_string(), payload)
             }
@@ -99,32 +99,34 @@ impl Shape {
 
 /// A value of one of these types. It has at least one entry.
 #[derive(Clone, Copy)]
-pub(crate) struct Module<'a> {
-    pub(crate) shape: Shape,
+pub(crate) struct ModuleValue<'a> {
+    pub(crate) shape: ModuleType,
     tree: Tree<'a>,
 }
 
-impl<'a> Module<'a> {
-    pub(crate) fn of(view: &View<'a>, record: &Record<'a>) -> Outcome<Module<'a>> {
+impl<'a> ModuleValue<'a> {
+    pub(crate) fn of(view: &View<'a>, record: &Record<'a>) -> Outcome<ModuleValue<'a>> {
         if record.ty() != Type::Module {
             return Err(WireError::WrongType.into());
         }
-        let tree = view.tree(record).ok_or_else(damaged)?;
+        let tree = view.tree(record).ok_or_else(corrupt_value)?;
         let shape = match record.encoding() {
-            Encoding::VectorSet => Shape::Vectors(vector_set::format_of(&tree)?),
-            Encoding::Suggestions => Shape::Suggestions,
-            _ => return Err(damaged().into()),
+            Encoding::VectorSet => ModuleType::Vectors(vector_set::format_of(&tree)?),
+            Encoding::Suggestions => ModuleType::Suggestions,
+            _ => return Err(corrupt_value().into()),
         };
-        Ok(Module { shape, tree })
+        Ok(ModuleValue { shape, tree })
     }
 
     pub(crate) fn vectors(self) -> Outcome<VectorSet<'a>> {
-        let Shape::Vectors(format) = self.shape else { return Err(WireError::WrongType.into()) };
+        let ModuleType::Vectors(format) = self.shape else {
+            return Err(WireError::WrongType.into());
+        };
         Ok(VectorSet { format, tree: self.tree })
     }
 
     pub(crate) fn suggestions(self) -> Outcome<Suggestions<'a>> {
-        let Shape::Suggestions = self.shape else { return Err(WireError::WrongType.into()) };
+        let ModuleType::Suggestions = self.shape else { return Err(WireError::WrongType.into()) };
         Ok(Suggestions(self.tree))
     }
 
@@ -135,26 +137,26 @@ impl<'a> Module<'a> {
     /// The body of an entry.
     pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Vec<u8>>> {
         match self.shape {
-            Shape::Vectors(format) => {
+            ModuleType::Vectors(format) => {
                 let element = VectorSet { format, tree: self.tree }.get(name)?;
                 element.map(|element| Ok(element.body()?.into_owned())).transpose()
             }
-            Shape::Suggestions => Suggestions(self.tree).get(name),
+            ModuleType::Suggestions => Suggestions(self.tree).get(name),
         }
     }
 
     /// Calls `each` for every entry, in an order that depends only on the names.
-    pub(crate) fn for_each(&self, each: &mut EachEntry<'_>) -> Result<()> {
+    pub(crate) fn for_each(&self, each: &mut EntryVisitor<'_>) -> Result<()> {
         match self.shape {
-            Shape::Vectors(format) => {
+            ModuleType::Vectors(format) => {
                 let set = VectorSet { format, tree: self.tree };
                 set.names_from(b"", &mut |name, number| each(name, &set.at(number)?.body()?))
             }
-            Shape::Suggestions => Suggestions(self.tree).for_each(each),
+            ModuleType::Suggestions => Suggestions(self.tree).for_each(each),
         }
     }
 
-    pub(crate) fn equals(&self, other: &Module<'_>) -> Result<bool> {
+    pub(crate) fn equals(&self, other: &ModuleValue<'_>) -> Result<bool> {
         let mut is_same = self.shape == other.shape && self.len() == other.len();
         self.for_each(&mut |name, body| {
             is_same = is_same && other.get(name)?.as_deref() == Some(body);
@@ -168,7 +170,7 @@ impl<'a> Module<'a> {
 #[inline]
 fn bytes(element: Value<'_>, range: Range<u64>) -> Result<Cow<'_, [u8]>> {
     if range.start > range.end || range.end > element.len() {
-        return Err(damaged());
+        return Err(corrupt_value());
     }
     if let Some(bytes) = element.as_inline() {
         return Ok(Cow::Borrowed(&bytes[range.start as usize..range.end as usize]));
@@ -179,6 +181,6 @@ fn bytes(element: Value<'_>, range: Range<u64>) -> Result<Cow<'_, [u8]>> {
 }
 
 #[cold]
-fn damaged() -> StoreError {
+fn corrupt_value() -> StoreError {
     StoreError::corrupt("a vector set or a dictionary of suggestions that cannot be read", 0)
 }

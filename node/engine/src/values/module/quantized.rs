@@ -28,7 +28,7 @@ impl Quantization {
 
 /// The form of all vectors of a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Format {
+pub struct VectorFormat {
     pub(crate) dimensions: usize,
     /// The dimensions before REDUCE; 0 without it.
     pub(crate) input_dimensions: usize,
@@ -37,7 +37,7 @@ pub struct Format {
     pub(crate) links: u16,
 }
 
-impl Format {
+impl VectorFormat {
     pub(crate) fn words(self) -> [u64; 4] {
         [
             self.dimensions as u64,
@@ -47,9 +47,11 @@ impl Format {
         ]
     }
 
-    pub(crate) fn from_words([dimensions, input, quantization, links]: [u64; 4]) -> Option<Format> {
+    pub(crate) fn from_words(
+        [dimensions, input, quantization, links]: [u64; 4],
+    ) -> Option<VectorFormat> {
         let all = [Quantization::Float, Quantization::Byte, Quantization::Bit];
-        let format = Format {
+        let format = VectorFormat {
             dimensions: dimensions as usize,
             input_dimensions: input as usize,
             quantization: all.into_iter().find(|it| *it as u64 == quantization)?,
@@ -133,7 +135,7 @@ impl Format {
     }
 
     /// Reconstructs the components, as far as quantization allows.
-    pub(crate) fn numbers(self, vector: &[u8]) -> Vec<f32> {
+    pub(crate) fn decode(self, vector: &[u8]) -> Vec<f32> {
         let (mut numbers, (length, ..)) = (Vec::new(), parts(vector));
         self.push_direction(vector, &mut numbers);
         if self.quantization != Quantization::Bit {

@@ -9,7 +9,7 @@ use crate::base::failure::Outcome;
 use crate::values::vectors::Query;
 
 /// Sets up to this size are searched exactly, since all their partitions would be read anyway.
-const SCANNED_MAX: u64 = 1000;
+const EXACT_SEARCH_MAX: u64 = 1000;
 
 /// Returns whether an element may be in the results.
 pub(crate) type Filter<'f> = dyn FnMut(&Element<'_>) -> Outcome<bool> + 'f;
@@ -54,7 +54,7 @@ impl VectorSet<'_> {
                 StoreError::Stopped("filtering".into())
             })
         };
-        let searched = match effort.filter(|_| self.len() > SCANNED_MAX.max(count)) {
+        let searched = match effort.filter(|_| self.len() > EXACT_SEARCH_MAX.max(count)) {
             Some(effort) => self.probe(vector, effort, &mut takes, &mut nearest),
             None => self.scan(vector, &mut takes, &mut nearest),
         };

@@ -5,10 +5,10 @@
 //! body:    score f32 | payload
 //! ```
 
-use cairn_store::list::Sought;
+use cairn_store::list::SeekResult;
 use cairn_store::{Edit, Result, Tree, Value};
 
-use super::{EachEntry, damaged};
+use super::{EntryVisitor, corrupt_value};
 use crate::base::case::lower_case;
 use crate::base::failure::{Failure, Outcome};
 
@@ -41,17 +41,17 @@ fn head(string: &[u8]) -> Vec<u8> {
 /// The string in lower case, the string and the body.
 fn parts(element: &[u8]) -> Result<[&[u8]; 3]> {
     let mut parts = element.splitn(3, |byte| *byte == 0);
-    let mut next = || parts.next().ok_or_else(damaged);
+    let mut next = || parts.next().ok_or_else(corrupt_value);
     Ok([next()?, next()?, next()?])
 }
 
-fn seek(tree: &Tree<'_>, head: &[u8]) -> Result<Sought> {
+fn seek(tree: &Tree<'_>, head: &[u8]) -> Result<SeekResult> {
     tree.seek(|element| Ok(element[..element.len().min(head.len())].cmp(head)))
 }
 
 pub(super) fn put(edit: &mut Edit<'_>, string: &[u8], body: &[u8]) -> Result<bool> {
     let mut element = head(string);
-    let Sought { place, is_there } = seek(&edit.tree()?, &element)?;
+    let SeekResult { place, is_there } = seek(&edit.tree()?, &element)?;
     element.extend_from_slice(body);
     match is_there {
         true => edit.list_set(place, &element).map(|_| false),
@@ -60,12 +60,12 @@ pub(super) fn put(edit: &mut Edit<'_>, string: &[u8], body: &[u8]) -> Result<boo
 }
 
 pub(super) fn remove(edit: &mut Edit<'_>, string: &[u8]) -> Result<()> {
-    let Sought { place, is_there } = seek(&edit.tree()?, &head(string))?;
+    let SeekResult { place, is_there } = seek(&edit.tree()?, &head(string))?;
     if is_there { edit.list_remove(place, 1) } else { Ok(()) }
 }
 
 /// Callback for the lower-case string, the original and its score. Returns `false` to stop.
-type EachString<'e> = dyn FnMut(&[u8], &[u8], f32) -> bool + 'e;
+type SuggestionVisitor<'e> = dyn FnMut(&[u8], &[u8], f32) -> bool + 'e;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Suggestions<'a>(pub(super) Tree<'a>);
@@ -77,12 +77,12 @@ impl Suggestions<'_> {
 
     /// The body of a string.
     pub(crate) fn get(&self, string: &[u8]) -> Result<Option<Vec<u8>>> {
-        let Sought { place, is_there } = seek(&self.0, &head(string))?;
+        let SeekResult { place, is_there } = seek(&self.0, &head(string))?;
         let element = self.0.element(place)?.filter(|_| is_there && !string.contains(&0));
         element.map(|element| Ok(parts(&element.to_vec()?)?[2].to_vec())).transpose()
     }
 
-    pub(super) fn for_each(&self, each: &mut EachEntry<'_>) -> Result<()> {
+    pub(super) fn for_each(&self, each: &mut EntryVisitor<'_>) -> Result<()> {
         self.0.elements(0, false, &mut |element| {
             let element = element.to_vec()?;
             let [_, string, body] = parts(&element)?;
@@ -91,7 +91,7 @@ impl Suggestions<'_> {
     }
 
     /// Calls `each` for the strings from `lower` on.
-    pub(crate) fn walk(&self, lower: &[u8], each: &mut EachString<'_>) -> Result<()> {
+    pub(crate) fn walk(&self, lower: &[u8], each: &mut SuggestionVisitor<'_>) -> Result<()> {
         let from = self.0.seek(|element| Ok(element.cmp(lower)))?.place;
         self.0.elements(from, false, &mut |element: Value<'_>| {
             let head = super::bytes(element, 0..element.len().min(HEAD_BYTES_MAX))?;

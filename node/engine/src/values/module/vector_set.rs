@@ -12,8 +12,8 @@ use std::borrow::Cow;
 
 use cairn_store::{Edit, Result, Store, Tree, Value};
 
-use super::quantized::Format;
-use super::{bytes, damaged};
+use super::quantized::VectorFormat;
+use super::{bytes, corrupt_value};
 use crate::base::failure::{Failure, Outcome};
 use crate::values::vectors::{Metric, Partitions, VectorId};
 
@@ -21,13 +21,13 @@ const NAME: u8 = b'n';
 /// Bounded because a removal copies another element, even if the pool is full.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-pub(super) fn partitions(format: Format) -> Partitions {
+pub(super) fn partitions(format: VectorFormat) -> Partitions {
     Partitions { prefix: *b"ix", dimensions: format.dimensions, metric: Metric::Cosine }
 }
 
-pub(super) fn format_of(tree: &Tree<'_>) -> Result<Format> {
+pub(super) fn format_of(tree: &Tree<'_>) -> Result<VectorFormat> {
     let [words @ .., _, _, _] = tree.words()?;
-    Format::from_words(words).ok_or_else(damaged)
+    VectorFormat::from_words(words).ok_or_else(corrupt_value)
 }
 
 pub(crate) fn body(mut vector: Vec<u8>, attributes: Option<&[u8]>) -> Vec<u8> {
@@ -39,12 +39,12 @@ pub(crate) fn body(mut vector: Vec<u8>, attributes: Option<&[u8]>) -> Vec<u8> {
 }
 
 /// The vector and the attributes of a body.
-pub(super) fn split(format: Format, body: &[u8]) -> (&[u8], Option<&[u8]>) {
+pub(super) fn split(format: VectorFormat, body: &[u8]) -> (&[u8], Option<&[u8]>) {
     let (vector, rest) = body.split_at(format.vector_bytes().min(body.len()));
     (vector, rest.get(1..))
 }
 
-pub(super) fn check(format: Format, name: &[u8], body: &[u8]) -> Outcome {
+pub(super) fn check(format: VectorFormat, name: &[u8], body: &[u8]) -> Outcome {
     Store::check_name(name)?;
     if body.len() > BODY_BYTES_MAX {
         return Err(Failure::reply("ERR a vector and its attributes may have 1 MiB"));
@@ -53,12 +53,12 @@ pub(super) fn check(format: Format, name: &[u8], body: &[u8]) -> Outcome {
     if is_vector { Ok(()) } else { Err(Failure::reply("ERR invalid vector specification")) }
 }
 
-fn listed(name: &[u8]) -> Vec<u8> {
+fn name_key(name: &[u8]) -> Vec<u8> {
     [&[NAME], name].concat()
 }
 
 fn number_in(value: &[u8]) -> Result<u32> {
-    value.try_into().map(u32::from_le_bytes).map_err(|_| damaged())
+    value.try_into().map(u32::from_le_bytes).map_err(|_| corrupt_value())
 }
 
 #[derive(Clone, Copy)]
@@ -71,13 +71,13 @@ pub(crate) struct Element<'a> {
 
 impl<'a> Element<'a> {
     #[inline]
-    pub(super) fn read(format: Format, number: u32, value: Value<'a>) -> Result<Element<'a>> {
+    pub(super) fn read(format: VectorFormat, number: u32, value: Value<'a>) -> Result<Element<'a>> {
         let len = bytes(value, 0..2)?;
         let name_end = 2 + u64::from(u16::from_le_bytes([len[0], len[1]]));
         let vector_end = name_end + format.vector_bytes() as u64;
         (vector_end <= value.len())
             .then_some(Element { number, value, name_end, vector_end })
-            .ok_or_else(damaged)
+            .ok_or_else(corrupt_value)
     }
 
     pub(crate) fn len_bytes(&self) -> u64 {
@@ -110,7 +110,7 @@ impl<'a> Element<'a> {
 
 #[derive(Clone, Copy)]
 pub(crate) struct VectorSet<'a> {
-    pub(crate) format: Format,
+    pub(crate) format: VectorFormat,
     pub(super) tree: Tree<'a>,
 }
 
@@ -120,16 +120,20 @@ impl<'a> VectorSet<'a> {
     }
 
     /// The number of elements with attributes.
-    pub(crate) fn with_attributes(&self) -> Result<u64> {
+    pub(crate) fn attribute_count(&self) -> Result<u64> {
         Ok(self.tree.words()?[4])
     }
 
     pub(crate) fn at(&self, number: u32) -> Result<Element<'a>> {
-        Element::read(self.format, number, self.tree.element(number.into())?.ok_or_else(damaged)?)
+        Element::read(
+            self.format,
+            number,
+            self.tree.element(number.into())?.ok_or_else(corrupt_value)?,
+        )
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Element<'a>>> {
-        self.tree.named(&listed(name))?.map(|value| self.at(number_in(value)?)).transpose()
+        self.tree.named(&name_key(name))?.map(|value| self.at(number_in(value)?)).transpose()
     }
 
     /// Calls `each` with the names and numbers in order, starting at `from`, until it returns
@@ -139,7 +143,7 @@ impl<'a> VectorSet<'a> {
         from: &[u8],
         each: &mut dyn FnMut(&'a [u8], u32) -> Result<bool>,
     ) -> Result<()> {
-        self.tree.named_from(&listed(from), false, &mut |name, value| match name {
+        self.tree.named_from(&name_key(from), false, &mut |name, value| match name {
             [NAME, name @ ..] => each(name, number_in(value)?),
             _ => Ok(false),
         })
@@ -152,7 +156,7 @@ impl<'a> VectorSet<'a> {
     }
 }
 
-fn source(format: Format) -> impl Fn(&Tree<'_>, VectorId, &mut Vec<f32>) -> Result<()> {
+fn source(format: VectorFormat) -> impl Fn(&Tree<'_>, VectorId, &mut Vec<f32>) -> Result<()> {
     move |tree, id, out| {
         let vector = VectorSet { format, tree: *tree }.at(id.number)?.vector()?;
         format.push_direction(&vector, out);
@@ -160,28 +164,33 @@ fn source(format: Format) -> impl Fn(&Tree<'_>, VectorId, &mut Vec<f32>) -> Resu
     }
 }
 
-fn index(edit: &mut Edit<'_>, format: Format, number: u32) -> Result<()> {
+fn index(edit: &mut Edit<'_>, format: VectorFormat, number: u32) -> Result<()> {
     partitions(format).insert(edit, VectorId { number, part: 0 }, &source(format))
 }
 
-fn unindex(edit: &mut Edit<'_>, format: Format, number: u32) -> Result<()> {
+fn unindex(edit: &mut Edit<'_>, format: VectorFormat, number: u32) -> Result<()> {
     partitions(format).remove(edit, VectorId { number, part: 0 }, &source(format)).map(drop)
 }
 
-fn set_words(edit: &mut Edit<'_>, format: Format, with_attributes: u64) -> Result<()> {
+fn set_words(edit: &mut Edit<'_>, format: VectorFormat, with_attributes: u64) -> Result<()> {
     let [dimensions, input, quantization, links] = format.words();
     edit.set_words([dimensions, input, quantization, links, with_attributes, 0, 0])
 }
 
-pub(super) fn put(edit: &mut Edit<'_>, format: Format, name: &[u8], body: &[u8]) -> Result<bool> {
+pub(super) fn put(
+    edit: &mut Edit<'_>,
+    format: VectorFormat,
+    name: &[u8],
+    body: &[u8],
+) -> Result<bool> {
     let (set, (vector, attributes)) =
         (VectorSet { format, tree: edit.tree()? }, split(format, body));
     let element = [&(name.len() as u16).to_le_bytes(), name, body].concat();
-    let with_attributes = set.with_attributes()?.saturating_add(attributes.is_some().into());
+    let with_attributes = set.attribute_count()?.saturating_add(attributes.is_some().into());
     let Some(old) = set.get(name)? else {
-        let number = u32::try_from(set.len()).map_err(|_| damaged())?;
+        let number = u32::try_from(set.len()).map_err(|_| corrupt_value())?;
         edit.list_push_back(&element)?;
-        edit.put_named(&listed(name), &number.to_le_bytes())?;
+        edit.put_named(&name_key(name), &number.to_le_bytes())?;
         set_words(edit, format, with_attributes)?;
         return index(edit, format, number).map(|()| true);
     };
@@ -197,20 +206,20 @@ pub(super) fn put(edit: &mut Edit<'_>, format: Format, name: &[u8], body: &[u8])
     set_words(edit, format, with_attributes.saturating_sub(had_attributes.into())).map(|()| false)
 }
 
-pub(super) fn remove(edit: &mut Edit<'_>, format: Format, name: &[u8]) -> Result<()> {
+pub(super) fn remove(edit: &mut Edit<'_>, format: VectorFormat, name: &[u8]) -> Result<()> {
     let set = VectorSet { format, tree: edit.tree()? };
     let Some(old) = set.get(name)? else { return Ok(()) };
-    let with_attributes = set.with_attributes()?.saturating_sub(old.has_attributes().into());
+    let with_attributes = set.attribute_count()?.saturating_sub(old.has_attributes().into());
     let (gap, last) = (old.number, set.len().saturating_sub(1) as u32);
     let moved = set.at(last)?;
     let (moved_name, moved) = (moved.name()?.into_owned(), moved.value.to_vec()?);
-    Store::check_name(&moved_name).map_err(|_| damaged())?;
+    Store::check_name(&moved_name).map_err(|_| corrupt_value())?;
     unindex(edit, format, gap)?;
-    edit.remove_named(&listed(name))?;
+    edit.remove_named(&name_key(name))?;
     if gap != last {
         unindex(edit, format, last)?;
         edit.list_set(gap.into(), &moved)?;
-        edit.put_named(&listed(&moved_name), &gap.to_le_bytes())?;
+        edit.put_named(&name_key(&moved_name), &gap.to_le_bytes())?;
         index(edit, format, gap)?;
     }
     edit.list_remove(last.into(), 1)?;

@@ -5,7 +5,7 @@
 
 use half::{bf16, f16};
 
-use super::{Refused, STRING_BYTES_MAX, array, split};
+use super::{RdbError, STRING_BYTES_MAX, array, split};
 use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
 /// Above the document depth limit, so that the JSON parser reports that error.
@@ -33,13 +33,13 @@ struct Head {
 }
 
 /// Converts a CBOR document, which must fill `bytes`, to JSON text.
-pub(super) fn to_json(mut bytes: &[u8]) -> Result<Vec<u8>, Refused> {
+pub(super) fn to_json(mut bytes: &[u8]) -> Result<Vec<u8>, RdbError> {
     let mut out = Vec::with_capacity(bytes.len());
     value(&mut bytes, 0, &mut out)?;
-    if bytes.is_empty() { Ok(out) } else { Err(Refused::Malformed) }
+    if bytes.is_empty() { Ok(out) } else { Err(RdbError::Malformed) }
 }
 
-fn head(bytes: &mut &[u8]) -> Result<Head, Refused> {
+fn head(bytes: &mut &[u8]) -> Result<Head, RdbError> {
     let [first] = array(bytes)?;
     let (major, info) = (first >> 5, first & 31);
     let argument = match info {
@@ -49,18 +49,18 @@ fn head(bytes: &mut &[u8]) -> Result<Head, Refused> {
             wide.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
         }
         // RedisJSON never writes indefinite lengths.
-        _ => return Err(Refused::Malformed),
+        _ => return Err(RdbError::Malformed),
     };
     Ok(Head { major, info, argument })
 }
 
 /// The bytes of a string, which must be of this major type.
-fn string<'b>(bytes: &mut &'b [u8], head: &Head, major: u8) -> Result<&'b [u8], Refused> {
+fn string<'b>(bytes: &mut &'b [u8], head: &Head, major: u8) -> Result<&'b [u8], RdbError> {
     let len = usize::try_from(head.argument).ok().filter(|_| head.major == major);
-    split(bytes, len.ok_or(Refused::Malformed)?)
+    split(bytes, len.ok_or(RdbError::Malformed)?)
 }
 
-fn text(bytes: &mut &[u8], head: &Head, out: &mut Vec<u8>) -> Result<(), Refused> {
+fn text(bytes: &mut &[u8], head: &Head, out: &mut Vec<u8>) -> Result<(), RdbError> {
     out.push(b'"');
     escape(string(bytes, head, TEXT)?, out);
     out.push(b'"');
@@ -68,13 +68,13 @@ fn text(bytes: &mut &[u8], head: &Head, out: &mut Vec<u8>) -> Result<(), Refused
 }
 
 /// Appends a value that has `depth` containers around it.
-fn value(bytes: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result<(), Refused> {
+fn value(bytes: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result<(), RdbError> {
     let first = head(bytes)?;
     let bits = first.argument;
     match (first.major, first.info) {
         (UNSIGNED, _) => print_number(Number::Unsigned(bits), out),
         (NEGATIVE, _) => {
-            let magnitude = i64::try_from(bits).map_err(|_| Refused::Malformed)?;
+            let magnitude = i64::try_from(bits).map_err(|_| RdbError::Malformed)?;
             print_number(Number::Signed(-1 - magnitude), out);
         }
         (TEXT, _) => text(bytes, &first, out)?,
@@ -96,23 +96,23 @@ fn value(bytes: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result<(), Refus
         (SIMPLE, 21) => out.extend_from_slice(b"true"),
         (SIMPLE, 22) => out.extend_from_slice(b"null"),
         (SIMPLE, 25..28) => float(ieee(bits, 1 << (first.info - 24)), out),
-        _ => return Err(Refused::Malformed),
+        _ => return Err(RdbError::Malformed),
     }
     Ok(())
 }
 
-fn typed_array(bytes: &mut &[u8], tag: u64, out: &mut Vec<u8>) -> Result<(), Refused> {
+fn typed_array(bytes: &mut &[u8], tag: u64, out: &mut Vec<u8>) -> Result<(), RdbError> {
     let width = match tag {
         64 | 72 => 1,
         69 | 77 | 84 | BF16 => 2,
         70 | 78 | 85 => 4,
         71 | 79 | 86 => 8,
-        _ => return Err(Refused::Malformed),
+        _ => return Err(RdbError::Malformed),
     };
     let numbers = head(bytes)?;
     let numbers = string(bytes, &numbers, BYTES)?.chunks_exact(width);
     if !numbers.remainder().is_empty() {
-        return Err(Refused::Malformed);
+        return Err(RdbError::Malformed);
     }
     out.push(b'[');
     for (at, number) in numbers.enumerate() {
@@ -131,9 +131,9 @@ fn typed_array(bytes: &mut &[u8], tag: u64, out: &mut Vec<u8>) -> Result<(), Ref
 }
 
 /// Writes a comma if needed. Fails if the text has outgrown the maximum payload size.
-fn separate(is_later: bool, out: &mut Vec<u8>) -> Result<(), Refused> {
+fn separate(is_later: bool, out: &mut Vec<u8>) -> Result<(), RdbError> {
     out.extend(is_later.then_some(b','));
-    if out.len() as u64 <= STRING_BYTES_MAX { Ok(()) } else { Err(Refused::Malformed) }
+    if out.len() as u64 <= STRING_BYTES_MAX { Ok(()) } else { Err(RdbError::Malformed) }
 }
 
 /// The float of `width` bytes that has these bits.
@@ -156,7 +156,7 @@ fn float(value: f64, out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::Draws;
+    use crate::base::seed::SeededRng;
     use crate::values::rdb::tests::mutated;
 
     /// The scalars and containers are from appendix A of RFC 8949.
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_refused_and_claims_take_no_room() {
+    fn malformed_input_is_rejected_with_bounded_memory() {
         let deep = [0x81; 100_000];
         for bytes in [
             &b"\x01\x01"[..],
@@ -214,10 +214,10 @@ mod tests {
             b"\x7b\xff\xff\xff\xff\xff\xff\xff\xff",
             &deep,
         ] {
-            assert_eq!(to_json(bytes), Err(Refused::Malformed), "{}", bytes.escape_ascii());
+            assert_eq!(to_json(bytes), Err(RdbError::Malformed), "{}", bytes.escape_ascii());
         }
         for seed in 0..20_000 {
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             let (whole, _) = DOCUMENTS[draws.below(DOCUMENTS.len() as u64) as usize];
             let damaged = mutated(&mut draws, whole);
             let len = to_json(&damaged).map_or(0, |text| text.len());

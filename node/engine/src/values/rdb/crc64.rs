@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn it_does_not_matter_in_which_pieces_bytes_come() {
+    fn checksum_is_independent_of_chunking() {
         let bytes: Vec<u8> = (0..1000u32).map(|n| ((n * n) >> 3) as u8).collect();
         let whole = Crc64::of(&bytes);
         for size in [1, 3, 7, 8, 9, 100] {

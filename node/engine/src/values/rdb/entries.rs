@@ -8,10 +8,10 @@
 //! Version 0 of `vectorset` needs a [graph](super::graph), which is expensive to build. Version
 //! 1000 is specific to Cairn, and Redis rejects it.
 
-use super::modules::{END, Module, Piece, STRING, id, integer, piece, string};
-use super::{Each, Part, Refused, Source, graph, write};
-use crate::values::module::quantized::Format;
-use crate::values::module::{self, Shape, suggestions};
+use super::modules::{END, ModuleId, ModuleItem, STRING, id, integer, read_item, string};
+use super::{Part, PartVisitor, RdbError, Source, graph, write};
+use crate::values::module::quantized::VectorFormat;
+use crate::values::module::{self, ModuleType, suggestions};
 
 pub(super) const VECTORS: &str = "vectorset";
 const SUGGESTIONS: &str = "trietype0";
@@ -19,7 +19,7 @@ const WITHOUT_LINKS: u64 = 1000;
 const UNSIGNED: u8 = 2;
 const DOUBLE: u8 = 4;
 
-impl Module {
+impl ModuleId {
     /// Returns whether this is a supported vector set or suggestion format.
     pub(super) fn has_entries(&self) -> bool {
         matches!(
@@ -31,17 +31,17 @@ impl Module {
 
 /// Returns whether the body has one of these formats, which need engine version 4.
 pub(crate) fn are_entries(mut value: &[u8]) -> bool {
-    Module::read(&mut value).is_ok_and(|module| module.has_entries())
+    ModuleId::read(&mut value).is_ok_and(|module| module.has_entries())
 }
 
 /// Streams the value's RDB body to `put`.
 pub(crate) fn write(
-    value: &module::Module<'_>,
+    value: &module::ModuleValue<'_>,
     put: &mut dyn FnMut(&[u8]) -> cairn_store::Result<()>,
 ) -> cairn_store::Result<()> {
     let (id, words) = match value.shape {
-        Shape::Vectors(format) => (id(VECTORS, WITHOUT_LINKS), format.words().to_vec()),
-        Shape::Suggestions => (id(SUGGESTIONS, 1), Vec::new()),
+        ModuleType::Vectors(format) => (id(VECTORS, WITHOUT_LINKS), format.words().to_vec()),
+        ModuleType::Suggestions => (id(SUGGESTIONS, 1), Vec::new()),
     };
     let mut out = write::length(id).as_bytes().to_vec();
     push_integers(&mut out, words.into_iter().chain([value.len()]));
@@ -49,10 +49,10 @@ pub(crate) fn write(
     value.for_each(&mut |name, body| {
         out.clear();
         match value.shape {
-            Shape::Vectors(_) => {
+            ModuleType::Vectors(_) => {
                 [name, body].into_iter().for_each(|text| push_string(&mut out, text))
             }
-            Shape::Suggestions => {
+            ModuleType::Suggestions => {
                 let (score, payload) = suggestions::split(body);
                 push_string(&mut out, &[name, b"\0"].concat());
                 out.push(DOUBLE);
@@ -66,35 +66,36 @@ pub(crate) fn write(
 }
 
 /// Reads a value to its end. Its entries are not checked.
-pub(super) fn read<E: From<Refused>>(
-    module: &Module,
+pub(super) fn read<E: From<RdbError>>(
+    module: &ModuleId,
     source: &mut impl Source,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     match (&module.name[..], module.version) {
         (VECTORS, 0) => graph::read(source, each)?,
         (VECTORS, _) => {
-            let format = Format::from_words(four_integers(source)?).ok_or(Refused::Malformed)?;
+            let format =
+                VectorFormat::from_words(four_integers(source)?).ok_or(RdbError::Malformed)?;
             for _ in 0..integer(source)? {
-                each(Part::Entry(Shape::Vectors(format), &string(source)?, &string(source)?))?;
+                each(Part::Entry(ModuleType::Vectors(format), &string(source)?, &string(source)?))?;
             }
         }
         (_, version) => {
             for _ in 0..integer(source)? {
                 let name = terminated(source)?;
-                let Piece::Float(score) = piece(source)? else {
-                    return Err(Refused::Malformed.into());
+                let ModuleItem::Float(score) = read_item(source)? else {
+                    return Err(RdbError::Malformed.into());
                 };
                 let payload = if version > 0 { terminated(source)? } else { Vec::new() };
                 each(Part::Entry(
-                    Shape::Suggestions,
+                    ModuleType::Suggestions,
                     &name,
                     &suggestions::body(score as f32, &payload),
                 ))?;
             }
         }
     }
-    if let Piece::End = piece(source)? { Ok(()) } else { Err(Refused::Malformed.into()) }
+    if let ModuleItem::End = read_item(source)? { Ok(()) } else { Err(RdbError::Malformed.into()) }
 }
 
 pub(super) fn push_integers(out: &mut Vec<u8>, integers: impl IntoIterator<Item = u64>) {
@@ -109,11 +110,11 @@ pub(super) fn push_string(out: &mut Vec<u8>, text: &[u8]) {
     write::push_string(out, text);
 }
 
-pub(super) fn four_integers(source: &mut impl Source) -> Result<[u64; 4], Refused> {
+pub(super) fn four_integers(source: &mut impl Source) -> Result<[u64; 4], RdbError> {
     Ok([integer(source)?, integer(source)?, integer(source)?, integer(source)?])
 }
 
-fn terminated(source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+fn terminated(source: &mut impl Source) -> Result<Vec<u8>, RdbError> {
     let mut text = string(source)?;
     text.pop();
     Ok(text)

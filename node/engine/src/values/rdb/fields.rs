@@ -14,7 +14,9 @@
 use cairn_protocol::number::parse_u64;
 
 use super::strings::bytes;
-use super::{Each, Part, Refused, Source, array, listpack, read_length, read_string, write};
+use super::{
+    Part, PartVisitor, RdbError, Source, array, listpack, read_length, read_string, write,
+};
 
 /// The RDB type that is written, with individually encoded fields.
 pub const KIND: u8 = 24;
@@ -27,7 +29,7 @@ const EARLY_KIND_PACKED: u8 = 23;
 pub const VERSION: u16 = 12;
 
 /// Redis's maximum expiry time for a field.
-const DEADLINE_MAX_MS: u64 = (1 << 48) - 1;
+const EXPIRY_MAX_MS: u64 = (1 << 48) - 1;
 
 /// Returns whether `kind` is a hash type with field TTLs.
 #[must_use]
@@ -36,10 +38,10 @@ pub const fn is_kind(kind: u8) -> bool {
 }
 
 /// Reads a hash of any of these kinds.
-pub(super) fn read<E: From<Refused>>(
+pub(super) fn read<E: From<RdbError>>(
     kind: u8,
     source: &mut impl Source,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     let earliest_ms = match kind {
         EARLY_KIND | EARLY_KIND_PACKED => None,
@@ -49,10 +51,10 @@ pub(super) fn read<E: From<Refused>>(
     if matches!(kind, KIND_PACKED | EARLY_KIND_PACKED) {
         let mut entries = listpack::entries(read_string(source, &mut scratch)?)?;
         while let Some(field) = entries.next() {
-            let mut next = || entries.next().unwrap_or(Err(Refused::Malformed));
+            let mut next = || entries.next().unwrap_or(Err(RdbError::Malformed));
             let (field, value, deadline) = (field?, next()?, next()?);
-            let deadline_ms = parse_u64(deadline.as_bytes()).ok_or(Refused::Malformed)?;
-            show(field.as_bytes(), value.as_bytes(), deadline_ms, each)?;
+            let deadline_ms = parse_u64(deadline.as_bytes()).ok_or(RdbError::Malformed)?;
+            emit_field(field.as_bytes(), value.as_bytes(), deadline_ms, each)?;
         }
         return Ok(());
     }
@@ -61,31 +63,31 @@ pub(super) fn read<E: From<Refused>>(
             (0, _) => 0,
             (at_ms, None) => at_ms,
             (behind, Some(earliest_ms)) => {
-                earliest_ms.checked_add(behind - 1).ok_or(Refused::Malformed)?
+                earliest_ms.checked_add(behind - 1).ok_or(RdbError::Malformed)?
             }
         };
         name.clear();
         name.extend_from_slice(read_string(source, &mut scratch)?);
-        show(&name, read_string(source, &mut scratch)?, deadline_ms, each)?;
+        emit_field(&name, read_string(source, &mut scratch)?, deadline_ms, each)?;
     }
     Ok(())
 }
 
-fn show<E: From<Refused>>(
+fn emit_field<E: From<RdbError>>(
     field: &[u8],
     value: &[u8],
     deadline_ms: u64,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     match deadline_ms {
         0 => each(Part::Field(field, value)),
-        1..=DEADLINE_MAX_MS => each(Part::Expiring(field, value, deadline_ms)),
-        _ => Err(Refused::Malformed.into()),
+        1..=EXPIRY_MAX_MS => each(Part::Expiring(field, value, deadline_ms)),
+        _ => Err(RdbError::Malformed.into()),
     }
 }
 
 /// Encodes a field's expiry time relative to the hash's `earliest_ms`.
 #[must_use]
-pub fn time(deadline_ms: Option<u64>, earliest_ms: u64) -> write::Short {
+pub fn encode_expiry(deadline_ms: Option<u64>, earliest_ms: u64) -> write::EncodedInt {
     write::length(deadline_ms.map_or(0, |deadline_ms| deadline_ms - earliest_ms + 1))
 }

@@ -11,11 +11,11 @@
 
 use super::entries::{VECTORS, four_integers, push_integers, push_string};
 use super::modules::{END, id, integer, string};
-use super::{Each, Part, Refused, Source, write};
+use super::{Part, PartVisitor, RdbError, Source, write};
 use crate::base::failure::Outcome;
 use crate::base::seed::mix;
-use crate::values::module::Shape;
-use crate::values::module::quantized::{Format, floats, parts};
+use crate::values::module::ModuleType;
+use crate::values::module::quantized::{VectorFormat, floats, parts};
 use crate::values::module::vector_set::{self, Element, VectorSet};
 
 /// Links that each element creates, and the maximum degree.
@@ -35,7 +35,7 @@ fn links(set: &VectorSet<'_>, order: &[u32]) -> Outcome<Vec<Vec<(f32, u32)>>> {
     for &number in order {
         let mut is_open = |other: &Element<'_>| {
             let has_room = all.get(other.number as usize).is_some_and(|it| it.len() < LINKS_MAX);
-            Ok(has_room && turn(other.number) < turn(number))
+            Ok(has_room && shuffle_key(other.number) < shuffle_key(number))
         };
         let nearest =
             set.nearest(&set.at(number)?.vector()?, LINKS, Some(EFFORT), Some(&mut is_open))?;
@@ -45,19 +45,19 @@ fn links(set: &VectorSet<'_>, order: &[u32]) -> Outcome<Vec<Vec<(f32, u32)>>> {
     Ok(all)
 }
 
-fn turn(number: u32) -> u64 {
+fn shuffle_key(number: u32) -> u64 {
     mix(number.into())
 }
 
 /// Returns the RDB body, or `None` if the matrix is too large. Costs one search per element.
-pub(crate) fn written(set: &VectorSet<'_>) -> Outcome<Option<Vec<u8>>> {
+pub(crate) fn serialize(set: &VectorSet<'_>) -> Outcome<Option<Vec<u8>>> {
     if set.format.dimensions * set.format.input_dimensions > MATRIX_MAX {
         return Ok(None);
     }
     let mut order = (0..set.len() as u32)
         .map(|number| Ok(set.at(number)?.number))
         .collect::<Outcome<Vec<_>>>()?;
-    order.sort_unstable_by_key(|number| turn(*number));
+    order.sort_unstable_by_key(|number| shuffle_key(*number));
     let (links, [dimensions, input, quantization, m]) = (links(set, &order)?, set.format.words());
     let mut out = write::length(id(VECTORS, 0)).as_bytes().to_vec();
     push_integers(
@@ -88,17 +88,17 @@ pub(crate) fn written(set: &VectorSet<'_>) -> Outcome<Option<Vec<u8>>> {
     Ok(Some(out))
 }
 
-pub(super) fn read<E: From<Refused>>(
+pub(super) fn read<E: From<RdbError>>(
     source: &mut impl Source,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     let [dimensions, count, settings, flags] = four_integers(source)?;
     let (is_reduced, has_attributes) = (flags & 1 != 0, flags & 2 != 0);
     let words =
         [dimensions, if is_reduced { integer(source)? } else { 0 }, settings & 0xff, settings >> 8];
-    let format = Format::from_words(words).ok_or(Refused::Malformed)?;
+    let format = VectorFormat::from_words(words).ok_or(RdbError::Malformed)?;
     if is_reduced && !is_hadamard(&string(source)?, format) {
-        return Err(Refused::Unknown("a vector set with a random projection").into());
+        return Err(RdbError::Unknown("a vector set with a random projection").into());
     }
     for _ in 0..count {
         let name = string(source)?;
@@ -107,23 +107,23 @@ pub(super) fn read<E: From<Refused>>(
         let head = (0..integer(source)?).try_fold(0, |_, _| integer(source))?;
         let vector = [&head.to_le_bytes()[..], &codes].concat();
         if vector.len() != format.vector_bytes() {
-            return Err(Refused::Malformed.into());
+            return Err(RdbError::Malformed.into());
         }
         let body = vector_set::body(vector, Some(&attributes[..]).filter(|it| !it.is_empty()));
-        each(Part::Entry(Shape::Vectors(format), &name, &body))?;
+        each(Part::Entry(ModuleType::Vectors(format), &name, &body))?;
     }
     Ok(())
 }
 
-/// The matrix that [`Format::reduce`] multiplies by, row after row.
-fn hadamard(format: Format) -> impl Iterator<Item = f32> {
+/// The matrix that [`VectorFormat::reduce`] multiplies by, row after row.
+fn hadamard(format: VectorFormat) -> impl Iterator<Item = f32> {
     let width = format.input_dimensions;
     let scale = (1.0 / (width as f64).sqrt()) as f32;
     (0..width * format.dimensions)
         .map(move |at| [scale, -scale][((at / width) & (at % width)).count_ones() as usize % 2])
 }
 
-fn is_hadamard(matrix: &[u8], format: Format) -> bool {
+fn is_hadamard(matrix: &[u8], format: VectorFormat) -> bool {
     matrix.len() == 4 * format.input_dimensions * format.dimensions
         && floats(matrix).zip(hadamard(format)).all(|(given, own)| (given - own).abs() < 1e-6)
 }

@@ -4,16 +4,16 @@
 //! width u32 (2, 4 or 8) | count u32 | integers       little-endian
 //! ```
 
-use super::{Entry, Refused, array};
+use super::{Entry, RdbError, array};
 
 /// The members.
 pub(super) fn entries(
     mut bytes: &[u8],
-) -> Result<impl Iterator<Item = Result<Entry<'_>, Refused>>, Refused> {
+) -> Result<impl Iterator<Item = Result<Entry<'_>, RdbError>>, RdbError> {
     let width = u32::from_le_bytes(array(&mut bytes)?) as usize;
     let count = u32::from_le_bytes(array(&mut bytes)?) as usize;
     if !matches!(width, 2 | 4 | 8) || bytes.len() != width.saturating_mul(count) {
-        return Err(Refused::Malformed);
+        return Err(RdbError::Malformed);
     }
     let mut last = None;
     Ok(bytes.chunks_exact(width).map(move |integer| {
@@ -22,7 +22,7 @@ pub(super) fn entries(
         wide[..width].copy_from_slice(integer);
         let value = i64::from_le_bytes(wide);
         if last.replace(value).is_some_and(|last| last >= value) {
-            return Err(Refused::Malformed);
+            return Err(RdbError::Malformed);
         }
         Ok(Entry::number(value))
     }))

@@ -14,7 +14,7 @@
 
 use cairn_protocol::number::parse_i64;
 
-use super::{Entry, Refused, array, i24, split};
+use super::{Entry, RdbError, array, i24, split};
 
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
@@ -67,12 +67,12 @@ pub(super) fn widened(bytes: &[u8]) -> Option<Vec<u8>> {
 /// Iterates over a listpack that fills `bytes`. The last item is an error if it is inconsistent.
 pub(super) fn entries(
     bytes: &[u8],
-) -> Result<impl Iterator<Item = Result<Entry<'_>, Refused>>, Refused> {
+) -> Result<impl Iterator<Item = Result<Entry<'_>, RdbError>>, RdbError> {
     let mut rest = bytes;
     let len = u32::from_le_bytes(array(&mut rest)?);
     let count = u16::from_le_bytes(array(&mut rest)?);
     if len as usize != bytes.len() || bytes.len() <= HEADER_BYTES {
-        return Err(Refused::Malformed);
+        return Err(RdbError::Malformed);
     }
     let (mut seen, mut ended) = (0u64, false);
     Ok(std::iter::from_fn(move || {
@@ -82,7 +82,7 @@ pub(super) fn entries(
         if let [END] = rest {
             ended = true;
             let adds_up = count == COUNT_UNKNOWN || u64::from(count) == seen;
-            return (!adds_up).then_some(Err(Refused::Malformed));
+            return (!adds_up).then_some(Err(RdbError::Malformed));
         }
         seen += 1;
         let next = entry(&mut rest);
@@ -91,14 +91,14 @@ pub(super) fn entries(
     }))
 }
 
-fn entry<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
+fn entry<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, RdbError> {
     let before = rest.len();
     let entry = head_and_text(rest)?;
     check_length(before - rest.len(), BackLength::Wide, rest)?;
     Ok(entry)
 }
 
-fn head_and_text<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
+fn head_and_text<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, RdbError> {
     let [head] = array(rest)?;
     Ok(match head {
         0..=0x7f => Entry::number(head.into()),
@@ -121,7 +121,7 @@ fn head_and_text<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
         0xf2 => Entry::number(i24(array(rest)?)),
         0xf3 => Entry::number(i32::from_le_bytes(array(rest)?).into()),
         0xf4 => Entry::number(i64::from_le_bytes(array(rest)?)),
-        _ => return Err(Refused::Malformed),
+        _ => return Err(RdbError::Malformed),
     })
 }
 
@@ -132,7 +132,7 @@ fn length_bytes(len: usize, form: BackLength) -> usize {
 }
 
 /// Encodes the back length for an entry of `len` bytes.
-fn length_behind(len: usize, form: BackLength) -> impl Iterator<Item = u8> {
+fn encode_back_length(len: usize, form: BackLength) -> impl Iterator<Item = u8> {
     let width = length_bytes(len, form);
     (0..width).map(move |at| {
         let bits = (len >> (7 * (width - 1 - at))) as u8 & 0x7f;
@@ -141,10 +141,10 @@ fn length_behind(len: usize, form: BackLength) -> impl Iterator<Item = u8> {
 }
 
 /// Consumes and verifies the back length for an entry of `len` bytes.
-fn check_length(len: usize, form: BackLength, rest: &mut &[u8]) -> Result<(), Refused> {
+fn check_length(len: usize, form: BackLength, rest: &mut &[u8]) -> Result<(), RdbError> {
     let written = split(rest, length_bytes(len, form))?;
-    let is_right = written.iter().copied().eq(length_behind(len, form));
-    if is_right { Ok(()) } else { Err(Refused::Malformed) }
+    let is_right = written.iter().copied().eq(encode_back_length(len, form));
+    if is_right { Ok(()) } else { Err(RdbError::Malformed) }
 }
 
 /// A listpack that is being written.
@@ -213,7 +213,7 @@ impl Builder {
     }
 
     fn end_entry(&mut self, start: usize) {
-        self.bytes.extend(length_behind(self.bytes.len() - start, self.form));
+        self.bytes.extend(encode_back_length(self.bytes.len() - start, self.form));
         self.count += 1;
     }
 
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn round_trip() {
         let numbers: Vec<i64> = (0..63)
             .flat_map(|bit| [1i64 << bit, (1 << bit) - 1, -(1 << bit), -(1 << bit) - 1])
             .chain([0, i64::MIN, i64::MAX])
@@ -247,7 +247,7 @@ mod tests {
         numbers.iter().for_each(|number| pack.push_number(*number));
         texts.iter().for_each(|text| pack.push(text));
         let bytes = pack.finish();
-        let read: Result<Vec<Entry<'_>>, Refused> = entries(&bytes).expect("a listpack").collect();
+        let read: Result<Vec<Entry<'_>>, RdbError> = entries(&bytes).expect("a listpack").collect();
         let read = read.expect("sound entries");
         let wanted = numbers.iter().map(|number| number.to_string().into_bytes());
         let wanted: Vec<Vec<u8>> = wanted.chain(texts).collect();

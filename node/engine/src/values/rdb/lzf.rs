@@ -1,15 +1,15 @@
 //! LZF, Redis's string compression: literal runs and back references.
 
-use super::{Refused, split};
+use super::{RdbError, split};
 
 /// Maximum preallocation for a declared length.
-const RESERVED_MAX: u64 = 64 << 10;
+const PREALLOC_BYTES_MAX: u64 = 64 << 10;
 
 /// Decompresses into `out`, replacing its contents. The result must be `len` bytes. The buffer
 /// grows only as data is produced.
-pub(super) fn unpack(mut packed: &[u8], len: u64, out: &mut Vec<u8>) -> Result<(), Refused> {
+pub(super) fn decompress(mut packed: &[u8], len: u64, out: &mut Vec<u8>) -> Result<(), RdbError> {
     out.clear();
-    out.reserve(len.min(RESERVED_MAX) as usize);
+    out.reserve(len.min(PREALLOC_BYTES_MAX) as usize);
     while let Some((&control, tail)) = packed.split_first() {
         packed = tail;
         if control < 32 {
@@ -20,7 +20,7 @@ pub(super) fn unpack(mut packed: &[u8], len: u64, out: &mut Vec<u8>) -> Result<(
                 count += usize::from(split(&mut packed, 1)?[0]);
             }
             let back = usize::from(control & 31) << 8 | usize::from(split(&mut packed, 1)?[0]);
-            let from = out.len().checked_sub(back + 1).ok_or(Refused::Malformed)?;
+            let from = out.len().checked_sub(back + 1).ok_or(RdbError::Malformed)?;
             // A back reference may overlap its own output.
             while count > 0 {
                 let now = count.min(out.len() - from);
@@ -29,10 +29,10 @@ pub(super) fn unpack(mut packed: &[u8], len: u64, out: &mut Vec<u8>) -> Result<(
             }
         }
         if out.len() as u64 > len {
-            return Err(Refused::Malformed);
+            return Err(RdbError::Malformed);
         }
     }
-    if out.len() as u64 == len { Ok(()) } else { Err(Refused::Malformed) }
+    if out.len() as u64 == len { Ok(()) } else { Err(RdbError::Malformed) }
 }
 
 #[cfg(test)]
@@ -50,14 +50,14 @@ mod tests {
             (b"\x00a\xe0\x02\x00", b"aaaaaaaaaaaa"),
         ];
         for (packed, wanted) in rows {
-            assert_eq!(unpack(packed, wanted.len() as u64, &mut out), Ok(()));
+            assert_eq!(decompress(packed, wanted.len() as u64, &mut out), Ok(()));
             assert_eq!(out, wanted);
-            assert!(unpack(packed, wanted.len() as u64 + 1, &mut out).is_err());
+            assert!(decompress(packed, wanted.len() as u64 + 1, &mut out).is_err());
         }
         for packed in
             [&b"\x02ab"[..], b"\x00a\x20", b"\x00a\x20\x01", b"\x00a\xe0", b"\xe0\x00\x00"]
         {
-            assert!(unpack(packed, 3, &mut out).is_err(), "{}", packed.escape_ascii());
+            assert!(decompress(packed, 3, &mut out).is_err(), "{}", packed.escape_ascii());
         }
     }
 }

@@ -42,7 +42,7 @@ pub(crate) mod tests;
 
 pub use crc64::Crc64;
 pub use file::{FileError, FileKey, FileReader, FileValue, FileWriter, Item, LIBRARY};
-pub use read::{Each, Part, read_value};
+pub use read::{Part, PartVisitor, read_value};
 pub use stream::{EntriesRead, EntryId, StreamPart};
 use strings::skip_string;
 pub use strings::{read_length, read_string};
@@ -84,7 +84,7 @@ impl Source for &[u8] {
 
 /// Why a value cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refused {
+pub enum RdbError {
     /// The value is invalid for its type, or truncated.
     Malformed,
     /// This build does not support the described type.
@@ -112,15 +112,15 @@ impl Entry<'_> {
 }
 
 /// Splits off the next `len` bytes.
-fn split<'b>(bytes: &mut &'b [u8], len: usize) -> Result<&'b [u8], Refused> {
-    let (head, tail) = bytes.split_at_checked(len).ok_or(Refused::Malformed)?;
+fn split<'b>(bytes: &mut &'b [u8], len: usize) -> Result<&'b [u8], RdbError> {
+    let (head, tail) = bytes.split_at_checked(len).ok_or(RdbError::Malformed)?;
     *bytes = tail;
     Ok(head)
 }
 
 /// Splits off the next `N` bytes.
-fn array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Refused> {
-    let (head, tail) = bytes.split_first_chunk().ok_or(Refused::Malformed)?;
+fn array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], RdbError> {
+    let (head, tail) = bytes.split_first_chunk().ok_or(RdbError::Malformed)?;
     *bytes = tail;
     Ok(*head)
 }

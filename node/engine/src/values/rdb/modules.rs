@@ -11,9 +11,11 @@
 
 use std::fmt;
 
-use super::skip::{each, skip, skip_module};
+use super::skip::{skip, skip_counted, skip_module};
 use super::strings::bytes;
-use super::{Each, Part, Refused, Source, array, cbor, entries, read_length, read_string, write};
+use super::{
+    Part, PartVisitor, RdbError, Source, array, cbor, entries, read_length, read_string, write,
+};
 use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
 /// The RDB type of a module value.
@@ -35,38 +37,38 @@ pub(super) const END: u64 = 0;
 pub(super) const STRING: u64 = 5;
 
 /// A module type's name and encoding version.
-pub(super) struct Module {
+pub(super) struct ModuleId {
     pub(super) name: String,
     pub(super) version: u64,
 }
 
 /// A module's auxiliary data, which belongs to no key.
-pub(super) enum Data {
+pub(super) enum AuxData {
     Nothing,
     /// The names of indexes.
     Indexes(Vec<Vec<u8>>),
     Other,
 }
 
-pub(super) enum Piece {
+pub(super) enum ModuleItem {
     End,
     Integer(u64),
     Float(f64),
     String(Vec<u8>),
 }
 
-impl fmt::Display for Module {
+impl fmt::Display for ModuleId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)?;
         if self.name == JSON { write!(f, " in version {}", self.version) } else { Ok(()) }
     }
 }
 
-impl Module {
-    pub(super) fn read(source: &mut impl Source) -> Result<Module, Refused> {
+impl ModuleId {
+    pub(super) fn read(source: &mut impl Source) -> Result<ModuleId, RdbError> {
         let id = read_length(source)?;
         let letter = |at: u32| char::from(LETTERS[(id >> (10 + 6 * at)) as usize & 63]);
-        Ok(Module { name: (0..9).rev().map(letter).collect(), version: id & 1023 })
+        Ok(ModuleId { name: (0..9).rev().map(letter).collect(), version: id & 1023 })
     }
 
     /// Whether its values are documents in a version that is known.
@@ -75,7 +77,7 @@ impl Module {
     }
 
     /// Reads a document to its end; returns its text.
-    pub(super) fn read_json(&self, source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+    pub(super) fn read_json(&self, source: &mut impl Source) -> Result<Vec<u8>, RdbError> {
         let mut text = Vec::new();
         match self.version {
             0 => read_node(source, 0, &mut text)?,
@@ -87,14 +89,14 @@ impl Module {
     }
 
     /// Reads a module's auxiliary data to the end.
-    pub(super) fn read_data(&self, source: &mut impl Source) -> Result<Data, Refused> {
+    pub(super) fn read_data(&self, source: &mut impl Source) -> Result<AuxData, RdbError> {
         let is_counted = matches!(self.name.as_str(), INDEXES | DICTIONARIES);
-        let data = match piece(source)? {
-            Piece::End if is_counted => return Ok(Data::Nothing),
-            Piece::End => return Ok(Data::Other),
-            Piece::Integer(0) if is_counted => Data::Nothing,
-            Piece::Integer(_) if self.name == INDEXES => return index_names(source),
-            _ => Data::Other,
+        let data = match read_item(source)? {
+            ModuleItem::End if is_counted => return Ok(AuxData::Nothing),
+            ModuleItem::End => return Ok(AuxData::Other),
+            ModuleItem::Integer(0) if is_counted => AuxData::Nothing,
+            ModuleItem::Integer(_) if self.name == INDEXES => return index_names(source),
+            _ => AuxData::Other,
         };
         skip_module(source).map(|()| data)
     }
@@ -117,13 +119,16 @@ pub(crate) fn is_cbor(mut value: &[u8]) -> bool {
 }
 
 /// Reads a document and re-encodes it, with its type byte, in the format that all builds read.
-pub(super) fn in_known_form(module: &Module, source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+pub(super) fn downgrade_json(
+    module: &ModuleId,
+    source: &mut impl Source,
+) -> Result<Vec<u8>, RdbError> {
     Ok([&[KIND][..], &json(&module.read_json(source)?)].concat())
 }
 
 /// Skips a key's module metadata: a count, then a four-byte name and items for each module.
-pub(super) fn skip_key_data(source: &mut impl Source) -> Result<(), Refused> {
-    each(source, |source| {
+pub(super) fn skip_key_data(source: &mut impl Source) -> Result<(), RdbError> {
+    skip_counted(source, |source| {
         skip(source, 4)?;
         skip_module(source)
     })
@@ -135,38 +140,46 @@ pub(super) fn id(name: &str, version: u64) -> u64 {
 }
 
 /// Reads a module's value, if its type is known.
-pub(super) fn read<E: From<Refused>>(
+pub(super) fn read<E: From<RdbError>>(
     source: &mut impl Source,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
-    match Module::read(source) {
+    match ModuleId::read(source) {
         Ok(module) if module.is_json() => each(Part::Json(&module.read_json(source)?)),
         Ok(module) if module.has_entries() => entries::read(&module, source, each),
-        _ => Err(Refused::Unknown("a module's type").into()),
+        _ => Err(RdbError::Unknown("a module's type").into()),
     }
 }
 
-pub(super) fn piece(source: &mut impl Source) -> Result<Piece, Refused> {
+pub(super) fn read_item(source: &mut impl Source) -> Result<ModuleItem, RdbError> {
     Ok(match read_length(source)? {
-        END => Piece::End,
-        1 | 2 => Piece::Integer(read_length(source)?),
-        3 => Piece::Float(f32::from_le_bytes(array(&mut bytes(source, 4)?)?).into()),
-        4 => Piece::Float(f64::from_le_bytes(array(&mut bytes(source, 8)?)?)),
-        STRING => Piece::String(read_string(source, &mut Vec::new())?.to_vec()),
-        _ => return Err(Refused::Malformed),
+        END => ModuleItem::End,
+        1 | 2 => ModuleItem::Integer(read_length(source)?),
+        3 => ModuleItem::Float(f32::from_le_bytes(array(&mut bytes(source, 4)?)?).into()),
+        4 => ModuleItem::Float(f64::from_le_bytes(array(&mut bytes(source, 8)?)?)),
+        STRING => ModuleItem::String(read_string(source, &mut Vec::new())?.to_vec()),
+        _ => return Err(RdbError::Malformed),
     })
 }
 
-pub(super) fn string(source: &mut impl Source) -> Result<Vec<u8>, Refused> {
-    if let Piece::String(text) = piece(source)? { Ok(text) } else { Err(Refused::Malformed) }
+pub(super) fn string(source: &mut impl Source) -> Result<Vec<u8>, RdbError> {
+    if let ModuleItem::String(text) = read_item(source)? {
+        Ok(text)
+    } else {
+        Err(RdbError::Malformed)
+    }
 }
 
-pub(super) fn integer(source: &mut impl Source) -> Result<u64, Refused> {
-    if let Piece::Integer(value) = piece(source)? { Ok(value) } else { Err(Refused::Malformed) }
+pub(super) fn integer(source: &mut impl Source) -> Result<u64, RdbError> {
+    if let ModuleItem::Integer(value) = read_item(source)? {
+        Ok(value)
+    } else {
+        Err(RdbError::Malformed)
+    }
 }
 
 /// Appends the text of a value of version 0, which has `depth` containers around it.
-fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Result<(), Refused> {
+fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Result<(), RdbError> {
     const MEMBER: u64 = 0x80;
     let quoted = |text: Vec<u8>, out: &mut Vec<u8>| {
         out.push(b'"');
@@ -176,9 +189,9 @@ fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Resul
     match integer(source)? {
         0x01 => out.extend_from_slice(b"null"),
         0x02 => quoted(string(source)?, out),
-        0x04 => match piece(source)? {
-            Piece::Float(value) => print_number(Number::Float(value), out),
-            _ => return Err(Refused::Malformed),
+        0x04 => match read_item(source)? {
+            ModuleItem::Float(value) => print_number(Number::Float(value), out),
+            _ => return Err(RdbError::Malformed),
         },
         0x08 => print_number(Number::Signed(integer(source)? as i64), out),
         0x10 => out.extend_from_slice(if string(source)? == b"1" { b"true" } else { b"false" }),
@@ -189,7 +202,7 @@ fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Resul
                 out.extend((at > 0).then_some(b','));
                 if is_object {
                     if integer(source)? != MEMBER {
-                        return Err(Refused::Malformed);
+                        return Err(RdbError::Malformed);
                     }
                     quoted(string(source)?, out);
                     out.push(b':');
@@ -198,7 +211,7 @@ fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Resul
             }
             out.push(if is_object { b'}' } else { b']' });
         }
-        _ => return Err(Refused::Malformed),
+        _ => return Err(RdbError::Malformed),
     }
     Ok(())
 }
@@ -206,21 +219,21 @@ fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Resul
 /// Extracts index names heuristically, since the format varies by version. Each definition starts
 /// with its name, flags, field count, and a field name followed by a number. No other definition
 /// starts before the float score of its rule.
-fn index_names(source: &mut impl Source) -> Result<Data, Refused> {
+fn index_names(source: &mut impl Source) -> Result<AuxData, RdbError> {
     let (mut names, mut recent, mut is_within) = (Vec::new(), Vec::new(), false);
     let mut has_rule = false;
     loop {
-        match piece(source)? {
-            Piece::End if names.is_empty() => return Ok(Data::Other),
-            Piece::End => return Ok(Data::Indexes(names)),
-            Piece::String(ty) if is_within && matches!(&ty[..], b"HASH\0" | b"JSON\0") => {
+        match read_item(source)? {
+            ModuleItem::End if names.is_empty() => return Ok(AuxData::Other),
+            ModuleItem::End => return Ok(AuxData::Indexes(names)),
+            ModuleItem::String(ty) if is_within && matches!(&ty[..], b"HASH\0" | b"JSON\0") => {
                 has_rule = true
             }
-            Piece::Float(_) if has_rule => (is_within, has_rule) = (false, false),
+            ModuleItem::Float(_) if has_rule => (is_within, has_rule) = (false, false),
             _ if is_within => {}
             piece => recent.push(piece),
         }
-        use Piece::{Integer, String};
+        use ModuleItem::{Integer, String};
         if let [.., String(name), Integer(_), Integer(1..), String(_), Integer(_)] = &recent[..] {
             names.push(name.strip_suffix(b"\0").unwrap_or(name).to_vec());
             recent.clear();
@@ -255,7 +268,7 @@ mod tests {
         out
     }
 
-    fn document(mut value: &[u8]) -> Result<String, Refused> {
+    fn document(mut value: &[u8]) -> Result<String, RdbError> {
         let mut found = String::new();
         read_value(KIND, &mut value, &mut |part| {
             let Part::Json(text) = part else { panic!("{part:?}") };
@@ -279,10 +292,10 @@ mod tests {
             (2, "[1] 0", Ok("[1]")),
             (2, "[1] 1 index path", Ok("[1]")),
             (0, tree, Ok(r#"{"a\"":[null,true,false,-3,1.5],"b":"text"}"#)),
-            (0, "64 9999999999 1", Err(Refused::Malformed)),
-            (0, &format!("{}1", "64 1 ".repeat(100_000)), Err(Refused::Malformed)),
-            (3, "7", Err(Refused::Malformed)),
-            (9, "[1]", Err(Refused::Unknown("a module's type"))),
+            (0, "64 9999999999 1", Err(RdbError::Malformed)),
+            (0, &format!("{}1", "64 1 ".repeat(100_000)), Err(RdbError::Malformed)),
+            (3, "7", Err(RdbError::Malformed)),
+            (9, "[1]", Err(RdbError::Unknown("a module's type"))),
         ];
         for (version, text, wanted) in rows {
             assert_eq!(
@@ -294,16 +307,16 @@ mod tests {
     }
 
     #[test]
-    fn indexes_are_found_by_their_beginnings() {
+    fn index_names_are_extracted() {
         let names = |module: &str, text: &str| {
             let bytes = pieces(module, 25, text);
             let mut source = &bytes[..];
-            let data = Module::read(&mut source).unwrap().read_data(&mut source).unwrap();
+            let data = ModuleId::read(&mut source).unwrap().read_data(&mut source).unwrap();
             assert!(source.is_empty());
             match data {
-                Data::Nothing => "nothing".to_owned(),
-                Data::Other => "other".to_owned(),
-                Data::Indexes(names) => names.join(&b' ').escape_ascii().to_string(),
+                AuxData::Nothing => "nothing".to_owned(),
+                AuxData::Other => "other".to_owned(),
+                AuxData::Indexes(names) => names.join(&b' ').escape_ascii().to_string(),
             }
         };
         // Fields, a rule, stop words, a timeout and aliases.

@@ -15,19 +15,19 @@
 //! Producers' idempotency IDs are dropped. NACKed entries become pending for a placeholder
 //! consumer, so that the next XAUTOCLAIM claims them.
 
-use super::modules::{self, Module};
+use super::modules::{self, ModuleId};
 use super::normalize::{may_apply, normalized};
-use super::skip::{each, skip, skip_lengths, skip_strings};
+use super::skip::{skip, skip_counted, skip_lengths, skip_strings};
 use super::{
-    Refused, Source, fields, payload, read_length, read_string, skip_string, templates, write,
+    RdbError, Source, fields, payload, read_length, read_string, skip_string, templates, write,
 };
 
 /// The newest version of Redis's format that is read: that of Redis 8.10.
 pub const REDIS_MAX: u16 = 15;
-/// The RDB version of Redis 8.8, which has [`STREAM_WITH_RETURNS`].
-pub(crate) const WITH_RETURNS: u16 = 14;
+/// The RDB version of Redis 8.8, which has [`STREAM_WITH_NACKS`].
+pub(crate) const NACK_VERSION: u16 = 14;
 /// From this version on, payloads that Redis sends to its replicas may have a zero checksum.
-const UNSUMMED_SINCE: u16 = 15;
+const OPTIONAL_CHECKSUM_VERSION: u16 = 15;
 /// The RDB version of Valkey 9, which has its own numbering.
 pub const VALKEY: u16 = 80;
 
@@ -36,7 +36,7 @@ pub(super) const VALKEY_HASH: u8 = 22;
 /// A stream with idempotent producer state.
 pub(super) const STREAM_WITH_PRODUCERS: u8 = 26;
 /// A stream that can also have NACKed entries.
-pub(crate) const STREAM_WITH_RETURNS: u8 = 27;
+pub(crate) const STREAM_WITH_NACKS: u8 = 27;
 /// An array.
 pub(super) const ARRAY: u8 = 28;
 /// A stream as Redis 7.2 has it.
@@ -45,17 +45,18 @@ const STREAM: u8 = 21;
 const ID_BYTES: u64 = 16;
 const TIME_BYTES: u64 = 8;
 /// The placeholder consumer for NACKed entries.
-pub(crate) const NOBODY: &[u8] = b"nobody";
+pub(crate) const PLACEHOLDER_CONSUMER: &[u8] = b"nobody";
 
 /// Converts a newer payload to the format that all builds read. Returns `None` if it is not newer
 /// or is invalid, in which case RESTORE reports the error.
 #[must_use]
-pub fn in_known_form(given: &[u8]) -> Option<Vec<u8>> {
+pub fn downgrade_payload(given: &[u8]) -> Option<Vec<u8>> {
     let version = version_of(given)?;
     if !is_newer(given) || !matches!(version, 0..=REDIS_MAX | VALKEY) {
         return None;
     }
-    let is_unsummed = (UNSUMMED_SINCE..=REDIS_MAX).contains(&version) && given.ends_with(&[0; 8]);
+    let is_unsummed =
+        (OPTIONAL_CHECKSUM_VERSION..=REDIS_MAX).contains(&version) && given.ends_with(&[0; 8]);
     let mut content = match is_unsummed {
         true => &given[..given.len() - payload::FOOTER_BYTES],
         false => payload::open_up_to(given, version)?,
@@ -65,11 +66,11 @@ pub fn in_known_form(given: &[u8]) -> Option<Vec<u8>> {
         modules::skip_key_data(&mut content).ok()?;
     }
     let (kind, value) = content.split_first()?;
-    let known = known_kind(*kind, version == VALKEY, value).ok()?;
+    let known = downgrade_value(*kind, version == VALKEY, value).ok()?;
     Some(payload::seal(known.unwrap_or_else(|| content.to_vec()), payload::VERSION))
 }
 
-/// Returns whether a payload may need [`in_known_form`].
+/// Returns whether a payload may need [`downgrade_json`].
 #[must_use]
 #[inline]
 pub fn is_newer(given: &[u8]) -> bool {
@@ -89,12 +90,12 @@ fn version_of(given: &[u8]) -> Option<u16> {
 
 /// Returns the type byte and body in the format that all builds read, or `None` if no conversion is
 /// needed.
-pub(super) fn known_kind(
+pub(super) fn downgrade_value(
     kind: u8,
     is_valkey: bool,
     value: &[u8],
-) -> Result<Option<Vec<u8>>, Refused> {
-    Ok(match older_kind(kind, is_valkey, value)? {
+) -> Result<Option<Vec<u8>>, RdbError> {
+    Ok(match downgrade_type(kind, is_valkey, value)? {
         Some(older) => Some(normalized(older[0], &older[1..]).unwrap_or(older)),
         None => normalized(kind, value),
     })
@@ -102,21 +103,25 @@ pub(super) fn known_kind(
 
 /// Converts a type that older builds do not know to one that they do. Returns `None` for other
 /// types.
-fn older_kind(kind: u8, is_valkey: bool, mut value: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
+fn downgrade_type(
+    kind: u8,
+    is_valkey: bool,
+    mut value: &[u8],
+) -> Result<Option<Vec<u8>>, RdbError> {
     match kind {
         VALKEY_HASH if is_valkey => hash(value).map(Some),
-        STREAM_WITH_PRODUCERS | STREAM_WITH_RETURNS => stream(kind, value).map(Some),
+        STREAM_WITH_PRODUCERS | STREAM_WITH_NACKS => stream(kind, value).map(Some),
         kind if templates::is_kind(kind) && !is_valkey => {
             templates::Templates::default().read_hash(kind, &mut value).map(Some)
         }
         modules::KIND if modules::is_cbor(value) => {
-            modules::in_known_form(&Module::read(&mut value)?, &mut value).map(Some)
+            modules::downgrade_json(&ModuleId::read(&mut value)?, &mut value).map(Some)
         }
         _ => Ok(None),
     }
 }
 
-fn hash(value: &[u8]) -> Result<Vec<u8>, Refused> {
+fn hash(value: &[u8]) -> Result<Vec<u8>, RdbError> {
     let (mut all, mut earliest_ms) = (Vec::new(), u64::MAX);
     let mut rest = value;
     for _ in 0..read_length(&mut rest)? {
@@ -126,13 +131,13 @@ fn hash(value: &[u8]) -> Result<Vec<u8>, Refused> {
         let deadline = i64::from_le_bytes(super::array(&mut rest)?);
         let deadline_ms = match deadline {
             -1 => None,
-            _ => Some(u64::try_from(deadline).map_err(|_| Refused::Malformed)?),
+            _ => Some(u64::try_from(deadline).map_err(|_| RdbError::Malformed)?),
         };
         earliest_ms = earliest_ms.min(deadline_ms.unwrap_or(u64::MAX));
         all.push((strings, deadline_ms));
     }
     if !rest.is_empty() {
-        return Err(Refused::Malformed);
+        return Err(RdbError::Malformed);
     }
     let mut out = vec![fields::KIND];
     out.extend_from_slice(&earliest_ms.to_le_bytes());
@@ -145,16 +150,16 @@ fn hash(value: &[u8]) -> Result<Vec<u8>, Refused> {
     Ok(out)
 }
 
-fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, Refused> {
+fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, RdbError> {
     let (mut out, mut rest) = (vec![STREAM], value);
     let copy = |rest: &mut &[u8], out: &mut Vec<u8>, pass: &mut Pass<'_>| {
         let start = *rest;
         pass(rest)?;
         out.extend_from_slice(&start[..start.len() - rest.len()]);
-        Ok::<(), Refused>(())
+        Ok::<(), RdbError>(())
     };
     copy(&mut rest, &mut out, &mut |rest| {
-        each(rest, |rest| skip_strings(rest, 2))?;
+        skip_counted(rest, |rest| skip_strings(rest, 2))?;
         skip_lengths(rest, 8)
     })?;
     let groups = read_length(&mut rest)?;
@@ -163,7 +168,7 @@ fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, Refused> {
         copy(&mut rest, &mut out, &mut |rest| {
             skip_string(rest)?;
             skip_lengths(rest, 3)?;
-            each(rest, |rest| {
+            skip_counted(rest, |rest| {
                 skip(rest, ID_BYTES + TIME_BYTES)?;
                 skip_lengths(rest, 1)
             })
@@ -172,10 +177,10 @@ fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, Refused> {
         for _ in 0..consumers {
             names.push(read_string(&mut rest, &mut Vec::new())?.to_vec());
             skip(&mut rest, 2 * TIME_BYTES)?;
-            each(&mut rest, |rest| skip(rest, ID_BYTES))?;
+            skip_counted(&mut rest, |rest| skip(rest, ID_BYTES))?;
         }
         let them = &start[..start.len() - rest.len()];
-        let returned = if kind == STREAM_WITH_RETURNS { read_length(&mut rest)? } else { 0 };
+        let returned = if kind == STREAM_WITH_NACKS { read_length(&mut rest)? } else { 0 };
         let ids = rest;
         (0..returned).try_for_each(|_| skip(&mut rest, ID_BYTES))?;
         let ids = &ids[..ids.len() - rest.len()];
@@ -183,7 +188,7 @@ fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, Refused> {
         out.extend_from_slice(write::length(consumers + more).as_bytes());
         out.extend_from_slice(them);
         if returned > 0 {
-            let mut name = NOBODY.to_vec();
+            let mut name = PLACEHOLDER_CONSUMER.to_vec();
             while names.contains(&name) {
                 name.push(b'_');
             }
@@ -196,17 +201,17 @@ fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, Refused> {
         }
     }
     skip_producers(&mut rest)?;
-    if rest.is_empty() { Ok(out) } else { Err(Refused::Malformed) }
+    if rest.is_empty() { Ok(out) } else { Err(RdbError::Malformed) }
 }
 
-type Pass<'p> = dyn FnMut(&mut &[u8]) -> Result<(), Refused> + 'p;
+type Pass<'p> = dyn FnMut(&mut &[u8]) -> Result<(), RdbError> + 'p;
 
 /// Skips a stream's idempotent producer state.
-pub(super) fn skip_producers(source: &mut impl Source) -> Result<(), Refused> {
+pub(super) fn skip_producers(source: &mut impl Source) -> Result<(), RdbError> {
     skip_lengths(source, 2)?;
-    each(source, |source| {
+    skip_counted(source, |source| {
         skip_string(source)?;
-        each(source, |source| {
+        skip_counted(source, |source| {
             skip_string(source)?;
             skip_lengths(source, 2)
         })
@@ -216,7 +221,7 @@ pub(super) fn skip_producers(source: &mut impl Source) -> Result<(), Refused> {
 
 /// Skips an array: the element count, an optional insert position, then each element's index and
 /// value (a string, integer, double or short string).
-pub(super) fn skip_array(source: &mut impl Source) -> Result<(), Refused> {
+pub(super) fn skip_array(source: &mut impl Source) -> Result<(), RdbError> {
     let count = read_length(source)?;
     let has_next = read_length(source)?;
     skip_lengths(source, u32::from(has_next > 0))?;
@@ -225,7 +230,7 @@ pub(super) fn skip_array(source: &mut impl Source) -> Result<(), Refused> {
         match super::strings::byte(source)? {
             0 | 3 => skip_string(source)?,
             1 | 2 => skip(source, 8)?,
-            _ => return Err(Refused::Malformed),
+            _ => return Err(RdbError::Malformed),
         }
     }
     Ok(())
@@ -234,8 +239,8 @@ pub(super) fn skip_array(source: &mut impl Source) -> Result<(), Refused> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::Draws;
-    use crate::commands::test::Bench;
+    use crate::base::seed::SeededRng;
+    use crate::commands::test::TestEngine;
     use crate::values::rdb::tests::mutated;
 
     fn bytes(hex: &str) -> Vec<u8> {
@@ -284,17 +289,17 @@ mod tests {
         ),
     ];
 
-    fn restore(bench: &mut Bench, payload: &[u8]) -> Vec<u8> {
+    fn restore(bench: &mut TestEngine, payload: &[u8]) -> Vec<u8> {
         bench.run(&[b"RESTORE", b"k", b"0", payload])
     }
 
     #[test]
-    fn what_todays_servers_dump_is_restored() {
+    fn restores_recent_redis_and_valkey_dumps() {
         for (payload, wanted) in PAYLOADS {
             let payload = bytes(payload);
-            let known = in_known_form(&payload).expect("a newer payload");
+            let known = downgrade_payload(&payload).expect("a newer payload");
             assert!(is_newer(&payload) && !is_newer(&known));
-            let mut bench = Bench::new();
+            let mut bench = TestEngine::new();
             bench.advance_ms(1_797_984_877_000);
             assert_eq!(restore(&mut bench, &known), b"+OK\r\n", "{}", payload.escape_ascii());
             bench.check(wanted);
@@ -319,34 +324,34 @@ mod tests {
             let sealed = payload::seal(bytes(content), 15);
             let unsummed = [&sealed[..sealed.len() - 8], &[0; 8]].concat();
             for given in [sealed, unsummed] {
-                let mut bench = Bench::before_the_switch();
+                let mut bench = TestEngine::before_upgrade();
                 bench.engine.begin_entry(3);
-                let known = in_known_form(&given).expect("a newer payload");
+                let known = downgrade_payload(&given).expect("a newer payload");
                 assert_eq!(restore(&mut bench, &known), b"+OK\r\n", "{content}");
                 bench.check(&[wanted]);
             }
         }
-        assert_eq!(in_known_form(b"\x00\x01v\x0e\0\0\0\0\0\0\0\0\0"), None);
+        assert_eq!(downgrade_payload(b"\x00\x01v\x0e\0\0\0\0\0\0\0\0\0"), None);
         assert_eq!(
-            in_known_form(&payload::seal(bytes("20050178"), 15)),
+            downgrade_payload(&payload::seal(bytes("20050178"), 15)),
             None,
             "only files have those"
         );
     }
 
     #[test]
-    fn a_document_in_cbor_is_restored_from_the_switch_on() {
+    fn cbor_document_is_restored_from_engine_version_4() {
         let given = payload::seal(bytes(DOCUMENT), payload::VERSION);
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         assert_eq!(restore(&mut bench, &given), b"+OK\r\n");
         bench.check(&[SHOWN]);
-        let mut bench = Bench::before_the_switch();
+        let mut bench = TestEngine::before_upgrade();
         bench.engine.begin_entry(3);
         assert!(restore(&mut bench, &given).starts_with(b"-ERR the payload holds a module's type"));
     }
 
     #[test]
-    fn what_cannot_be_kept_is_named() {
+    fn error_names_the_unsupported_type() {
         for (payload, wanted) in [
             ("1c020100000303696e73020301630e002580f86e521e8724", "an array"),
             (
@@ -356,23 +361,23 @@ mod tests {
                 "a module's type",
             ),
         ] {
-            let known = in_known_form(&bytes(payload)).expect("a newer payload");
-            let reply = restore(&mut Bench::new(), &known);
+            let known = downgrade_payload(&bytes(payload)).expect("a newer payload");
+            let reply = restore(&mut TestEngine::new(), &known);
             let reply = String::from_utf8_lossy(&reply);
             assert!(reply.contains(wanted), "{reply}");
         }
     }
 
     #[test]
-    fn damage_is_refused_and_never_grows_without_end() {
+    fn corrupt_payloads_have_bounded_output() {
         let mut refused = 0;
         for seed in 0..50_000 {
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             let whole = bytes(PAYLOADS[draws.below(PAYLOADS.len() as u64) as usize].0);
             let version = version_of(&whole).expect("a payload");
             let content = payload::open_up_to(&whole, version).expect("it is sound");
             let damaged = payload::seal(mutated(&mut draws, content), version);
-            match in_known_form(&damaged) {
+            match downgrade_payload(&damaged) {
                 Some(known) => assert!(known.len() <= 2 * damaged.len() + 64, "seed {seed}"),
                 None => refused += 1,
             }

@@ -8,7 +8,7 @@ use super::entries::{VECTORS, four_integers, push_integers};
 use super::modules::{self, integer, string};
 use super::skip::skip;
 use super::strings::{byte, skip_string};
-use super::{Refused, STRING_BYTES_MAX, listpack, read_length, read_string, write};
+use super::{RdbError, STRING_BYTES_MAX, listpack, read_length, read_string, write};
 use crate::values::module::quantized::Quantization;
 
 /// The prefix of a string that is compressed with LZF.
@@ -50,7 +50,7 @@ struct Rewrite<'v> {
 }
 
 impl Rewrite<'_> {
-    fn value(&mut self, kind: u8) -> Result<(), Refused> {
+    fn value(&mut self, kind: u8) -> Result<(), RdbError> {
         match kind {
             modules::KIND => self.vectors(),
             // Each stream node is preceded by its master ID.
@@ -80,7 +80,7 @@ impl Rewrite<'_> {
         &mut self.out
     }
 
-    fn listpack(&mut self) -> Result<(), Refused> {
+    fn listpack(&mut self) -> Result<(), RdbError> {
         let start = self.rest;
         if string_len(start)? < listpack::AMBIGUOUS_BYTES[0] as u64 {
             return skip_string(&mut self.rest);
@@ -89,14 +89,14 @@ impl Rewrite<'_> {
         let Some(widened) = widened else { return Ok(()) };
         // The output is uncompressed and must fit in a request.
         if (self.out.len() + widened.len()) as u64 > STRING_BYTES_MAX {
-            return Err(Refused::Malformed);
+            return Err(RdbError::Malformed);
         }
         write::push_string(self.replace_from(start), &widened);
         Ok(())
     }
 
     /// See [`graph`](super::graph) for the layout.
-    fn vectors(&mut self) -> Result<(), Refused> {
+    fn vectors(&mut self) -> Result<(), RdbError> {
         read_length(&mut self.rest)?;
         let [_, count, settings, flags] = four_integers(&mut self.rest)?;
         if settings & 0xff == Quantization::Byte as u64 {
@@ -123,7 +123,7 @@ impl Rewrite<'_> {
 }
 
 /// The uncompressed length of the string that `bytes` begin with.
-fn string_len(mut bytes: &[u8]) -> Result<u64, Refused> {
+fn string_len(mut bytes: &[u8]) -> Result<u64, RdbError> {
     if bytes.first() == Some(&COMPRESSED) {
         byte(&mut bytes)?;
         read_length(&mut bytes)?;
@@ -134,10 +134,10 @@ fn string_len(mut bytes: &[u8]) -> Result<u64, Refused> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::seed::Draws;
-    use crate::commands::test::Bench;
+    use crate::base::seed::SeededRng;
+    use crate::commands::test::TestEngine;
     use crate::values::rdb::listpack::{BackLength, Builder};
-    use crate::values::rdb::newer::{in_known_form, is_newer};
+    use crate::values::rdb::newer::{downgrade_payload, is_newer};
     use crate::values::rdb::payload;
     use crate::values::rdb::tests::mutated;
 
@@ -170,7 +170,7 @@ mod tests {
                 assert_eq!(narrow != wide, matches!(len, 16_378 | 2_097_146));
                 assert_eq!(normalized(wide[0], &wide[1..]), None);
                 let given = payload::seal(narrow, version);
-                let known = in_known_form(&given).unwrap_or(given);
+                let known = downgrade_payload(&given).unwrap_or(given);
                 assert!(!is_newer(&known));
                 assert!(payload::open_up_to(&known, 12) == Some(&wide), "{head:?}, {len}");
             }
@@ -181,7 +181,7 @@ mod tests {
     fn the_log_refuses_narrow_back_lengths_as_released_builds_do() {
         let narrow = content(TYPES[2].0, BackLength::Narrow, &[b'x'; 16_378], &[]);
         let given = payload::seal(narrow, payload::VERSION);
-        let reply = Bench::new().run(&[b"RESTORE", b"k", b"0", &given]);
+        let reply = TestEngine::new().run(&[b"RESTORE", b"k", b"0", &given]);
         assert_eq!(reply, b"-ERR Bad data format\r\n");
     }
 
@@ -215,8 +215,9 @@ mod tests {
                 (Quantization::Byte, false),
             ] {
                 let given = vector_set(quantization, &[0.0, f32::NAN, 1e30, 0.5]);
-                let known = in_known_form(&payload::seal(given, version)).expect("it is rewritten");
-                let reply = Bench::new().run(&[b"RESTORE", b"k", b"0", &known]);
+                let known =
+                    downgrade_payload(&payload::seal(given, version)).expect("it is rewritten");
+                let reply = TestEngine::new().run(&[b"RESTORE", b"k", b"0", &known]);
                 assert_eq!(reply == b"+OK\r\n", is_restored, "{}", reply.escape_ascii());
             }
         }
@@ -228,7 +229,7 @@ mod tests {
         let vectors = vector_set(Quantization::Float, &[f32::NAN; 3]);
         let mut rewritten = 0;
         for seed in 0..4000 {
-            let given = mutated(&mut Draws::new(seed), [&list, &vectors][seed as usize % 2]);
+            let given = mutated(&mut SeededRng::new(seed), [&list, &vectors][seed as usize % 2]);
             if let Some((kind, value)) = given.split_first() {
                 rewritten += usize::from(normalized(*kind, value).is_some());
             }

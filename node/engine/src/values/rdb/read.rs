@@ -4,10 +4,10 @@ use cairn_protocol::number::parse_f64;
 
 use super::strings::{byte, bytes};
 use super::{
-    Entry, Refused, Source, StreamPart, array, fields, intset, listpack, modules, newer,
+    Entry, RdbError, Source, StreamPart, array, fields, intset, listpack, modules, newer,
     read_length, read_string, stream, ziplist, zipmap,
 };
-use crate::values::module::Shape;
+use crate::values::module::ModuleType;
 
 /// One decoded part of a value. The variant determines the value's type.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -30,13 +30,13 @@ pub enum Part<'p> {
     /// A whole JSON document, as unvalidated text.
     Json(&'p [u8]),
     /// The name and unvalidated body of an entry in a vector set or suggestion dictionary.
-    Entry(Shape, &'p [u8], &'p [u8]),
+    Entry(ModuleType, &'p [u8], &'p [u8]),
 }
 
 /// Callback for decoded parts. An error stops decoding.
-pub type Each<'e, E> = dyn FnMut(Part<'_>) -> Result<(), E> + 'e;
+pub type PartVisitor<'e, E> = dyn FnMut(Part<'_>) -> Result<(), E> + 'e;
 
-type EachPair<'e, E> = dyn FnMut(&[u8], &[u8]) -> Result<(), E> + 'e;
+type PairVisitor<'e, E> = dyn FnMut(&[u8], &[u8]) -> Result<(), E> + 'e;
 
 /// Decodes a value of RDB type `kind` and calls `each` for every part. A valid value has at least
 /// one.
@@ -44,12 +44,12 @@ type EachPair<'e, E> = dyn FnMut(&[u8], &[u8]) -> Result<(), E> + 'e;
 /// `each` is responsible for detecting duplicate members and fields.
 ///
 /// # Errors
-/// [`Refused`] for an invalid value, or any error from `each`. Some parts may already have been
+/// [`RdbError`] for an invalid value, or any error from `each`. Some parts may already have been
 /// visited.
-pub fn read_value<E: From<Refused>>(
+pub fn read_value<E: From<RdbError>>(
     kind: u8,
     source: &mut impl Source,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     let mut is_empty = true;
     let mut each = |part: Part<'_>| {
@@ -60,10 +60,10 @@ pub fn read_value<E: From<Refused>>(
     match kind {
         0 => each(Part::String(read_string(source, &mut scratch)?))?,
         1..=5 => read_plain(kind, source, &mut each)?,
-        newer::ARRAY => return Err(Refused::Unknown("an array").into()),
+        newer::ARRAY => return Err(RdbError::Unknown("an array").into()),
         modules::KIND => modules::read(source, &mut each)?,
-        6 => return Err(Refused::Unknown("a module's type").into()),
-        9..=13 | 16 | 17 | 20 => read_piece(kind, read_string(source, &mut scratch)?, &mut each)?,
+        6 => return Err(RdbError::Unknown("a module's type").into()),
+        9..=13 | 16 | 17 | 20 => read_compact(kind, read_string(source, &mut scratch)?, &mut each)?,
         14 | 18 => {
             for _ in 0..read_length(source)? {
                 let is_plain = kind == 18 && is_plain_node(source)?;
@@ -77,16 +77,16 @@ pub fn read_value<E: From<Refused>>(
         }
         kind if fields::is_kind(kind) => fields::read(kind, source, &mut each)?,
         15 | 19 | 21 => stream::read(kind, source, &mut each)?,
-        _ => return Err(Refused::Malformed.into()),
+        _ => return Err(RdbError::Malformed.into()),
     }
-    if is_empty { Err(Refused::Malformed.into()) } else { Ok(()) }
+    if is_empty { Err(RdbError::Malformed.into()) } else { Ok(()) }
 }
 
 /// Decodes a collection stored as a count followed by separate strings.
-fn read_plain<E: From<Refused>>(
+fn read_plain<E: From<RdbError>>(
     kind: u8,
     source: &mut impl Source,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     let (mut name, mut scratch) = (Vec::new(), Vec::new());
     for _ in 0..read_length(source)? {
@@ -102,7 +102,7 @@ fn read_plain<E: From<Refused>>(
                     4 => Part::Field(&name, read_string(source, &mut scratch)?),
                     _ => {
                         let score = f64::from_le_bytes(array(&mut bytes(source, 8)?)?);
-                        Part::Scored(&name, a_number(Some(score))?)
+                        Part::Scored(&name, require_number(Some(score))?)
                     }
                 })?;
             }
@@ -112,7 +112,11 @@ fn read_plain<E: From<Refused>>(
 }
 
 /// Decodes a compact collection: a zipmap, ziplist, intset or listpack.
-fn read_piece<E: From<Refused>>(kind: u8, piece: &[u8], each: &mut Each<'_, E>) -> Result<(), E> {
+fn read_compact<E: From<RdbError>>(
+    kind: u8,
+    piece: &[u8],
+    each: &mut PartVisitor<'_, E>,
+) -> Result<(), E> {
     let mut field = |field: &[u8], value: &[u8]| each(Part::Field(field, value));
     match kind {
         9 => return pairs(zipmap::entries(piece)?, &mut field),
@@ -121,7 +125,7 @@ fn read_piece<E: From<Refused>>(kind: u8, piece: &[u8], each: &mut Each<'_, E>) 
         _ => {}
     }
     let mut scored =
-        |member: &[u8], score: &[u8]| each(Part::Scored(member, a_number(parse_f64(score))?));
+        |member: &[u8], score: &[u8]| each(Part::Scored(member, require_number(parse_f64(score))?));
     match kind {
         12 => return pairs(ziplist::entries(piece)?, &mut scored),
         17 => return pairs(listpack::entries(piece)?, &mut scored),
@@ -134,9 +138,9 @@ fn read_piece<E: From<Refused>>(kind: u8, piece: &[u8], each: &mut Each<'_, E>) 
     }
 }
 
-fn elements<'b, E: From<Refused>>(
-    entries: impl Iterator<Item = Result<Entry<'b>, Refused>>,
-    each: &mut Each<'_, E>,
+fn elements<'b, E: From<RdbError>>(
+    entries: impl Iterator<Item = Result<Entry<'b>, RdbError>>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     for entry in entries {
         each(Part::Element(entry?.as_bytes()))?;
@@ -144,9 +148,9 @@ fn elements<'b, E: From<Refused>>(
     Ok(())
 }
 
-fn members<'b, E: From<Refused>>(
-    entries: impl Iterator<Item = Result<Entry<'b>, Refused>>,
-    each: &mut Each<'_, E>,
+fn members<'b, E: From<RdbError>>(
+    entries: impl Iterator<Item = Result<Entry<'b>, RdbError>>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     for entry in entries {
         each(Part::Member(entry?.as_bytes()))?;
@@ -154,29 +158,29 @@ fn members<'b, E: From<Refused>>(
     Ok(())
 }
 
-fn pairs<'b, E: From<Refused>>(
-    mut entries: impl Iterator<Item = Result<Entry<'b>, Refused>>,
-    each: &mut EachPair<'_, E>,
+fn pairs<'b, E: From<RdbError>>(
+    mut entries: impl Iterator<Item = Result<Entry<'b>, RdbError>>,
+    each: &mut PairVisitor<'_, E>,
 ) -> Result<(), E> {
     while let Some(first) = entries.next() {
-        let (first, second) = (first?, entries.next().ok_or(Refused::Malformed)??);
+        let (first, second) = (first?, entries.next().ok_or(RdbError::Malformed)??);
         each(first.as_bytes(), second.as_bytes())?;
     }
     Ok(())
 }
 
 /// Whether a node of a list is a single element, which was too long for a listpack.
-fn is_plain_node(source: &mut impl Source) -> Result<bool, Refused> {
+fn is_plain_node(source: &mut impl Source) -> Result<bool, RdbError> {
     match read_length(source)? {
         1 => Ok(true),
         2 => Ok(false),
-        _ => Err(Refused::Malformed),
+        _ => Err(RdbError::Malformed),
     }
 }
 
 /// Reads a score in the text format used before Redis 4.
-fn read_score_text(source: &mut impl Source) -> Result<f64, Refused> {
-    a_number(match byte(source)? {
+fn read_score_text(source: &mut impl Source) -> Result<f64, RdbError> {
+    require_number(match byte(source)? {
         253 => None,
         254 => Some(f64::INFINITY),
         255 => Some(f64::NEG_INFINITY),
@@ -184,6 +188,6 @@ fn read_score_text(source: &mut impl Source) -> Result<f64, Refused> {
     })
 }
 
-fn a_number(score: Option<f64>) -> Result<f64, Refused> {
-    score.filter(|score| !score.is_nan()).ok_or(Refused::Malformed)
+fn require_number(score: Option<f64>) -> Result<f64, RdbError> {
+    score.filter(|score| !score.is_nan()).ok_or(RdbError::Malformed)
 }

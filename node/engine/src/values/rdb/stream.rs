@@ -22,13 +22,14 @@ use cairn_protocol::number::parse_i64;
 use super::listpack::BackLength;
 use super::strings::bytes;
 use super::{
-    Each, Entry, Part, Refused, Source, Target, array, listpack, read_length, read_string, write,
+    Entry, Part, PartVisitor, RdbError, Source, Target, array, listpack, read_length, read_string,
+    write,
 };
 
 /// Stream RDB type of Redis 5.
-const FIRST: u8 = 15;
+const STREAM_V1: u8 = 15;
 /// Stream RDB type of Redis 7.2.
-const WITH_ACTIVITY: u8 = 21;
+const STREAM_V3: u8 = 21;
 /// Entry flag: deleted.
 const DELETED: i64 = 1;
 /// Entry flag: same fields as the node's master entry.
@@ -96,18 +97,18 @@ pub enum EntriesRead {
 }
 
 /// Decodes a stream of RDB type 15, 19 or 21.
-pub(super) fn read<E: From<Refused>>(
+pub(super) fn read<E: From<RdbError>>(
     kind: u8,
     source: &mut impl Source,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     let (mut scratch, mut top, mut count) = (Vec::new(), None, 0);
     for _ in 0..read_length(source)? {
-        let first = raw_id(read_string(source, &mut scratch)?)?;
+        let first = decode_raw_id(read_string(source, &mut scratch)?)?;
         let node = read_string(source, &mut scratch)?;
         read_node(first, node, &mut |id, strings| {
             if top.replace(id).is_some_and(|top| top >= id) {
-                return Err(Refused::Malformed.into());
+                return Err(RdbError::Malformed.into());
             }
             count += 1;
             each(Part::Stream(StreamPart::Entry(id, strings)))
@@ -115,10 +116,10 @@ pub(super) fn read<E: From<Refused>>(
     }
     let (len, last) = (read_length(source)?, read_id(source)?);
     if len != count || top.is_some_and(|top| top > last) {
-        return Err(Refused::Malformed.into());
+        return Err(RdbError::Malformed.into());
     }
     let (mut deleted, mut added) = ((0, 0), len);
-    if kind > FIRST {
+    if kind > STREAM_V1 {
         let _first = read_id(source)?;
         (deleted, added) = (read_id(source)?, read_length(source)?);
     }
@@ -129,58 +130,58 @@ pub(super) fn read<E: From<Refused>>(
     Ok(())
 }
 
-fn read_group<E: From<Refused>>(
+fn read_group<E: From<RdbError>>(
     kind: u8,
     source: &mut impl Source,
-    each: &mut Each<'_, E>,
+    each: &mut PartVisitor<'_, E>,
 ) -> Result<(), E> {
     let (mut name, mut scratch) = (Vec::new(), Vec::new());
     name.extend_from_slice(read_string(source, &mut scratch)?);
     let last = read_id(source)?;
     let read = match kind {
-        FIRST => EntriesRead::Untold,
+        STREAM_V1 => EntriesRead::Untold,
         _ => EntriesRead::Known(Some(read_length(source)?).filter(|read| *read != u64::MAX)),
     };
     each(Part::Stream(StreamPart::Group { name: &name, last, read }))?;
     let mut pending = BTreeMap::new();
     for _ in 0..read_length(source)? {
-        let id = raw_id(bytes(source, ID_BYTES as u64)?)?;
-        let delivery = (read_time(source)?.ok_or(Refused::Malformed)?, read_length(source)?);
+        let id = decode_raw_id(bytes(source, ID_BYTES as u64)?)?;
+        let delivery = (read_time(source)?.ok_or(RdbError::Malformed)?, read_length(source)?);
         if pending.insert(id, delivery).is_some() {
-            return Err(Refused::Malformed.into());
+            return Err(RdbError::Malformed.into());
         }
     }
     for _ in 0..read_length(source)? {
         let name = read_string(source, &mut scratch)?.to_vec();
-        let seen_ms = read_time(source)?.ok_or(Refused::Malformed)?;
-        let active_ms = if kind == WITH_ACTIVITY { read_time(source)? } else { Some(seen_ms) };
+        let seen_ms = read_time(source)?.ok_or(RdbError::Malformed)?;
+        let active_ms = if kind == STREAM_V3 { read_time(source)? } else { Some(seen_ms) };
         each(Part::Stream(StreamPart::Consumer { name: &name, seen_ms, active_ms }))?;
         for _ in 0..read_length(source)? {
-            let id = raw_id(bytes(source, ID_BYTES as u64)?)?;
-            let (delivered_ms, deliveries) = pending.remove(&id).ok_or(Refused::Malformed)?;
+            let id = decode_raw_id(bytes(source, ID_BYTES as u64)?)?;
+            let (delivered_ms, deliveries) = pending.remove(&id).ok_or(RdbError::Malformed)?;
             each(Part::Stream(StreamPart::Pending { id, delivered_ms, deliveries }))?;
         }
     }
     // Every pending entry must belong to a consumer.
-    if pending.is_empty() { Ok(()) } else { Err(Refused::Malformed.into()) }
+    if pending.is_empty() { Ok(()) } else { Err(RdbError::Malformed.into()) }
 }
 
-type EachEntry<'e, E> = dyn FnMut(EntryId, &[&[u8]]) -> Result<(), E> + 'e;
+type EntryVisitor<'e, E> = dyn FnMut(EntryId, &[&[u8]]) -> Result<(), E> + 'e;
 
-fn read_node<E: From<Refused>>(
+fn read_node<E: From<RdbError>>(
     first: EntryId,
     node: &[u8],
-    each: &mut EachEntry<'_, E>,
+    each: &mut EntryVisitor<'_, E>,
 ) -> Result<(), E> {
     let mut entries = listpack::entries(node)?;
-    let mut next = || entries.next().unwrap_or(Err(Refused::Malformed));
+    let mut next = || entries.next().unwrap_or(Err(RdbError::Malformed));
     let (there, deleted, fields) = (count(next()?)?, count(next()?)?, count(next()?)?);
     let mut names = Vec::new();
     for _ in 0..fields {
         names.push(next()?);
     }
     if number(next()?)? != 0 || there == 0 {
-        return Err(Refused::Malformed.into());
+        return Err(RdbError::Malformed.into());
     }
     let (mut seen, mut strings) = (0, Vec::new());
     for _ in 0..there.saturating_add(deleted) {
@@ -199,7 +200,7 @@ fn read_node<E: From<Refused>>(
             4 + strings.len()
         };
         if count(next()?)? != beside as u64 {
-            return Err(Refused::Malformed.into());
+            return Err(RdbError::Malformed.into());
         }
         if flags & DELETED == 0 {
             seen += 1;
@@ -208,36 +209,36 @@ fn read_node<E: From<Refused>>(
         }
     }
     // The final `next` also makes the listpack iterator validate its end.
-    if seen == there && entries.next().is_none() { Ok(()) } else { Err(Refused::Malformed.into()) }
+    if seen == there && entries.next().is_none() { Ok(()) } else { Err(RdbError::Malformed.into()) }
 }
 
-fn number(entry: Entry<'_>) -> Result<i64, Refused> {
-    parse_i64(entry.as_bytes()).ok_or(Refused::Malformed)
+fn number(entry: Entry<'_>) -> Result<i64, RdbError> {
+    parse_i64(entry.as_bytes()).ok_or(RdbError::Malformed)
 }
 
-fn count(entry: Entry<'_>) -> Result<u64, Refused> {
-    u64::try_from(number(entry)?).map_err(|_| Refused::Malformed)
+fn count(entry: Entry<'_>) -> Result<u64, RdbError> {
+    u64::try_from(number(entry)?).map_err(|_| RdbError::Malformed)
 }
 
-fn raw_id(mut bytes: &[u8]) -> Result<EntryId, Refused> {
+fn decode_raw_id(mut bytes: &[u8]) -> Result<EntryId, RdbError> {
     let id = (u64::from_be_bytes(array(&mut bytes)?), u64::from_be_bytes(array(&mut bytes)?));
-    if bytes.is_empty() { Ok(id) } else { Err(Refused::Malformed) }
+    if bytes.is_empty() { Ok(id) } else { Err(RdbError::Malformed) }
 }
 
-fn read_id(source: &mut impl Source) -> Result<EntryId, Refused> {
+fn read_id(source: &mut impl Source) -> Result<EntryId, RdbError> {
     Ok((read_length(source)?, read_length(source)?))
 }
 
 /// Reads a time in milliseconds. `None` means never.
-fn read_time(source: &mut impl Source) -> Result<Option<u64>, Refused> {
+fn read_time(source: &mut impl Source) -> Result<Option<u64>, RdbError> {
     match i64::from_le_bytes(array(&mut bytes(source, 8)?)?) {
         -1 => Ok(None),
-        time => u64::try_from(time).map(Some).map_err(|_| Refused::Malformed),
+        time => u64::try_from(time).map(Some).map_err(|_| RdbError::Malformed),
     }
 }
 
 /// Encodes stream entries into listpack nodes of Redis's default size.
-pub struct Nodes {
+pub struct NodeWriter {
     form: BackLength,
     is_ambiguous: bool,
     out: Vec<u8>,
@@ -245,12 +246,12 @@ pub struct Nodes {
     open: Option<Node>,
 }
 
-impl Nodes {
+impl NodeWriter {
     /// Creates an empty writer.
     #[must_use]
-    pub fn new(target: Target) -> Nodes {
+    pub fn new(target: Target) -> NodeWriter {
         let form = if target == Target::Older { BackLength::Wide } else { BackLength::Narrow };
-        Nodes { form, is_ambiguous: false, out: Vec::new(), count: 0, open: None }
+        NodeWriter { form, is_ambiguous: false, out: Vec::new(), count: 0, open: None }
     }
 
     /// Whether the entries so far would be written differently for another [`Target`].
@@ -271,7 +272,7 @@ impl Nodes {
 
     fn close(&mut self) {
         let Some(node) = self.open.take() else { return };
-        write::push_string(&mut self.out, &raw_bytes(node.first));
+        write::push_string(&mut self.out, &encode_raw_id(node.first));
         write::push_string(&mut self.out, &node.finish());
         self.count += 1;
     }
@@ -336,6 +337,6 @@ impl Node {
 
 /// Encodes an ID as 16 big-endian bytes.
 #[must_use]
-pub fn raw_bytes((ms, seq): EntryId) -> [u8; ID_BYTES] {
+pub fn encode_raw_id((ms, seq): EntryId) -> [u8; ID_BYTES] {
     (u128::from(ms) << 64 | u128::from(seq)).to_be_bytes()
 }

@@ -2,7 +2,7 @@
 
 use cairn_protocol::number::IntText;
 
-use super::{Refused, STRING_BYTES_MAX, Source, array, lzf};
+use super::{RdbError, STRING_BYTES_MAX, Source, array, lzf};
 
 /// A decoded length prefix.
 enum Length {
@@ -11,7 +11,7 @@ enum Length {
     Special(u8),
 }
 
-fn length_or_special(source: &mut impl Source) -> Result<Length, Refused> {
+fn length_or_special(source: &mut impl Source) -> Result<Length, RdbError> {
     let first = byte(source)?;
     let big_endian = |bytes: &[u8]| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     Ok(match first >> 6 {
@@ -19,7 +19,7 @@ fn length_or_special(source: &mut impl Source) -> Result<Length, Refused> {
         1 => Length::Plain(u64::from(first & 0x3f) << 8 | u64::from(byte(source)?)),
         2 if first == 0x80 => Length::Plain(big_endian(bytes(source, 4)?)),
         2 if first == 0x81 => Length::Plain(big_endian(bytes(source, 8)?)),
-        2 => return Err(Refused::Malformed),
+        2 => return Err(RdbError::Malformed),
         _ => Length::Special(first & 0x3f),
     })
 }
@@ -27,11 +27,11 @@ fn length_or_special(source: &mut impl Source) -> Result<Length, Refused> {
 /// Reads a length or count.
 ///
 /// # Errors
-/// [`Refused::Malformed`] if the input is not a valid length.
-pub fn read_length(source: &mut impl Source) -> Result<u64, Refused> {
+/// [`RdbError::Malformed`] if the input is not a valid length.
+pub fn read_length(source: &mut impl Source) -> Result<u64, RdbError> {
     match length_or_special(source)? {
         Length::Plain(length) => Ok(length),
-        Length::Special(_) => Err(Refused::Malformed),
+        Length::Special(_) => Err(RdbError::Malformed),
     }
 }
 
@@ -39,11 +39,11 @@ pub fn read_length(source: &mut impl Source) -> Result<u64, Refused> {
 /// or integer-encoded.
 ///
 /// # Errors
-/// [`Refused::Malformed`] if the string is invalid or larger than 512 MiB.
+/// [`RdbError::Malformed`] if the string is invalid or larger than 512 MiB.
 pub fn read_string<'s>(
     source: &'s mut impl Source,
     scratch: &'s mut Vec<u8>,
-) -> Result<&'s [u8], Refused> {
+) -> Result<&'s [u8], RdbError> {
     let number = match length_or_special(source)? {
         Length::Plain(len) if len <= STRING_BYTES_MAX => return bytes(source, len),
         Length::Special(0) => i64::from(byte(source)? as i8),
@@ -52,23 +52,23 @@ pub fn read_string<'s>(
         Length::Special(3) => {
             let (packed, len) = (read_length(source)?, read_length(source)?);
             if packed.max(len) > STRING_BYTES_MAX {
-                return Err(Refused::Malformed);
+                return Err(RdbError::Malformed);
             }
-            lzf::unpack(bytes(source, packed)?, len, scratch)?;
+            lzf::decompress(bytes(source, packed)?, len, scratch)?;
             return Ok(scratch);
         }
-        _ => return Err(Refused::Malformed),
+        _ => return Err(RdbError::Malformed),
     };
     scratch.clear();
     scratch.extend_from_slice(IntText::signed(number).as_bytes());
     Ok(scratch)
 }
 
-pub(super) fn bytes(source: &mut impl Source, len: u64) -> Result<&[u8], Refused> {
-    source.take(len).ok_or(Refused::Malformed)
+pub(super) fn bytes(source: &mut impl Source, len: u64) -> Result<&[u8], RdbError> {
+    source.take(len).ok_or(RdbError::Malformed)
 }
 
-pub(super) fn byte(source: &mut impl Source) -> Result<u8, Refused> {
+pub(super) fn byte(source: &mut impl Source) -> Result<u8, RdbError> {
     Ok(bytes(source, 1)?[0])
 }
 
@@ -76,7 +76,7 @@ pub(super) fn byte(source: &mut impl Source) -> Result<u8, Refused> {
 ///
 /// # Errors
 /// See [`read_string`].
-pub(super) fn skip_string(source: &mut impl Source) -> Result<(), Refused> {
+pub(super) fn skip_string(source: &mut impl Source) -> Result<(), RdbError> {
     let len = match length_or_special(source)? {
         Length::Plain(len) => len,
         Length::Special(width @ 0..=2) => 1 << width,
@@ -85,10 +85,10 @@ pub(super) fn skip_string(source: &mut impl Source) -> Result<(), Refused> {
             read_length(source)?;
             packed
         }
-        Length::Special(_) => return Err(Refused::Malformed),
+        Length::Special(_) => return Err(RdbError::Malformed),
     };
     if len > STRING_BYTES_MAX {
-        return Err(Refused::Malformed);
+        return Err(RdbError::Malformed);
     }
     bytes(source, len).map(drop)
 }

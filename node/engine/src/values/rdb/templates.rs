@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use cairn_protocol::number::parse_u64;
 
-use super::{Refused, STRING_BYTES_MAX, Source, listpack, read_length, read_string, write};
+use super::{RdbError, STRING_BYTES_MAX, Source, listpack, read_length, read_string, write};
 
 const PACKED: u8 = 29;
 const PACKED_BY_NUMBER: u8 = 30;
@@ -34,14 +34,14 @@ struct Strings {
 
 impl Strings {
     /// Reads `count` RDB strings.
-    fn read(source: &mut impl Source, count: u64) -> Result<Strings, Refused> {
+    fn read(source: &mut impl Source, count: u64) -> Result<Strings, RdbError> {
         let (mut strings, mut scratch) = (Strings::default(), Vec::new());
         (0..count).try_for_each(|_| strings.push(read_string(source, &mut scratch)?))?;
         Ok(strings)
     }
 
     /// Reads the entries of a listpack.
-    fn read_packed(source: &mut impl Source) -> Result<Strings, Refused> {
+    fn read_packed(source: &mut impl Source) -> Result<Strings, RdbError> {
         let (mut strings, mut scratch) = (Strings::default(), Vec::new());
         let packed = read_string(source, &mut scratch)?;
         let widened = listpack::widened(packed);
@@ -53,10 +53,10 @@ impl Strings {
 
     /// Appends a string. Decompression can expand the input greatly, so the total is limited to the
     /// maximum payload size.
-    fn push(&mut self, string: &[u8]) -> Result<(), Refused> {
+    fn push(&mut self, string: &[u8]) -> Result<(), RdbError> {
         let end = self.bytes.len() + string.len();
         if end as u64 > STRING_BYTES_MAX {
-            return Err(Refused::Malformed);
+            return Err(RdbError::Malformed);
         }
         self.bytes.extend_from_slice(string);
         self.ends.push(end as u32);
@@ -79,16 +79,20 @@ pub(super) struct Templates(BTreeMap<u64, Strings>);
 
 impl Templates {
     /// Reads a definition.
-    pub(super) fn add(&mut self, source: &mut impl Source) -> Result<(), Refused> {
+    pub(super) fn add(&mut self, source: &mut impl Source) -> Result<(), RdbError> {
         let (number, count) = (read_length(source)?, read_length(source)?);
         self.0.insert(number, Strings::read(source, count)?);
         Ok(())
     }
 
     /// Reads a template hash and returns it as a plain hash, including the type byte.
-    pub(super) fn read_hash(&self, kind: u8, source: &mut impl Source) -> Result<Vec<u8>, Refused> {
+    pub(super) fn read_hash(
+        &self,
+        kind: u8,
+        source: &mut impl Source,
+    ) -> Result<Vec<u8>, RdbError> {
         let named = |number: Option<u64>| {
-            number.and_then(|number| self.0.get(&number)).ok_or(Refused::Malformed)
+            number.and_then(|number| self.0.get(&number)).ok_or(RdbError::Malformed)
         };
         let own;
         let (names, values) = match kind {
@@ -112,7 +116,7 @@ impl Templates {
         };
         let has_number = matches!(kind, PACKED | PACKED_BY_NUMBER);
         if values.len() != names.len() + u64::from(has_number) {
-            return Err(Refused::Malformed);
+            return Err(RdbError::Malformed);
         }
         let mut out = vec![write::HASH];
         out.extend_from_slice(write::length(names.len()).as_bytes());
@@ -124,13 +128,13 @@ impl Templates {
     }
 }
 
-fn read_names(source: &mut impl Source) -> Result<Strings, Refused> {
+fn read_names(source: &mut impl Source) -> Result<Strings, RdbError> {
     match read_length(source)? {
         0 => Strings::read_packed(source),
         1 => {
             let count = read_length(source)?;
             Strings::read(source, count)
         }
-        _ => Err(Refused::Malformed),
+        _ => Err(RdbError::Malformed),
     }
 }

@@ -1,7 +1,7 @@
 //! Tests with valid and corrupted Redis payloads.
 
 use super::*;
-use crate::base::seed::Draws;
+use crate::base::seed::SeededRng;
 
 /// Payloads and their expected values: DUMP output of Redis 7.0.15, and hand-written older formats.
 pub(crate) const PAYLOADS: &[(&[u8], &str)] = &[
@@ -180,7 +180,7 @@ pub(crate) const CONTENTS: &[(&[u8], &str)] = &[
 
 /// Formats a part as `id:[fields]`, `@group(last read)`, `@@consumer(was active)` or
 /// `idxdeliveries`.
-fn shown_of_stream(part: StreamPart<'_>) -> String {
+fn render_stream_part(part: StreamPart<'_>) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let id = |(ms, seq): EntryId| format!("{ms}-{seq}");
     match part {
@@ -208,10 +208,10 @@ fn shown_of_stream(part: StreamPart<'_>) -> String {
 }
 
 /// Reads content as text: `[element]`, `{member}`, `field=value`, `member:score`.
-fn shown(content: &[u8]) -> Result<String, Refused> {
-    let (kind, mut rest) = content.split_first().ok_or(Refused::Malformed)?;
+fn render_value(content: &[u8]) -> Result<String, RdbError> {
+    let (kind, mut rest) = content.split_first().ok_or(RdbError::Malformed)?;
     let mut parts = Vec::new();
-    read_value::<Refused>(*kind, &mut rest, &mut |part| {
+    read_value::<RdbError>(*kind, &mut rest, &mut |part| {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         parts.push(match part {
             Part::String(value) | Part::Json(value) => text(value),
@@ -224,7 +224,7 @@ fn shown(content: &[u8]) -> Result<String, Refused> {
                 format!("{}={}@{at_ms}", text(field), text(value))
             }
             Part::Scored(member, score) => format!("{}:{score}", text(member)),
-            Part::Stream(part) => shown_of_stream(part),
+            Part::Stream(part) => render_stream_part(part),
         });
         Ok(())
     })?;
@@ -232,10 +232,10 @@ fn shown(content: &[u8]) -> Result<String, Refused> {
 }
 
 #[test]
-fn what_redis_wrote_is_read() {
+fn decodes_redis_payloads() {
     for (payload, wanted) in PAYLOADS {
         let content = payload::open(payload).expect(wanted);
-        assert_eq!(shown(content).as_deref(), Ok(*wanted));
+        assert_eq!(render_value(content).as_deref(), Ok(*wanted));
         for at in 0..payload.len() {
             let mut damaged = payload.to_vec();
             damaged[at] ^= 1;
@@ -244,28 +244,28 @@ fn what_redis_wrote_is_read() {
         }
     }
     for (content, wanted) in CONTENTS {
-        let shown = shown(content);
+        let shown = render_value(content);
         match *wanted {
-            "" => assert_eq!(shown, Err(Refused::Malformed), "{}", content.escape_ascii()),
+            "" => assert_eq!(shown, Err(RdbError::Malformed), "{}", content.escape_ascii()),
             wanted => assert_eq!(shown.as_deref(), Ok(wanted)),
         }
     }
 }
 
 #[test]
-fn what_is_not_known_says_so() {
+fn unknown_types_are_rejected() {
     for (kind, what) in [(6, "a module's type"), (7, "a module's type")] {
-        assert_eq!(shown(&[kind, 1, 2, 3]), Err(Refused::Unknown(what)));
+        assert_eq!(render_value(&[kind, 1, 2, 3]), Err(RdbError::Unknown(what)));
     }
     for kind in [8, 26, 255] {
-        assert_eq!(shown(&[kind, 1, 2, 3]), Err(Refused::Malformed));
+        assert_eq!(render_value(&[kind, 1, 2, 3]), Err(RdbError::Malformed));
     }
     assert_eq!(payload::open(&payload::seal(b"\x00\x01a".to_vec(), 12)), None);
 }
 
 /// Each input declares more data than it has, or is otherwise malformed.
 #[test]
-fn nothing_is_made_room_for_that_is_only_claimed() {
+fn declared_lengths_are_not_trusted() {
     let rows: &[&[u8]] = &[
         b"",
         b"\x00",
@@ -294,12 +294,12 @@ fn nothing_is_made_room_for_that_is_only_claimed() {
         b"\x14\x0d\x0d\x00\x00\x00\x02\x00\xf0\xff\xff\xff\xff\x02\xff",
     ];
     for content in rows {
-        assert_eq!(shown(content), Err(Refused::Malformed), "{}", content.escape_ascii());
+        assert_eq!(render_value(content), Err(RdbError::Malformed), "{}", content.escape_ascii());
     }
 }
 
 /// Randomly changes, removes or inserts a few bytes.
-pub(crate) fn mutated(draws: &mut Draws, content: &[u8]) -> Vec<u8> {
+pub(crate) fn mutated(draws: &mut SeededRng, content: &[u8]) -> Vec<u8> {
     let mut content = content.to_vec();
     for _ in 0..=draws.below(3) {
         let at = draws.below(content.len() as u64 + 1) as usize;
@@ -318,10 +318,10 @@ pub(crate) fn mutated(draws: &mut Draws, content: &[u8]) -> Vec<u8> {
 
 #[test]
 #[ignore = "slow"]
-fn damage_is_refused_or_read_and_never_grows_without_end() {
+fn corrupt_payloads_have_bounded_output() {
     let mut refused = 0;
     for seed in 0..200_000 {
-        let mut draws = Draws::new(seed);
+        let mut draws = SeededRng::new(seed);
         let number = draws.below((PAYLOADS.len() + CONTENTS.len()) as u64) as usize;
         let content = match PAYLOADS.get(number) {
             Some((payload, _)) => payload::open(payload).expect("a payload"),
@@ -330,7 +330,7 @@ fn damage_is_refused_or_read_and_never_grows_without_end() {
         let content = mutated(&mut draws, content);
         let (kind, mut rest) = content.split_first().expect("a kind");
         let mut bytes = 0;
-        let read = read_value::<Refused>(*kind, &mut rest, &mut |part| {
+        let read = read_value::<RdbError>(*kind, &mut rest, &mut |part| {
             bytes += match part {
                 Part::String(text)
                 | Part::Element(text)

@@ -26,16 +26,16 @@ pub const STREAM: u8 = 19;
 
 /// An encoded length or integer of up to 9 bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Short {
+pub struct EncodedInt {
     bytes: [u8; 9],
     len: u8,
 }
 
-impl Short {
-    fn new(head: u8, rest: &[u8]) -> Short {
+impl EncodedInt {
+    fn new(head: u8, rest: &[u8]) -> EncodedInt {
         let mut bytes = [head; 9];
         bytes[1..=rest.len()].copy_from_slice(rest);
-        Short { bytes, len: 1 + rest.len() as u8 }
+        EncodedInt { bytes, len: 1 + rest.len() as u8 }
     }
 
     /// Returns the encoded bytes.
@@ -47,27 +47,27 @@ impl Short {
 
 /// Encodes a length or count.
 #[must_use]
-pub fn length(len: u64) -> Short {
+pub fn length(len: u64) -> EncodedInt {
     match len {
-        0..=0x3f => Short::new(len as u8, &[]),
-        0x40..=0x3fff => Short::new(0x40 | (len >> 8) as u8, &[len as u8]),
-        0x4000..=0xffff_ffff => Short::new(0x80, &(len as u32).to_be_bytes()),
-        _ => Short::new(0x81, &len.to_be_bytes()),
+        0..=0x3f => EncodedInt::new(len as u8, &[]),
+        0x40..=0x3fff => EncodedInt::new(0x40 | (len >> 8) as u8, &[len as u8]),
+        0x4000..=0xffff_ffff => EncodedInt::new(0x80, &(len as u32).to_be_bytes()),
+        _ => EncodedInt::new(0x81, &len.to_be_bytes()),
     }
 }
 
 /// Returns the integer encoding of `text`, if it is an integer that fits in 32 bits.
 #[must_use]
-pub fn integer(text: &[u8]) -> Option<Short> {
+pub fn integer(text: &[u8]) -> Option<EncodedInt> {
     let value = parse_i64(text)?;
     if let Ok(value) = i8::try_from(value) {
-        return Some(Short::new(0xc0, &value.to_le_bytes()));
+        return Some(EncodedInt::new(0xc0, &value.to_le_bytes()));
     }
     if let Ok(value) = i16::try_from(value) {
-        return Some(Short::new(0xc1, &value.to_le_bytes()));
+        return Some(EncodedInt::new(0xc1, &value.to_le_bytes()));
     }
     let value = i32::try_from(value).ok()?;
-    Some(Short::new(0xc2, &value.to_le_bytes()))
+    Some(EncodedInt::new(0xc2, &value.to_le_bytes()))
 }
 
 /// Appends a string.

@@ -7,7 +7,7 @@
 //!         0xc0 i16 | 0xd0 i32 | 0xe0 i64 | 0xf0 i24 | 0xfe i8 | 0xf1 to 0xfd: 0 to 12
 //! ```
 
-use super::{Entry, Refused, array, i24, split};
+use super::{Entry, RdbError, array, i24, split};
 
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
@@ -18,13 +18,13 @@ const COUNT_UNKNOWN: u16 = u16::MAX;
 /// match the header.
 pub(super) fn entries(
     bytes: &[u8],
-) -> Result<impl Iterator<Item = Result<Entry<'_>, Refused>>, Refused> {
+) -> Result<impl Iterator<Item = Result<Entry<'_>, RdbError>>, RdbError> {
     let mut rest = bytes;
     let len = u32::from_le_bytes(array(&mut rest)?);
     let last = u32::from_le_bytes(array(&mut rest)?) as usize;
     let count = u16::from_le_bytes(array(&mut rest)?);
     if len as usize != bytes.len() || bytes.len() <= HEADER_BYTES {
-        return Err(Refused::Malformed);
+        return Err(RdbError::Malformed);
     }
     // `before` is the offset of the previous entry.
     let (mut before, mut seen, mut ended) = (HEADER_BYTES, 0u64, false);
@@ -35,7 +35,7 @@ pub(super) fn entries(
         if let [END] = rest {
             ended = true;
             let adds_up = count == COUNT_UNKNOWN || u64::from(count) == seen;
-            return (!adds_up || before != last).then_some(Err(Refused::Malformed));
+            return (!adds_up || before != last).then_some(Err(RdbError::Malformed));
         }
         seen += 1;
         let at = bytes.len() - rest.len();
@@ -47,14 +47,14 @@ pub(super) fn entries(
 }
 
 /// Reads an entry. `len_before` is the length of the previous one.
-fn entry<'b>(len_before: usize, rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
+fn entry<'b>(len_before: usize, rest: &mut &'b [u8]) -> Result<Entry<'b>, RdbError> {
     let told = match array(rest)? {
         [LONG] => u32::from_le_bytes(array(rest)?) as usize,
-        [END] => return Err(Refused::Malformed),
+        [END] => return Err(RdbError::Malformed),
         [short] => short.into(),
     };
     if told != len_before {
-        return Err(Refused::Malformed);
+        return Err(RdbError::Malformed);
     }
     let [head] = array(rest)?;
     Ok(match head {
@@ -73,6 +73,6 @@ fn entry<'b>(len_before: usize, rest: &mut &'b [u8]) -> Result<Entry<'b>, Refuse
         0xf0 => Entry::number(i24(array(rest)?)),
         0xfe => Entry::number(i8::from_le_bytes(array(rest)?).into()),
         0xf1..=0xfd => Entry::number(i64::from(head) - 0xf1),
-        _ => return Err(Refused::Malformed),
+        _ => return Err(RdbError::Malformed),
     })
 }

@@ -6,7 +6,7 @@
 //! value: length, padding length u8, bytes, padding
 //! ```
 
-use super::{Entry, Refused, array, split};
+use super::{Entry, RdbError, array, split};
 
 const END: u8 = 0xff;
 const LONG: u8 = 254;
@@ -14,7 +14,7 @@ const LONG: u8 = 254;
 /// Iterates over the fields and values of the zipmap that fills `bytes`.
 pub(super) fn entries(
     bytes: &[u8],
-) -> Result<impl Iterator<Item = Result<Entry<'_>, Refused>>, Refused> {
+) -> Result<impl Iterator<Item = Result<Entry<'_>, RdbError>>, RdbError> {
     let mut rest = bytes;
     let [count] = array(&mut rest)?;
     let (mut seen, mut ended) = (0u64, false);
@@ -26,7 +26,7 @@ pub(super) fn entries(
         if let ([END], false) = (rest, is_value) {
             ended = true;
             let adds_up = count >= LONG || u64::from(count) == seen / 2;
-            return (!adds_up).then_some(Err(Refused::Malformed));
+            return (!adds_up).then_some(Err(RdbError::Malformed));
         }
         seen += 1;
         let next = entry(is_value, &mut rest);
@@ -35,10 +35,10 @@ pub(super) fn entries(
     }))
 }
 
-fn entry<'b>(is_value: bool, rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
+fn entry<'b>(is_value: bool, rest: &mut &'b [u8]) -> Result<Entry<'b>, RdbError> {
     let len = match array(rest)? {
         [LONG] => u32::from_le_bytes(array(rest)?) as usize,
-        [END] => return Err(Refused::Malformed),
+        [END] => return Err(RdbError::Malformed),
         [short] => short.into(),
     };
     let [unused] = if is_value { array(rest)? } else { [0] };

@@ -19,7 +19,7 @@ pub(super) fn take_ordered(bytes: &mut &[u8]) -> Option<u64> {
 
 /// Appends an LEB128 varint.
 #[inline]
-pub(crate) fn push_number(out: &mut Vec<u8>, mut number: u64) {
+pub(crate) fn push_varint(out: &mut Vec<u8>, mut number: u64) {
     while number > 0x7f {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -28,7 +28,7 @@ pub(crate) fn push_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 #[inline]
-pub(crate) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = bytes.split_first()?;
@@ -42,32 +42,32 @@ pub(crate) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Encodes a sequence of varints.
-pub(super) fn written(numbers: &[u64]) -> Vec<u8> {
+pub(super) fn encode_varints(numbers: &[u64]) -> Vec<u8> {
     let mut out = Vec::with_capacity(40);
-    numbers.iter().for_each(|number| push_number(&mut out, *number));
+    numbers.iter().for_each(|number| push_varint(&mut out, *number));
     out
 }
 
-pub(super) fn take_numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
+pub(super) fn take_varints<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
     let mut numbers = [0; N];
     for number in &mut numbers {
-        *number = take_number(bytes)?;
+        *number = take_varint(bytes)?;
     }
     Some(numbers)
 }
 
-/// Bytes that [`push_number`] writes.
-pub(super) fn number_len(number: u64) -> usize {
+/// Bytes that [`push_varint`] writes.
+pub(super) fn varint_len(number: u64) -> usize {
     (64 - number.leading_zeros() as usize).div_ceil(7).max(1)
 }
 
 pub(super) fn push_string(out: &mut Vec<u8>, string: &[u8]) {
-    push_number(out, string.len() as u64);
+    push_varint(out, string.len() as u64);
     out.extend_from_slice(string);
 }
 
 pub(super) fn take_string<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(take_number(bytes)?).ok()?;
+    let len = usize::try_from(take_varint(bytes)?).ok()?;
     let (string, rest) = bytes.split_at_checked(len)?;
     *bytes = rest;
     Some(string)
@@ -78,14 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back_and_no_bytes_are_trusted() {
+    fn round_trip_and_malformed_input() {
         for number in [0, 1, 127, 128, 300, 1 << 35, u64::MAX - 1, u64::MAX] {
             let mut out = Vec::new();
-            push_number(&mut out, number);
-            assert_eq!((take_number(&mut &out[..]), out.len()), (Some(number), number_len(number)));
-            assert_eq!(take_number(&mut &out[..out.len() - 1]), None);
+            push_varint(&mut out, number);
+            assert_eq!((take_varint(&mut &out[..]), out.len()), (Some(number), varint_len(number)));
+            assert_eq!(take_varint(&mut &out[..out.len() - 1]), None);
         }
-        assert_eq!(take_number(&mut &[0xff; 11][..]), None);
+        assert_eq!(take_varint(&mut &[0xff; 11][..]), None);
         assert_eq!(take_ordered(&mut &[9, 1, 1, 1, 1, 1, 1, 1, 1, 1][..]), None);
         assert_eq!(take_string(&mut &[5, b'a'][..]), None);
         let mut string = Vec::new();

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use cairn_protocol::resp::Writer;
 use cairn_store::{StoreError, Value};
 
-use super::bytes::{number_len, push_number, push_string, take_number, take_string};
+use super::bytes::{push_string, push_varint, take_string, take_varint, varint_len};
 use super::id::StreamId;
 
 /// Maximum size of an encoded ID.
@@ -16,25 +16,25 @@ pub(crate) fn encode<'s>(id: StreamId, strings: impl Iterator<Item = &'s [u8]> +
     let (count, bytes) = strings.clone().fold((0, 0), |(n, sum), s| (n + 1, sum + s.len() + 5));
     let mut out = Vec::with_capacity(ID_BYTES_MAX as usize + 5 + bytes);
     id.push_to(&mut out);
-    push_number(&mut out, count / 2);
+    push_varint(&mut out, count / 2);
     strings.for_each(|string| push_string(&mut out, string));
     out
 }
 
 /// Returns the maximum encoded size of an entry with strings of these lengths.
-pub(crate) fn bytes_at_most(lengths: impl Iterator<Item = u64>) -> u64 {
+pub(crate) fn max_encoded_len(lengths: impl Iterator<Item = u64>) -> u64 {
     lengths.fold(ID_BYTES_MAX + 5, |sum, len| {
-        sum.saturating_add(len).saturating_add(number_len(len) as u64)
+        sum.saturating_add(len).saturating_add(varint_len(len) as u64)
     })
 }
 
-fn damaged() -> StoreError {
+fn corrupt_entry() -> StoreError {
     StoreError::corrupt("an entry of a stream that does not add up", 0)
 }
 
 /// Decodes the ID from the first bytes of an entry.
 pub(crate) fn id_of(mut head: &[u8]) -> cairn_store::Result<StreamId> {
-    StreamId::take_from(&mut head).ok_or_else(damaged)
+    StreamId::take_from(&mut head).ok_or_else(corrupt_entry)
 }
 
 /// Iterator over an entry's alternating fields and values.
@@ -48,7 +48,7 @@ impl<'e> Iterator for Strings<'e> {
 
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
-        Some(take_string(&mut self.rest).ok_or_else(damaged))
+        Some(take_string(&mut self.rest).ok_or_else(corrupt_entry))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -58,11 +58,11 @@ impl<'e> Iterator for Strings<'e> {
 
 /// Decodes an entry into its ID and its fields and values.
 pub(crate) fn open(mut entry: &[u8]) -> cairn_store::Result<(StreamId, Strings<'_>)> {
-    let id = StreamId::take_from(&mut entry).ok_or_else(damaged)?;
+    let id = StreamId::take_from(&mut entry).ok_or_else(corrupt_entry)?;
     let strings =
-        take_number(&mut entry).and_then(|fields| usize::try_from(fields).ok()?.checked_mul(2));
+        take_varint(&mut entry).and_then(|fields| usize::try_from(fields).ok()?.checked_mul(2));
     // Each string takes at least one length byte.
-    let left = strings.filter(|strings| *strings <= entry.len()).ok_or_else(damaged)?;
+    let left = strings.filter(|strings| *strings <= entry.len()).ok_or_else(corrupt_entry)?;
     Ok((id, Strings { rest: entry, left }))
 }
 

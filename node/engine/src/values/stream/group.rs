@@ -8,25 +8,25 @@
 //! 2, group number, 4, consumer number           the consumer's name
 //! ```
 //!
-//! NACKed entries belong to the reserved consumer number [`NOBODY`].
+//! NACKed entries belong to the reserved consumer number [`NO_CONSUMER`].
 //!
 //! Numbers and IDs use an order-preserving encoding, so a group's elements are contiguous,
 //! consumers sort by name, and pending entry lists (PELs) sort by ID.
 
 use cairn_store::{StoreError, Tree};
 
-use super::bytes::{push_ordered, take_number, take_numbers, written};
+use super::bytes::{encode_varints, push_ordered, take_varint, take_varints};
 use super::id::StreamId;
 
 const GROUPS: u8 = 1;
 const MEMBERS: u8 = 2;
 const CONSUMERS: u8 = 1;
 const PENDING: u8 = 2;
-const OF_CONSUMER: u8 = 3;
+const CONSUMER_PEL: u8 = 3;
 const NAMES: u8 = 4;
 
 /// Reserved consumer number for NACKed entries.
-pub(crate) const NOBODY: u64 = u64::MAX;
+pub(crate) const NO_CONSUMER: u64 = u64::MAX;
 
 /// Maximum size of an element's name and value, excluding group and consumer names.
 pub(crate) const ELEMENT_BYTES_MAX: u64 = 2 + 9 + 9 + 18 + 40;
@@ -43,7 +43,7 @@ pub(crate) struct Group {
     /// The number that the next consumer gets.
     pub(crate) next_consumer: u64,
     pub(crate) pending: u64,
-    /// Number of pending entries that were NACKed and belong to [`NOBODY`].
+    /// Number of pending entries that were NACKed and belong to [`NO_CONSUMER`].
     pub(crate) returned: u64,
 }
 
@@ -71,12 +71,12 @@ pub(crate) struct Pending {
 /// Iteration callback. Returning `false` stops the iteration.
 pub(crate) type Visit<'v, T> = dyn FnMut(T) -> cairn_store::Result<bool> + 'v;
 
-fn damaged() -> StoreError {
+fn corrupt_group() -> StoreError {
     StoreError::corrupt("a group of a stream that does not add up", 0)
 }
 
 /// Returns the name prefix of one section of a group's elements.
-fn within(group: u64, part: u8) -> Vec<u8> {
+fn section_prefix(group: u64, part: u8) -> Vec<u8> {
     let mut name = Vec::with_capacity(40);
     name.push(MEMBERS);
     push_ordered(&mut name, group);
@@ -90,49 +90,49 @@ pub(crate) fn group_name(name: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the name range of all elements under a group's number.
-pub(crate) fn all_within(group: u64) -> [Vec<u8>; 2] {
-    [within(group, 0), within(group, u8::MAX)]
+pub(crate) fn group_range(group: u64) -> [Vec<u8>; 2] {
+    [section_prefix(group, 0), section_prefix(group, u8::MAX)]
 }
 
 pub(crate) fn consumer_name(group: u64, name: &[u8]) -> Vec<u8> {
-    let mut out = within(group, CONSUMERS);
+    let mut out = section_prefix(group, CONSUMERS);
     out.extend_from_slice(name);
     out
 }
 
 pub(crate) fn pending_name(group: u64, id: StreamId) -> Vec<u8> {
-    let mut out = within(group, PENDING);
+    let mut out = section_prefix(group, PENDING);
     id.push_to(&mut out);
     out
 }
 
-pub(crate) fn of_consumer_name(group: u64, consumer: u64, id: StreamId) -> Vec<u8> {
-    let mut out = within(group, OF_CONSUMER);
+pub(crate) fn consumer_pel_name(group: u64, consumer: u64, id: StreamId) -> Vec<u8> {
+    let mut out = section_prefix(group, CONSUMER_PEL);
     push_ordered(&mut out, consumer);
     id.push_to(&mut out);
     out
 }
 
 /// Returns the name range of a consumer's PEL.
-pub(crate) fn all_of_consumer(group: u64, consumer: u64) -> [Vec<u8>; 2] {
-    let first = of_consumer_name(group, consumer, StreamId::MIN);
-    let mut behind = of_consumer_name(group, consumer, StreamId::MAX);
+pub(crate) fn consumer_pel_range(group: u64, consumer: u64) -> [Vec<u8>; 2] {
+    let first = consumer_pel_name(group, consumer, StreamId::MIN);
+    let mut behind = consumer_pel_name(group, consumer, StreamId::MAX);
     behind.push(0);
     [first, behind]
 }
 
 pub(crate) fn number_name(group: u64, consumer: u64) -> Vec<u8> {
-    let mut out = within(group, NAMES);
+    let mut out = section_prefix(group, NAMES);
     push_ordered(&mut out, consumer);
     out
 }
 
 fn read<const N: usize>(bytes: &mut &[u8]) -> cairn_store::Result<[u64; N]> {
-    take_numbers(bytes).ok_or_else(damaged)
+    take_varints(bytes).ok_or_else(corrupt_group)
 }
 
 /// Encodes `None` as 0 and `Some(n)` as `n + 1`. `n` must be below `u64::MAX`.
-fn or_zero(number: Option<u64>) -> u64 {
+fn encode_optional(number: Option<u64>) -> u64 {
     number.map_or(0, |number| number.saturating_add(1))
 }
 
@@ -140,11 +140,11 @@ impl Group {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let Group { number, last, entries_read, consumers, next_consumer, pending, returned } =
             *self;
-        let read = or_zero(entries_read);
+        let read = encode_optional(entries_read);
         let numbers =
             [number, last.ms, last.seq, read, consumers, next_consumer, pending, returned];
         // Omit `returned` if it is 0, to match builds that lack this field.
-        written(&numbers[..numbers.len() - usize::from(returned == 0)])
+        encode_varints(&numbers[..numbers.len() - usize::from(returned == 0)])
     }
 
     fn decode(bytes: &[u8]) -> cairn_store::Result<Group> {
@@ -152,14 +152,14 @@ impl Group {
         let [number, ms, seq, read, consumers, next_consumer, pending] = read(&mut rest)?;
         let (last, entries_read) = (StreamId { ms, seq }, read.checked_sub(1));
         let returned =
-            if rest.is_empty() { 0 } else { take_number(&mut rest).ok_or_else(damaged)? };
+            if rest.is_empty() { 0 } else { take_varint(&mut rest).ok_or_else(corrupt_group)? };
         Ok(Group { number, last, entries_read, consumers, next_consumer, pending, returned })
     }
 }
 
 impl Consumer {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        written(&[self.number, self.seen_ms, or_zero(self.active_ms), self.pending])
+        encode_varints(&[self.number, self.seen_ms, encode_optional(self.active_ms), self.pending])
     }
 
     fn decode(mut bytes: &[u8]) -> cairn_store::Result<Consumer> {
@@ -170,7 +170,7 @@ impl Consumer {
 
 impl Pending {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        written(&[self.consumer, self.delivered_ms, self.deliveries])
+        encode_varints(&[self.consumer, self.delivered_ms, self.deliveries])
     }
 
     fn decode(mut bytes: &[u8]) -> cairn_store::Result<Pending> {
@@ -202,10 +202,10 @@ impl<'a> Groups<'a> {
 
     /// The name of the consumer of that number.
     pub(crate) fn name_of(&self, group: u64, consumer: u64) -> cairn_store::Result<&'a [u8]> {
-        if consumer == NOBODY {
+        if consumer == NO_CONSUMER {
             return Ok(b"");
         }
-        self.0.named(&number_name(group, consumer))?.ok_or_else(damaged)
+        self.0.named(&number_name(group, consumer))?.ok_or_else(corrupt_group)
     }
 
     /// Calls `visit` with the name suffix and value of each element under `prefix`, starting at
@@ -236,7 +236,7 @@ impl<'a> Groups<'a> {
         group: u64,
         visit: &mut Visit<'_, (&'a [u8], Consumer)>,
     ) -> cairn_store::Result<()> {
-        let prefix = within(group, CONSUMERS);
+        let prefix = section_prefix(group, CONSUMERS);
         self.walk(&prefix, &prefix, &mut |name, value| visit((name, Consumer::decode(value)?)))
     }
 
@@ -247,33 +247,36 @@ impl<'a> Groups<'a> {
         from: StreamId,
         visit: &mut Visit<'_, (StreamId, Pending)>,
     ) -> cairn_store::Result<()> {
-        let prefix = within(group, PENDING);
+        let prefix = section_prefix(group, PENDING);
         self.walk(&prefix, &pending_name(group, from), &mut |mut id, value| {
-            visit((StreamId::take_from(&mut id).ok_or_else(damaged)?, Pending::decode(value)?))
+            visit((
+                StreamId::take_from(&mut id).ok_or_else(corrupt_group)?,
+                Pending::decode(value)?,
+            ))
         })
     }
 
     /// Calls `visit` for each ID in a consumer's PEL, starting at `from`.
-    pub(crate) fn each_of_consumer(
+    pub(crate) fn each_consumer_pending(
         &self,
         group: u64,
         consumer: u64,
         from: StreamId,
         visit: &mut Visit<'_, StreamId>,
     ) -> cairn_store::Result<()> {
-        let mut prefix = within(group, OF_CONSUMER);
+        let mut prefix = section_prefix(group, CONSUMER_PEL);
         push_ordered(&mut prefix, consumer);
-        self.walk(&prefix, &of_consumer_name(group, consumer, from), &mut |mut id, _| {
-            visit(StreamId::take_from(&mut id).ok_or_else(damaged)?)
+        self.walk(&prefix, &consumer_pel_name(group, consumer, from), &mut |mut id, _| {
+            visit(StreamId::take_from(&mut id).ok_or_else(corrupt_group)?)
         })
     }
 
     /// The last id that is pending for a group.
     pub(crate) fn last_pending(&self, group: u64) -> cairn_store::Result<Option<StreamId>> {
-        let (prefix, mut last) = (within(group, PENDING), None);
-        self.0.named_from(&within(group, OF_CONSUMER), true, &mut |name, _| {
+        let (prefix, mut last) = (section_prefix(group, PENDING), None);
+        self.0.named_from(&section_prefix(group, CONSUMER_PEL), true, &mut |name, _| {
             if let Some(mut id) = name.strip_prefix(&prefix[..]) {
-                last = Some(StreamId::take_from(&mut id).ok_or_else(damaged)?);
+                last = Some(StreamId::take_from(&mut id).ok_or_else(corrupt_group)?);
             }
             Ok(false)
         })?;
@@ -286,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_comes_back() {
+    fn round_trip() {
         let last = StreamId { ms: u64::MAX, seq: 300 };
         let (number, consumers, next_consumer, pending) = (1 << 40, 2, 3, 4);
         for (entries_read, returned) in [(None, 0), (Some(0), 3), (Some(1 << 50), 0)] {
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_a_group_stands_together() {
+    fn group_elements_are_contiguous() {
         let id = |n| StreamId { ms: n, seq: 0 };
         let names = [
             group_name(b""),
@@ -313,18 +316,18 @@ mod tests {
             consumer_name(1, &[0xff; 9]),
             pending_name(1, id(5)),
             pending_name(1, id(300)),
-            of_consumer_name(1, 0, id(5)),
-            of_consumer_name(1, 0, StreamId::MAX),
-            of_consumer_name(1, 1, id(0)),
+            consumer_pel_name(1, 0, id(5)),
+            consumer_pel_name(1, 0, StreamId::MAX),
+            consumer_pel_name(1, 1, id(0)),
             number_name(1, 0),
             number_name(1, 256),
             consumer_name(2, b"a"),
             consumer_name(256, b"a"),
         ];
         assert!(names.is_sorted());
-        let [from, to] = all_within(1);
+        let [from, to] = group_range(1);
         assert_eq!(names.iter().filter(|name| **name >= from && **name < to).count(), 9);
-        let [from, to] = all_of_consumer(1, 0);
+        let [from, to] = consumer_pel_range(1, 0);
         assert_eq!(names.iter().filter(|name| **name >= from && **name < to).count(), 2);
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct StreamId {
 
 /// An ID argument of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum IdArg {
     /// An explicit ID.
     Id(StreamId),
     /// `ms-*`: the next sequence number for that time.
@@ -42,7 +42,7 @@ impl StreamId {
     }
 
     /// Returns the previous ID, or `None` on underflow.
-    pub(crate) fn before(self) -> Option<StreamId> {
+    pub(crate) fn prev(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
             None => Some(StreamId { ms: self.ms.checked_sub(1)?, seq: u64::MAX }),
@@ -51,9 +51,9 @@ impl StreamId {
 
     /// Parses an ID. The sequence number defaults to `missing`.
     pub(crate) fn parse(text: &[u8], missing: u64) -> Result<StreamId, WireError> {
-        match Asked::parse(text, missing)? {
-            Asked::Id(id) => Ok(id),
-            Asked::Next(_) => Err(INVALID),
+        match IdArg::parse(text, missing)? {
+            IdArg::Id(id) => Ok(id),
+            IdArg::Next(_) => Err(INVALID),
         }
     }
 
@@ -90,9 +90,9 @@ impl StreamId {
     }
 }
 
-impl Asked {
+impl IdArg {
     /// Parses an ID whose sequence number may be `*`.
-    pub(crate) fn parse(text: &[u8], missing: u64) -> Result<Asked, WireError> {
+    pub(crate) fn parse(text: &[u8], missing: u64) -> Result<IdArg, WireError> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(INVALID);
         }
@@ -104,9 +104,9 @@ impl Asked {
         };
         let ms = number(ms).ok_or(INVALID)?;
         match seq {
-            Some(b"*") => Ok(Asked::Next(ms)),
-            Some(seq) => Ok(Asked::Id(StreamId { ms, seq: number(seq).ok_or(INVALID)? })),
-            None => Ok(Asked::Id(StreamId { ms, seq: missing })),
+            Some(b"*") => Ok(IdArg::Next(ms)),
+            Some(seq) => Ok(IdArg::Id(StreamId { ms, seq: number(seq).ok_or(INVALID)? })),
+            None => Ok(IdArg::Id(StreamId { ms, seq: missing })),
         }
     }
 }
@@ -154,7 +154,7 @@ impl RangeEnd {
     /// The last id of a range that ends here.
     pub(crate) fn last(self) -> Result<StreamId, WireError> {
         const REFUSAL: WireError = WireError::Static("ERR invalid end ID for the interval");
-        if self.is_excluded { self.id.before().ok_or(REFUSAL) } else { Ok(self.id) }
+        if self.is_excluded { self.id.prev().ok_or(REFUSAL) } else { Ok(self.id) }
     }
 }
 
@@ -189,11 +189,11 @@ mod tests {
         for (text, wanted) in rows {
             assert_eq!(StreamId::parse(text, 3).ok(), wanted, "{}", text.escape_ascii());
         }
-        assert_eq!(Asked::parse(b"5-*", 0), Ok(Asked::Next(5)));
+        assert_eq!(IdArg::parse(b"5-*", 0), Ok(IdArg::Next(5)));
     }
 
     #[test]
-    fn bytes_stand_in_the_order_of_ids() {
+    fn encoding_preserves_order() {
         let parts = [0, 1, 255, 256, 1 << 40, u64::MAX - 1, u64::MAX];
         let ids: Vec<_> = parts.iter().flat_map(|&ms| parts.map(|seq| id(ms, seq))).collect();
         let bytes = |id: StreamId| {
@@ -210,7 +210,7 @@ mod tests {
     fn neighbours() {
         assert_eq!(id(5, 7).next(), Some(id(5, 8)));
         assert_eq!(id(5, u64::MAX).next(), Some(id(6, 0)));
-        assert_eq!(id(6, 0).before(), Some(id(5, u64::MAX)));
-        assert_eq!((StreamId::MAX.next(), StreamId::MIN.before()), (None, None));
+        assert_eq!(id(6, 0).prev(), Some(id(5, u64::MAX)));
+        assert_eq!((StreamId::MAX.next(), StreamId::MIN.prev()), (None, None));
     }
 }

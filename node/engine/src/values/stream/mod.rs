@@ -6,30 +6,30 @@
 pub(crate) mod bytes;
 pub(crate) mod entry;
 pub(crate) mod group;
+pub(crate) mod group_edit;
 pub(crate) mod id;
-pub(crate) mod ledger;
 pub(crate) mod producers;
 mod progress;
 pub(crate) mod readers;
 pub(crate) mod serial;
 
-use cairn_store::{Edit, Record, STREAM_WORDS, Sought, Store, Tree, Type, Value, View};
+use cairn_store::{Edit, Record, STREAM_WORDS, SeekResult, Store, Tree, Type, Value, View};
 
-use self::bytes::{push_number, take_number};
+use self::bytes::{push_varint, take_varint};
 use self::group::Groups;
 use self::id::StreamId;
 pub(crate) use self::progress::Progress;
-use super::members::{Stop, require};
-use super::packed::{Damage, Packed, PackedBuf};
+use super::members::{EditError, require};
+use super::packed::{Packed, PackedBuf, PackedCorruption};
 use crate::base::failure::Outcome;
-use crate::base::version::FOURTH_ENGINE;
+use crate::base::version::ENGINE_V4;
 
 /// Maximum metadata overhead of a packed stream.
-pub(crate) const TOTALS_BYTES: u64 = 50;
+pub(crate) const STREAM_META_BYTES: u64 = 50;
 
 /// Stream metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Totals {
+pub(crate) struct StreamMeta {
     /// The last generated ID.
     pub(crate) last: StreamId,
     /// Total number of entries ever added.
@@ -41,35 +41,35 @@ pub(crate) struct Totals {
     pub(crate) next_group: u64,
 }
 
-impl Totals {
-    fn of_words(words: [u64; STREAM_WORDS]) -> Totals {
+impl StreamMeta {
+    fn from_words(words: [u64; STREAM_WORDS]) -> StreamMeta {
         let [ms, seq, added, deleted_ms, deleted_seq, groups, next_group] = words;
         let deleted = StreamId { ms: deleted_ms, seq: deleted_seq };
-        Totals { last: StreamId { ms, seq }, added, deleted, groups, next_group }
+        StreamMeta { last: StreamId { ms, seq }, added, deleted, groups, next_group }
     }
 
     fn words(&self) -> [u64; STREAM_WORDS] {
-        let Totals { last, added, deleted, groups, next_group } = *self;
+        let StreamMeta { last, added, deleted, groups, next_group } = *self;
         [last.ms, last.seq, added, deleted.ms, deleted.seq, groups, next_group]
     }
 
     /// Decodes the metadata from the first element of a packed stream.
-    fn unpack(mut bytes: &[u8], last: StreamId, len: u64) -> Option<Totals> {
+    fn unpack(mut bytes: &[u8], last: StreamId, len: u64) -> Option<StreamMeta> {
         if bytes.is_empty() {
-            return Some(Totals { last, added: len, ..Totals::default() });
+            return Some(StreamMeta { last, added: len, ..StreamMeta::default() });
         }
-        let mut next = || take_number(&mut bytes);
+        let mut next = || take_varint(&mut bytes);
         let last = StreamId { ms: next()?, seq: next()? };
         let added = next()?;
         let deleted = StreamId { ms: next()?, seq: next()? };
-        Some(Totals { last, added, deleted, ..Totals::default() })
+        Some(StreamMeta { last, added, deleted, ..StreamMeta::default() })
     }
 
     /// Encodes the first element of a packed stream that has `len` entries, ending with ID `last`.
     fn pack(&self, last: StreamId, len: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        if *self != (Totals { last, added: len, ..Totals::default() }) {
-            self.words()[..5].iter().for_each(|word| push_number(&mut out, *word));
+        if *self != (StreamMeta { last, added: len, ..StreamMeta::default() }) {
+            self.words()[..5].iter().for_each(|word| push_varint(&mut out, *word));
         }
         out
     }
@@ -99,18 +99,18 @@ impl<'a> Stream<'a> {
         }
     }
 
-    pub(crate) fn totals(&self) -> cairn_store::Result<Totals> {
+    pub(crate) fn metadata(&self) -> cairn_store::Result<StreamMeta> {
         let packed = match self {
-            Stream::Tree(tree) => return Ok(Totals::of_words(tree.words()?)),
+            Stream::Tree(tree) => return Ok(StreamMeta::from_words(tree.words()?)),
             Stream::Packed(packed) => packed,
         };
         let mut entries = packed.iter();
-        let first = entries.next().unwrap_or(Err(entries.damage()))?;
+        let first = entries.next().unwrap_or(Err(entries.corruption()))?;
         let last = match entries.last() {
             Some(entry) => entry::id_of(entry?)?,
             None => StreamId::default(),
         };
-        Ok(Totals::unpack(first, last, self.len()).ok_or_else(|| packed.iter().damage())?)
+        Ok(StreamMeta::unpack(first, last, self.len()).ok_or_else(|| packed.iter().corruption())?)
     }
 
     /// Returns the consumer groups, or `None` for a packed stream, which has none.
@@ -122,7 +122,7 @@ impl<'a> Stream<'a> {
     }
 
     /// Finds the first entry whose ID is at least `id`.
-    pub(crate) fn seek(&self, id: StreamId) -> cairn_store::Result<Sought> {
+    pub(crate) fn seek(&self, id: StreamId) -> cairn_store::Result<SeekResult> {
         match self {
             Stream::Tree(tree) => tree.seek(|entry| Ok(entry::id_of(entry)?.cmp(&id))),
             Stream::Packed(packed) => {
@@ -130,11 +130,11 @@ impl<'a> Stream<'a> {
                 for entry in packed.iter().skip(1) {
                     let found = entry::id_of(entry?)?;
                     if found >= id {
-                        return Ok(Sought { place, is_there: found == id });
+                        return Ok(SeekResult { place, is_there: found == id });
                     }
                     place += 1;
                 }
-                Ok(Sought { place, is_there: false })
+                Ok(SeekResult { place, is_there: false })
             }
         }
     }
@@ -160,7 +160,7 @@ impl<'a> Stream<'a> {
             Stream::Tree(tree) => return tree.elements(from, reverse, &mut show),
             Stream::Packed(packed) => packed,
         };
-        let entries: Vec<&[u8]> = packed.iter().skip(1).collect::<Result<_, Damage>>()?;
+        let entries: Vec<&[u8]> = packed.iter().skip(1).collect::<Result<_, PackedCorruption>>()?;
         let from = from as usize;
         let mut shown: Box<dyn Iterator<Item = &&[u8]>> = match reverse {
             false => Box::new(entries[from..].iter()),
@@ -190,7 +190,7 @@ pub(crate) enum StreamEdit<'e, 's> {
 
 impl StreamEdit<'_, '_> {
     /// Returns a read-only view of the current state.
-    pub(crate) fn stream(&self) -> Result<Stream<'_>, Stop> {
+    pub(crate) fn stream(&self) -> Result<Stream<'_>, EditError> {
         Ok(match self {
             StreamEdit::Packed(buf) => Stream::Packed(buf.view()),
             StreamEdit::Tree(edit) => Stream::Tree(edit.tree()?),
@@ -199,26 +199,26 @@ impl StreamEdit<'_, '_> {
 
     /// Returns the consumer groups. Fails with `Outgrown` if the stream is packed, which forces
     /// conversion to a tree.
-    pub(crate) fn groups(&self) -> Result<Groups<'_>, Stop> {
-        self.stream()?.groups().ok_or(Stop::Outgrown)
+    pub(crate) fn groups(&self) -> Result<Groups<'_>, EditError> {
+        self.stream()?.groups().ok_or(EditError::Outgrown)
     }
 
     /// Appends an entry.
-    pub(crate) fn push(&mut self, entry: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn push(&mut self, entry: &[u8]) -> Result<(), EditError> {
         match self {
             StreamEdit::Packed(buf) => match buf.push(entry) {
                 true => Ok(()),
-                false => Err(Stop::Outgrown),
+                false => Err(EditError::Outgrown),
             },
             StreamEdit::Tree(edit) => Ok(edit.list_push_back(entry)?),
         }
     }
 
     /// Removes `count` entries starting at index `from`.
-    pub(crate) fn remove(&mut self, from: u64, count: u64) -> Result<(), Stop> {
+    pub(crate) fn remove(&mut self, from: u64, count: u64) -> Result<(), EditError> {
         match self {
             StreamEdit::Packed(buf) => {
-                let spot = buf.spot(1 + from as usize)?;
+                let spot = buf.offset_of(1 + from as usize)?;
                 Ok(buf.remove(spot, count as usize)?)
             }
             StreamEdit::Tree(edit) => Ok(edit.list_remove(from, count)?),
@@ -226,7 +226,7 @@ impl StreamEdit<'_, '_> {
     }
 
     /// Removes the entries at the given ascending indexes.
-    pub(crate) fn remove_each(&mut self, places: &[u64]) -> Result<(), Stop> {
+    pub(crate) fn remove_each(&mut self, places: &[u64]) -> Result<(), EditError> {
         match self {
             StreamEdit::Packed(_) => places.iter().rev().try_for_each(|&at| self.remove(at, 1)),
             StreamEdit::Tree(edit) => Ok(edit.list_remove_each(places)?),
@@ -234,7 +234,7 @@ impl StreamEdit<'_, '_> {
     }
 
     /// Stores the metadata. Call this last, since the packed encoding depends on the entries.
-    pub(crate) fn set_totals(&mut self, totals: Totals) -> Result<(), Stop> {
+    pub(crate) fn set_metadata(&mut self, totals: StreamMeta) -> Result<(), EditError> {
         let buf = match self {
             StreamEdit::Packed(buf) => buf,
             StreamEdit::Tree(edit) => return Ok(edit.set_words(totals.words())?),
@@ -244,57 +244,61 @@ impl StreamEdit<'_, '_> {
             Some(entry) => entry::id_of(entry?)?,
             None => StreamId::default(),
         };
-        let spot = buf.spot(0)?;
+        let spot = buf.offset_of(0)?;
         match buf.replace(spot, &totals.pack(last, len))? {
             true => Ok(()),
-            false => Err(Stop::Outgrown),
+            false => Err(EditError::Outgrown),
         }
     }
 
     /// Applies the name length check of engine versions before 4, which count the internal prefix
     /// against the limit.
-    pub(crate) fn check_as_before(&self, version: u16, name: &[u8]) -> Result<(), Stop> {
-        if version < FOURTH_ENGINE && matches!(self, StreamEdit::Tree(_)) {
+    pub(crate) fn check_legacy_name_limit(
+        &self,
+        version: u16,
+        name: &[u8],
+    ) -> Result<(), EditError> {
+        if version < ENGINE_V4 && matches!(self, StreamEdit::Tree(_)) {
             Store::check_name(name)?;
         }
         Ok(())
     }
 
     /// Sets a named element. Returns whether it is new.
-    pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool, EditError> {
         match self {
-            StreamEdit::Packed(_) => Err(Stop::Outgrown),
+            StreamEdit::Packed(_) => Err(EditError::Outgrown),
             StreamEdit::Tree(edit) => Ok(edit.put_named(name, value)?),
         }
     }
 
     /// Inserts a named element unless it exists. Returns whether it was inserted.
-    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) -> Result<bool, EditError> {
         match self {
-            StreamEdit::Packed(_) => Err(Stop::Outgrown),
+            StreamEdit::Packed(_) => Err(EditError::Outgrown),
             StreamEdit::Tree(edit) => Ok(edit.add_named(name, value)?),
         }
     }
 
     /// Records that the stream holds data that older builds do not understand.
-    pub(crate) fn note_newer(&mut self) {
+    pub(crate) fn mark_newer_format(&mut self) {
         if let StreamEdit::Tree(edit) = self {
-            edit.note_newer_stream();
+            edit.mark_newer_stream();
         }
     }
 
     /// Removes a named element. Returns whether it existed.
-    pub(crate) fn take(&mut self, name: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn remove_named(&mut self, name: &[u8]) -> Result<bool, EditError> {
         match self {
-            StreamEdit::Packed(_) => Err(Stop::Outgrown),
+            StreamEdit::Packed(_) => Err(EditError::Outgrown),
             StreamEdit::Tree(edit) => Ok(edit.remove_named(name)?),
         }
     }
 
     /// Removes the named elements in `from..to`.
-    pub(crate) fn take_between(&mut self, [from, to]: [Vec<u8>; 2]) -> Result<(), Stop> {
+    pub(crate) fn remove_named_range(&mut self, [from, to]: [Vec<u8>; 2]) -> Result<(), EditError> {
         match self {
-            StreamEdit::Packed(_) => Err(Stop::Outgrown),
+            StreamEdit::Packed(_) => Err(EditError::Outgrown),
             StreamEdit::Tree(edit) => Ok(edit.remove_named_between(&from, &to)?),
         }
     }
@@ -309,7 +313,7 @@ pub(crate) fn empty() -> PackedBuf {
 
 /// Converts a packed stream to tree form.
 pub(crate) fn move_to_tree(buf: &PackedBuf, edit: &mut Edit<'_>) -> Outcome {
-    edit.set_words(Stream::Packed(buf.view()).totals()?.words())?;
+    edit.set_words(Stream::Packed(buf.view()).metadata()?.words())?;
     for entry in buf.view().iter().skip(1) {
         edit.list_push_back(entry?)?;
     }

@@ -14,12 +14,12 @@ use cairn_store::{Store, StoreError, Tree};
 use ring::digest::{Context, Digest, SHA256};
 
 use super::StreamEdit;
-use super::bytes::{push_ordered, take_numbers, written};
+use super::bytes::{encode_varints, push_ordered, take_varints};
 use super::id::StreamId;
-use crate::values::members::Stop;
+use crate::values::members::EditError;
 
 const PRODUCERS: u8 = 3;
-const WHOLE: u8 = 0;
+const HEADER: u8 = 0;
 const NAMES: u8 = 1;
 const IDS: u8 = 2;
 const BY_ID: u8 = 1;
@@ -34,7 +34,7 @@ const ID_ELEMENTS: u64 = 4;
 /// Maximum IDs evicted per new ID, both from its producer and from one other. Expired IDs are thus
 /// removed incrementally, and a producer that returns after a pause does not pay for all of its own
 /// at once.
-const FORGOTTEN: u64 = 2;
+const EVICTIONS_PER_ID: u64 = 2;
 
 /// Returns the maximum accounted size of one more ID.
 pub(crate) fn cost_of_id() -> u64 {
@@ -43,18 +43,18 @@ pub(crate) fn cost_of_id() -> u64 {
 
 /// How long idempotency IDs are retained, and how many per producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Memory {
+pub(crate) struct DedupLimits {
     pub(crate) duration_s: u64,
     pub(crate) ids_max: u64,
 }
 
 /// Redis's defaults.
-const MEMORY: Memory = Memory { duration_s: 100, ids_max: 100 };
+const DEFAULT_LIMITS: DedupLimits = DedupLimits { duration_s: 100, ids_max: 100 };
 
 /// A stream's deduplication settings and counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Producers {
-    pub(crate) memory: Memory,
+    pub(crate) memory: DedupLimits,
     /// Total number of IDs ever added.
     pub(crate) added: u64,
     /// Number of duplicates detected.
@@ -72,28 +72,28 @@ struct Producer {
 
 /// Counts of the currently tracked producers and IDs.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Tracked {
+pub(crate) struct TrackedCounts {
     pub(crate) producers: u64,
     pub(crate) ids: u64,
 }
 
 /// A producer name and the idempotency ID that it gave an entry.
 #[derive(Debug)]
-pub(crate) struct Sent {
+pub(crate) struct IdempotencyKey {
     producer: Vec<u8>,
     id: Vec<u8>,
 }
 
-impl Sent {
-    pub(crate) fn new(producer: &[u8], id: &[u8]) -> Sent {
-        Sent { producer: short(producer), id: short(id) }
+impl IdempotencyKey {
+    pub(crate) fn new(producer: &[u8], id: &[u8]) -> IdempotencyKey {
+        IdempotencyKey { producer: stored_name(producer), id: stored_name(id) }
     }
 
     /// Derives the ID from the entry's field-value pairs, regardless of their order.
     pub(crate) fn with_content<'a>(
         producer: &[u8],
         fields: impl Iterator<Item = &'a [u8]>,
-    ) -> Sent {
+    ) -> IdempotencyKey {
         let fields: Vec<&[u8]> = fields.collect();
         let mut pairs: Vec<&[&[u8]]> = fields.chunks(2).collect();
         pairs.sort_unstable();
@@ -102,12 +102,12 @@ impl Sent {
             context.update(&(text.len() as u64).to_le_bytes());
             context.update(text);
         }
-        Sent { producer: short(producer), id: by_digest(context.finish()) }
+        IdempotencyKey { producer: stored_name(producer), id: by_digest(context.finish()) }
     }
 }
 
 /// Returns the stored form of a name: a tag, then the name or its digest.
-fn short(name: &[u8]) -> Vec<u8> {
+fn stored_name(name: &[u8]) -> Vec<u8> {
     match name.len() <= NAME_BYTES {
         true => [&[0], name].concat(),
         false => by_digest(ring::digest::digest(&SHA256, name)),
@@ -122,7 +122,7 @@ fn producer_name(name: &[u8]) -> Vec<u8> {
     [&[PRODUCERS, NAMES], name].concat()
 }
 
-fn within(producer: u64, part: u8) -> Vec<u8> {
+fn section_prefix(producer: u64, part: u8) -> Vec<u8> {
     let mut name = vec![PRODUCERS, IDS];
     push_ordered(&mut name, producer);
     name.push(part);
@@ -130,24 +130,24 @@ fn within(producer: u64, part: u8) -> Vec<u8> {
 }
 
 fn id_name(producer: u64, id: &[u8]) -> Vec<u8> {
-    let mut name = within(producer, BY_ID);
+    let mut name = section_prefix(producer, BY_ID);
     name.extend_from_slice(id);
     name
 }
 
 fn age_name(producer: u64, place: u64) -> Vec<u8> {
-    let mut name = within(producer, BY_AGE);
+    let mut name = section_prefix(producer, BY_AGE);
     push_ordered(&mut name, place);
     name
 }
 
 fn read<const N: usize>(bytes: &mut &[u8]) -> cairn_store::Result<[u64; N]> {
-    take_numbers(bytes)
+    take_varints(bytes)
         .ok_or_else(|| StoreError::corrupt("a producer of a stream that does not add up", 0))
 }
 
 /// Calls `visit` for each producer.
-fn each(
+fn for_each_producer(
     tree: Tree<'_>,
     visit: &mut dyn FnMut(Producer) -> cairn_store::Result<()>,
 ) -> cairn_store::Result<()> {
@@ -161,8 +161,8 @@ fn each(
     })
 }
 
-impl Memory {
-    fn has_forgotten(self, came_ms: u64, now_ms: u64) -> bool {
+impl DedupLimits {
+    fn is_expired(self, came_ms: u64, now_ms: u64) -> bool {
         now_ms.saturating_sub(came_ms) >= self.duration_s * 1000
     }
 }
@@ -174,23 +174,28 @@ impl Producer {
     }
 
     fn encode(self) -> Vec<u8> {
-        written(&[self.number, self.first, self.behind])
+        encode_varints(&[self.number, self.first, self.behind])
     }
 
     /// Returns the arrival time and the ID at sequence number `place`.
-    fn aged<'a>(self, tree: Tree<'a>, place: u64) -> cairn_store::Result<Option<(u64, &'a [u8])>> {
+    fn id_at<'a>(self, tree: Tree<'a>, place: u64) -> cairn_store::Result<Option<(u64, &'a [u8])>> {
         let Some(mut value) = tree.named(&age_name(self.number, place))? else { return Ok(None) };
         let [came_ms] = read(&mut value)?;
         Ok(Some((came_ms, value)))
     }
 
     /// Returns the sequence number of the first unexpired ID.
-    fn first_known(self, tree: Tree<'_>, memory: Memory, now_ms: u64) -> cairn_store::Result<u64> {
+    fn first_unexpired(
+        self,
+        tree: Tree<'_>,
+        memory: DedupLimits,
+        now_ms: u64,
+    ) -> cairn_store::Result<u64> {
         let (mut first, mut behind) = (self.first, self.behind);
         while first < behind {
             let middle = first + (behind - first) / 2;
-            match self.aged(tree, middle)? {
-                Some((came_ms, _)) if !memory.has_forgotten(came_ms, now_ms) => behind = middle,
+            match self.id_at(tree, middle)? {
+                Some((came_ms, _)) if !memory.is_expired(came_ms, now_ms) => behind = middle,
                 _ => first = middle + 1,
             }
         }
@@ -198,26 +203,26 @@ impl Producer {
     }
 
     /// Evicts a few IDs that are expired or over the limit.
-    fn forget(
+    fn evict(
         &mut self,
         edit: &mut StreamEdit<'_, '_>,
-        memory: Memory,
+        memory: DedupLimits,
         ids_max: u64,
         now_ms: u64,
-    ) -> Result<(), Stop> {
-        for _ in 0..FORGOTTEN {
+    ) -> Result<(), EditError> {
+        for _ in 0..EVICTIONS_PER_ID {
             let tree = edit.groups()?.0;
-            let Some((came_ms, id)) = self.aged(tree, self.first)? else { break };
-            if self.behind - self.first < ids_max && !memory.has_forgotten(came_ms, now_ms) {
+            let Some((came_ms, id)) = self.id_at(tree, self.first)? else { break };
+            if self.behind - self.first < ids_max && !memory.is_expired(came_ms, now_ms) {
                 break;
             }
             let id = id_name(self.number, id);
             // If the ID was added again later, its element belongs to that later use.
             let place = tree.named(&id)?.map(|mut value| read::<1>(&mut value)).transpose()?;
             if place == Some([self.first]) {
-                edit.take(&id)?;
+                edit.remove_named(&id)?;
             }
-            edit.take(&age_name(self.number, self.first))?;
+            edit.remove_named(&age_name(self.number, self.first))?;
             self.first += 1;
         }
         Ok(())
@@ -227,26 +232,30 @@ impl Producer {
 impl Producers {
     /// Loads the state from a stream in tree form.
     pub(crate) fn of(tree: Tree<'_>) -> cairn_store::Result<Producers> {
-        let Some(mut value) = tree.named(&[PRODUCERS, WHOLE])? else {
+        let Some(mut value) = tree.named(&[PRODUCERS, HEADER])? else {
             return Ok(Producers::default());
         };
         let [duration_s, ids_max, added, repeated, next_number] = read(&mut value)?;
-        let memory = Memory { duration_s, ids_max };
+        let memory = DedupLimits { duration_s, ids_max };
         Ok(Producers { memory, added, repeated, next_number })
     }
 
-    fn put(&self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
+    fn put(&self, edit: &mut StreamEdit<'_, '_>) -> Result<(), EditError> {
         let Producers { memory, added, repeated, next_number } = *self;
         let numbers = [memory.duration_s, memory.ids_max, added, repeated, next_number];
-        edit.put(&[PRODUCERS, WHOLE], &written(&numbers))?;
+        edit.put(&[PRODUCERS, HEADER], &encode_varints(&numbers))?;
         Ok(())
     }
 
     /// Counts the unexpired IDs and their producers.
-    pub(crate) fn tracked(&self, tree: Tree<'_>, now_ms: u64) -> cairn_store::Result<Tracked> {
-        let mut tracked = Tracked::default();
-        each(tree, &mut |producer| {
-            let ids = producer.behind - producer.first_known(tree, self.memory, now_ms)?;
+    pub(crate) fn tracked(
+        &self,
+        tree: Tree<'_>,
+        now_ms: u64,
+    ) -> cairn_store::Result<TrackedCounts> {
+        let mut tracked = TrackedCounts::default();
+        for_each_producer(tree, &mut |producer| {
+            let ids = producer.behind - producer.first_unexpired(tree, self.memory, now_ms)?;
             tracked.producers += u64::from(ids > 0);
             tracked.ids += ids;
             Ok(())
@@ -257,7 +266,7 @@ impl Producers {
     /// Counts the stored IDs, including expired ones.
     pub(crate) fn stored(tree: Tree<'_>) -> cairn_store::Result<u64> {
         let mut ids = 0;
-        each(tree, &mut |producer| {
+        for_each_producer(tree, &mut |producer| {
             ids += producer.behind - producer.first;
             Ok(())
         })?;
@@ -265,12 +274,12 @@ impl Producers {
     }
 
     /// Records an entry from a producer. For a duplicate, returns the ID of the original entry.
-    pub(crate) fn note(
+    pub(crate) fn deduplicate(
         edit: &mut StreamEdit<'_, '_>,
-        sent: &Sent,
+        sent: &IdempotencyKey,
         entry: StreamId,
         now_ms: u64,
-    ) -> Result<Option<StreamId>, Stop> {
+    ) -> Result<Option<StreamId>, EditError> {
         let tree = edit.groups()?.0;
         let mut all = Producers::of(tree)?;
         let name = producer_name(&sent.producer);
@@ -280,34 +289,34 @@ impl Producers {
         let id = id_name(producer.number, &sent.id);
         if let Some(mut value) = tree.named(&id)? {
             let [_, came_ms, ms, seq] = read(&mut value)?;
-            if !all.memory.has_forgotten(came_ms, now_ms) {
+            if !all.memory.is_expired(came_ms, now_ms) {
                 all.repeated += 1;
                 all.put(edit)?;
                 return Ok(Some(StreamId { ms, seq }));
             }
         }
-        producer.forget(edit, all.memory, all.memory.ids_max, now_ms)?;
+        producer.evict(edit, all.memory, all.memory.ids_max, now_ms)?;
         let place = producer.behind;
         producer.behind += 1;
-        edit.put(&id, &written(&[place, now_ms, entry.ms, entry.seq]))?;
-        let aged = [written(&[now_ms]), sent.id.clone()].concat();
+        edit.put(&id, &encode_varints(&[place, now_ms, entry.ms, entry.seq]))?;
+        let aged = [encode_varints(&[now_ms]), sent.id.clone()].concat();
         edit.put(&age_name(producer.number, place), &aged)?;
         edit.put(&name, &producer.encode())?;
         all.next_number += u64::from(known.is_none());
         all.added += 1;
         all.put(edit)?;
-        all.forget_next(edit, name, now_ms)?;
+        all.evict_from_next(edit, name, now_ms)?;
         Ok(None)
     }
 
     /// Evicts expired IDs of the producer that follows `after`, so that idle producers are
     /// eventually removed.
-    fn forget_next(
+    fn evict_from_next(
         &self,
         edit: &mut StreamEdit<'_, '_>,
         mut after: Vec<u8>,
         now_ms: u64,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), EditError> {
         let tree = edit.groups()?.0;
         let (names, own) = (producer_name(&[]), after.clone());
         let behind = |from: &[u8]| {
@@ -327,9 +336,9 @@ impl Producers {
         };
         let Some((name, mut next)) = next.filter(|(name, _)| *name != own) else { return Ok(()) };
         let before = next.first;
-        next.forget(edit, self.memory, u64::MAX, now_ms)?;
+        next.evict(edit, self.memory, u64::MAX, now_ms)?;
         if next.first == next.behind {
-            edit.take(&name)?;
+            edit.remove_named(&name)?;
         } else if next.first != before {
             edit.put(&name, &next.encode())?;
         }
@@ -337,19 +346,19 @@ impl Producers {
     }
 
     /// Sets the retention limits. Changing either one clears all tracked IDs.
-    pub(crate) fn set_memory(
+    pub(crate) fn set_limits(
         edit: &mut StreamEdit<'_, '_>,
         duration_s: Option<u64>,
         ids_max: Option<u64>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), EditError> {
         let mut all = Producers::of(edit.groups()?.0)?;
         let before = all.memory;
-        all.memory = Memory {
+        all.memory = DedupLimits {
             duration_s: duration_s.unwrap_or(before.duration_s),
             ids_max: ids_max.unwrap_or(before.ids_max),
         };
         if all.memory != before {
-            edit.take_between([vec![PRODUCERS, NAMES], vec![PRODUCERS + 1]])?;
+            edit.remove_named_range([vec![PRODUCERS, NAMES], vec![PRODUCERS + 1]])?;
         }
         all.put(edit)
     }
@@ -357,6 +366,6 @@ impl Producers {
 
 impl Default for Producers {
     fn default() -> Producers {
-        Producers { memory: MEMORY, added: 0, repeated: 0, next_number: 0 }
+        Producers { memory: DEFAULT_LIMITS, added: 0, repeated: 0, next_number: 0 }
     }
 }

@@ -2,23 +2,23 @@
 
 use super::group::Group;
 use super::id::StreamId;
-use super::{Stream, Totals};
+use super::{Stream, StreamMeta};
 
 /// First engine version in which `entries-read` is capped at the number of entries added, and is
 /// recomputed if unread entries were trimmed.
-const NO_MORE_THAN_ADDED: u16 = 3;
+const ENTRIES_READ_CAP_VERSION: u16 = 3;
 
 /// The stream state needed to compute `entries-read` and `lag`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Progress {
-    totals: Totals,
+    totals: StreamMeta,
     len: u64,
     first: StreamId,
 }
 
 impl Progress {
     pub(crate) fn of(stream: &Stream<'_>) -> cairn_store::Result<Progress> {
-        let (totals, first) = (stream.totals()?, stream.id_at(0)?.unwrap_or_default());
+        let (totals, first) = (stream.metadata()?, stream.id_at(0)?.unwrap_or_default());
         Ok(Progress { totals, len: stream.len(), first })
     }
 
@@ -29,7 +29,7 @@ impl Progress {
 
     /// Returns the number of entries added up to and including `id`, or `None` if unknown.
     pub(crate) fn entries_up_to(&self, id: StreamId) -> Option<u64> {
-        let Progress { totals: Totals { last, added, .. }, len, first } = *self;
+        let Progress { totals: StreamMeta { last, added, .. }, len, first } = *self;
         let is_gapless = self.is_gapless();
         match () {
             () if added == 0 => Some(0),
@@ -47,13 +47,13 @@ impl Progress {
     }
 
     /// Caps a client-supplied `entries-read` at the number of entries added. Engine versions before
-    /// [`NO_MORE_THAN_ADDED`] accept any value.
-    pub(crate) fn read_by_word(
-        totals: &Totals,
+    /// [`ENTRIES_READ_CAP_VERSION`] accept any value.
+    pub(crate) fn cap_entries_read(
+        totals: &StreamMeta,
         said: Option<u64>,
         engine_version: u16,
     ) -> Option<u64> {
-        match engine_version < NO_MORE_THAN_ADDED {
+        match engine_version < ENTRIES_READ_CAP_VERSION {
             true => said,
             false => said.map(|read| read.min(totals.added)),
         }
@@ -67,7 +67,7 @@ impl Progress {
         engine_version: u16,
     ) -> Option<u64> {
         // If unread entries were trimmed, the counter must be recomputed rather than incremented.
-        let has_passed_some = engine_version >= NO_MORE_THAN_ADDED && group.last < self.first;
+        let has_passed_some = engine_version >= ENTRIES_READ_CAP_VERSION && group.last < self.first;
         match group.entries_read {
             Some(read) if !self.has_gap_from(id) && !has_passed_some => Some(read.wrapping_add(1)),
             known if self.totals.added == 0 => known,
@@ -77,7 +77,7 @@ impl Progress {
 
     /// Returns the index of the last entry that a group has read, assuming that its counter is
     /// right and no later entry was deleted.
-    pub(crate) fn likely_place(&self, group: &Group) -> Option<u64> {
+    pub(crate) fn estimate_last_read_index(&self, group: &Group) -> Option<u64> {
         let unread = self.totals.added.checked_sub(group.entries_read?)?;
         self.len.checked_sub(unread)?.checked_sub(1)
     }

@@ -1,27 +1,27 @@
 //! Checks and removes references to entries across all consumer groups of a stream.
 
 use super::group::{Group, Groups};
+use super::group_edit::GroupEdit;
 use super::id::StreamId;
-use super::ledger::Ledger;
 use super::{Stream, StreamEdit};
-use crate::values::members::Stop;
+use crate::values::members::EditError;
 
 /// All groups of a stream, loaded for acknowledgement checks.
-pub(crate) struct Readers<'a>(Option<(Groups<'a>, Vec<Group>)>);
+pub(crate) struct AckChecker<'a>(Option<(Groups<'a>, Vec<Group>)>);
 
-impl<'a> Readers<'a> {
-    pub(crate) fn of(stream: &Stream<'a>) -> cairn_store::Result<Readers<'a>> {
-        let Some(groups) = stream.groups() else { return Ok(Readers(None)) };
+impl<'a> AckChecker<'a> {
+    pub(crate) fn of(stream: &Stream<'a>) -> cairn_store::Result<AckChecker<'a>> {
+        let Some(groups) = stream.groups() else { return Ok(AckChecker(None)) };
         let mut all = Vec::new();
         groups.each_group(&mut |(_, group)| {
             all.push(group);
             Ok(true)
         })?;
-        Ok(Readers(Some((groups, all))))
+        Ok(AckChecker(Some((groups, all))))
     }
 
     /// Whether every group has read and acknowledged the entry.
-    pub(crate) fn have_done_with(&self, id: StreamId) -> cairn_store::Result<bool> {
+    pub(crate) fn is_acked_by_all(&self, id: StreamId) -> cairn_store::Result<bool> {
         let Some((groups, all)) = &self.0 else { return Ok(true) };
         for group in all {
             if id > group.last || groups.pending(group.number, id)?.is_some() {
@@ -33,7 +33,10 @@ impl<'a> Readers<'a> {
 }
 
 /// Removes `ids` from the PELs of all groups. Returns whether any was pending.
-pub(crate) fn forget(edit: &mut StreamEdit<'_, '_>, ids: &[StreamId]) -> Result<bool, Stop> {
+pub(crate) fn remove_from_pels(
+    edit: &mut StreamEdit<'_, '_>,
+    ids: &[StreamId],
+) -> Result<bool, EditError> {
     let mut names = Vec::new();
     if let Some(groups) = edit.stream()?.groups() {
         groups.each_group(&mut |(name, group)| {
@@ -45,7 +48,7 @@ pub(crate) fn forget(edit: &mut StreamEdit<'_, '_>, ids: &[StreamId]) -> Result<
     }
     let mut has_changed = false;
     for name in &names {
-        let Some(mut ledger) = Ledger::open(edit, name)? else { continue };
+        let Some(mut ledger) = GroupEdit::open(edit, name)? else { continue };
         let before = ledger.group.pending;
         for id in ids {
             if let Some(pending) = ledger.pending(*id)? {

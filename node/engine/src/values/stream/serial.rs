@@ -1,17 +1,17 @@
 //! Converts streams to and from the RDB format.
 
 use super::group::{
-    self, Consumer, Group, Groups, Pending, consumer_name, group_name, number_name,
-    of_consumer_name, pending_name,
+    self, Consumer, Group, Groups, Pending, consumer_name, consumer_pel_name, group_name,
+    number_name, pending_name,
 };
 use super::id::StreamId;
 use super::producers::Producers;
-use super::{Progress, Stream, StreamEdit, Totals, entry};
+use super::{Progress, Stream, StreamEdit, StreamMeta, entry};
 use crate::base::failure::{Failure, Outcome};
-use crate::values::members::Stop;
-use crate::values::rdb::newer::{NOBODY, STREAM_WITH_RETURNS};
-use crate::values::rdb::stream::{Nodes, raw_bytes};
-use crate::values::rdb::{EntriesRead, EntryId, Refused, StreamPart, Target, write};
+use crate::values::members::EditError;
+use crate::values::rdb::newer::{PLACEHOLDER_CONSUMER, STREAM_WITH_NACKS};
+use crate::values::rdb::stream::{NodeWriter, encode_raw_id};
+use crate::values::rdb::{EntriesRead, EntryId, RdbError, StreamPart, Target, write};
 
 /// Largest entry that Redis can load: the maximum listpack size.
 const ENTRY_BYTES_MAX: u64 = 1 << 30;
@@ -33,7 +33,7 @@ fn push_lengths(out: &mut Vec<u8>, numbers: &[u64]) {
 }
 
 /// An RDB-encoded stream.
-pub(crate) struct Written {
+pub(crate) struct SerializedStream {
     pub(crate) kind: u8,
     /// The bytes after the type byte.
     pub(crate) bytes: Vec<u8>,
@@ -41,8 +41,8 @@ pub(crate) struct Written {
     pub(crate) is_specific: bool,
 }
 
-pub(crate) fn written(stream: &Stream<'_>, target: Target) -> Outcome<Written> {
-    let (mut nodes, mut is_too_long) = (Nodes::new(target), false);
+pub(crate) fn serialize_stream(stream: &Stream<'_>, target: Target) -> Outcome<SerializedStream> {
+    let (mut nodes, mut is_too_long) = (NodeWriter::new(target), false);
     stream.walk(0, u64::MAX, false, &mut |value| {
         is_too_long = value.len() > ENTRY_BYTES_MAX;
         if is_too_long {
@@ -61,16 +61,16 @@ pub(crate) fn written(stream: &Stream<'_>, target: Target) -> Outcome<Written> {
     }
     let is_specific = nodes.is_ambiguous();
     let kind =
-        if is_specific && target == Target::Redis { STREAM_WITH_RETURNS } else { write::STREAM };
+        if is_specific && target == Target::Redis { STREAM_WITH_NACKS } else { write::STREAM };
     let mut out = nodes.finish();
-    let Totals { last, added, deleted, groups: count, .. } = stream.totals()?;
+    let StreamMeta { last, added, deleted, groups: count, .. } = stream.metadata()?;
     let first = stream.id_at(0)?.unwrap_or_default();
     push_lengths(&mut out, &[stream.len(), last.ms, last.seq, first.ms, first.seq]);
     push_lengths(&mut out, &[deleted.ms, deleted.seq, added, count]);
     if let Some(groups) = stream.groups() {
         groups.each_group(&mut |(name, group)| {
             push_group(&groups, (name, &group), kind, &mut out)?;
-            if kind == STREAM_WITH_RETURNS {
+            if kind == STREAM_WITH_NACKS {
                 // The NACK list is empty, since those entries are written under a placeholder
                 // consumer.
                 push_lengths(&mut out, &[0]);
@@ -78,12 +78,12 @@ pub(crate) fn written(stream: &Stream<'_>, target: Target) -> Outcome<Written> {
             Ok(true)
         })?;
     }
-    if kind == STREAM_WITH_RETURNS {
+    if kind == STREAM_WITH_NACKS {
         // Producers are omitted, as in the older RDB type.
         let memory = Producers::default().memory;
         push_lengths(&mut out, &[memory.duration_s, memory.ids_max, 0, 0, 0]);
     }
-    Ok(Written { kind, bytes: out, is_specific })
+    Ok(SerializedStream { kind, bytes: out, is_specific })
 }
 
 fn push_group(
@@ -96,7 +96,7 @@ fn push_group(
     push_lengths(out, &[group.last.ms, group.last.seq, group.entries_read.unwrap_or(u64::MAX)]);
     push_lengths(out, &[group.pending]);
     groups.each_pending(group.number, StreamId::MIN, &mut |(id, pending)| {
-        out.extend_from_slice(&raw_bytes(id.into()));
+        out.extend_from_slice(&encode_raw_id(id.into()));
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
         push_lengths(out, &[pending.deliveries]);
         Ok(true)
@@ -110,11 +110,11 @@ fn push_group(
         return Ok(());
     }
     // NACKed entries go under a placeholder consumer, which every Redis version can load.
-    let mut name = NOBODY.to_vec();
+    let mut name = PLACEHOLDER_CONSUMER.to_vec();
     while groups.consumer(group.number, &name)?.is_some() {
         name.push(b'_');
     }
-    let number = group::NOBODY;
+    let number = group::NO_CONSUMER;
     let nobody = Consumer { number, seen_ms: 0, active_ms: None, pending: group.returned };
     push_consumer(groups, group, (&name, &nobody), kind, out)
 }
@@ -128,31 +128,31 @@ fn push_consumer(
 ) -> cairn_store::Result<()> {
     write::push_string(out, name);
     out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-    if kind == STREAM_WITH_RETURNS {
+    if kind == STREAM_WITH_NACKS {
         // `u64::MAX` means never.
         out.extend_from_slice(&consumer.active_ms.unwrap_or(u64::MAX).to_le_bytes());
     }
     push_lengths(out, &[consumer.pending]);
-    groups.each_of_consumer(group.number, consumer.number, StreamId::MIN, &mut |id| {
-        out.extend_from_slice(&raw_bytes(id.into()));
+    groups.each_consumer_pending(group.number, consumer.number, StreamId::MIN, &mut |id| {
+        out.extend_from_slice(&encode_raw_id(id.into()));
         Ok(true)
     })
 }
 
 /// Builds a stream from decoded RDB parts, in order.
-pub(crate) struct Maker {
+pub(crate) struct StreamBuilder {
     /// The engine version whose rules apply.
     version: u16,
-    totals: Totals,
+    totals: StreamMeta,
     /// The current group and its name.
     group: Option<(Vec<u8>, Group)>,
     /// The current consumer and its name.
     consumer: Option<(Vec<u8>, Consumer)>,
 }
 
-impl Maker {
-    pub(crate) fn new(version: u16) -> Maker {
-        Maker { version, totals: Totals::default(), group: None, consumer: None }
+impl StreamBuilder {
+    pub(crate) fn new(version: u16) -> StreamBuilder {
+        StreamBuilder { version, totals: StreamMeta::default(), group: None, consumer: None }
     }
 
     /// Adds the next part.
@@ -160,15 +160,15 @@ impl Maker {
         &mut self,
         edit: &mut StreamEdit<'_, '_>,
         part: StreamPart<'_>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), EditError> {
         match part {
             StreamPart::Entry(id, strings) => {
                 edit.push(&entry::encode(id.into(), strings.iter().copied()))
             }
             StreamPart::Totals { last, added, deleted } => {
                 let (last, deleted) = (last.into(), deleted.into());
-                self.totals = Totals { last, added, deleted, ..Totals::default() };
-                edit.set_totals(self.totals)
+                self.totals = StreamMeta { last, added, deleted, ..StreamMeta::default() };
+                edit.set_metadata(self.totals)
             }
             StreamPart::Group { name, last, read } => {
                 self.end_group(edit)?;
@@ -189,9 +189,9 @@ impl Maker {
                     pending: 0,
                     returned: 0,
                 };
-                edit.check_as_before(self.version, &group_name(name))?;
+                edit.check_legacy_name_limit(self.version, &group_name(name))?;
                 // Rewritten once the group's counts are known.
-                is_new(edit.put(&group_name(name), &group.encode())?)?;
+                require_new(edit.put(&group_name(name), &group.encode())?)?;
                 self.group = Some((name.to_vec(), group));
                 Ok(())
             }
@@ -203,8 +203,8 @@ impl Maker {
                 group.consumers += 1;
                 let consumer = Consumer { number, seen_ms, active_ms, pending: 0 };
                 let under = consumer_name(group.number, name);
-                edit.check_as_before(self.version, &under)?;
-                is_new(edit.put(&under, &consumer.encode())?)?;
+                edit.check_legacy_name_limit(self.version, &under)?;
+                require_new(edit.put(&under, &consumer.encode())?)?;
                 edit.put(&number_name(group.number, number), name)?;
                 self.consumer = Some((name.to_vec(), consumer));
                 Ok(())
@@ -216,8 +216,8 @@ impl Maker {
                 };
                 let id = id.into();
                 let pending = Pending { consumer: consumer.number, delivered_ms, deliveries };
-                is_new(edit.put(&pending_name(group.number, id), &pending.encode())?)?;
-                edit.put(&of_consumer_name(group.number, consumer.number, id), &[])?;
+                require_new(edit.put(&pending_name(group.number, id), &pending.encode())?)?;
+                edit.put(&consumer_pel_name(group.number, consumer.number, id), &[])?;
                 group.pending += 1;
                 consumer.pending += 1;
                 Ok(())
@@ -226,12 +226,12 @@ impl Maker {
     }
 
     /// Finishes the stream. Call this after the last part.
-    pub(crate) fn end(mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
+    pub(crate) fn end(mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), EditError> {
         self.end_group(edit)?;
-        edit.set_totals(self.totals)
+        edit.set_metadata(self.totals)
     }
 
-    fn end_group(&mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
+    fn end_group(&mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), EditError> {
         self.end_consumer(edit)?;
         if let Some((name, group)) = self.group.take() {
             edit.put(&group_name(&name), &group.encode())?;
@@ -239,7 +239,7 @@ impl Maker {
         Ok(())
     }
 
-    fn end_consumer(&mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
+    fn end_consumer(&mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), EditError> {
         if let (Some((name, consumer)), Some((_, group))) = (self.consumer.take(), &self.group) {
             edit.put(&consumer_name(group.number, &name), &consumer.encode())?;
         }
@@ -247,11 +247,11 @@ impl Maker {
     }
 }
 
-fn malformed() -> Stop {
-    Failure::from(Refused::Malformed).into()
+fn malformed() -> EditError {
+    Failure::from(RdbError::Malformed).into()
 }
 
 /// Rejects duplicates as malformed.
-fn is_new(is_new: bool) -> Result<(), Stop> {
+fn require_new(is_new: bool) -> Result<(), EditError> {
     if is_new { Ok(()) } else { Err(malformed()) }
 }

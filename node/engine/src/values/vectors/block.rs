@@ -16,7 +16,7 @@ use cairn_store::Result;
 use cairn_store::signs::{self, LANES, Row, Terms};
 
 use super::point::{dot, squared_distance, sum};
-use super::{Member, damaged};
+use super::{Member, corrupt_vector_index};
 
 const SCALES: usize = 0;
 const OFFSETS: usize = 1;
@@ -89,7 +89,7 @@ impl<'a> Block<'a> {
             let members = members.as_chunks().0.get(..count.into())?;
             is_whole.then_some(Block { bytes, rows: rows.as_chunks().0, measures, members })
         };
-        read().ok_or_else(|| damaged("a block of another size"))
+        read().ok_or_else(|| corrupt_vector_index("a block of another size"))
     }
 
     pub(super) fn len(&self) -> usize {

@@ -7,15 +7,16 @@ use cairn_store::{Result, Tree};
 use super::block::Code;
 use super::layout::{PartitionId, Reader};
 use super::point::Rotation;
-use super::{Partitions, Source, damaged};
+use super::{Partitions, VectorSource, corrupt_vector_index};
 
 impl Partitions {
     /// Computes every code anew, follows every link in both directions, and returns the number of vectors.
     ///
     /// # Errors
     /// [`cairn_store::StoreError::Corrupt`] with the first fault.
-    pub(crate) fn check(self, tree: &Tree<'_>, source: Source<'_>) -> Result<u64> {
-        let require = |holds: bool, fault| if holds { Ok(()) } else { Err(damaged(fault)) };
+    pub(crate) fn check(self, tree: &Tree<'_>, source: VectorSource<'_>) -> Result<u64> {
+        let require =
+            |holds: bool, fault| if holds { Ok(()) } else { Err(corrupt_vector_index(fault)) };
         let (reader, mut rotation) = (Reader::new(self, tree)?, Rotation::new(self));
         let (state, mut seen, mut vectors, mut members) = (reader.state, BTreeSet::new(), 0, 0);
         let mut waiting = Vec::from_iter((state.root != 0).then_some((state.top, state.root)));
@@ -46,7 +47,7 @@ impl Partitions {
                 };
                 require(code == Code::new(member, &point, &partition.centre), "a wrong code")?;
                 require(
-                    self.home(tree, level, member)? == Some(id),
+                    self.partition_of(tree, level, member)? == Some(id),
                     "a member in a wrong partition",
                 )?;
             }
@@ -57,7 +58,10 @@ impl Partitions {
             free = reader.open(free)?.next_free()?;
         }
         require(seen.len() == state.last as usize, "a lost partition")?;
-        require(vectors == state.vectors && members == self.count_homes(tree)?, "wrong counts")?;
+        require(
+            vectors == state.vectors && members == self.count_assignments(tree)?,
+            "wrong counts",
+        )?;
         Ok(vectors)
     }
 }

@@ -5,7 +5,7 @@ use super::point::{dot, scale, squared_distance};
 const ROUNDS: usize = 6;
 /// A point is excluded from the centroids if its squared distance exceeds this multiple of the
 /// upper quartile.
-const OUTLIER_TIMES: f32 = 16.0;
+const OUTLIER_FACTOR: f32 = 16.0;
 
 pub(super) struct Halves {
     pub(super) centres: [Vec<f32>; 2],
@@ -30,7 +30,7 @@ impl Halves {
         let lengths: Vec<f32> = points.iter().map(|point| dot(point, point).sqrt()).collect();
         let usual = &points[ranked(lengths.iter().copied())[len / 2].1];
         let mut inliers = ranked(points.iter().map(|point| squared_distance(point, usual)));
-        let farthest = OUTLIER_TIMES * inliers[len * 3 / 4].0;
+        let farthest = OUTLIER_FACTOR * inliers[len * 3 / 4].0;
         let mut centres = [usual.clone(), points[inliers[len * 3 / 4].1].clone()];
         inliers.retain(|(distance, _)| *distance <= farthest);
         let mut sides = vec![0; len];

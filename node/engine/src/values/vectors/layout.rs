@@ -12,16 +12,16 @@
 //! reader computes their positions without comparing names.
 
 use cairn_store::signs::LANES;
-use cairn_store::{Edit, Placed, Result, Tree};
+use cairn_store::{Edit, LocatedElements, Result, Tree};
 
 use super::block::{Block, Code, Probe, Rank, block_bytes, scanned_bytes};
 use super::point::sum;
-use super::{Member, Partitions, damaged};
+use super::{Member, Partitions, corrupt_vector_index};
 
 const STATE: u8 = b'a';
 const PARTITION: u8 = b'b';
-const HOMES: u8 = b'c';
-const HOMES_RUN: usize = 32;
+const ASSIGNMENTS: u8 = b'c';
+const ASSIGNMENTS_PER_ELEMENT: usize = 32;
 const MEMBERS_MAX: usize = 256;
 const LEVEL_MAX: u64 = 24;
 
@@ -71,9 +71,9 @@ impl Partitions {
         [self.prefix[0], self.prefix[1], PARTITION, a, b, c, d, slot as u8]
     }
 
-    fn homes_name(self, level: u8, member: Member) -> [u8; 12] {
-        let [a, b, c, d, e, f, g, h] = (member / HOMES_RUN as u64).to_be_bytes();
-        [self.prefix[0], self.prefix[1], HOMES, level, a, b, c, d, e, f, g, h]
+    fn assignments_name(self, level: u8, member: Member) -> [u8; 12] {
+        let [a, b, c, d, e, f, g, h] = (member / ASSIGNMENTS_PER_ELEMENT as u64).to_be_bytes();
+        [self.prefix[0], self.prefix[1], ASSIGNMENTS, level, a, b, c, d, e, f, g, h]
     }
 
     /// Returns the state and the position of its element, which writes to the index never change.
@@ -87,7 +87,7 @@ impl Partitions {
                 let [root, last, free] = [root, last, free].map(|id| id as PartitionId);
                 Ok((State { vectors, root, top: top as u8, last, free }, place))
             }
-            _ => Err(damaged("a state that cannot be read")),
+            _ => Err(corrupt_vector_index("a state that cannot be read")),
         }
     }
 
@@ -99,47 +99,52 @@ impl Partitions {
     pub(super) fn put_state(self, edit: &mut Edit<'_>, state: State) -> Result<()> {
         let State { vectors, root, top, last, free } = state;
         if vectors == 0 {
-            return edit.remove_named_between(&self.name(STATE), &self.name(HOMES + 1));
+            return edit.remove_named_between(&self.name(STATE), &self.name(ASSIGNMENTS + 1));
         }
         let words = [vectors, root.into(), top.into(), last.into(), free.into()];
         edit.put_named(&self.name(STATE), words.map(u64::to_le_bytes).as_flattened()).map(drop)
     }
 
-    fn homes(self, tree: &Tree<'_>, name: &[u8]) -> Result<[[u8; 4]; HOMES_RUN]> {
+    fn assignments(
+        self,
+        tree: &Tree<'_>,
+        name: &[u8],
+    ) -> Result<[[u8; 4]; ASSIGNMENTS_PER_ELEMENT]> {
         let Some(bytes) = tree.named(name)? else { return Ok(Default::default()) };
-        bytes.as_chunks().0.try_into().map_err(|_| damaged("a run of another size"))
+        bytes.as_chunks().0.try_into().map_err(|_| corrupt_vector_index("a run of another size"))
     }
 
     /// Returns the partition that contains `member` on `level`.
-    pub(super) fn home(
+    pub(super) fn partition_of(
         self,
         tree: &Tree<'_>,
         level: u8,
         member: Member,
     ) -> Result<Option<PartitionId>> {
-        let homes = self.homes(tree, &self.homes_name(level, member))?;
-        Ok(Some(u32::from_le_bytes(homes[member as usize % HOMES_RUN])).filter(|id| *id != 0))
+        let homes = self.assignments(tree, &self.assignments_name(level, member))?;
+        Ok(Some(u32::from_le_bytes(homes[member as usize % ASSIGNMENTS_PER_ELEMENT]))
+            .filter(|id| *id != 0))
     }
 
-    pub(super) fn put_home(
+    pub(super) fn set_partition_of(
         self,
         edit: &mut Edit<'_>,
         level: u8,
         member: Member,
         home: Option<PartitionId>,
     ) -> Result<()> {
-        let name = self.homes_name(level, member);
-        let mut homes = self.homes(&edit.tree()?, &name)?;
-        homes[member as usize % HOMES_RUN] = home.unwrap_or(0).to_le_bytes();
-        match homes == [[0; 4]; HOMES_RUN] {
+        let name = self.assignments_name(level, member);
+        let mut homes = self.assignments(&edit.tree()?, &name)?;
+        homes[member as usize % ASSIGNMENTS_PER_ELEMENT] = home.unwrap_or(0).to_le_bytes();
+        match homes == [[0; 4]; ASSIGNMENTS_PER_ELEMENT] {
             true => edit.remove_named(&name).map(drop),
             false => edit.put_named(&name, homes.as_flattened()).map(drop),
         }
     }
 
     /// Counts the members assigned to a partition, on all levels.
-    pub(super) fn count_homes(self, tree: &Tree<'_>) -> Result<u64> {
-        let (first, mut count) = (self.name(HOMES), 0);
+    pub(super) fn count_assignments(self, tree: &Tree<'_>) -> Result<u64> {
+        let (first, mut count) = (self.name(ASSIGNMENTS), 0);
         tree.named_from(&first, false, &mut |name, homes| {
             let is_own = name.starts_with(&first);
             count += homes.chunks(4).filter(|home| is_own && *home != [0; 4]).count() as u64;
@@ -178,33 +183,33 @@ impl<'a> Reader<'a> {
     }
 
     /// Locates a partition and prefetches its centroid.
-    pub(super) fn open(&self, id: PartitionId) -> Result<Stored<'a>> {
+    pub(super) fn open(&self, id: PartitionId) -> Result<PartitionView<'a>> {
         let each = 1 + self.index.blocks_max() as u64;
         let first = self.place + 1 + u64::from(id.wrapping_sub(1)) * each;
         let slots = self.tree.named_at(first..first + each)?;
         slots.prefetch(0, 2 * self.index.width());
-        Ok(Stored { index: self.index, id, slots })
+        Ok(PartitionView { index: self.index, id, slots })
     }
 }
 
 /// A partition, read in place from the pool.
 #[derive(Clone, Copy)]
-pub(super) struct Stored<'a> {
+pub(super) struct PartitionView<'a> {
     index: Partitions,
     id: PartitionId,
-    slots: Placed<'a, { 1 + MEMBERS_MAX / LANES }>,
+    slots: LocatedElements<'a, { 1 + MEMBERS_MAX / LANES }>,
 }
 
-impl<'a> Stored<'a> {
+impl<'a> PartitionView<'a> {
     fn head(&self) -> Result<(&'a [u8; 4], &'a [u8])> {
         let head = self.slots.read(0, &self.index.slot_name(self.id, 0))?;
-        head.split_first_chunk().ok_or_else(|| damaged("a partition without a centre"))
+        head.split_first_chunk().ok_or_else(|| corrupt_vector_index("a partition without a centre"))
     }
 
     pub(super) fn next_free(&self) -> Result<PartitionId> {
         match self.head()? {
             (next, []) => Ok(u32::from_le_bytes(*next)),
-            _ => Err(damaged("a free partition that is in use")),
+            _ => Err(corrupt_vector_index("a free partition that is in use")),
         }
     }
 
@@ -212,7 +217,7 @@ impl<'a> Stored<'a> {
         let (step, steps) = self.head()?;
         match steps.len() == 2 * self.index.width() {
             true => Ok((f32::from_le_bytes(*step), steps.as_chunks().0)),
-            false => Err(damaged("a centre of another size")),
+            false => Err(corrupt_vector_index("a centre of another size")),
         }
     }
 
@@ -237,7 +242,7 @@ impl<'a> Stored<'a> {
     #[inline]
     pub(super) fn blocks(
         &self,
-        next: Option<&Stored<'_>>,
+        next: Option<&PartitionView<'_>>,
         mut visit: impl FnMut(Block<'a>) -> Result<()>,
     ) -> Result<()> {
         let (width, count) = (self.index.width(), self.index.blocks_max());
@@ -262,7 +267,7 @@ impl<'a> Stored<'a> {
         let (id, centre, mut blocks, mut len) = (self.id, self.centre()?, Vec::new(), 0);
         self.blocks(None, |block| {
             if len % LANES != 0 {
-                return Err(damaged("a gap in a partition"));
+                return Err(corrupt_vector_index("a gap in a partition"));
             }
             len += block.len();
             blocks.push(block.bytes.to_vec());
@@ -337,8 +342,9 @@ impl Partition {
     pub(super) fn remove(&mut self, member: Member) -> Result<()> {
         let at = self.members().position(|other| other == member);
         let last = self.blocks().next_back().map(|block| block.code(block.len() - 1));
-        let (at, last) =
-            at.zip(last).ok_or_else(|| damaged("a member that its partition lacks"))?;
+        let (at, last) = at
+            .zip(last)
+            .ok_or_else(|| corrupt_vector_index("a member that its partition lacks"))?;
         self.len -= 1;
         self.set(at, &last);
         self.set(self.len, &Code::none(self.centre.len()));

@@ -25,7 +25,7 @@ mod write;
 
 use cairn_store::{Result, StoreError, Tree};
 
-pub(crate) use search::{EFFORT_USUAL, Query};
+pub(crate) use search::{DEFAULT_EFFORT, Query};
 
 /// How distances are measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl VectorId {
 
 /// Callback that appends the components of an indexed vector, read from the same record. It must
 /// yield the same values every time.
-pub(crate) type Source<'s> = &'s dyn Fn(&Tree<'_>, VectorId, &mut Vec<f32>) -> Result<()>;
+pub(crate) type VectorSource<'s> = &'s dyn Fn(&Tree<'_>, VectorId, &mut Vec<f32>) -> Result<()>;
 
 /// A vector index within a record. An empty index stores no elements.
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +72,6 @@ pub(crate) struct Partitions {
 }
 
 #[cold]
-fn damaged(what: &str) -> StoreError {
+fn corrupt_vector_index(what: &str) -> StoreError {
     StoreError::corrupt(format!("an index of vectors with {what}"), 0)
 }

@@ -4,7 +4,7 @@ use std::array::from_fn;
 
 use cairn_store::{Result, Tree};
 
-use super::{Member, Metric, Partitions, Source, VectorId, damaged};
+use super::{Member, Metric, Partitions, VectorId, VectorSource, corrupt_vector_index};
 use crate::base::seed::mix;
 
 /// Points are padded to a multiple of this many dimensions.
@@ -52,12 +52,12 @@ impl Rotation {
         &mut self,
         tree: &Tree<'_>,
         member: Member,
-        source: Source<'_>,
+        source: VectorSource<'_>,
     ) -> Result<Vec<f32>> {
         let mut vector = Vec::with_capacity(self.scratch.len());
         source(tree, VectorId::of(member), &mut vector)?;
         if vector.len() != self.index.dimensions {
-            return Err(damaged("a member that has no vector"));
+            return Err(corrupt_vector_index("a member that has no vector"));
         }
         Ok(self.point(vector))
     }
@@ -65,7 +65,7 @@ impl Rotation {
     pub(super) fn point(&mut self, mut vector: Vec<f32>) -> Vec<f32> {
         let len = self.scratch.len();
         vector.resize(len, 0.0);
-        tame(&mut vector, self.index.metric);
+        sanitize(&mut vector, self.index.metric);
         for factors in self.factors.chunks_exact(len) {
             vector.iter_mut().zip(factors).for_each(|(number, factor)| *number *= factor);
             for four in vector.as_chunks_mut().0 {
@@ -88,7 +88,7 @@ impl Rotation {
 
 /// Makes all components finite, and normalizes the vector for the cosine metric. A vector with
 /// undefined distances is placed far from all others.
-fn tame(vector: &mut [f32], metric: Metric) {
+fn sanitize(vector: &mut [f32], metric: Metric) {
     let square = dot(vector, vector);
     match metric {
         Metric::Cosine if square.is_normal() => scale(vector, 1.0 / square.sqrt()),

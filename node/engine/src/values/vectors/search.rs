@@ -9,10 +9,10 @@ use super::walk::Walk;
 use super::{Metric, Partitions, VectorId};
 
 /// The effort that gives a recall above 0.95 for embeddings of texts.
-pub(crate) const EFFORT_USUAL: u64 = 100;
+pub(crate) const DEFAULT_EFFORT: u64 = 100;
 /// At the default effort, a top-10 search scans this many codes times the square root of the vector
 /// count.
-const CODES_A_ROOT: f64 = 32.0;
+const SCAN_FACTOR: f64 = 32.0;
 /// Allowed overestimate at the default effort, in standard deviations.
 const DEVIATIONS: f32 = 1.8;
 
@@ -38,7 +38,7 @@ pub(crate) struct Candidate {
 }
 
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Found {
+pub(crate) struct CandidateSet {
     /// Sorted by `least`, without duplicates. Has at least the requested count, or all that pass
     /// the filter.
     pub(crate) candidates: Vec<Candidate>,
@@ -51,18 +51,19 @@ pub(crate) struct Found {
 
 impl Query<'_> {
     /// Returns how many codes to scan out of `vectors`, if the fraction `share` passes the filter.
-    pub(crate) fn codes(&self, vectors: u64, share: f64) -> u64 {
+    pub(crate) fn scan_budget(&self, vectors: u64, share: f64) -> u64 {
         let tens = (self.count as f64 / 10.0).max(1.0);
-        (CODES_A_ROOT * (vectors as f64 * self.times_usual() * tens.sqrt() / share).sqrt()) as u64
+        (SCAN_FACTOR * (vectors as f64 * self.relative_effort() * tens.sqrt() / share).sqrt())
+            as u64
     }
 
-    fn times_usual(&self) -> f64 {
-        self.effort.max(1) as f64 / EFFORT_USUAL as f64
+    fn relative_effort(&self) -> f64 {
+        self.effort.max(1) as f64 / DEFAULT_EFFORT as f64
     }
 
     /// The standard deviations by which an estimate may be too high.
     fn deviations(&self) -> f32 {
-        DEVIATIONS * self.times_usual().sqrt().sqrt().sqrt() as f32
+        DEVIATIONS * self.relative_effort().sqrt().sqrt().sqrt() as f32
     }
 }
 
@@ -116,10 +117,10 @@ impl Partitions {
         tree: &Tree<'_>,
         query: &Query<'_>,
         filter: &mut dyn FnMut(u32) -> Result<bool>,
-    ) -> Result<Found> {
+    ) -> Result<CandidateSet> {
         let count = usize::try_from(query.count).unwrap_or(usize::MAX);
         if count == 0 {
-            return Ok(Found::default());
+            return Ok(CandidateSet::default());
         }
         let (reader, point) =
             (Reader::new(self, tree)?, Rotation::new(self).point(query.vector.to_vec()));
@@ -133,7 +134,7 @@ impl Partitions {
         let (mut nearest, mut farthest) = (f32::INFINITY, f32::NEG_INFINITY);
         let mut next = walk.next()?;
         while (list.limit == f32::INFINITY
-            || scanned < query.codes(reader.state.vectors, taken / asked))
+            || scanned < query.scan_budget(reader.state.vectors, taken / asked))
             && let Some((partition, rank)) = next
         {
             next = walk.next()?;
@@ -173,7 +174,11 @@ impl Partitions {
             .sort_unstable_by(|a, b| a.least.total_cmp(&b.least).then(a.number.cmp(&b.number)));
         let is_clear =
             farthest - nearest > 4.0 * self.deviation_of_blur(&probe, farthest, query.blur);
-        Ok(Found { candidates, scanned, is_blurred: !is_clear || probe.length >= NUMBER_MAX / 2.0 })
+        Ok(CandidateSet {
+            candidates,
+            scanned,
+            is_blurred: !is_clear || probe.length >= NUMBER_MAX / 2.0,
+        })
     }
 
     /// The standard deviation by which the rank of a point differs from that of its vector.

@@ -9,7 +9,7 @@ use cairn_store::{Db, Edit, Encoding, Meta, PoolOptions, Store, Type};
 
 use super::point::{Rotation, dot, squared_distance};
 use super::*;
-use crate::base::seed::{Draws, mix};
+use crate::base::seed::{SeededRng, mix};
 
 /// Runs a test on an empty record.
 fn with_record(test: impl FnOnce(&mut Edit<'_>) -> Result<()>) {
@@ -21,8 +21,8 @@ fn with_record(test: impl FnOnce(&mut Edit<'_>) -> Result<()>) {
     store.build(Db(0), &key, meta, test).unwrap();
 }
 
-fn any(seed: u64, dimensions: usize) -> Vec<f32> {
-    let mut draws = Draws::new(seed);
+fn random_vector(seed: u64, dimensions: usize) -> Vec<f32> {
+    let mut draws = SeededRng::new(seed);
     (0..dimensions).map(|_| draws.below(2001) as f32 / 1000.0 - 1.0).collect()
 }
 
@@ -35,7 +35,7 @@ fn id(number: u32) -> VectorId {
 }
 
 fn plain(_: &Tree<'_>, id: VectorId, out: &mut Vec<f32>) -> Result<()> {
-    out.extend(any(id.member(), 8));
+    out.extend(random_vector(id.member(), 8));
     Ok(())
 }
 
@@ -53,7 +53,7 @@ fn elements(edit: &Edit<'_>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
 fn recall(index: Partitions, tree: &Tree<'_>, live: &[u32], nth: u32) -> Result<usize> {
     let mut hits = 0;
     for seed in 0..10 {
-        let vector = &any(!seed, 8);
+        let vector = &random_vector(!seed, 8);
         let distance = |other: Vec<f32>| {
             let product = |a: &[f32]| a.iter().zip(&other).map(|(a, b)| a * b).sum::<f32>();
             match index.metric {
@@ -63,7 +63,8 @@ fn recall(index: Partitions, tree: &Tree<'_>, live: &[u32], nth: u32) -> Result<
             }
         };
         let among = live.iter().filter(|number| *number % nth == 0);
-        let mut all: Vec<_> = among.map(|&it| (distance(any(it.into(), 8)), it)).collect();
+        let mut all: Vec<_> =
+            among.map(|&it| (distance(random_vector(it.into(), 8)), it)).collect();
         all.sort_by(|a, b| a.0.total_cmp(&b.0));
         let query = Query { vector, count: 10, effort: 10, blur: 0.0 };
         let found = index.candidates(tree, &query, &mut |number| Ok(number % nth == 0))?;
@@ -83,7 +84,7 @@ fn an_index_grows_is_replaced_and_shrinks_to_nothing() {
     for (seed, metric) in [(0, Metric::L2), (1, Metric::InnerProduct), (2, Metric::Cosine)] {
         println!("seed {seed}");
         let (index, mut draws, mut live, mut numbers) =
-            (index(metric), Draws::new(seed), Vec::new(), 0..);
+            (index(metric), SeededRng::new(seed), Vec::new(), 0..);
         with_record(|edit| {
             for len in [1200, 100, 1200, 30, 1, 0] {
                 for number in numbers.by_ref().take(usize::saturating_sub(len, live.len())) {
@@ -113,11 +114,15 @@ fn an_index_grows_is_replaced_and_shrinks_to_nothing() {
 /// A change of these digests changes what log entries do: it needs a new version of the engine.
 #[test]
 #[ignore = "slow"]
-fn equal_huge_and_missing_numbers_give_the_same_bytes_everywhere() {
+fn duplicate_huge_and_nan_vectors_are_deterministic() {
     let odd = |_: &Tree<'_>, id: VectorId, out: &mut Vec<f32>| {
         let sizes = [1.0, 1.0, 1.0, 0.0, 1e-42, 1e-20, 3e38, f32::INFINITY, f32::NAN, -f32::NAN];
         let seed = id.member().saturating_sub(270);
-        out.extend(any(seed, 70).iter().map(|number| number * sizes[seed as usize % sizes.len()]));
+        out.extend(
+            random_vector(seed, 70)
+                .iter()
+                .map(|number| number * sizes[seed as usize % sizes.len()]),
+        );
         Ok(())
     };
     let digests = [Metric::L2, Metric::InnerProduct, Metric::Cosine].map(|metric| {
@@ -125,7 +130,12 @@ fn equal_huge_and_missing_numbers_give_the_same_bytes_everywhere() {
         with_record(|edit| {
             (0..700).try_for_each(|number| index.insert(edit, id(number), &odd))?;
             assert_eq!(index.check(&edit.tree()?, &odd)?, 700);
-            let query = Query { vector: &any(0, 70), count: u64::MAX, effort: u64::MAX, blur: 0.0 };
+            let query = Query {
+                vector: &random_vector(0, 70),
+                count: u64::MAX,
+                effort: u64::MAX,
+                blur: 0.0,
+            };
             assert_eq!(
                 index.candidates(&edit.tree()?, &query, &mut |_| Ok(true))?.candidates.len(),
                 700
@@ -144,7 +154,7 @@ fn equal_huge_and_missing_numbers_give_the_same_bytes_everywhere() {
 fn the_rotation_keeps_distances_and_spreads_a_single_dimension() {
     for dimensions in [16, 384, 960, 3072, 32_768] {
         let mut rotation = Rotation::new(Partitions { dimensions, ..index(Metric::L2) });
-        let (one, other) = (any(1, dimensions), any(2, dimensions));
+        let (one, other) = (random_vector(1, dimensions), random_vector(2, dimensions));
         let before = squared_distance(&one, &other);
         let after = squared_distance(&rotation.point(one), &rotation.point(other));
         assert!((after / before - 1.0).abs() < if dimensions > 3072 { 0.08 } else { 1e-5 });
@@ -156,14 +166,14 @@ fn the_rotation_keeps_distances_and_spreads_a_single_dimension() {
 
 #[test]
 #[ignore = "slow"]
-fn damaged_elements_are_errors_and_no_panics() {
+fn corrupt_elements_do_not_panic() {
     let index = index(Metric::L2);
     with_record(|edit| {
         (0..90).try_for_each(|number| index.insert(edit, id(number), &plain))?;
         let (sound, mut noticed) = (elements(edit)?, 0);
         for seed in 0..80 {
             println!("seed {seed}");
-            let mut draws = Draws::new(seed);
+            let mut draws = SeededRng::new(seed);
             let (name, mut value) = sound[seed as usize % sound.len()].clone();
             let at = draws.below(value.len() as u64) as usize;
             match draws.below(3) {
@@ -173,7 +183,7 @@ fn damaged_elements_are_errors_and_no_panics() {
             }
             edit.put_named(&name, &value)?;
             noticed += u32::from(index.check(&edit.tree()?, &plain).is_err());
-            let query = Query { vector: &any(seed, 8), count: 5, effort: 100, blur: 0.0 };
+            let query = Query { vector: &random_vector(seed, 8), count: 5, effort: 100, blur: 0.0 };
             let _ = index.candidates(&edit.tree()?, &query, &mut |_| Ok(true));
             let _ = (90..120).try_for_each(|number| index.insert(edit, id(number), &plain));
             let _ =

@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 use cairn_store::Result;
 
 use super::block::Probe;
-use super::layout::{PartitionId, Reader, Stored};
+use super::layout::{PartitionId, PartitionView, Reader};
 
 /// Partitions estimated before the first is yielded, and for each further one.
 const ESTIMATED_FIRST: usize = 1536;
@@ -45,7 +45,7 @@ impl Queue {
 #[derive(Default)]
 struct Level<'w> {
     estimated: Queue,
-    opened: Vec<Stored<'w>>,
+    opened: Vec<PartitionView<'w>>,
     /// Holds indexes into `opened`.
     measured: Queue,
     given: usize,
@@ -68,7 +68,7 @@ impl<'w> Walk<'w> {
     }
 
     /// The next partition, and the rank of its centre.
-    pub(super) fn next(&mut self) -> Result<Option<(Stored<'w>, f32)>> {
+    pub(super) fn next(&mut self) -> Result<Option<(PartitionView<'w>, f32)>> {
         next(self.reader, self.probe, &mut self.levels)
     }
 }
@@ -77,7 +77,7 @@ fn next<'w>(
     reader: &Reader<'w>,
     probe: &Probe<'_>,
     levels: &mut [Level<'w>],
-) -> Result<Option<(Stored<'w>, f32)>> {
+) -> Result<Option<(PartitionView<'w>, f32)>> {
     let Some((level, above)) = levels.split_first_mut() else { return Ok(None) };
     while level.estimated.pushed < ESTIMATED_FIRST + ESTIMATED_EACH * level.given
         && let Some((parent, rank)) = next(reader, probe, above)?

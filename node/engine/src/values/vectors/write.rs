@@ -6,7 +6,7 @@ use super::block::{Probe, Rank, block_bytes};
 use super::layout::{Partition, PartitionId, Reader, State};
 use super::point::Rotation;
 use super::walk::Walk;
-use super::{Member, Partitions, Source, VectorId, damaged};
+use super::{Member, Partitions, VectorId, VectorSource, corrupt_vector_index};
 
 impl Partitions {
     /// Adds a new vector, which `source` must already provide.
@@ -14,7 +14,7 @@ impl Partitions {
         self,
         edit: &mut Edit<'_>,
         id: VectorId,
-        source: Source<'_>,
+        source: VectorSource<'_>,
     ) -> Result<()> {
         let mut writer = Writer::new(self, edit, source)?;
         let point = writer.point(0, id.member())?;
@@ -33,9 +33,9 @@ impl Partitions {
         self,
         edit: &mut Edit<'_>,
         id: VectorId,
-        source: Source<'_>,
+        source: VectorSource<'_>,
     ) -> Result<bool> {
-        if self.home(&edit.tree()?, 0, id.member())?.is_none() {
+        if self.partition_of(&edit.tree()?, 0, id.member())?.is_none() {
             return Ok(false);
         }
         let mut writer = Writer::new(self, edit, source)?;
@@ -63,12 +63,12 @@ pub(super) struct Writer<'w, 's> {
     pub(super) edit: &'w mut Edit<'s>,
     pub(super) state: State,
     place: u64,
-    source: Source<'w>,
+    source: VectorSource<'w>,
     rotation: Rotation,
 }
 
 impl<'w, 's> Writer<'w, 's> {
-    fn new(index: Partitions, edit: &'w mut Edit<'s>, source: Source<'w>) -> Result<Self> {
+    fn new(index: Partitions, edit: &'w mut Edit<'s>, source: VectorSource<'w>) -> Result<Self> {
         let (state, place) = index.state(&edit.tree()?)?;
         Ok(Writer { index, edit, state, place, source, rotation: Rotation::new(index) })
     }
@@ -94,8 +94,11 @@ impl<'w, 's> Writer<'w, 's> {
             let next = self.reader()?.open(self.state.free)?.next_free()?;
             return Ok(std::mem::replace(&mut self.state.free, next));
         }
-        self.state.last =
-            self.state.last.checked_add(1).ok_or_else(|| damaged("no numbers left"))?;
+        self.state.last = self
+            .state
+            .last
+            .checked_add(1)
+            .ok_or_else(|| corrupt_vector_index("no numbers left"))?;
         self.index.put_free(self.edit, self.state.last, 0).map(|()| self.state.last)
     }
 
@@ -113,8 +116,10 @@ impl<'w, 's> Writer<'w, 's> {
 
     /// Adds a member to the nearest partition of a level.
     pub(super) fn place(&mut self, level: u8, member: Member, point: &[f32]) -> Result<()> {
-        let mut home =
-            self.nearest(level, point, 1)?.pop().ok_or_else(|| damaged("an empty level"))?;
+        let mut home = self
+            .nearest(level, point, 1)?
+            .pop()
+            .ok_or_else(|| corrupt_vector_index("an empty level"))?;
         self.join(level, &mut home, member, point)?;
         match home.len < self.index.members_max() {
             true => home.save(self.index, self.edit),
@@ -131,22 +136,23 @@ impl<'w, 's> Writer<'w, 's> {
         point: &[f32],
     ) -> Result<()> {
         home.push(member, point);
-        self.index.put_home(self.edit, level, member, Some(home.id))
+        self.index.set_partition_of(self.edit, level, member, Some(home.id))
     }
 
     /// The partition of a member, without that member. The caller saves it.
     pub(super) fn without(&self, level: u8, member: Member) -> Result<Partition> {
         let reader = self.reader()?;
-        let home = self.index.home(&reader.tree, level, member)?;
-        let mut home =
-            reader.open(home.ok_or_else(|| damaged("a partition without a parent"))?)?.load()?;
+        let home = self.index.partition_of(&reader.tree, level, member)?;
+        let mut home = reader
+            .open(home.ok_or_else(|| corrupt_vector_index("a partition without a parent"))?)?
+            .load()?;
         home.remove(member).map(|()| home)
     }
 
     fn take(&mut self, level: u8, member: Member) -> Result<Partition> {
         let home = self.without(level, member)?;
         home.save(self.index, self.edit)?;
-        self.index.put_home(self.edit, level, member, None).map(|()| home)
+        self.index.set_partition_of(self.edit, level, member, None).map(|()| home)
     }
 
     /// Merges an undersized partition into its neighbours. A root with one child is replaced by
@@ -155,7 +161,7 @@ impl<'w, 's> Writer<'w, 's> {
         if level == self.state.top {
             if let Some(child) = small.members().next().filter(|_| level > 0 && small.len == 1) {
                 (self.state.root, self.state.top) = (child as PartitionId, level - 1);
-                self.index.put_home(self.edit, level, child, None)?;
+                self.index.set_partition_of(self.edit, level, child, None)?;
                 self.free(small.id)?;
             }
         } else if small.len < self.index.members_min() {

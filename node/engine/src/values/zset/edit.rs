@@ -4,16 +4,16 @@ use std::ops::Range;
 
 use cairn_store::{Edit, Encoding, Store};
 
-use super::{Member, Pairs, SCORE_BYTES, ZSet, kept_score, order};
+use super::{Member, Pairs, SCORE_BYTES, ZSet, order, stored_score};
 use crate::base::failure::Outcome;
-use crate::values::limits::Listpack;
-use crate::values::members::Stop;
-use crate::values::packed::{Damage, PACKED_BYTES_MAX, PackedBuf, entry_bytes};
+use crate::values::limits::ListpackLimit;
+use crate::values::members::EditError;
+use crate::values::packed::{PACKED_BYTES_MAX, PackedBuf, PackedCorruption, entry_bytes};
 
 /// A sorted set being changed.
-pub(crate) struct Draft<'e, 's> {
-    form: Form<'e, 's>,
-    limit: Listpack,
+pub(crate) struct ZSetEdit<'e, 's> {
+    form: ZSetStorage<'e, 's>,
+    limit: ListpackLimit,
     pub(crate) encoding: Encoding,
     /// The encoding has changed.
     pub(crate) recoded: bool,
@@ -21,67 +21,71 @@ pub(crate) struct Draft<'e, 's> {
     pub(crate) changed: bool,
 }
 
-pub(crate) enum Form<'e, 's> {
+pub(crate) enum ZSetStorage<'e, 's> {
     Packed(&'e mut PackedBuf),
     Tree(&'e mut Edit<'s>),
 }
 
-impl<'e, 's> Draft<'e, 's> {
-    pub(crate) fn new(form: Form<'e, 's>, limit: Listpack, encoding: Encoding) -> Draft<'e, 's> {
-        Draft { form, limit, encoding, recoded: false, changed: false }
+impl<'e, 's> ZSetEdit<'e, 's> {
+    pub(crate) fn new(
+        form: ZSetStorage<'e, 's>,
+        limit: ListpackLimit,
+        encoding: Encoding,
+    ) -> ZSetEdit<'e, 's> {
+        ZSetEdit { form, limit, encoding, recoded: false, changed: false }
     }
 
     /// The set as it is now.
     pub(crate) fn view(&self) -> Outcome<ZSet<'_>> {
         Ok(match &self.form {
-            Form::Packed(buf) => ZSet::Packed(buf.view()),
-            Form::Tree(edit) => ZSet::Tree(edit.tree()?),
+            ZSetStorage::Packed(buf) => ZSet::Packed(buf.view()),
+            ZSetStorage::Tree(edit) => ZSet::Tree(edit.tree()?),
         })
     }
 
     /// Converts the encoding up front if `members` exceeds the listpack limit, as Redis does.
-    pub(crate) fn expect(&mut self, members: usize) {
+    pub(crate) fn apply_size_hint(&mut self, members: usize) {
         if members as u64 > self.limit.entries {
             self.recode();
         }
     }
 
     /// Sets a member's score. `is_new` must be true exactly if the member does not exist yet.
-    pub(crate) fn put(&mut self, name: &[u8], score: f64, is_new: bool) -> Result<(), Stop> {
+    pub(crate) fn put(&mut self, name: &[u8], score: f64, is_new: bool) -> Result<(), EditError> {
         if is_new && (self.limit.is_long(name) || self.view()?.len() >= self.limit.entries) {
             self.recode();
         }
-        let score = kept_score(score, self.encoding);
+        let score = stored_score(score, self.encoding);
         match &mut self.form {
-            Form::Packed(buf) => put_packed(buf, name, score, is_new)?,
-            Form::Tree(edit) => drop(edit.rank_put(name, score)?),
+            ZSetStorage::Packed(buf) => put_packed(buf, name, score, is_new)?,
+            ZSetStorage::Tree(edit) => drop(edit.zset_put(name, score)?),
         }
         self.changed = true;
         Ok(())
     }
 
     /// Removes a member and returns whether it existed.
-    pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, EditError> {
         let removed = match &mut self.form {
-            Form::Packed(buf) => remove_packed(buf, name)?,
-            Form::Tree(edit) => edit.rank_remove(name)?.is_some(),
+            ZSetStorage::Packed(buf) => remove_packed(buf, name)?,
+            ZSetStorage::Tree(edit) => edit.zset_remove(name)?.is_some(),
         };
         self.changed |= removed;
         Ok(removed)
     }
 
     /// Removes the members in `span`, which must be in bounds.
-    pub(crate) fn remove_span(&mut self, span: Range<u64>) -> Result<(), Stop> {
+    pub(crate) fn remove_span(&mut self, span: Range<u64>) -> Result<(), EditError> {
         if span.is_empty() {
             return Ok(());
         }
         let count = span.end - span.start;
         match &mut self.form {
-            Form::Packed(buf) => {
-                let from = buf.spot(span.start as usize * 2)?;
+            ZSetStorage::Packed(buf) => {
+                let from = buf.offset_of(span.start as usize * 2)?;
                 buf.remove(from, count as usize * 2)?;
             }
-            Form::Tree(edit) => remove_from_tree(edit, span)?,
+            ZSetStorage::Tree(edit) => remove_from_tree(edit, span)?,
         }
         self.changed = true;
         Ok(())
@@ -94,24 +98,24 @@ impl<'e, 's> Draft<'e, 's> {
 }
 
 /// Batch size for removal from a tree. Each batch's names are copied first.
-const REMOVED_AT_ONCE: u64 = 1024;
+const REMOVE_BATCH_MEMBERS: u64 = 1024;
 
-fn remove_from_tree(edit: &mut Edit<'_>, span: Range<u64>) -> Result<(), Stop> {
+fn remove_from_tree(edit: &mut Edit<'_>, span: Range<u64>) -> Result<(), EditError> {
     let mut left = span.end - span.start;
     let mut names: Vec<Vec<u8>> = Vec::new();
     while left > 0 {
-        let count = left.min(REMOVED_AT_ONCE);
+        let count = left.min(REMOVE_BATCH_MEMBERS);
         let some = span.start..span.start + count;
         ZSet::Tree(edit.tree()?).visit(some, false, &mut |name, _| names.push(name.to_vec()))?;
         for name in names.drain(..) {
-            edit.rank_remove(&name)?;
+            edit.zset_remove(&name)?;
         }
         left -= count;
     }
     Ok(())
 }
 
-fn put_packed(buf: &mut PackedBuf, name: &[u8], score: f64, is_new: bool) -> Result<(), Stop> {
+fn put_packed(buf: &mut PackedBuf, name: &[u8], score: f64, is_new: bool) -> Result<(), EditError> {
     if !is_new {
         remove_packed(buf, name)?;
     }
@@ -129,11 +133,11 @@ fn put_packed(buf: &mut PackedBuf, name: &[u8], score: f64, is_new: bool) -> Res
     if buf.insert(spot, &score.to_le_bytes()) && buf.insert(spot, name) {
         Ok(())
     } else {
-        Err(Stop::Outgrown)
+        Err(EditError::Outgrown)
     }
 }
 
-fn remove_packed(buf: &mut PackedBuf, name: &[u8]) -> Result<bool, Damage> {
+fn remove_packed(buf: &mut PackedBuf, name: &[u8]) -> Result<bool, PackedCorruption> {
     let packed = buf.view();
     let mut pairs = Pairs::of(&packed);
     loop {
@@ -151,13 +155,13 @@ fn remove_packed(buf: &mut PackedBuf, name: &[u8]) -> Result<bool, Damage> {
 
 /// Returns the maximum accounted size of a member in a tree.
 pub(crate) fn member_cost(name: &[u8]) -> u64 {
-    Store::ranked_cost(name.len())
+    Store::zset_member_cost(name.len())
 }
 
 /// Puts members into a tree.
 pub(crate) fn put_all(edit: &mut Edit<'_>, members: &[Member]) -> Outcome {
     for (name, score) in members {
-        edit.rank_put(name, *score)?;
+        edit.zset_put(name, *score)?;
     }
     Ok(())
 }

@@ -16,12 +16,12 @@ use cairn_protocol::WireError;
 use cairn_protocol::number::{push_f64, push_f64_17_digits};
 use cairn_store::{Bound, Encoding, Record, StoreError, Tree, Type, View};
 
-use super::limits::Listpack;
-use super::packed::{Damage, Entries, Packed, Spot};
+use super::limits::ListpackLimit;
+use super::packed::{Entries, EntryOffset, Packed, PackedCorruption};
 use crate::base::failure::{Failure, Outcome};
 
-pub(crate) use edit::{Draft, Form, member_cost, pack, put_all};
-pub(crate) use range::{LexEnd, LexRange, ScoreEnd, ScoreRange};
+pub(crate) use edit::{ZSetEdit, ZSetStorage, member_cost, pack, put_all};
+pub(crate) use range::{LexBound, LexRange, ScoreBound, ScoreRange};
 
 /// An owned member and its score.
 pub(crate) type Member = (Vec<u8>, f64);
@@ -29,7 +29,7 @@ pub(crate) type Member = (Vec<u8>, f64);
 const SCORE_BYTES: usize = 8;
 /// Up to this size, lex ranges use a linear search, which matches a Redis listpack when scores
 /// differ.
-const SEARCHED_MEMBERS_MAX: u64 = 128;
+const LINEAR_SEARCH_MEMBERS_MAX: u64 = 128;
 
 /// A read-only view of a sorted set.
 pub(crate) enum ZSet<'a> {
@@ -71,7 +71,7 @@ impl<'a> ZSet<'a> {
                 let Some(score) = tree.score(name)? else { return Ok(None) };
                 match tree.rank_of(score, name)? {
                     Some(rank) => Ok(Some((rank, score))),
-                    None => Err(disordered()),
+                    None => Err(corrupt_score_index()),
                 }
             }
         }
@@ -114,14 +114,16 @@ impl<'a> ZSet<'a> {
             return Ok(0..0);
         }
         match self {
-            ZSet::Tree(tree) if tree.len() > SEARCHED_MEMBERS_MAX => tree_span_by_name(tree, range),
-            _ => self.searched_span_by_name(range, reverse),
+            ZSet::Tree(tree) if tree.len() > LINEAR_SEARCH_MEMBERS_MAX => {
+                tree_span_by_name(tree, range)
+            }
+            _ => self.linear_span_by_name(range, reverse),
         }
     }
 
     /// Searches like a Redis listpack: skips members from one end until the range starts, then
     /// continues until it ends.
-    fn searched_span_by_name(&self, range: &LexRange<'_>, reverse: bool) -> Outcome<Range<u64>> {
+    fn linear_span_by_name(&self, range: &LexRange<'_>, reverse: bool) -> Outcome<Range<u64>> {
         let mut sides = Vec::with_capacity(self.len() as usize);
         self.visit(0..self.len(), false, &mut |name, _| {
             sides.push((range.is_above(name), range.is_below(name)));
@@ -160,12 +162,12 @@ impl<'a> ZSet<'a> {
             ZSet::Tree(tree) => {
                 let from = if reverse { span.end - 1 } else { span.start };
                 let mut left = span.end - span.start;
-                tree.ranked(from, reverse, &mut |name, score| {
+                tree.visit_by_rank(from, reverse, &mut |name, score| {
                     each(name, score);
                     left -= 1;
                     Ok(left > 0)
                 })?;
-                if left == 0 { Ok(()) } else { Err(disordered()) }
+                if left == 0 { Ok(()) } else { Err(corrupt_score_index()) }
             }
         }
     }
@@ -184,7 +186,7 @@ impl<'a> ZSet<'a> {
             }
             ZSet::Tree(tree) => {
                 let mut outcome = Ok(true);
-                tree.ranked(0, false, &mut |name, score| {
+                tree.visit_by_rank(0, false, &mut |name, score| {
                     outcome = each(name, score);
                     Ok(matches!(outcome, Ok(true)))
                 })?;
@@ -195,14 +197,14 @@ impl<'a> ZSet<'a> {
 
     /// Visits the members in `span` for whose score `choose` returns `Some`, until `each` returns
     /// `false`.
-    pub(crate) fn chosen<T>(
+    pub(crate) fn visit_filtered<T>(
         &self,
         span: Range<u64>,
         mut choose: impl FnMut(f64) -> Option<T>,
         mut each: impl FnMut(Cow<'a, [u8]>, f64, T) -> bool,
     ) -> Outcome {
         let packed = match self {
-            ZSet::Tree(tree) => return Ok(tree.chosen(span, choose, each)?),
+            ZSet::Tree(tree) => return Ok(tree.visit_filtered(span, choose, each)?),
             ZSet::Packed(packed) => packed,
         };
         for pair in Pairs::of(packed).take(span.end as usize).skip(span.start as usize) {
@@ -248,7 +250,7 @@ pub(crate) fn copy_of(set: &ZSet<'_>) -> Outcome<Vec<Member>> {
 }
 
 /// Returns the encoding for a set of `len` members, the longest of which has `longest` bytes.
-pub(crate) fn encoding_of(limit: Listpack, len: u64, longest: usize) -> Encoding {
+pub(crate) fn encoding_of(limit: ListpackLimit, len: u64, longest: usize) -> Encoding {
     if len <= limit.entries && longest as u64 <= limit.value_bytes {
         Encoding::Listpack
     } else {
@@ -258,7 +260,7 @@ pub(crate) fn encoding_of(limit: Listpack, len: u64, longest: usize) -> Encoding
 
 /// Returns the score as stored under `encoding`. A listpack stores whole numbers as integers, so -0
 /// becomes 0.
-pub(crate) fn kept_score(score: f64, encoding: Encoding) -> f64 {
+pub(crate) fn stored_score(score: f64, encoding: Encoding) -> f64 {
     if encoding == Encoding::Listpack { score + 0.0 } else { score }
 }
 
@@ -293,19 +295,19 @@ impl<'p> Pairs<'p> {
     }
 
     /// Returns the position of the next pair.
-    fn spot(&self) -> Spot {
-        self.0.spot()
+    fn spot(&self) -> EntryOffset {
+        self.0.offset()
     }
 }
 
 impl<'p> Iterator for Pairs<'p> {
-    type Item = Result<(&'p [u8], f64), Damage>;
+    type Item = Result<(&'p [u8], f64), PackedCorruption>;
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let pair = self.0.next_pair()?;
         Some(pair.and_then(|(name, score)| {
-            let score: [u8; SCORE_BYTES] = score.try_into().map_err(|_| self.0.damage())?;
+            let score: [u8; SCORE_BYTES] = score.try_into().map_err(|_| self.0.corruption())?;
             Ok((name, f64::from_le_bytes(score)))
         }))
     }
@@ -323,22 +325,22 @@ fn find_packed(packed: &Packed<'_>, name: &[u8]) -> Outcome<Option<(u64, f64)>> 
 
 fn tree_span_by_name(tree: &Tree<'_>, range: &LexRange<'_>) -> Outcome<Range<u64>> {
     let mut lowest = None;
-    tree.ranked(0, false, &mut |_, score| {
+    tree.visit_by_rank(0, false, &mut |_, score| {
         lowest = Some(score);
         Ok(false)
     })?;
     let Some(score) = lowest else { return Ok(0..0) };
     let from = match range.min {
-        LexEnd::Lowest => 0,
-        LexEnd::At(name) => tree.count_below(Bound::BeforeMember(score, name))?,
-        LexEnd::Beside(name) => tree.count_below(Bound::AfterMember(score, name))?,
-        LexEnd::Highest => tree.len(),
+        LexBound::Lowest => 0,
+        LexBound::At(name) => tree.count_below(Bound::BeforeMember(score, name))?,
+        LexBound::Beside(name) => tree.count_below(Bound::AfterMember(score, name))?,
+        LexBound::Highest => tree.len(),
     };
     let to = match range.max {
-        LexEnd::Lowest => 0,
-        LexEnd::At(name) => tree.count_below(Bound::AfterMember(score, name))?,
-        LexEnd::Beside(name) => tree.count_below(Bound::BeforeMember(score, name))?,
-        LexEnd::Highest => tree.len(),
+        LexBound::Lowest => 0,
+        LexBound::At(name) => tree.count_below(Bound::AfterMember(score, name))?,
+        LexBound::Beside(name) => tree.count_below(Bound::BeforeMember(score, name))?,
+        LexBound::Highest => tree.len(),
     };
     Ok(from..to.max(from))
 }
@@ -375,6 +377,6 @@ fn score_of(member: &Record<'_>) -> Result<f64, StoreError> {
 }
 
 #[cold]
-fn disordered() -> Failure {
+fn corrupt_score_index() -> Failure {
     StoreError::corrupt("a sorted set whose order has other members than it has", 0).into()
 }

@@ -6,13 +6,13 @@ use cairn_protocol::number::parse_f64_as_c;
 /// A score range.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ScoreRange {
-    pub(crate) min: ScoreEnd,
-    pub(crate) max: ScoreEnd,
+    pub(crate) min: ScoreBound,
+    pub(crate) max: ScoreBound,
 }
 
 /// A bound of a score range. Never NaN.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct ScoreEnd {
+pub(crate) struct ScoreBound {
     pub(crate) score: f64,
     /// Whether the bound itself is excluded.
     pub(crate) exclusive: bool,
@@ -21,7 +21,7 @@ pub(crate) struct ScoreEnd {
 impl ScoreRange {
     /// Reads `1.5`, `(1.5` and infinities. Source: the ZRANGEBYSCORE page.
     pub(crate) fn parse(min: &[u8], max: &[u8]) -> Result<ScoreRange, WireError> {
-        match (ScoreEnd::parse(min), ScoreEnd::parse(max)) {
+        match (ScoreBound::parse(min), ScoreBound::parse(max)) {
             (Some(min), Some(max)) => Ok(ScoreRange { min, max }),
             _ => Err(WireError::Static("ERR min or max is not a float")),
         }
@@ -38,26 +38,26 @@ impl ScoreRange {
     }
 }
 
-impl ScoreEnd {
-    fn parse(text: &[u8]) -> Option<ScoreEnd> {
+impl ScoreBound {
+    fn parse(text: &[u8]) -> Option<ScoreBound> {
         let (exclusive, number) = match text {
             [b'(', number @ ..] => (true, number),
             number => (false, number),
         };
-        Some(ScoreEnd { score: parse_f64_as_c(number)?, exclusive })
+        Some(ScoreBound { score: parse_f64_as_c(number)?, exclusive })
     }
 }
 
 /// A lex range, for sets whose members all have the same score.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LexRange<'a> {
-    pub(crate) min: LexEnd<'a>,
-    pub(crate) max: LexEnd<'a>,
+    pub(crate) min: LexBound<'a>,
+    pub(crate) max: LexBound<'a>,
 }
 
 /// A bound of a lex range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LexEnd<'a> {
+pub(crate) enum LexBound<'a> {
     /// Before every member.
     Lowest,
     /// Inclusive bound.
@@ -71,7 +71,7 @@ pub(crate) enum LexEnd<'a> {
 impl<'a> LexRange<'a> {
     /// Reads `-`, `+`, `[member` and `(member`. Source: the ZRANGEBYLEX page.
     pub(crate) fn parse(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, WireError> {
-        match (LexEnd::parse(min), LexEnd::parse(max)) {
+        match (LexBound::parse(min), LexBound::parse(max)) {
             (Some(min), Some(max)) => Ok(LexRange { min, max }),
             _ => Err(WireError::Static("ERR min or max not valid string range item")),
         }
@@ -80,26 +80,26 @@ impl<'a> LexRange<'a> {
     /// Whether the whole range is above `member`.
     pub(crate) fn is_above(&self, member: &[u8]) -> bool {
         match self.min {
-            LexEnd::Lowest => false,
-            LexEnd::At(min) => member < min,
-            LexEnd::Beside(min) => member <= min,
-            LexEnd::Highest => true,
+            LexBound::Lowest => false,
+            LexBound::At(min) => member < min,
+            LexBound::Beside(min) => member <= min,
+            LexBound::Highest => true,
         }
     }
 
     /// Whether the whole range is below `member`.
     pub(crate) fn is_below(&self, member: &[u8]) -> bool {
         match self.max {
-            LexEnd::Lowest => true,
-            LexEnd::At(max) => member > max,
-            LexEnd::Beside(max) => member >= max,
-            LexEnd::Highest => false,
+            LexBound::Lowest => true,
+            LexBound::At(max) => member > max,
+            LexBound::Beside(max) => member >= max,
+            LexBound::Highest => false,
         }
     }
 
     /// Whether the range can match no member.
     pub(crate) fn is_empty(&self) -> bool {
-        use LexEnd::{At, Beside, Highest, Lowest};
+        use LexBound::{At, Beside, Highest, Lowest};
         match (self.min, self.max) {
             (Highest, _) | (_, Lowest) => true,
             (Lowest, _) | (_, Highest) => false,
@@ -109,14 +109,14 @@ impl<'a> LexRange<'a> {
     }
 }
 
-impl<'a> LexEnd<'a> {
-    fn parse(text: &'a [u8]) -> Option<LexEnd<'a>> {
+impl<'a> LexBound<'a> {
+    fn parse(text: &'a [u8]) -> Option<LexBound<'a>> {
         match text {
             // Redis treats the text as NUL-terminated here.
-            [b'-'] | [b'-', 0, ..] => Some(LexEnd::Lowest),
-            [b'+'] | [b'+', 0, ..] => Some(LexEnd::Highest),
-            [b'[', member @ ..] => Some(LexEnd::At(member)),
-            [b'(', member @ ..] => Some(LexEnd::Beside(member)),
+            [b'-'] | [b'-', 0, ..] => Some(LexBound::Lowest),
+            [b'+'] | [b'+', 0, ..] => Some(LexBound::Highest),
+            [b'[', member @ ..] => Some(LexBound::At(member)),
+            [b'(', member @ ..] => Some(LexBound::Beside(member)),
             _ => None,
         }
     }
@@ -127,9 +127,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_of_score_ranges() {
-        let end = |score, exclusive| Some(ScoreEnd { score, exclusive });
-        let rows: [(&str, Option<ScoreEnd>); 9] = [
+    fn score_bounds() {
+        let end = |score, exclusive| Some(ScoreBound { score, exclusive });
+        let rows: [(&str, Option<ScoreBound>); 9] = [
             ("1.5", end(1.5, false)),
             ("(1.5", end(1.5, true)),
             ("-inf", end(f64::NEG_INFINITY, false)),
@@ -141,7 +141,7 @@ mod tests {
             ("1x", None),
         ];
         for (text, wanted) in rows {
-            assert_eq!(ScoreEnd::parse(text.as_bytes()), wanted, "{text}");
+            assert_eq!(ScoreBound::parse(text.as_bytes()), wanted, "{text}");
         }
         let range = ScoreRange::parse(b"(1", b"2").unwrap();
         assert!(range.is_above(1.0) && !range.is_above(1.1));
@@ -149,20 +149,20 @@ mod tests {
     }
 
     #[test]
-    fn ends_of_lex_ranges() {
-        let rows: [(&[u8], Option<LexEnd<'_>>); 9] = [
-            (b"-", Some(LexEnd::Lowest)),
-            (b"+", Some(LexEnd::Highest)),
-            (b"+\0x", Some(LexEnd::Highest)),
-            (b"[a", Some(LexEnd::At(b"a"))),
-            (b"[", Some(LexEnd::At(b""))),
-            (b"(a", Some(LexEnd::Beside(b"a"))),
+    fn lex_bounds() {
+        let rows: [(&[u8], Option<LexBound<'_>>); 9] = [
+            (b"-", Some(LexBound::Lowest)),
+            (b"+", Some(LexBound::Highest)),
+            (b"+\0x", Some(LexBound::Highest)),
+            (b"[a", Some(LexBound::At(b"a"))),
+            (b"[", Some(LexBound::At(b""))),
+            (b"(a", Some(LexBound::Beside(b"a"))),
             (b"a", None),
             (b"-a", None),
             (b"", None),
         ];
         for (text, wanted) in rows {
-            assert_eq!(LexEnd::parse(text), wanted, "{}", text.escape_ascii());
+            assert_eq!(LexBound::parse(text), wanted, "{}", text.escape_ascii());
         }
     }
 

@@ -111,7 +111,7 @@ pub fn lengths() -> Vec<usize> {
 
 /// The kind of value at a position in a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Sort {
+pub enum ArgKind {
     /// A key's name.
     Name,
     Text,
@@ -132,20 +132,20 @@ pub fn is_id(name: &str) -> bool {
         || name.ends_with("id") && !matches!(name, "pid" | "iid")
 }
 
-impl Sort {
+impl ArgKind {
     /// Infers the kind from a sample value.
-    pub fn of(usual: &[u8]) -> Sort {
+    pub fn of(usual: &[u8]) -> ArgKind {
         let is_number = str::from_utf8(usual).is_ok_and(|text| text.parse::<f64>().is_ok());
-        if is_number { Sort::Number } else { Sort::Text }
+        if is_number { ArgKind::Number } else { ArgKind::Text }
     }
 
     /// The ways to write a number here, `#` standing for it.
     fn shapes(self) -> &'static [&'static str] {
         match self {
-            Sort::Number | Sort::Json => &["#"],
-            Sort::Bound => &["#", "(#"],
-            Sort::Id => &["#", "#-#"],
-            Sort::Name | Sort::Text | Sort::Repeated => &[],
+            ArgKind::Number | ArgKind::Json => &["#"],
+            ArgKind::Bound => &["#", "(#"],
+            ArgKind::Id => &["#", "#-#"],
+            ArgKind::Name | ArgKind::Text | ArgKind::Repeated => &[],
         }
     }
 
@@ -153,9 +153,9 @@ impl Sort {
     /// it.
     fn of_length(self, usual: &[u8], len: usize) -> Vec<u8> {
         let (start, filler): (&[u8], _) = match self {
-            Sort::Json => return [&b"\""[..], &vec![b'v'; len], b"\""].concat(),
-            Sort::Bound => (b"[", b'v'),
-            Sort::Number | Sort::Id => (usual, b'1'),
+            ArgKind::Json => return [&b"\""[..], &vec![b'v'; len], b"\""].concat(),
+            ArgKind::Bound => (b"[", b'v'),
+            ArgKind::Number | ArgKind::Id => (usual, b'1'),
             _ => (usual, b'v'),
         };
         let start = &start[..start.len().min(len)];
@@ -164,14 +164,14 @@ impl Sort {
 
     /// Returns all boundary values of this kind.
     pub fn values(self, usual: &[u8]) -> Vec<Vec<u8>> {
-        let is_number = matches!(self, Sort::Number | Sort::Id) && !is_thorough();
+        let is_number = matches!(self, ArgKind::Number | ArgKind::Id) && !is_thorough();
         let lengths = if is_number { DIGITS.to_vec() } else { lengths() };
         let mut values: Vec<_> =
             lengths.into_iter().map(|len| self.of_length(usual, len)).collect();
         for shape in self.shapes() {
             values.extend(NUMBERS.map(|number| shape.replace('#', number).into_bytes()));
         }
-        if self == Sort::Text {
+        if self == ArgKind::Text {
             // Numeric strings are stored as integers.
             values.extend([i64::MIN, i64::MAX].map(|number| number.to_string().into_bytes()));
         }

@@ -3,7 +3,7 @@
 use cairn_engine::{DatabaseChange, check_indexes};
 use cairn_store::Db;
 
-use super::shard::{Move, Shard};
+use super::shard::{Migration, Shard};
 
 const ORIGIN: Db = Db(42);
 const BRANCH: Db = ORIGIN.relative(16);
@@ -15,7 +15,7 @@ fn play(shard: &mut Shard, script: &str) {
     for line in script.replace("%B", &BRANCH.0.to_string()).lines().map(str::trim) {
         let (db, line) = line.strip_prefix("> ").map_or((ORIGIN, line), |line| (BRANCH, line));
         let (command, wanted) = line.split_once(" => ").unwrap_or((line, "..."));
-        let reply = shard.say(db, command);
+        let reply = shard.run_line(db, command);
         let fits = match wanted.split_once("...") {
             Some(("", "")) => !["ERR", "CONFLICT", "OOM"].iter().any(|it| reply.starts_with(it)),
             Some((begin, end)) => reply.starts_with(begin) && reply.ends_with(end),
@@ -43,9 +43,14 @@ fn a_merge_needs_a_branch_of_this_database() {
          CAIRN.DB MERGE %B OURS THEIRS => ERR syntax error
          CAIRN.DB ADOPT %B NOW => ERR syntax error",
     );
-    assert!(shard.say(BRANCH, "CAIRN.DB INFO").contains("merges-into 42 base-ms 1700000000000"));
+    assert!(
+        shard.run_line(BRANCH, "CAIRN.DB INFO").contains("merges-into 42 base-ms 1700000000000")
+    );
     for line in ["GET k", "SET k v", "CAIRN.DB FORGET", "CAIRN.DB BRANCH"] {
-        assert!(shard.say(ORIGIN.relative(17), line).starts_with("NOSUCHDB"), "{line} in a base");
+        assert!(
+            shard.run_line(ORIGIN.relative(17), line).starts_with("NOSUCHDB"),
+            "{line} in a base"
+        );
     }
     play(&mut shard, "> CAIRN.DB FORGET");
     assert_eq!(shard.0.engine.store().view().database_from(0).unwrap(), None);
@@ -87,9 +92,9 @@ fn indexes_and_aliases_merge_by_name() {
 
 /// A branch migrates as a fork of its base, which may be the target's first database with an index.
 #[test]
-fn the_index_of_a_base_follows_the_keys_that_arrive() {
+fn migrated_base_keys_are_indexed() {
     let mut here = played("FT.CREATE i SCHEMA t TAG\nHSET k t x\nCAIRN.DB BRANCH\nFT.DROPINDEX i");
-    let mut there = Move::begin(&mut here, ORIGIN).finish(&mut here);
+    let mut there = Migration::begin(&mut here, ORIGIN).finish(&mut here);
     play(&mut there, "> FT.SEARCH i @t:{x} NOCONTENT => 1 k");
 }
 
@@ -117,7 +122,7 @@ fn no_group_misses_a_merged_entry() {
 
 // Promise: databases.md#merges
 #[test]
-fn a_limit_refuses_a_merge_whole_unless_its_branch_makes_the_room() {
+fn over_limit_merge_is_rejected_unless_its_branch_is_dropped() {
     played(
         "CAIRN.DB SET MAXMEMORY 200000
          SET gone v
@@ -173,7 +178,7 @@ fn a_schedule_takes_a_snapshot_in_each_period_with_changes() {
     let mut here = played(
         "CAIRN.DB SET SCHEDULE 10 0 => ERR SCHEDULE...\nCAIRN.DB SET SCHEDULE 10 2\nCAIRN.DB SNAPSHOT own",
     );
-    let mut shard = Move::begin(&mut here, ORIGIN).finish(&mut here);
+    let mut shard = Migration::begin(&mut here, ORIGIN).finish(&mut here);
     for (line, wanted) in [
         ("INCR n", "1330Z own"),
         ("SET n 1", "1330Z own"),

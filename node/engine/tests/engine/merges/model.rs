@@ -8,11 +8,11 @@ use serde_json::Value as Json;
 pub const NEVER: u64 = u64::MAX;
 
 /// Keys with their values and expiry times.
-pub type State = BTreeMap<String, (Held, u64)>;
+pub type State = BTreeMap<String, (ModelValue, u64)>;
 type Parts = BTreeMap<String, (String, u64)>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Held {
+pub enum ModelValue {
     Text(String),
     /// A hash, a set or a sorted set, by the name of its type.
     Named(String, Parts),
@@ -26,7 +26,7 @@ pub enum Held {
 pub fn at(state: &State, now_ms: u64) -> State {
     let mut state = state.clone();
     state.retain(|_, (held, deadline_ms)| {
-        let Held::Named(_, parts) = held else { return *deadline_ms > now_ms };
+        let ModelValue::Named(_, parts) = held else { return *deadline_ms > now_ms };
         parts.retain(|_, part| part.1 > now_ms);
         *deadline_ms > now_ms && !parts.is_empty()
     });
@@ -55,10 +55,10 @@ impl Rules {
     pub fn merge(&mut self, sides: &[State; 3], stored: &State, now_ms: u64) -> State {
         let (mut sides, mut lapsed) = (sides.clone(), stored.clone());
         lapsed.retain(|key, (held, _)| {
-            if let Held::Named(_, parts) = held {
+            if let ModelValue::Named(_, parts) = held {
                 parts.retain(|_, part| part.1 > now_ms);
             }
-            !matches!(held, Held::Named(_, parts) if parts.is_empty())
+            !matches!(held, ModelValue::Named(_, parts) if parts.is_empty())
                 && sides.each_ref().map(|side| side.contains_key(key)) == [false, true, true]
         });
         sides[0].extend(lapsed.clone());
@@ -94,41 +94,47 @@ impl Rules {
     }
 
     /// None where a key merges only as a whole.
-    fn parts(&mut self, key: &str, sides: [Option<&Held>; 3]) -> Option<Option<Held>> {
+    fn parts(&mut self, key: &str, sides: [Option<&ModelValue>; 3]) -> Option<Option<ModelValue>> {
         let empty = match sides.into_iter().flatten().next()? {
-            Held::Text(_) => return None,
-            Held::Named(ty, _) => Held::Named(ty.clone(), Parts::new()),
+            ModelValue::Text(_) => return None,
+            ModelValue::Named(ty, _) => ModelValue::Named(ty.clone(), Parts::new()),
             _ if sides[1].and(sides[2]).is_none() => return None,
-            Held::List(_) => Held::List(Vec::new()),
-            Held::Stream(_) => Held::Stream(Vec::new()),
-            Held::Document(_) => Held::Document(serde_json::json!({})),
+            ModelValue::List(_) => ModelValue::List(Vec::new()),
+            ModelValue::Stream(_) => ModelValue::Stream(Vec::new()),
+            ModelValue::Document(_) => ModelValue::Document(serde_json::json!({})),
         };
         match sides.map(|side| side.unwrap_or(&empty)) {
-            [Held::Named(ty, base), Held::Named(a, ours), Held::Named(b, theirs)] => {
-                (ty == a && ty == b).then(|| self.named(key, ty, [base, ours, theirs]))
-            }
-            [Held::List(base), Held::List(ours), Held::List(theirs)] => {
+            [
+                ModelValue::Named(ty, base),
+                ModelValue::Named(a, ours),
+                ModelValue::Named(b, theirs),
+            ] => (ty == a && ty == b).then(|| self.named(key, ty, [base, ours, theirs])),
+            [ModelValue::List(base), ModelValue::List(ours), ModelValue::List(theirs)] => {
                 let (new, mut own) = (theirs.strip_prefix(&base[..])?, ours.iter());
                 let has_all = base.iter().all(|old| own.any(|it| it == old));
-                has_all.then(|| Some(Held::List([&ours[..], new].concat())))
+                has_all.then(|| Some(ModelValue::List([&ours[..], new].concat())))
             }
-            [Held::Stream(base), Held::Stream(ours), Held::Stream(theirs)] => {
+            [ModelValue::Stream(base), ModelValue::Stream(ours), ModelValue::Stream(theirs)] => {
                 let new = theirs.strip_prefix(&base[..])?;
                 let own_first = ours.iter().find(|it| Some(*it) > base.last());
                 let mut all = [&ours[..], new].concat();
                 all.sort();
                 (new.first() > ours.last() || new.last() < own_first)
-                    .then_some(Some(Held::Stream(all)))
+                    .then_some(Some(ModelValue::Stream(all)))
             }
-            [Held::Document(base), Held::Document(ours), Held::Document(theirs)] => {
+            [
+                ModelValue::Document(base),
+                ModelValue::Document(ours),
+                ModelValue::Document(theirs),
+            ] => {
                 let merged = self.json(&format!("{key} path $"), [base, ours, theirs].map(Some));
-                Some(merged.map(Held::Document))
+                Some(merged.map(ModelValue::Document))
             }
             _ => None,
         }
     }
 
-    fn named(&mut self, key: &str, ty: &str, sides: [&Parts; 3]) -> Option<Held> {
+    fn named(&mut self, key: &str, ty: &str, sides: [&Parts; 3]) -> Option<ModelValue> {
         let (mut merged, kind) = (Parts::new(), if ty == "hash" { "field" } else { "member" });
         for name in sides.into_iter().flat_map(Parts::keys).collect::<BTreeSet<_>>() {
             let part = match sides.map(|side| side.get(name)) {
@@ -139,7 +145,7 @@ impl Rules {
             };
             merged.extend(part.map(|part| (name.clone(), part)));
         }
-        (!merged.is_empty()).then(|| Held::Named(ty.to_owned(), merged))
+        (!merged.is_empty()).then(|| ModelValue::Named(ty.to_owned(), merged))
     }
 
     fn json(&mut self, place: &str, sides: [Option<&Json>; 3]) -> Option<Json> {

@@ -1,15 +1,15 @@
 //! A replica driven by command lines, and migration of a family between replicas.
 
 use cairn_engine::{
-    At, Bodies, UnitsChange, encode_changes, encode_exec, encode_put, encode_units,
+    MigrationSink, OpEnv, UnitsChange, encode_changes, encode_exec, encode_put, encode_units,
 };
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::{Argv, Writer};
-use cairn_protocol::slot_map::{Run, Unit};
+use cairn_protocol::slot_map::{Unit, UnitRange};
 use cairn_store::{Db, Pin};
 
-use super::model::{Held, NEVER, State};
+use super::model::{ModelValue, NEVER, State};
 use crate::harness::Replica;
 
 const ATTEMPT: u64 = 1;
@@ -37,7 +37,7 @@ impl Shard {
         words.into_iter().map(str::to_owned).collect()
     }
 
-    pub fn say(&mut self, db: Db, line: &str) -> String {
+    pub fn run_line(&mut self, db: Db, line: &str) -> String {
         self.words(db, line).join(" ")
     }
 
@@ -46,66 +46,67 @@ impl Shard {
         keys.map(|key| (key.clone(), self.key(db, &key))).collect()
     }
 
-    fn key(&mut self, db: Db, key: &str) -> (Held, u64) {
+    fn key(&mut self, db: Db, key: &str) -> (ModelValue, u64) {
         let mut ask = |command: &str, rest: &str| self.words(db, &format!("{command} {key}{rest}"));
         let deadline_ms = |reply: Vec<String>| reply[0].parse().unwrap_or(NEVER);
         let part = |pair: &[String], ms| (pair[0].clone(), (pair[1..].concat(), ms));
         let ty = ask("TYPE", "").concat();
         let held = match &*ty {
-            "string" => Held::Text(ask("GET", "").concat()),
-            "list" => Held::List(ask("LRANGE", " 0 -1")),
+            "string" => ModelValue::Text(ask("GET", "").concat()),
+            "list" => ModelValue::List(ask("LRANGE", " 0 -1")),
             "stream" => {
-                Held::Stream(ask("XRANGE", " - +").chunks(3).map(|it| it.join(" ")).collect())
+                ModelValue::Stream(ask("XRANGE", " - +").chunks(3).map(|it| it.join(" ")).collect())
             }
-            "set" => {
-                Held::Named(ty, ask("SMEMBERS", "").chunks(1).map(|it| part(it, NEVER)).collect())
-            }
+            "set" => ModelValue::Named(
+                ty,
+                ask("SMEMBERS", "").chunks(1).map(|it| part(it, NEVER)).collect(),
+            ),
             "zset" => {
                 let pairs = ask("ZRANGE", " 0 -1 WITHSCORES");
-                Held::Named(ty, pairs.chunks(2).map(|it| part(it, NEVER)).collect())
+                ModelValue::Named(ty, pairs.chunks(2).map(|it| part(it, NEVER)).collect())
             }
             "hash" => {
                 let pairs = ask("HGETALL", "");
                 let mut until =
                     |field| deadline_ms(ask("HPEXPIRETIME", &format!(" FIELDS 1 {field}")));
-                Held::Named(ty, pairs.chunks(2).map(|it| part(it, until(&it[0]))).collect())
+                ModelValue::Named(ty, pairs.chunks(2).map(|it| part(it, until(&it[0]))).collect())
             }
-            _ => Held::Document(serde_json::from_str(&ask("JSON.GET", "")[0]).unwrap()),
+            _ => ModelValue::Document(serde_json::from_str(&ask("JSON.GET", "")[0]).unwrap()),
         };
         (held, deadline_ms(ask("PEXPIRETIME", "")))
     }
 
     /// Runs a merge twice speculatively and returns the state before rolling back.
-    pub fn twice_on_trial(&mut self, db: Db, line: &str, may_pause: bool) -> State {
+    pub fn speculate_twice(&mut self, db: Db, line: &str, may_pause: bool) -> State {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let op = OpRef::new(CommandId::DbMerge, db.0, Argv::from(&words[..]));
-        self.0.engine.begin_trial(may_pause);
+        self.0.engine.begin_speculation(may_pause);
         for seed in 0..2 {
-            let at = At { now_ms: self.0.now_ms, seed };
+            let at = OpEnv { now_ms: self.0.now_ms, seed };
             self.0.engine.apply(&op, &at, &mut Writer::suppressed()).unwrap();
         }
         let state = self.state(db);
-        self.0.engine.end_trial().unwrap();
+        self.0.engine.end_speculation().unwrap();
         state
     }
 }
 
 /// A migration in progress: the family has been copied once and may still change at the source.
-pub struct Move {
+pub struct Migration {
     to: Shard,
-    run: Run,
+    run: UnitRange,
     sent: Option<Pin>,
 }
 
-impl Move {
-    pub fn begin(from: &mut Shard, db: Db) -> Move {
+impl Migration {
+    pub fn begin(from: &mut Shard, db: Db) -> Migration {
         let unit = Unit::of_family(db.0);
         let mut moving =
-            Move { to: Shard::new(), run: Run { first: unit, last: unit }, sent: None };
-        moving.to.0.engine.begin_with_nothing();
+            Migration { to: Shard::new(), run: UnitRange { first: unit, last: unit }, sent: None };
+        moving.to.0.engine.start_without_units();
         moving.change(UnitsChange::Await(ATTEMPT));
         // After a restart, only the pool records that this replica started without units.
-        moving.to.0.commit();
+        moving.to.0.checkpoint();
         moving.copy(from);
         moving
     }
@@ -131,7 +132,7 @@ impl Move {
     }
 }
 
-impl Bodies for Move {
+impl MigrationSink for Migration {
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use cairn_engine::{check_create, check_rollback};
 use cairn_protocol::Cause;
-use cairn_protocol::fence::{Fence, Step};
+use cairn_protocol::fence::{Fence, FenceStep};
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::operation::{Action, Committed, Operation};
 use cairn_protocol::slot_map::ShardMap;
@@ -32,7 +32,7 @@ use futures_util::future::join_all;
 use tokio::sync::MutexGuard;
 
 pub(super) use self::request::OperationRequest;
-use super::Keeper;
+use super::ShardManager;
 use super::plan::empty_shards;
 use crate::raft::runtime::PausePoint;
 
@@ -54,11 +54,9 @@ impl Failure {
     pub(super) fn into_text(self) -> String {
         match self {
             Failure::Error(text) => text,
-            Failure::Deposed => {
-                "ERR the cluster's coordinator has changed meanwhile, and may \
+            Failure::Deposed => "ERR the cluster's coordinator has changed meanwhile, and may \
                                  complete the command: check the outcome before retrying"
-                    .to_owned()
-            }
+                .to_owned(),
         }
     }
 }
@@ -72,11 +70,11 @@ impl From<String> for Failure {
     }
 }
 
-impl Keeper {
+impl ShardManager {
     /// Whether the steps of operations carry fencing tokens: all nodes have engine version 5.
     pub fn has_fences(&self) -> bool {
         let first = self.shards.first().replica();
-        first.is_alone() || first.read_data().store().has_fifth_engine()
+        first.is_standalone() || first.read_data().store().has_engine_v5()
     }
 
     /// Completes or aborts what a former coordinator has left, whenever this node coordinates. It is a task of its own,
@@ -84,9 +82,9 @@ impl Keeper {
     pub(super) async fn resume_operations(&self) {
         let mut last_error = String::new();
         loop {
-            self.shards.are_spread().await;
-            self.rest(POLL_INTERVAL).await;
-            if !self.steers() {
+            self.shards.wait_until_sharded().await;
+            self.sleep(POLL_INTERVAL).await;
+            if !self.is_coordinator() {
                 continue;
             }
             let _running = self.operating.lock().await;
@@ -107,7 +105,7 @@ impl Keeper {
         tokio::select! {
             biased;
             guard = self.operating.lock() => Ok(guard),
-            () = self.rest(QUEUE_TIMEOUT) => Err(Failure::Error(
+            () = self.sleep(QUEUE_TIMEOUT) => Err(Failure::Error(
                 "TRYAGAIN other operations on all shards are still under way; nothing was changed".to_owned(),
             )),
         }
@@ -143,7 +141,7 @@ enum State {
 
 /// The coordinator's view of one operation.
 struct Coordination<'k> {
-    keeper: &'k Keeper,
+    keeper: &'k ShardManager,
     /// The map as it was last read or written. A write fails if another operation was recorded since.
     map: ShardMap,
     has_fences: bool,
@@ -151,8 +149,8 @@ struct Coordination<'k> {
 
 impl<'k> Coordination<'k> {
     /// None unless this node coordinates.
-    fn new(keeper: &'k Keeper) -> Option<Coordination<'k>> {
-        let map = keeper.kept_map().filter(|_| keeper.steers())?;
+    fn new(keeper: &'k ShardManager) -> Option<Coordination<'k>> {
+        let map = keeper.stored_map().filter(|_| keeper.is_coordinator())?;
         Some(Coordination { keeper, map, has_fences: keeper.has_fences() })
     }
 
@@ -166,7 +164,7 @@ impl<'k> Coordination<'k> {
     }
 
     /// The token of a step. Between two operations the map's revision serves as the id: it lies between theirs.
-    fn fence(&self, step: Step) -> Option<Fence> {
+    fn fence(&self, step: FenceStep) -> Option<Fence> {
         let id = self.map.operation.as_ref().map_or(self.map.revision, |operation| operation.id);
         self.has_fences.then(|| Fence::new(id, step))
     }
@@ -189,7 +187,7 @@ impl<'k> Coordination<'k> {
     /// A snapshot would pin keys to their shards, which conflicts with a running or imminent
     /// migration.
     fn check_migration(&self, action: &Action) -> Result<(), Failure> {
-        let is_moving = self.map.is_moving() || !empty_shards(&self.map).is_empty();
+        let is_moving = self.map.is_migrating() || !empty_shards(&self.map).is_empty();
         match action {
             Action::Create(_) | Action::Rollback { .. } if is_moving => {
                 Err("TRYAGAIN keys are being migrated between shards".to_owned().into())
@@ -204,8 +202,9 @@ impl<'k> Coordination<'k> {
         let shards = self.shards();
         // A shard that takes no writes, as during a long script, must not keep the others blocked. The probe is a
         // release that belongs before this operation.
-        let probe =
-            self.fence(Step::Release).map(|fence| Fence::new(fence.id() - 1, Step::Release));
+        let probe = self
+            .fence(FenceStep::Release)
+            .map(|fence| Fence::new(fence.id() - 1, FenceStep::Release));
         let ask = |shard: ShardId| async move {
             if probe.is_some() {
                 self.keeper.release(shard, probe).await?;
@@ -235,9 +234,9 @@ impl<'k> Coordination<'k> {
         };
         let (sources, others): (Vec<_>, Vec<_>) = self.shards().into_iter().partition(gives);
         for shard in sources {
-            self.keeper.hold(shard, self.fence(Step::Hold)).await?;
+            self.keeper.hold(shard, self.fence(FenceStep::Hold)).await?;
         }
-        let fence = self.fence(Step::Hold);
+        let fence = self.fence(FenceStep::Hold);
         all(others.into_iter().map(|shard| self.keeper.hold(shard, fence))).await
     }
 
@@ -245,7 +244,7 @@ impl<'k> Coordination<'k> {
         let action = Action::Create(name.to_vec());
         self.record(State::Running(action.clone()), None).await?;
         let (keeper, shards) = (self.keeper, self.shards());
-        let (execute, release) = (self.fence(Step::Execute), self.fence(Step::Release));
+        let (execute, release) = (self.fence(FenceStep::Execute), self.fence(FenceStep::Release));
         let created = async {
             self.hold().await?;
             all(shards.iter().map(|shard| keeper.execute(*shard, &action, execute))).await
@@ -305,8 +304,8 @@ impl<'k> Coordination<'k> {
 
     /// Has each shard do its part of a committed action. One that is down stays blocked, and holds up no other.
     async fn complete(&mut self, action: &Action) -> Result<(), Failure> {
-        let (keeper, release) = (self.keeper, self.fence(Step::Release));
-        let execute = self.fence(Step::Execute);
+        let (keeper, release) = (self.keeper, self.fence(FenceStep::Release));
+        let execute = self.fence(FenceStep::Execute);
         let parts = self.shards().into_iter().map(|shard| async move {
             keeper.execute(shard, action, execute).await?;
             // Without tokens a successor would repeat the action, so clients wait until the record is cleared.
@@ -333,13 +332,16 @@ impl<'k> Coordination<'k> {
     /// Releases the shards that an aborted operation has left blocked.
     async fn release_held(&self) {
         let is_held = |shard: &ShardId| {
-            self.keeper.standings.led(*shard).is_some_and(|(_, led)| led.is_held && !led.is_missed)
+            self.keeper
+                .standings
+                .shard_status(*shard)
+                .is_some_and(|(_, led)| led.is_held && !led.is_missed)
         };
         self.release(self.shards().into_iter().filter(is_held).collect()).await;
     }
 
     async fn release(&self, shards: Vec<ShardId>) {
-        let fence = self.fence(Step::Release);
+        let fence = self.fence(FenceStep::Release);
         join_all(shards.into_iter().map(|shard| self.keeper.release(shard, fence))).await;
     }
 
@@ -349,7 +351,8 @@ impl<'k> Coordination<'k> {
         keeper.shards.first().replica().executor().may_pause(PausePoint::BeforeStep).await;
         let _steering = keeper.steering.lock().await;
         // The order matters: a node that has applied its successor's map knows that it does not lead.
-        let mut map = keeper.kept_map().filter(|_| keeper.steers()).ok_or(Failure::Deposed)?;
+        let mut map =
+            keeper.stored_map().filter(|_| keeper.is_coordinator()).ok_or(Failure::Deposed)?;
         if (&map.operation, map.committed) != (&self.map.operation, self.map.committed) {
             return Err(Failure::Deposed);
         }
@@ -368,8 +371,8 @@ impl<'k> Coordination<'k> {
             map.committed = Committed { revision, request };
         }
         if map.operation != self.map.operation {
-            keeper.agree(map.clone()).await.map_err(|why| match Cause::of(&why) {
-                Some(cause) if cause.lacks_room() => Failure::Error(why),
+            keeper.commit_map(map.clone()).await.map_err(|why| match Cause::of(&why) {
+                Some(cause) if cause.is_out_of_space() => Failure::Error(why),
                 _ => Failure::Deposed,
             })?;
             map.revision = revision;

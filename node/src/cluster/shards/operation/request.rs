@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_protocol::ids::NodeId;
 use cairn_protocol::operation::{Action, Committed};
 
-use super::super::{Keeper, ORDER_WITHIN};
+use super::super::{ADMIN_TIMEOUT, ShardManager};
 use super::{Failure, POLL_INTERVAL};
 use crate::shard::replica::Role;
 use crate::transport::CallError;
@@ -67,7 +67,7 @@ impl OperationRequest {
     }
 }
 
-impl Keeper {
+impl ShardManager {
     /// Executes `action` on all shards atomically, at most once.
     ///
     /// # Errors
@@ -77,9 +77,9 @@ impl Keeper {
         let id =
             if self.has_fences() { first.executor().seeds().next_seed().max(1) } else { UNFENCED };
         let mut request = OperationRequest { action, id, retried_since: None };
-        let since = self.kept_map().map_or(0, |map| map.revision);
+        let since = self.stored_map().map_or(0, |map| map.revision);
         let mut start = self.now();
-        while self.now() - start < ORDER_WITHIN {
+        while self.now() - start < ADMIN_TIMEOUT {
             let tried = match first.role() {
                 Role::Leader if first.is_in_term() => Some(self.coordinate(&request).await),
                 Role::Follower(Some(leader)) => self.ask_coordinator(leader, &request).await,
@@ -93,7 +93,7 @@ impl Keeper {
                 Some(done) => return done.map_err(Failure::into_text),
                 None => {}
             }
-            self.rest(POLL_INTERVAL).await;
+            self.sleep(POLL_INTERVAL).await;
         }
         Err(match request.retried_since {
             Some(_) => Failure::Deposed.into_text(),
@@ -111,12 +111,12 @@ impl Keeper {
         let first = self.shards.first().replica();
         let is_replaced = async {
             while first.role() == Role::Follower(Some(leader)) {
-                self.rest(POLL_INTERVAL).await;
+                self.sleep(POLL_INTERVAL).await;
             }
         };
         let answer = tokio::select! {
             biased;
-            answer = self.send_order(leader, request.encode(), ANSWER_TIMEOUT) => answer,
+            answer = self.send_admin(leader, request.encode(), ANSWER_TIMEOUT) => answer,
             () = is_replaced, if request.can_be_retried() => return Some(Err(Failure::Deposed)),
         };
         match answer {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_travel_as_text() {
+    fn requests_round_trip() {
         for request in [request(UNFENCED, None), request(u64::MAX, None), request(7, Some(3))] {
             assert_eq!(OperationRequest::decode(&request.encode()), Some(request));
         }

@@ -10,9 +10,9 @@ use cairn_protocol::fence::Fence;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::operation::Action;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
-use cairn_protocol::slot_map::Run;
+use cairn_protocol::slot_map::UnitRange;
 
-use super::super::Keeper;
+use super::super::ShardManager;
 use crate::raft::runtime::PausePoint;
 use crate::shard::batch::{Batch, Submission};
 
@@ -21,7 +21,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial and maximum retry delay.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 
-impl Keeper {
+impl ShardManager {
     /// The names of a shard's snapshots, the newest first.
     pub(super) async fn snapshots_of(&self, shard: ShardId) -> Result<Vec<Vec<u8>>, String> {
         let words = [&b"CAIRN.SNAPSHOT"[..], b"LIST"];
@@ -60,7 +60,7 @@ impl Keeper {
     ) -> Result<Value, String> {
         let spec = CommandId::InternalUnits.spec();
         let fill = |batch: &mut Batch| {
-            batch.push_encoded(spec, |out| encode_units(out, change, Run::ALL, 0));
+            batch.push_encoded(spec, |out| encode_units(out, change, UnitRange::ALL, 0));
         };
         self.ask_shard(shard, fence, fill).await
     }
@@ -115,14 +115,14 @@ impl Keeper {
                     Some(reply) => return Ok(reply),
                     None => {}
                 }
-                self.rest(backoff).await;
+                self.sleep(backoff).await;
                 backoff = BACKOFF.1.min(backoff * 2);
             }
         };
         tokio::select! {
             biased;
             reply = attempts => return reply,
-            () = self.rest(STEP_TIMEOUT) => {}
+            () = self.sleep(STEP_TIMEOUT) => {}
         }
         Err(match last_error.as_deref().and_then(|why| why.split_once(' ')) {
             Some((code @ ("TRYAGAIN" | "MISCONF"), why)) => {
@@ -138,7 +138,7 @@ impl Keeper {
         fence: Option<Fence>,
         fill: &impl Fn(&mut Batch),
     ) -> Option<Value> {
-        let way = self.shards.table().way(shard)?.clone();
+        let way = self.shards.table().route(shard)?.clone();
         let (mut submission, mut reply) = (Submission::new(), Vec::new());
         fill(&mut submission.batch());
         fence.inspect(|fence| submission.batch().fence_last(*fence));

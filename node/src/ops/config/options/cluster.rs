@@ -2,7 +2,7 @@
 
 use cairn_protocol::slot_map::SHARDS_MAX;
 
-use super::{Change, Group, OptionRow};
+use super::{Group, Mutability, OptionRow};
 use crate::ops::config::settings::{AnnounceRole, Reads};
 use crate::ops::config::values::{
     integer, memory_value, one_of, path_or_none, path_text, peer_addresses, text_value,
@@ -18,7 +18,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Peer addresses of a cluster, comma-separated or repeated; may include this node's \
                own. A member announces its current address to them at each start. Without this \
                option the node is standalone",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: true,
         set: |s, text| {
             s.join = peer_addresses(text)?;
@@ -35,7 +35,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Bootstrap a new cluster once this many nodes have found each other through --join; \
                use the same number on all. 1, without --join: convert this standalone node's \
                --dir into a cluster that others can --join. 0: only join an existing cluster",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.expect = integer(text, 0, 64)?;
@@ -51,7 +51,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "1",
         help: "Initial number of shards of a cluster or standalone node that has no data yet. Use \
                CAIRN.CLUSTER SHARDS to reshard later",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.shards = integer(text, 1, SHARDS_MAX as u64)?;
@@ -67,7 +67,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "3",
         help: "Replicas per shard once the data is sharded, capped at the number of nodes; change \
                it later with CAIRN.CLUSTER REPLICAS. With 1, losing a node loses its data",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.replicas = integer(text, 1, 9)?;
@@ -84,7 +84,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "This node's failure domain, such as a rack or data centre. A shard's replicas are \
                placed in different zones where possible. Reported to clients as Valkey's \
                availability zone",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.zone = text_value(text).to_owned();
@@ -100,7 +100,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Address advertised to peers, which all of them must be able to resolve. Empty: the \
                --bind address that they can reach. The port defaults to --peer-port",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.advertise = text_value(text).to_owned();
@@ -116,7 +116,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Address advertised to clients in ROLE, INFO and CAIRN.RAFT STATUS, if it differs \
                from the --advertise host and --port, as behind NAT or a container's published port",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.client_advertise = text_value(text).to_owned();
@@ -132,7 +132,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Address of --direct-port advertised to Redis Cluster clients. Empty: the \
                advertised client address, with a port 1000 higher",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.direct_advertise = text_value(text).to_owned();
@@ -148,7 +148,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "0",
         help: "UDP port for peers; 0 means --port + 10000. Keep that offset: ROLE and INFO report \
                the peer port minus 10000 to clients",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.peer_port = integer(text, 0, 65535)?;
@@ -166,7 +166,7 @@ pub(super) const ROWS: &[OptionRow] = &[
                all addresses find one master. master: for nodes behind a load balancer, whose \
                clients refuse to write to a slave; every node accepts writes. Use the same value \
                on all nodes",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.announce_role = one_of(text, &AnnounceRole::NAMES)?;
@@ -186,7 +186,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Where a stopping node redirects clients that enabled CLIENT MAINT_NOTIFICATIONS. \
                auto: to the leader. none: to no other node, for clients that connect only through \
                a load balancer",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.names_moving_endpoint = one_of(text, &[("auto", true), ("none", false)])?;
@@ -203,7 +203,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "lease: the leader serves reads locally while its lease is valid by its own clock. \
                index: it confirms each read with a majority (ReadIndex) and does not depend on \
                clocks",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.reads = one_of(text, &[("lease", Reads::Lease), ("index", Reads::Index)])?;
@@ -220,7 +220,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Maximum round-trip time between nodes, in milliseconds; use the same value on all. \
                Values above 100 lengthen the election timeout, to avoid spurious elections \
                between distant nodes",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.peer_rtt_ms = integer(text, 1, 5000)?;
@@ -237,7 +237,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Amount of log retained for lagging nodes; a node that is further behind needs a \
                full sync. For a node that is slow or in a full sync, up to eight times this, or \
                the pool's size, is retained; less when storage is full",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.log_keep_bytes = memory_value(text)?;
@@ -255,7 +255,7 @@ pub(super) const ROWS: &[OptionRow] = &[
                example from `openssl rand -hex 32`. To rotate it, give two separated by a comma: \
                both are accepted and the first is used. Prefer the environment or the file: flags \
                show in the process list",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.cluster_secret = text.to_owned();
@@ -271,7 +271,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "File that holds the cluster secret, instead of --cluster-secret. If it is missing, \
                a node with --expect creates it with a new secret",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.cluster_secret_file = path_or_none(text)?;
@@ -287,7 +287,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "PEM file with the CA certificates that verify peers, instead of a cluster secret; \
                requires --peer-cert and --peer-key",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.peer_ca = path_or_none(text)?;
@@ -304,7 +304,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "PEM file with this node's peer certificate chain, used as both TLS client and \
                server. Its single DNS name node-N.cairn sets the node ID, which no other node may \
                ever have used",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.peer_cert = path_or_none(text)?;
@@ -319,7 +319,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "FILE",
         default: "",
         help: "PEM file with the key of --peer-cert",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.peer_key = path_or_none(text)?;

@@ -1,6 +1,6 @@
 //! Limits on the resources that one client may use.
 
-use super::{Change, Group, OptionRow};
+use super::{Group, Mutability, OptionRow};
 use crate::ops::config::ClientMemory;
 use crate::ops::config::values::{
     at_least, integer, memory_value, output_limits, output_limits_text,
@@ -14,7 +14,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "BYTES",
         default: "1gb",
         help: "Maximum bytes buffered for an incomplete request before the client is disconnected",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.query_buffer_limit = at_least(memory_value(text)?, 1 << 20)?;
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Output buffer limits in bytes per client class (normal, replica, pubsub). A client \
                is disconnected immediately above HARD, or after SECONDS above SOFT; 0 means no \
                limit",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.output_limits = output_limits(text, s.output_limits)?;
@@ -47,7 +47,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "0",
         help: "Total memory for all connections before the largest are closed, as a size or a \
                percentage of --memory such as 5%; 0 means no limit",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.maxmemory_clients = match text.strip_suffix('%') {
@@ -69,7 +69,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "60",
         help: "Disconnect a client that reads none of its pending replies for this long; 0 \
                disables the timeout",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.output_stall_seconds = integer(text, 0, i32::MAX as u64)?;
@@ -84,7 +84,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "BYTES",
         default: "512mb",
         help: "Maximum size of one request argument: at least 1mb, and capped at 512mb",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             // A value of the store is 512 MiB at most, so a longer argument could never be kept.
@@ -101,7 +101,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "1000000",
         help: "Maximum keys tracked by CLIENT TRACKING across all clients; beyond that, other \
                keys are invalidated. 0 means no limit",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tracking_keys_max = integer(text, 0, i64::MAX as u64)?;
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "5000",
         help: "Once a script has run for this many milliseconds, writers get BUSY instead of \
                waiting; 0 makes them wait",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.busy_reply_threshold_ms = integer(text, 0, i64::MAX as u64)?;
@@ -132,7 +132,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "MS",
         default: "5000",
         help: "Alias of busy-reply-threshold, as in Redis before 7",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.busy_reply_threshold_ms = integer(text, 0, i64::MAX as u64)?;

@@ -1,6 +1,6 @@
 //! Addresses and connections.
 
-use super::{Change, Group, OptionRow};
+use super::{Group, Mutability, OptionRow};
 use crate::ops::config::settings::{DEFAULT_BIND, DerivedPort};
 use crate::ops::config::values::{addresses, bind_text, integer, or_auto, yes_no};
 
@@ -13,7 +13,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: DEFAULT_BIND,
         help: "Address to listen on; may be repeated. 0.0.0.0 and :: mean all interfaces. An \
                address with a leading minus, such as -::1, is skipped if unavailable",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: true,
         set: |s, text| {
             (s.bind, s.bind_if_there) = addresses(text)?;
@@ -29,7 +29,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "6379",
         help: "TCP port for the Redis protocol. With --tls-port, 0 means TLS only; otherwise 0 \
                picks a free port, shown in the ready line",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.port = integer(text, 0, 65535)?;
@@ -47,7 +47,7 @@ pub(super) const ROWS: &[OptionRow] = &[
                `auto` is --port + 1000 (--tls-port + 1000, with TLS, on a TLS-only node), \
                disabled while that port is in use; `no` disables it; 0 picks a free port, shown \
                in INFO",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.direct_port = DerivedPort::parse(text)?;
@@ -63,7 +63,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "auto",
         help: "Unix socket for the Redis protocol, where clients on this machine can also map \
                values (CAIRN.MAP). `auto` is cairn.sock in --dir; `no` disables it",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.unixsocket = (text != "auto").then(|| if text == "no" { "" } else { text }.into());
@@ -79,7 +79,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "700",
         help: "Permissions of the Unix socket, in octal: 770 lets the node's group connect, too. 0 leaves \
                them to the umask",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
@@ -98,7 +98,7 @@ pub(super) const ROWS: &[OptionRow] = &[
                /safe-to-stop). `auto` is --port + 2000 (--tls-port + 2000 on a TLS-only node), \
                disabled while that port is in use; `no` disables it; 0 picks a free port, shown \
                in the ready line",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.http_port = DerivedPort::parse(text)?;
@@ -114,7 +114,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "127.0.0.1",
         help: "Address to listen on for HTTP; may be repeated. Independent of --bind, because \
                passwords and responses are sent in plain text",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: true,
         set: |s, text| {
             (s.http_bind, s.http_bind_if_there) = addresses(text)?;
@@ -130,7 +130,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "auto",
         help: "Whether the console shows and changes databases, within each user's permissions. `auto` \
                does so where the client port is open to the caller too, and asks other machines for a password",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.http_data = or_auto(text, yes_no)?;
@@ -145,7 +145,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "10000",
         help: "Maximum concurrent connections; further ones get an error and are closed",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.maxclients = integer(text, 1, u32::MAX.into())?;
@@ -161,7 +161,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "auto",
         help: "Threads that serve connections and run commands. `auto` scales with load, up to \
                one per core",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.io_threads = or_auto(text, |text| integer(text, 1, 512))?;
@@ -176,7 +176,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "SECONDS",
         default: "0",
         help: "Close a connection that has been idle for this long; 0 disables the timeout",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.timeout_seconds = integer(text, 0, i32::MAX as u64)?;
@@ -191,7 +191,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "SECONDS",
         default: "300",
         help: "Send TCP keepalive probes after this much idle time; 0 disables them",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tcp_keepalive_seconds = integer(text, 0, i32::MAX as u64)?;
@@ -206,7 +206,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "511",
         help: "Size of the TCP listen backlog",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.tcp_backlog = integer(text, 1, i32::MAX as u64)?;

@@ -1,7 +1,7 @@
 //! Options for logging, notifications and diagnostics.
 
-use super::{Change, Group, OptionRow};
-use crate::ops::config::notify::Notify;
+use super::{Group, Mutability, OptionRow};
+use crate::ops::config::notify::NotifyFlags;
 use crate::ops::config::slot_stats::SlotMetrics;
 use crate::ops::config::values::{integer, one_of, text_value};
 use crate::ops::telemetry::LogLevel;
@@ -26,10 +26,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Keyspace notifications to publish: K for per-key channels, E for per-event \
                channels, A for all event classes, or any of g$lshzxetdnm",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
-            s.notify = Notify::parse(text_value(text))?;
+            s.notify = NotifyFlags::parse(text_value(text))?;
             Ok(())
         },
         get: |s| s.notify.text(),
@@ -41,7 +41,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "LEVEL",
         default: "notice",
         help: "Log level for standard error: debug, verbose, notice, warning or nothing",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.log_level = one_of(text, &LogLevel::NAMES)?;
@@ -60,7 +60,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "10000",
         help: "Record commands slower than this many microseconds in SLOWLOG; 0 records all, -1 \
                none",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.slowlog_slower_than_us = threshold(text)?;
@@ -75,7 +75,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "128",
         help: "Maximum SLOWLOG entries, up to 100000",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.slowlog_max_len = integer(text, 0, LOG_ENTRIES_MAX)?;
@@ -90,7 +90,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "US",
         default: "10000",
         help: "Valkey's alias of slowlog-log-slower-than",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.slowlog_slower_than_us = threshold(text)?;
@@ -105,7 +105,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "128",
         help: "Valkey's alias of slowlog-max-len",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.slowlog_max_len = integer(text, 0, LOG_ENTRIES_MAX)?;
@@ -120,7 +120,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "BYTES",
         default: "1048576",
         help: "Record requests of at least this many bytes in COMMANDLOG; 0 records all, -1 none",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.request_larger_than = threshold(text)? as u64;
@@ -135,7 +135,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "128",
         help: "Maximum COMMANDLOG entries for large requests, up to 100000",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.large_request_max_len = integer(text, 0, LOG_ENTRIES_MAX)?;
@@ -151,7 +151,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "1048576",
         help: "Record commands with replies of at least this many bytes in COMMANDLOG; 0 records \
                all, -1 none",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.reply_larger_than = threshold(text)? as u64;
@@ -166,7 +166,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "128",
         help: "Maximum COMMANDLOG entries for large replies, up to 100000",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.large_reply_max_len = integer(text, 0, LOG_ENTRIES_MAX)?;
@@ -182,7 +182,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "no",
         help: "Per-slot metrics in CLUSTER SLOT-STATS besides the key count: command time (cpu), \
                request and reply bytes (net), or both",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.slot_metrics = SlotMetrics::parse(text)?;
@@ -198,7 +198,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "0",
         help: "Record events that take at least this many milliseconds for LATENCY; 0 disables \
                recording",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.latency_threshold_ms = integer(text, 0, i64::MAX as u64)?;

@@ -1,11 +1,11 @@
 //! Authentication and access control options.
 
-use super::{Change, Group, OptionRow};
+use super::{Group, Mutability, OptionRow};
 use crate::ops::config::DebugClients;
 use crate::ops::config::values::{integer, one_of, path_or_none, path_text, show_yes_no, yes_no};
 
 /// Values of `acl-pubsub-default`, and whether each grants all channels.
-const USERS_HEAR: [(&str, bool); 2] = [("allchannels", true), ("resetchannels", false)];
+const PUBSUB_DEFAULTS: [(&str, bool); 2] = [("allchannels", true), ("resetchannels", false)];
 
 pub(super) const ROWS: &[OptionRow] = &[
     OptionRow {
@@ -16,7 +16,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Password that clients must AUTH with. Prefer the environment or \
                the file: flags show in the process list",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.requirepass = text.to_owned();
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "FILE",
         default: "",
         help: "File that holds the password, instead of --requirepass",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.requirepass_file = path_or_none(text)?;
@@ -47,7 +47,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "no",
         help: "Start without a password even if one seems intended: --requirepass is empty, or a \
                variable such as REDIS_PASSWORD is set",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.allows_unauthenticated = yes_no(text)?;
@@ -62,7 +62,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "yes|no|local",
         default: "yes",
         help: "Who may run DEBUG: any client whose ACL permits it, none, or local clients only",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.debug_clients = one_of(text, &DebugClients::NAMES)?;
@@ -79,7 +79,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "ACL file with one user per line, in ACL LIST format. A standalone node loads it at \
                startup, a cluster only if it has no users yet; ACL LOAD and ACL SAVE read and \
                write it",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.aclfile = path_or_none(text)?;
@@ -94,7 +94,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "128",
         help: "Maximum ACL LOG entries, up to 100000",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.acllog_max_len = integer(text, 0, 100_000)?;
@@ -110,14 +110,14 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "resetchannels",
         help: "Default channel permissions of new users: resetchannels for none, allchannels for \
                all, as before Redis 7",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
-            s.users_hear_all = one_of(text, &USERS_HEAR)?;
+            s.users_hear_all = one_of(text, &PUBSUB_DEFAULTS)?;
             Ok(())
         },
         get: |s| {
-            let named = USERS_HEAR.iter().find(|(_, all)| *all == s.users_hear_all);
+            let named = PUBSUB_DEFAULTS.iter().find(|(_, all)| *all == s.users_hear_all);
             named.map_or("resetchannels", |(name, _)| name).into()
         },
     },
@@ -128,7 +128,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "yes|no",
         default: "yes",
         help: "While no password is set, refuse clients that do not come from this machine",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.protected_mode = yes_no(text)?;

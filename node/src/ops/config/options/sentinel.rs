@@ -1,6 +1,6 @@
 //! The port for clients of Redis Sentinel.
 
-use super::{Change, Group, OptionRow};
+use super::{Group, Mutability, OptionRow};
 use crate::ops::config::settings::DerivedPort;
 use crate::ops::config::values::{path_or_none, path_text, text_value};
 
@@ -14,7 +14,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "TCP port for Redis Sentinel clients, usually 26379; uses TLS on a TLS-only node. \
                `auto` is --port + 20000, disabled while that port is in use; `no` disables it; 0 \
                picks a free port, shown in INFO",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.sentinel.port = DerivedPort::parse(text)?;
@@ -29,7 +29,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "NAME",
         default: "mymaster",
         help: "Master name that Sentinel clients ask for. Use the same value on all nodes",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             let name = text_value(text);
@@ -49,7 +49,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Password of the Sentinel port; empty means none, even if the data port requires \
                one. Prefer the environment or the file: flags show in the process list",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.sentinel.password = text.to_owned();
@@ -64,7 +64,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "FILE",
         default: "",
         help: "File that holds that password, instead of --sentinel-password",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.sentinel.password_file = path_or_none(text)?;
@@ -80,7 +80,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "This node's Sentinel address, as other nodes advertise it to clients. Empty: the \
                advertised client host, with --sentinel-port",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.sentinel.advertise = text_value(text).to_owned();

@@ -2,7 +2,7 @@
 
 use cairn_engine::EvictionPolicy;
 
-use super::{Change, Group, OptionRow};
+use super::{Group, Mutability, OptionRow};
 use crate::ops::config::settings::Durability;
 use crate::ops::config::values::{
     integer, memory_value, one_of, or_auto, path, path_or_none, path_text, show_yes_no, yes_no,
@@ -19,7 +19,7 @@ pub(super) const ROWS: &[OptionRow] = &[
                system determines durability: under /dev/shm data survives a process crash; on \
                ext4 or xfs also power loss; on persistent memory mounted with -o dax likewise, \
                without a system call per write",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.dir = path(text)?;
@@ -36,7 +36,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "A devdax device, such as /dev/dax0.0, to hold the pool instead of a file in --dir, \
                which keeps the log, lock and a link to the device; once the link exists, the \
                option can be omitted",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.pool = path_or_none(text)?;
@@ -56,7 +56,7 @@ pub(super) const ROWS: &[OptionRow] = &[
                on a devdax device, as much as fits. CONFIG SET maxmemory changes it: until \
                restart on a standalone node, permanently for all nodes in a cluster. A new \
                cluster starts with its first leader's value",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.memory = or_auto(text, memory_value)?;
@@ -73,7 +73,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "RAM expected to be available to a disk-backed pool; not a limit. Once the pool \
                exceeds three quarters of it, the pages that commands need are prefetched in \
                batches. `auto` is all RAM, or the container's or service's limit",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.page_cache_bytes = or_auto(text, memory_value)?;
@@ -93,7 +93,7 @@ pub(super) const ROWS: &[OptionRow] = &[
                those with a TTL (volatile-lru, volatile-lfu, volatile-lrfu, volatile-lrm, \
                volatile-random, volatile-ttl). In a cluster the leader's policy applies, and \
                CONFIG SET changes only one node: use the same value on all",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.maxmemory_policy = one_of(text, &EvictionPolicy::NAMES)?;
@@ -108,7 +108,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "5",
         help: "Keys sampled per eviction, 1 to 64: higher is more accurate but slower",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.maxmemory_samples = integer(text, 1, 64)?;
@@ -124,7 +124,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "auto",
         help: "Capacity for artifacts in --dir, in addition to --memory. `auto` is the storage \
                left over by the pool; under /dev/shm at most seven eighths of RAM minus the pool",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.artifacts_bytes = or_auto(text, memory_value)?;
@@ -140,7 +140,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Cold-tier directories for the least recently read artifacts when --dir is full, \
                fastest first; comma-separated or repeated",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: true,
         set: |s, text| {
             let paths = text.split(',').filter(|word| !word.is_empty());
@@ -161,7 +161,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "always: a write is acknowledged once it is on storage. everysec: on files, it is \
                acknowledged from the page cache and synced every second, so a power failure can \
                lose the last second",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.durability = one_of(
@@ -180,7 +180,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "yes",
         help: "Load Redis's RDB file or AOF from --dir before serving, if this node has no pool yet and joins no \
                cluster. The node does not start if that fails",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.redis_files.loads = yes_no(text)?;
@@ -195,7 +195,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "yes|no",
         default: "no",
         help: "When loading Redis's files, skip and log unsupported data, such as module types",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.redis_files.skips_unsupported = yes_no(text)?;
@@ -212,7 +212,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Also write an RDB file in --dir at SAVE, BGSAVE, the `save` points and a clean \
                shutdown, for backup jobs and for Redis. `auto` does so once Redis's files were \
                found there, or such a file was written",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.redis_files.save_rdb = or_auto(text, yes_no)?;
@@ -229,7 +229,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Milliseconds between background checkpoints of the pool, which bound log replay \
                after a reboot. `auto` is 500 on memory; on files, eight times the previous \
                checkpoint's duration, between 100 and 1000; up to 5000 under sustained writes",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.epoch_ms = or_auto(text, |text| integer(text, 1, 60_000))?;
@@ -246,7 +246,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Checkpoint early after this many write operations: higher values make writes \
                cheaper but leave more pool space to reclaim. `auto` is 200000 on files; on memory \
                it depends on the space awaiting reclamation",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.epoch_ops = or_auto(text, |text| integer(text, 100, 100_000_000))?;
@@ -263,7 +263,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         help: "Rate of the background scrub after startup, in MiB per second; later passes take \
                twenty times as long. Until the first pass completes, data is verified on access. \
                0 disables scrubbing and always verifies on access",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.scrub_mib = integer(text, 0, 100_000)?;
@@ -279,7 +279,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "16",
         help: "Number of databases available to SELECT, 1 to 15; 16 or more allows any index \
                below 2^31",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.databases = integer::<u64>(text, 1, i32::MAX as u64)?.min(16);
@@ -295,7 +295,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "no",
         help: "Apply APPROXIMATE YES to the HNSW and SVS-VAMANA fields that are defined through \
                this node: searches are much faster, and may miss a few neighbours",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.approximate_vectors = yes_no(text)?;

@@ -1,6 +1,6 @@
 //! Encryption between clients and this node.
 
-use super::{Change, Group, OptionRow};
+use super::{Group, Mutability, OptionRow};
 use crate::ops::config::settings::AuthClients;
 use crate::ops::config::values::{
     integer, one_of, path_or_none, path_text, show_yes_no, text_value, yes_no,
@@ -15,7 +15,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "0",
         help: "TCP port for the Redis protocol over TLS; requires --tls-cert-file and \
                --tls-key-file. 0 disables it. Add --port 0 for TLS only",
-        change: Change::AtStart,
+        change: Mutability::AtStart,
         several: false,
         set: |s, text| {
             s.tls.port = integer(text, 0, 65535)?;
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "PEM file with the certificate chain presented to clients. A replaced file is \
                reloaded within a minute, or immediately by CONFIG SET",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.cert_file = path_or_none(text)?;
@@ -46,7 +46,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "FILE",
         default: "",
         help: "PEM file with the key of --tls-cert-file",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.key_file = path_or_none(text)?;
@@ -62,7 +62,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Password of the key, if it is encrypted (PKCS #8). Prefer the environment or the file: \
                flags show in the process list",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.key_file_pass = text.to_owned();
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "FILE",
         default: "",
         help: "PEM file with the CA certificates that verify clients",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.ca_cert_file = path_or_none(text)?;
@@ -92,7 +92,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "PATH",
         default: "",
         help: "Directory of CA certificate files, all of which are loaded",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.ca_cert_dir = path_or_none(text)?;
@@ -108,7 +108,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "yes",
         help: "Whether a client certificate signed by --tls-ca-cert-file is required, not \
                requested, or optional. Password authentication still applies",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.auth_clients = one_of(text, &AuthClients::NAMES)?;
@@ -124,7 +124,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "Enabled TLS versions; empty enables both. Older versions are insecure and \
                unsupported",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.protocols = text_value(text).to_owned();
@@ -140,7 +140,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         default: "",
         help: "TLS 1.2 cipher suites by OpenSSL name, in order of preference; empty enables all \
                supported suites, which are all secure",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.ciphers = text_value(text).to_owned();
@@ -155,7 +155,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "NAME:NAME",
         default: "",
         help: "TLS 1.3 cipher suites, in the same format",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.ciphersuites = text_value(text).to_owned();
@@ -170,7 +170,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "yes|no",
         default: "no",
         help: "Prefer this node's cipher suite order to the client's",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.prefer_server_ciphers = yes_no(text)?;
@@ -185,7 +185,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "yes|no",
         default: "yes",
         help: "Enable TLS session resumption, so that reconnecting clients skip the full handshake",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.session_caching = yes_no(text)?;
@@ -200,7 +200,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "N",
         default: "20480",
         help: "Maximum cached TLS sessions, 1 to 1000000; each uses a few hundred bytes",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.session_cache_size = integer(text, 1, 1_000_000)?;
@@ -215,7 +215,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         value_name: "SECONDS",
         default: "300",
         help: "Lifetime of a cached TLS session",
-        change: Change::Live,
+        change: Mutability::Live,
         several: false,
         set: |s, text| {
             s.tls.session_cache_timeout_seconds = integer(text, 1, 604_800)?;

@@ -53,7 +53,7 @@ pub fn parse(
 pub(super) fn split(source: String, line: &str) -> Result<Directive, ConfigError> {
     let refused =
         |reason: &str| ConfigError::Directive { source: source.clone(), reason: reason.to_owned() };
-    if let Some(why) = text::foreign_blank(line) {
+    if let Some(why) = text::diagnose_unicode_space(line) {
         return Err(refused(&why));
     }
     let words = inline_split(line.as_bytes())

@@ -12,7 +12,7 @@ use crate::ops::text;
 
 /// A command line, split into Cairn's arguments and Redis directives.
 #[derive(Debug, Default)]
-pub struct Line {
+pub struct SplitCommandLine {
     /// The program's name, and the words that are Cairn's own.
     pub own: Vec<OsString>,
     /// The redis.conf before the flags.
@@ -22,7 +22,7 @@ pub struct Line {
 }
 
 /// Whether the program was called by a link that has the name of Redis's or Valkey's `tool`.
-pub fn is_called(program: &OsStr, tool: &str) -> bool {
+pub fn is_invoked_as(program: &OsStr, tool: &str) -> bool {
     let name = Path::new(program).file_name().and_then(OsStr::to_str).unwrap_or_default();
     ["redis-", "valkey-"].iter().any(|product| name.strip_prefix(product) == Some(tool))
 }
@@ -38,15 +38,15 @@ fn is_address(word: &OsString) -> bool {
     ["*", "::*", "localhost"].contains(&address) || address.parse::<IpAddr>().is_ok()
 }
 
-impl Line {
+impl SplitCommandLine {
     /// Splits a command line. A flag known to both is Cairn's, unless the program was invoked under
     /// Redis's name. In that case `-` as the first or last argument reads directives from `input`.
     pub fn split(
         args: impl IntoIterator<Item = OsString>,
         input: impl Read,
-    ) -> Result<Line, ConfigError> {
+    ) -> Result<SplitCommandLine, ConfigError> {
         let mut words: Vec<OsString> = args.into_iter().collect();
-        let is_redis = words.first().is_some_and(|program| is_called(program, "server"));
+        let is_redis = words.first().is_some_and(|program| is_invoked_as(program, "server"));
         let is_dash = |at: &usize| is_redis && words.get(*at).is_some_and(|word| word == "-");
         let dash = [1, words.len().saturating_sub(1)].into_iter().find(is_dash);
         if let Some(at) = dash {
@@ -55,7 +55,7 @@ impl Line {
         if is_redis && words.get(1).is_some_and(|word| word == "-v") {
             words[1] = "--version".into();
         }
-        let (mut line, mut words) = (Line::default(), words.into_iter().peekable());
+        let (mut line, mut words) = (SplitCommandLine::default(), words.into_iter().peekable());
         line.own.extend(words.next());
         line.own.extend(words.next_if(|word| word == "server" || word == "cairn"));
         let is_file = |word: &OsString| {

@@ -1,11 +1,11 @@
 //! Redis- and Valkey-style options: redis.conf directives and the equivalent flags.
 //!
 //! [`file`] and [`flags`] parse directives. This module applies each one, records it as
-//! [`needless`], or rejects it.
+//! [`ignored`], or rejects it.
 
 pub(super) mod file;
 pub(super) mod flags;
-mod needless;
+mod ignored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -14,12 +14,12 @@ use std::path::Path;
 use cairn_engine::LIMITS;
 use cairn_protocol::command::lookup;
 
-use super::facts::FACTS;
-use super::inert::{KeptValues, LATENCY_PERCENTILES};
+use super::fixed_params::FIXED_PARAMS;
+use super::inert::{InertValues, LATENCY_PERCENTILES};
 use super::load::ConfigError;
 use super::options::{OPTIONS, OptionRow};
 use super::password_hint::PasswordHint;
-use super::settings::{DerivedPort, MEMORY_MIN, Settings};
+use super::settings::{DerivedPort, MIN_MEMORY_BYTES, Settings};
 use super::values::memory_value;
 
 /// A line of a redis.conf, or a flag with its values.
@@ -55,19 +55,19 @@ impl Directive {
 }
 
 /// The names of ignored directives, grouped by reason.
-pub type Needless = BTreeMap<&'static str, BTreeSet<String>>;
+pub type IgnoredDirectives = BTreeMap<&'static str, BTreeSet<String>>;
 
 /// Directives that accumulate. For all others the last occurrence wins.
 const REPEATED: [&str; 5] =
     ["user", "loadmodule", "rename-command", "client-output-buffer-limit", "save"];
 
 /// Ignored directives that take multiple arguments, apart from `save`.
-const SEVERAL: &str = "loadmodule replicaof slaveof oom-score-adj-values rdma-bind \
+const MULTI_ARG: &str = "loadmodule replicaof slaveof oom-score-adj-values rdma-bind \
                        shutdown-on-sigint shutdown-on-sigterm";
 
 /// Directives that are unbounded in Redis and clamped to these ranges here.
 const CLAMPED: [(&str, RangeInclusive<u64>); 4] = [
-    ("maxmemory", MEMORY_MIN..=u64::MAX),
+    ("maxmemory", MIN_MEMORY_BYTES..=u64::MAX),
     ("slowlog-max-len", 0..=100_000),
     ("acllog-max-len", 0..=100_000),
     ("tcp-backlog", 1..=i32::MAX as u64),
@@ -111,9 +111,9 @@ fn is_known(name: &str) -> bool {
     ["include", "user", "rename-command"].contains(&name)
         || row_of(name).is_some()
         || default_of_limit(name).is_some()
-        || needless::reason(name).is_some()
-        || KeptValues::default().get(name).is_some()
-        || FACTS.iter().any(|fact| fact.name == name)
+        || ignored::reason(name).is_some()
+        || InertValues::default().get(name).is_some()
+        || FIXED_PARAMS.iter().any(|fact| fact.name == name)
         || UNSUPPORTED.iter().any(|(known, ..)| *known == name)
 }
 
@@ -180,9 +180,11 @@ fn serve_socket_only(settings: &mut Settings) -> Result<(), &'static str> {
 fn disable_command(settings: &mut Settings, args: &[String]) -> Result<(), String> {
     let [name, new_name] = args else { return Err("it takes a command and \"\"".to_owned()) };
     if !new_name.is_empty() {
-        return Err("a command cannot be renamed: forbid the command by renaming it to \"\", or by \
+        return Err(
+            "a command cannot be renamed: forbid the command by renaming it to \"\", or by \
                     ACL rules"
-            .to_owned());
+                .to_owned(),
+        );
     }
     let spec = lookup(name.as_bytes()).ok_or("there is no such command")?;
     settings.disabled_commands.push(spec.id);
@@ -218,7 +220,9 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
     let kept = settings.kept.set(name, &value);
     let reason = if name == "user" {
         if directive.args.first().is_some_and(|user| user.contains(char::is_whitespace)) {
-            return Err("a name cannot contain spaces: give the name and each rule as a word".to_owned());
+            return Err(
+                "a name cannot contain spaces: give the name and each rule as a word".to_owned()
+            );
         }
         settings.users.push(directive.clone());
         return Ok(());
@@ -229,25 +233,27 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
     } else if name == "loadmodule" && directive.args.first().is_some_and(|path| is_built_in(path)) {
         "JSON and search are built in"
     } else if let Some(default) = default_of_limit(name) {
-        if value.parse() == Ok(default) { needless::ALREADY } else { needless::ENCODINGS }
-    } else if let Some(reason) = needless::reason(name) {
+        if value.parse() == Ok(default) { ignored::ALREADY } else { ignored::ENCODINGS }
+    } else if let Some(reason) = ignored::reason(name) {
         reason
-    } else if let Some(fact) = FACTS.iter().find(|fact| fact.name == name) {
+    } else if let Some(fact) = FIXED_PARAMS.iter().find(|fact| fact.name == name) {
         let value = if value.eq_ignore_ascii_case("no one") { "" } else { &value };
-        fact.admit(value).map_err(|why| format!("leave it out. {why}"))?;
-        needless::ALREADY
+        fact.validate(value).map_err(|why| format!("leave it out. {why}"))?;
+        ignored::ALREADY
     } else if let Some((_, holds, advice)) = UNSUPPORTED.iter().find(|(known, ..)| *known == name) {
         if !holds.is_some_and(|holds| holds.eq_ignore_ascii_case(&value)) {
             return Err(format!("not supported: {advice}"));
         }
-        needless::ALREADY
+        ignored::ALREADY
     } else if kept.is_some() {
-        needless::TUNING
+        ignored::TUNING
     } else {
         return Err("no such directive is known: correct it, or leave it out".to_owned());
     };
     if has_stray_words(directive, &value) {
-        return Err("stray words follow it: give each option separately, and a file first".to_owned());
+        return Err(
+            "stray words follow it: give each option separately, and a file first".to_owned()
+        );
     }
     if !settings.redis_files.apply(name, &value)? {
         settings.needless.entry(reason).or_default().insert(name.to_owned());
@@ -260,7 +266,7 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
 fn has_stray_words(directive: &Directive, value: &str) -> bool {
     let has_too_many = match directive.name.as_str() {
         "save" => value.contains(char::is_alphabetic),
-        name => directive.args.len() > 1 && !SEVERAL.split(' ').any(|known| known == name),
+        name => directive.args.len() > 1 && !MULTI_ARG.split(' ').any(|known| known == name),
     };
     has_too_many || value.contains(" --")
 }

@@ -7,24 +7,24 @@ use super::Client;
 
 impl Client {
     /// Notes the bytes of its subscriptions, its transaction, and the keys that it watches or waits for.
-    pub fn note_kept(&self, bytes: usize) {
+    pub fn set_retained_bytes(&self, bytes: usize) {
         self.kept_bytes.store(bytes as u64, Relaxed);
     }
 
     /// Returns the bytes of retained session state, including the client's names.
-    pub fn kept_bytes(&self) -> u64 {
+    pub fn retained_bytes(&self) -> u64 {
         self.kept_bytes.load(Relaxed) + self.names_bytes.load(Relaxed)
     }
 
     /// Returns the retained bytes plus buffered requests, replies and messages.
     pub fn memory_bytes(&self) -> u64 {
-        self.kept_bytes()
+        self.retained_bytes()
             + self.query_bytes.load(Relaxed)
             + self.waiting_bytes().max(self.outbox.waiting_bytes())
     }
 
     /// Whether CLIENT NO-EVICT exempts the client. Ignored for tenants.
-    pub fn is_spared(&self) -> bool {
+    pub fn is_eviction_exempt(&self) -> bool {
         self.no_evict.load(Relaxed) && self.tenant().is_none()
     }
 }

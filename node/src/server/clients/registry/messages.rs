@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use cairn_protocol::cluster::pubsub::Subject;
+use cairn_protocol::cluster::pubsub::SubscriptionKind;
 
 use super::{Class, Client, EndpointType};
 use crate::ops::config::{OutputLimit, OutputLimits};
-use crate::server::clients::outbox::{Message, Put};
+use crate::server::clients::outbox::{Message, PutOutcome};
 use crate::server::clients::wake_list::WakeList;
 
 impl Client {
     /// Records the number of channel, pattern or shard channel subscriptions.
-    pub fn note_subscriptions(&self, subject: Subject, count: usize) {
+    pub fn note_subscriptions(&self, subject: SubscriptionKind, count: usize) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         self.subscriptions[subject as usize].store(count, Ordering::Relaxed);
     }
@@ -73,39 +73,39 @@ impl Client {
 
     /// Queues a message and wakes the connection. Returns false if the client is closing, possibly
     /// because its buffer overflowed.
-    pub fn tell(&self, message: &mut Message<'_>, limits: &OutputLimits) -> bool {
-        self.tell_and(message, limits, || self.wake())
+    pub fn push_message(&self, message: &mut Message<'_>, limits: &OutputLimits) -> bool {
+        self.push_message_with(message, limits, || self.wake())
     }
 
     /// Queues a message, deferring the wakeup to `wake_list`.
-    pub fn tell_with_others(
+    pub fn push_message_deferred(
         self: &Arc<Self>,
         message: &mut Message<'_>,
         limits: &OutputLimits,
         wake_list: &WakeList,
     ) -> bool {
-        self.tell_and(message, limits, || wake_list.add(self))
+        self.push_message_with(message, limits, || wake_list.add(self))
     }
 
-    fn tell_and(
+    fn push_message_with(
         &self,
         message: &mut Message<'_>,
         limits: &OutputLimits,
         have_woken: impl FnOnce(),
     ) -> bool {
         match self.outbox.put(message, self.output_limit(limits).hard_bytes) {
-            Put::First => have_woken(),
-            Put::Behind => {}
-            Put::Prompt => self.wake(),
-            Put::TooMuch => self.kill(),
-            Put::Closed => return false,
+            PutOutcome::First => have_woken(),
+            PutOutcome::Behind => {}
+            PutOutcome::Prompt => self.wake(),
+            PutOutcome::TooMuch => self.kill(),
+            PutOutcome::Closed => return false,
         }
         !self.is_killed()
     }
 
     /// Returns how long the outbox has exceeded the soft limit `most` (0 means unlimited). Must be
     /// called periodically.
-    pub fn crowded_ms(&self, now: Instant, most: u64) -> u64 {
+    pub fn over_soft_limit_ms(&self, now: Instant, most: u64) -> u64 {
         if most == 0 || self.outbox.waiting_bytes() <= most {
             self.crowded_since_ms.store(0, Ordering::Relaxed);
             return 0;

@@ -29,7 +29,7 @@ use crate::server::acl::user::{DEFAULT, User};
 
 /// A client's user name and self-reported names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct ClientNames {
     /// The user that it has logged in as.
     pub user: Vec<u8>,
     /// CLIENT SETNAME.
@@ -62,7 +62,7 @@ pub struct Client {
     pub since: Instant,
     /// Queued push messages.
     pub outbox: Outbox,
-    /// How many channels, patterns and shard channels it subscribes to, by `Subject`.
+    /// How many channels, patterns and shard channels it subscribes to, by `SubscriptionKind`.
     subscriptions: [AtomicU32; 3],
     /// When the outbox exceeded the soft limit, in milliseconds after `since`; 0 while below it.
     crowded_since_ms: AtomicU64,
@@ -75,7 +75,7 @@ pub struct Client {
     monitors: AtomicBool,
     /// `None` unless maintenance notifications are enabled.
     moving_endpoint: Mutex<Option<EndpointType>>,
-    names: Mutex<Names>,
+    names: Mutex<ClientNames>,
     /// The user, as of the last permission check.
     user: Mutex<Option<Arc<User>>>,
     /// The named databases in which it last blocked or watched through CAIRN.IN.
@@ -118,7 +118,7 @@ pub struct Client {
     output_since_ms: AtomicU64,
     kept_bytes: AtomicU64,
     names_bytes: AtomicU64,
-    /// [`Client::memory_bytes`] and [`Client::kept_bytes`] as its tenant's account knows them.
+    /// [`Client::memory_bytes`] and [`Client::retained_bytes`] as its tenant's account knows them.
     pub(super) counted_bytes: AtomicU64,
     pub(super) counted_kept_bytes: AtomicU64,
     /// Authentication is required and still pending.
@@ -187,7 +187,7 @@ impl Client {
             is_broadcast_to: AtomicBool::new(false),
             monitors: AtomicBool::new(false),
             moving_endpoint: Mutex::default(),
-            names: Mutex::new(Names { user: DEFAULT.to_vec(), ..Names::default() }),
+            names: Mutex::new(ClientNames { user: DEFAULT.to_vec(), ..ClientNames::default() }),
             user: Mutex::default(),
             awaited: Mutex::default(),
             waker: Mutex::default(),
@@ -232,13 +232,14 @@ impl Client {
 
     /// Whether it may have messages sent to another connection.
     pub fn may_reach(&self, other: &Client) -> bool {
-        self.user()
-            .is_none_or(|own| other.user().map_or(!own.is_bound(), |other| own.may_reach(&other)))
+        self.user().is_none_or(|own| {
+            other.user().map_or(!own.is_db_restricted(), |other| own.may_reach(&other))
+        })
     }
 
     /// Its database, by the number that its tenant knows.
     fn shown_db(&self) -> u64 {
-        database::shown_at(self.tenant(), self.db.load(Ordering::Relaxed))
+        database::visible_number(self.tenant(), self.db.load(Ordering::Relaxed))
     }
 
     /// Sets the client's user, after a login or an ACL change.
@@ -247,7 +248,7 @@ impl Client {
     }
 
     /// Records the number that a database name in the user's rules resolved to.
-    pub fn learn_number(&self, name: &[u8], db: u64) {
+    pub fn set_db_number(&self, name: &[u8], db: u64) {
         if let Some(user) = &mut *self.user.lock() {
             *user = user.with_numbers(|known| (known == name).then_some(db));
         }
@@ -277,12 +278,12 @@ impl Client {
     }
 
     /// Returns the client's names.
-    pub fn names(&self) -> Names {
+    pub fn names(&self) -> ClientNames {
         self.names.lock().clone()
     }
 
     /// Updates the client's names.
-    pub fn set_names(&self, change: impl FnOnce(&mut Names)) {
+    pub fn set_names(&self, change: impl FnOnce(&mut ClientNames)) {
         let mut names = self.names.lock();
         change(&mut names);
         let bytes = names.name.len() + names.lib_name.len() + names.lib_version.len();
@@ -329,23 +330,23 @@ impl Client {
     }
 
     /// Records that the client is reading, although the socket is not writable yet.
-    pub fn note_taking(&self, now: Instant) {
+    pub fn note_output_progress(&self, now: Instant) {
         self.output_since_ms.store(self.age_ms(now), Ordering::Relaxed);
     }
 
     /// Records whether a request is being served.
-    pub fn set_answered(&self, is_answered: bool) {
+    pub fn set_serving(&self, is_answered: bool) {
         self.is_answered.store(is_answered, Ordering::Relaxed);
     }
 
     /// Whether a request is being served.
-    pub fn is_being_answered(&self) -> bool {
+    pub fn is_being_served(&self) -> bool {
         self.is_answered.load(Ordering::Relaxed)
     }
 
     /// Resets the idle time while a request is being served, since the client is then waiting for
     /// the node. Called periodically.
-    pub fn look(&self, now: Instant) {
+    pub fn reset_idle_if_serving(&self, now: Instant) {
         if self.is_answered.load(Ordering::Relaxed) {
             self.answered_ms.store(self.age_ms(now), Ordering::Relaxed);
         }
@@ -385,7 +386,7 @@ impl Client {
 
     /// Returns how long the connection has been stalled, and whether the node is waiting for the
     /// client to read (true) or the client for a reply (false).
-    pub fn held_up(&self, now: Instant) -> (Duration, bool) {
+    pub fn stall_time(&self, now: Instant) -> (Duration, bool) {
         let takes = self.waiting_bytes() > 0;
         let since_ms = if takes { &self.output_since_ms } else { &self.active_ms };
         let ms = self.age_ms(now).saturating_sub(since_ms.load(Ordering::Relaxed));
@@ -455,7 +456,7 @@ impl Client {
     }
 
     /// Whether the client is blocked or paused.
-    pub fn is_held_up(&self) -> bool {
+    pub fn is_blocked_or_paused(&self) -> bool {
         self.is_blocked() || self.paused.load(Ordering::Relaxed)
     }
 
@@ -465,18 +466,18 @@ impl Client {
     }
 
     /// Asks the connection to recheck the permissions of its blocking command.
-    pub fn judge(&self) {
+    pub fn request_acl_recheck(&self) {
         self.is_to_judge.store(true, Ordering::Release);
         self.wake();
     }
 
     /// Whether a permission recheck is pending.
-    pub fn is_to_judge(&self) -> bool {
+    pub fn needs_acl_recheck(&self) -> bool {
         self.is_to_judge.load(Ordering::Acquire)
     }
 
     /// Marks the permission recheck as done.
-    pub fn end_judging(&self) {
+    pub fn finish_acl_recheck(&self) {
         self.is_to_judge.store(false, Ordering::Release);
     }
 
@@ -529,8 +530,8 @@ impl Client {
              rbp=0 obl=0 oll={} omem={output} tot-mem={} events=r cmd={} user={} redir={} resp={} \
              lib-name={} lib-ver={} io-thread={}",
             self.id,
-            self.shown(self.address),
-            self.shown(self.local),
+            self.format_address(self.address),
+            self.format_address(self.local),
             self.fd,
             names.name,
             self.age_ms(now) / 1000,
@@ -552,33 +553,33 @@ impl Client {
         )
     }
 
-    fn is(&self, what: &Trait) -> bool {
+    fn satisfies(&self, what: &ClientPredicate) -> bool {
         match what {
-            Trait::Ids(ids) => ids.contains(&self.id),
-            Trait::Class(class) => *class == self.class(),
-            Trait::Address(address) => *address == self.shown(self.address),
-            Trait::Ip(ip) => *ip == self.address.ip().to_string(),
-            Trait::Local(local) => *local == self.shown(self.local),
-            Trait::User(user) => *user == self.names().user,
-            Trait::Flags(letters) => {
+            ClientPredicate::Ids(ids) => ids.contains(&self.id),
+            ClientPredicate::Class(class) => *class == self.class(),
+            ClientPredicate::Address(address) => *address == self.format_address(self.address),
+            ClientPredicate::Ip(ip) => *ip == self.address.ip().to_string(),
+            ClientPredicate::Local(local) => *local == self.format_address(self.local),
+            ClientPredicate::User(user) => *user == self.names().user,
+            ClientPredicate::Flags(letters) => {
                 let flags = self.flags();
                 letters.chars().all(|letter| flags.contains(letter))
             }
-            Trait::Name(name) => *name == self.names().name,
-            Trait::LibName(name) => *name == self.names().lib_name,
-            Trait::LibVersion(version) => *version == self.names().lib_version,
-            Trait::Db(db) => *db == self.shown_db(),
-            Trait::Redirected => self.follows.load(Ordering::Relaxed),
+            ClientPredicate::Name(name) => *name == self.names().name,
+            ClientPredicate::LibName(name) => *name == self.names().lib_name,
+            ClientPredicate::LibVersion(version) => *version == self.names().lib_version,
+            ClientPredicate::Db(db) => *db == self.shown_db(),
+            ClientPredicate::Redirected => self.follows.load(Ordering::Relaxed),
         }
     }
 
     /// Records CLIENT CAPA REDIRECT.
-    pub fn set_follows(&self) {
+    pub fn set_follows_redirects(&self) {
         self.follows.store(true, Ordering::Relaxed);
     }
 
     /// Formats a local or peer address as Redis does.
-    fn shown(&self, end: SocketAddr) -> String {
+    fn format_address(&self, end: SocketAddr) -> String {
         self.unixsocket.as_ref().map_or_else(|| end.to_string(), |path| format!("{path}:0"))
     }
 
@@ -616,7 +617,7 @@ pub enum Class {
 
 /// A condition in a client filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trait {
+pub enum ClientPredicate {
     /// The client's id is one of these.
     Ids(Vec<u64>),
     /// Its class.
@@ -647,9 +648,9 @@ pub enum Trait {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     /// Conditions that must hold.
-    pub wanted: Vec<Trait>,
+    pub wanted: Vec<ClientPredicate>,
     /// Conditions that must not hold.
-    pub unwanted: Vec<Trait>,
+    pub unwanted: Vec<ClientPredicate>,
     /// Minimum connection age.
     pub age_seconds: Option<u64>,
     /// Minimum idle time.
@@ -658,15 +659,15 @@ pub struct Filter {
 
 impl Filter {
     /// Creates a filter with a single condition.
-    pub fn of(wanted: Trait) -> Filter {
+    pub fn of(wanted: ClientPredicate) -> Filter {
         Filter { wanted: vec![wanted], ..Filter::default() }
     }
 
     /// Whether `client` matches.
-    pub fn fits(&self, client: &Client) -> bool {
+    pub fn matches(&self, client: &Client) -> bool {
         let now = clock::now();
-        self.wanted.iter().all(|wanted| client.is(wanted))
-            && !self.unwanted.iter().any(|unwanted| client.is(unwanted))
+        self.wanted.iter().all(|wanted| client.satisfies(wanted))
+            && !self.unwanted.iter().any(|unwanted| client.satisfies(unwanted))
             && self.age_seconds.is_none_or(|seconds| client.age_ms(now) / 1000 >= seconds)
             && self.idle_seconds.is_none_or(|seconds| client.idle_ms(now) / 1000 >= seconds)
     }
@@ -688,7 +689,7 @@ impl Registry {
     }
 
     /// Returns the incarnation number.
-    pub fn life(&self) -> u32 {
+    pub fn incarnation(&self) -> u32 {
         self.life
     }
 
@@ -729,7 +730,7 @@ impl Registry {
 
     /// Returns the number of blocked or paused clients.
     pub fn blocked(&self) -> u64 {
-        self.clients.lock().values().filter(|client| client.is_held_up()).count() as u64
+        self.clients.lock().values().filter(|client| client.is_blocked_or_paused()).count() as u64
     }
 
     /// Closes the oldest connection that has not logged in, to make room for a new one; false if there is none.
@@ -747,13 +748,13 @@ impl Registry {
 
     /// Returns the matching clients, ordered by id.
     pub fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
-        self.clients.lock().values().filter(|client| filter.fits(client)).cloned().collect()
+        self.clients.lock().values().filter(|client| filter.matches(client)).cloned().collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_protocol::cluster::pubsub::Subject;
+    use cairn_protocol::cluster::pubsub::SubscriptionKind;
 
     use super::*;
 
@@ -773,38 +774,45 @@ mod tests {
 
     #[test]
     fn filters_must_all_fit() {
-        let all = |wanted: &[Trait]| Filter { wanted: wanted.to_vec(), ..Filter::default() };
-        let none = |unwanted: &[Trait]| Filter { unwanted: unwanted.to_vec(), ..Filter::default() };
-        let local = Trait::Local("127.0.0.1:6379".to_owned());
-        let address = Trait::Address("127.0.0.1:1002".to_owned());
+        let all =
+            |wanted: &[ClientPredicate]| Filter { wanted: wanted.to_vec(), ..Filter::default() };
+        let none = |unwanted: &[ClientPredicate]| Filter {
+            unwanted: unwanted.to_vec(),
+            ..Filter::default()
+        };
+        let local = ClientPredicate::Local("127.0.0.1:6379".to_owned());
+        let address = ClientPredicate::Address("127.0.0.1:1002".to_owned());
         assert_eq!(ids(&Filter::default()), [1, 2, 3]);
-        assert_eq!(ids(&all(&[Trait::Ids(vec![3, 1, 7])])), [1, 3]);
-        assert_eq!(ids(&none(&[Trait::Ids(vec![3, 1, 7])])), [2]);
+        assert_eq!(ids(&all(&[ClientPredicate::Ids(vec![3, 1, 7])])), [1, 3]);
+        assert_eq!(ids(&none(&[ClientPredicate::Ids(vec![3, 1, 7])])), [2]);
         assert_eq!(ids(&all(std::slice::from_ref(&address))), [2]);
         assert_eq!(ids(&none(std::slice::from_ref(&address))), [1, 3]);
-        assert_eq!(ids(&all(&[address, Trait::Ids(vec![1])])), [0; 0]);
-        assert_eq!(ids(&all(&[local.clone(), Trait::Ids(vec![1])])), [1]);
-        assert_eq!(ids(&all(&[Trait::Class(Class::Replica), local])), [0; 0]);
-        assert_eq!(ids(&all(&[Trait::Ip("127.0.0.1".to_owned()), Trait::Db(0)])), [1, 2, 3]);
-        assert_eq!(ids(&none(&[Trait::Db(0)])), [0; 0]);
+        assert_eq!(ids(&all(&[address, ClientPredicate::Ids(vec![1])])), [0; 0]);
+        assert_eq!(ids(&all(&[local.clone(), ClientPredicate::Ids(vec![1])])), [1]);
+        assert_eq!(ids(&all(&[ClientPredicate::Class(Class::Replica), local])), [0; 0]);
+        assert_eq!(
+            ids(&all(&[ClientPredicate::Ip("127.0.0.1".to_owned()), ClientPredicate::Db(0)])),
+            [1, 2, 3]
+        );
+        assert_eq!(ids(&none(&[ClientPredicate::Db(0)])), [0; 0]);
         assert_eq!(ids(&Filter { idle_seconds: Some(5), ..Filter::default() }), [0; 0]);
         let address = SocketAddr::from(([127, 0, 0, 1], 1001));
         let mut client = Client::new(1, address, address, 9);
         client.since -= Duration::from_millis(1500);
         for (seconds, fits) in [(1, true), (2, false)] {
             let aged = Filter { age_seconds: Some(seconds), ..Filter::default() };
-            assert_eq!(aged.fits(&client), fits, "{seconds}");
+            assert_eq!(aged.matches(&client), fits, "{seconds}");
         }
         let clients = registry();
         let every_one = clients.all();
-        every_one[1].note_subscriptions(Subject::Pattern, 1);
-        every_one[2].set_follows();
+        every_one[1].note_subscriptions(SubscriptionKind::Pattern, 1);
+        every_one[2].set_follows_redirects();
         every_one[2].set_names(|names| names.name = "worker".into());
         for (wanted, id) in [
-            (Trait::Class(Class::PubSub), 2),
-            (Trait::Flags("P".to_owned()), 2),
-            (Trait::Redirected, 3),
-            (Trait::Name("worker".to_owned()), 3),
+            (ClientPredicate::Class(Class::PubSub), 2),
+            (ClientPredicate::Flags("P".to_owned()), 2),
+            (ClientPredicate::Redirected, 3),
+            (ClientPredicate::Name("worker".to_owned()), 3),
         ] {
             let found = clients.matching(&Filter::of(wanted.clone()));
             assert_eq!(
@@ -827,7 +835,7 @@ mod tests {
         let mut activity = Activity { db: 3, proto, last, queued: Some((4, 99)), watched: 2 };
         client.note(now, activity);
         client.note_output(now, 77);
-        client.note_subscriptions(Subject::Channel, 5);
+        client.note_subscriptions(SubscriptionKind::Channel, 5);
         let line = client.line(now);
         assert!(
             line.starts_with("id=1 addr=127.0.0.1:1001 laddr=127.0.0.1:6379 fd=9 name=worker ")

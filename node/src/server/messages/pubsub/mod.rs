@@ -2,11 +2,11 @@
 //!
 //! Messages are not logged and wait for no quorum. The publisher puts a message into the
 //! [`outbox`](crate::server::clients::outbox) of each local subscriber and forwards it to the other
-//! nodes through [`neighbours`]. Nodes also exchange subscriber counts, so that any node can report
+//! nodes through [`peers`]. Nodes also exchange subscriber counts, so that any node can report
 //! them for the whole cluster.
 
-pub mod courier;
-pub mod neighbours;
+pub mod exchange;
+pub mod peers;
 pub mod subscriber;
 mod table;
 
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::pubsub::{Channel, Subject, encode_subscribers};
+use cairn_protocol::cluster::pubsub::{Channel, SubscriptionKind, encode_subscribers};
 use cairn_protocol::glob;
 use cairn_protocol::resp::Writer;
 use parking_lot::RwLock;
@@ -23,7 +23,7 @@ use crate::ops::config::OutputLimits;
 use crate::server::clients::outbox::Message;
 use crate::server::clients::registry::Client;
 use crate::server::clients::wake_list::WakeList;
-use neighbours::{Neighbour, Neighbours};
+use peers::{PubSubPeer, PubSubPeers};
 pub use table::Space;
 use table::Table;
 
@@ -33,7 +33,7 @@ pub struct PubSub {
     /// Subscribers are ordered by client id.
     table: RwLock<Table<BTreeMap<u64, Arc<Client>>>>,
     /// The other nodes.
-    pub neighbours: Neighbours,
+    pub neighbours: PubSubPeers,
 }
 
 impl PubSub {
@@ -41,14 +41,14 @@ impl PubSub {
         let mut table = self.table.write();
         let clients = table.entry(space, name.clone());
         clients.insert(client.id, Arc::clone(client));
-        self.neighbours.tell_subscribers(space, name, clients.len());
+        self.neighbours.announce_subscribers(space, name, clients.len());
     }
 
     fn unsubscribe(&self, space: Space, name: &Bytes, client: &Client) {
         let mut table = self.table.write();
         let clients = table.entry(space, name.clone());
         clients.remove(&client.id);
-        self.neighbours.tell_subscribers(space, name, clients.len());
+        self.neighbours.announce_subscribers(space, name, clients.len());
         if clients.is_empty() {
             table.remove(space, name);
         }
@@ -103,7 +103,7 @@ impl PubSub {
             };
             let mut message = Message::new(&encode);
             let mut tell = |client: &Arc<Client>| {
-                is_told(client) && client.tell_with_others(&mut message, limits, wake_list)
+                is_told(client) && client.push_message_deferred(&mut message, limits, wake_list)
             };
             count += clients.values().filter(|client| tell(client)).count();
         }
@@ -132,11 +132,15 @@ impl PubSub {
 
     /// The bytes of the patterns that a tenant has on this node.
     pub fn pattern_bytes(&self, tenant: u64) -> usize {
-        self.table.read().names((Some(tenant), Subject::Pattern)).map(|(name, _)| name.len()).sum()
+        self.table
+            .read()
+            .names((Some(tenant), SubscriptionKind::Pattern))
+            .map(|(name, _)| name.len())
+            .sum()
     }
 
     /// The subscriptions of a client of this node.
-    pub fn subscriptions_of(&self, client: u64) -> Vec<(Subject, Bytes)> {
+    pub fn subscriptions_of(&self, client: u64) -> Vec<(SubscriptionKind, Bytes)> {
         let mut found = Vec::new();
         for ((_, subject), names) in self.table.read().spaces() {
             let own = names.iter().filter(|(_, clients)| clients.contains_key(&client));
@@ -146,7 +150,7 @@ impl PubSub {
     }
 
     /// Whether any client of this node subscribes to something.
-    pub fn has_some(&self) -> bool {
+    pub fn has_subscriptions(&self) -> bool {
         self.table.read().spaces().next().is_some()
     }
 
@@ -168,7 +172,7 @@ impl PubSub {
     }
 
     /// Starts a stream to a peer with the current subscriptions. Changes and messages follow.
-    fn open(&self, neighbour: &Neighbour) {
+    fn open(&self, neighbour: &PubSubPeer) {
         // While this is held no subscription changes.
         let table = self.table.read();
         neighbour.open(table.spaces().flat_map(|((tenant, subject), names)| {

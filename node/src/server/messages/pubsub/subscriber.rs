@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_protocol::cluster::pubsub::Subject;
+use cairn_protocol::cluster::pubsub::SubscriptionKind;
 
 use super::PubSub;
-use crate::server::clients::account::KEPT_NAME_BYTES;
+use crate::server::clients::account::NAME_OVERHEAD_BYTES;
 use crate::server::clients::registry::Client;
 
 /// A client's subscriptions, which end on drop.
@@ -19,7 +19,7 @@ pub struct Subscriber {
     tenant: Option<u64>,
     /// The memory that they take.
     pub bytes: usize,
-    /// By [`Subject`].
+    /// By [`SubscriptionKind`].
     names: [BTreeSet<Bytes>; 3],
 }
 
@@ -31,36 +31,36 @@ impl Subscriber {
     }
 
     /// Subscribes, unless it does already.
-    pub fn add(&mut self, subject: Subject, name: &[u8]) {
+    pub fn add(&mut self, subject: SubscriptionKind, name: &[u8]) {
         let names = &mut self.names[subject as usize];
         if !names.contains(name) {
             let name = Bytes::copy_from_slice(name);
             names.insert(name.clone());
             self.client.note_subscriptions(subject, names.len());
-            self.bytes += name.len() + KEPT_NAME_BYTES;
+            self.bytes += name.len() + NAME_OVERHEAD_BYTES;
             self.pubsub.subscribe((self.tenant, subject), &name, &self.client);
         }
     }
 
     /// Ends a subscription, if there is one.
-    pub fn remove(&mut self, subject: Subject, name: &[u8]) {
+    pub fn remove(&mut self, subject: SubscriptionKind, name: &[u8]) {
         let names = &mut self.names[subject as usize];
         if let Some(name) = names.take(name) {
             self.client.note_subscriptions(subject, names.len());
-            self.bytes -= name.len() + KEPT_NAME_BYTES;
+            self.bytes -= name.len() + NAME_OVERHEAD_BYTES;
             self.pubsub.unsubscribe((self.tenant, subject), &name, &self.client);
         }
     }
 
     /// All names it subscribes to.
-    pub fn names(&self, subject: Subject) -> Vec<Bytes> {
+    pub fn names(&self, subject: SubscriptionKind) -> Vec<Bytes> {
         self.names[subject as usize].iter().cloned().collect()
     }
 
     /// Returns the count used in replies: channels and patterns together, or shard channels alone.
-    pub fn count(&self, subject: Subject) -> usize {
+    pub fn count(&self, subject: SubscriptionKind) -> usize {
         let [channels, patterns, shard_channels] = self.names.each_ref().map(BTreeSet::len);
-        if subject == Subject::ShardChannel { shard_channels } else { channels + patterns }
+        if subject == SubscriptionKind::ShardChannel { shard_channels } else { channels + patterns }
     }
 
     /// Whether it subscribes to nothing.
@@ -71,7 +71,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        for subject in Subject::ALL {
+        for subject in SubscriptionKind::ALL {
             for name in self.names(subject) {
                 self.remove(subject, &name);
             }

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
-use cairn_protocol::cluster::pubsub::{Channel, Subject};
+use cairn_protocol::cluster::pubsub::{Channel, SubscriptionKind};
 use cairn_protocol::glob;
 
 /// A tenant's channels, patterns or shard channels; without a tenant, those of all other users.
-pub type Space = (Option<u64>, Subject);
+pub type Space = (Option<u64>, SubscriptionKind);
 
 /// A value for each subscribed name.
 #[derive(Debug, Default)]
@@ -47,8 +47,10 @@ impl<T: Default> Table<T> {
     /// The values that a message concerns: its channel's, and those of patterns, each with its pattern.
     pub fn matching(&self, channel: Channel<'_>) -> impl Iterator<Item = (Option<&Bytes>, &T)> {
         let Channel { tenant, is_sharded, name } = channel;
-        let subject = if is_sharded { Subject::ShardChannel } else { Subject::Channel };
-        let patterns = self.names((tenant, Subject::Pattern)).take_while(move |_| !is_sharded);
+        let subject =
+            if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
+        let patterns =
+            self.names((tenant, SubscriptionKind::Pattern)).take_while(move |_| !is_sharded);
         let patterns = patterns.filter(move |(pattern, _)| glob::matches(pattern, name, false));
         let exact = self.get((tenant, subject), name).map(|value| (None, value));
         exact.into_iter().chain(patterns.map(|(pattern, value)| (Some(pattern), value)))

@@ -1,7 +1,7 @@
 //! The TLS server certificate and the CAs trusted for clients. They are reloaded when their files
 //! or options change; open connections are unaffected.
 
-mod version_one;
+mod x509_v1;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -24,14 +24,14 @@ use rustls::{
 };
 use webpki::anchor_from_trusted_cert;
 
-use self::version_one::ClientJudge;
+use self::x509_v1::V1ClientVerifier;
 use crate::ops::clock;
 use crate::ops::config::{AuthClients, TlsSettings};
 use crate::transport::tls::{certificates_in, key_in};
 
 /// Warn daily from this many days before the certificate expires.
 const WARN_DAYS: u64 = 14;
-const DAY: u64 = 86_400;
+const DAY_SECONDS: u64 = 86_400;
 
 /// The supported suites with their OpenSSL names. AES-128 comes first: it is the fastest, and in
 /// practice as secure as AES-256.
@@ -49,8 +49,8 @@ const CIPHERSUITES: [(CipherSuite, &str); 3] = [
     (CipherSuite::TLS13_CHACHA20_POLY1305_SHA256, "TLS_CHACHA20_POLY1305_SHA256"),
 ];
 /// OpenSSL cipher classes that include all supported suites, and classes that include none.
-const ALL_OF: [&str; 3] = ["DEFAULT", "HIGH", "ALL"];
-const NONE_OF: [&str; 16] = [
+const SUPPORTED_CLASSES: [&str; 3] = ["DEFAULT", "HIGH", "ALL"];
+const UNSUPPORTED_CLASSES: [&str; 16] = [
     "ANULL", "ENULL", "NULL", "EXPORT", "EXP", "LOW", "MEDIUM", "DES", "3DES", "RC4", "MD5", "PSK",
     "SRP", "DSS", "CAMELLIA", "ARIA",
 ];
@@ -58,7 +58,7 @@ const NONE_OF: [&str; 16] = [
 /// The certificate in use.
 #[derive(Debug)]
 pub struct Certificate {
-    used: RwLock<Used>,
+    used: RwLock<LoadedConfig>,
     /// Held while reading files, so that a periodic reload cannot undo a concurrent CONFIG SET.
     watched: Mutex<Watched>,
 }
@@ -68,11 +68,11 @@ struct Watched {
     /// The last valid settings.
     settings: TlsSettings,
     /// The last warnings, to avoid repeating them.
-    said: Said,
+    said: LastWarnings,
 }
 
 #[derive(Clone, Debug)]
-struct Used {
+struct LoadedConfig {
     config: Arc<ServerConfig>,
     /// A digest of the key and all certificates.
     digest: Vec<u8>,
@@ -81,7 +81,7 @@ struct Used {
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct LastWarnings {
     failed: String,
     days: Option<u64>,
 }
@@ -92,8 +92,8 @@ impl Certificate {
     /// # Errors
     /// A file or option is missing or invalid.
     pub fn read(settings: &TlsSettings) -> Result<Certificate, String> {
-        let used = RwLock::new(Files::read(settings)?.used(settings)?);
-        let watched = Watched { settings: settings.clone(), said: Said::default() };
+        let used = RwLock::new(Files::read(settings)?.into_config(settings)?);
+        let watched = Watched { settings: settings.clone(), said: LastWarnings::default() };
         Ok(Certificate { used, watched: Mutex::new(watched) })
     }
 
@@ -108,21 +108,21 @@ impl Certificate {
     /// As [`Certificate::read`]; nothing changes in that case.
     pub fn renew(&self, settings: &TlsSettings) -> Result<(), String> {
         let mut watched = self.watched.lock();
-        let used = Files::read(settings)?.used(settings)?;
+        let used = Files::read(settings)?.into_config(settings)?;
         *self.used.write() = used;
-        *watched = Watched { settings: settings.clone(), said: Said::default() };
+        *watched = Watched { settings: settings.clone(), said: LastWarnings::default() };
         Ok(())
     }
 
     /// Reloads the files if they changed, and warns if the certificate expires soon.
-    pub fn look(&self) {
+    pub fn check_for_updates(&self) {
         let mut watched = self.watched.lock();
         let Watched { settings, said } = &mut *watched;
-        match self.take(settings) {
+        match self.reload_if_changed(settings) {
             Ok(false) => said.failed.clear(),
             Ok(true) => {
                 tracing::info!("reloaded the TLS certificate for clients");
-                *said = Said::default();
+                *said = LastWarnings::default();
             }
             // The files may be in the middle of an update.
             Err(why) if why != said.failed => {
@@ -141,18 +141,18 @@ impl Certificate {
         }
     }
 
-    fn take(&self, settings: &TlsSettings) -> Result<bool, String> {
+    fn reload_if_changed(&self, settings: &TlsSettings) -> Result<bool, String> {
         let files = Files::read(settings)?;
         if files.digest() == self.used.read().digest {
             return Ok(false);
         }
-        let used = files.used(settings)?;
+        let used = files.into_config(settings)?;
         *self.used.write() = used;
         Ok(true)
     }
 
     /// Returns the expiry time in ISO 8601; empty if unknown.
-    pub fn until(&self) -> String {
+    pub fn expires_at(&self) -> String {
         let end = self.used.read().end;
         let end = end.and_then(|end| DateTime::from_unix_duration(end).ok());
         end.map(|end| end.to_string()).unwrap_or_default()
@@ -161,7 +161,7 @@ impl Certificate {
     /// Returns the days until the certificate expires.
     pub fn days_left(&self) -> Option<u64> {
         let now = clock::wall_ms() / 1000;
-        self.used.read().end.map(|end| end.as_secs().saturating_sub(now) / DAY)
+        self.used.read().end.map(|end| end.as_secs().saturating_sub(now) / DAY_SECONDS)
     }
 }
 
@@ -203,7 +203,7 @@ impl Files {
         digest.finish().as_ref().to_vec()
     }
 
-    fn used(self, settings: &TlsSettings) -> Result<Used, String> {
+    fn into_config(self, settings: &TlsSettings) -> Result<LoadedConfig, String> {
         for why in &self.passed_over {
             tracing::warn!("skipped in --tls-ca-cert-dir: {why}");
         }
@@ -232,7 +232,7 @@ impl Files {
                 };
                 let usual = usual.build().map_err(|error| error.to_string())?;
                 let algorithms = provider.signature_verification_algorithms;
-                builder.with_client_cert_verifier(Arc::new(ClientJudge {
+                builder.with_client_cert_verifier(Arc::new(V1ClientVerifier {
                     usual,
                     roots,
                     algorithms,
@@ -240,7 +240,7 @@ impl Files {
             }
         };
         let own = certified(self.chain, self.key, &provider, settings)?;
-        let end = own.cert.first().and_then(|own| end_of(own).ok());
+        let end = own.cert.first().and_then(|own| not_after(own).ok());
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.ignore_client_order = settings.prefer_server_ciphers;
         // One ticket suffices for resumption; the default is two.
@@ -249,7 +249,7 @@ impl Files {
             true => Arc::new(Sessions::new(settings)),
             false => Arc::new(NoServerSessionStorage {}),
         };
-        Ok(Used { config: Arc::new(config), digest, end })
+        Ok(LoadedConfig { config: Arc::new(config), digest, end })
     }
 }
 
@@ -355,11 +355,13 @@ fn suites(
     for word in words.clone().map(str::to_ascii_uppercase) {
         if let Some((suite, _)) = there.iter().find(|(_, name)| *name == word) {
             chosen.push(*suite);
-        } else if ALL_OF.contains(&word.as_str()) {
+        } else if SUPPORTED_CLASSES.contains(&word.as_str()) {
             chosen.extend(there.iter().map(|(suite, _)| *suite));
         } else if !(word.starts_with(|c: char| c.is_ascii_alphanumeric())
             && word.contains(['-', '_'])
-            || word.strip_prefix(['!', '-']).is_some_and(|kind| NONE_OF.contains(&kind)))
+            || word
+                .strip_prefix(['!', '-'])
+                .is_some_and(|kind| UNSUPPORTED_CLASSES.contains(&kind)))
         {
             return Err(format!(
                 "--{option} '{word}' is not a cipher suite name; supported: {}",
@@ -371,7 +373,10 @@ fn suites(
         chosen.extend(there.iter().map(|(suite, _)| *suite));
     }
     if chosen.is_empty() {
-        return Err(format!("--{option} names nothing that is supported; choose from: {}", names()));
+        return Err(format!(
+            "--{option} names nothing that is supported; choose from: {}",
+            names()
+        ));
     }
     Ok(chosen)
 }
@@ -394,7 +399,7 @@ fn versions(given: &str) -> Result<Vec<&'static SupportedProtocolVersion>, Strin
 }
 
 /// Returns a certificate's `notAfter` since the Unix epoch (RFC 5280, section 4.1).
-fn end_of(certificate: &[u8]) -> der::Result<Duration> {
+fn not_after(certificate: &[u8]) -> der::Result<Duration> {
     let certificate = AnyRef::from_der(certificate)?;
     let signed = AnyRef::decode(&mut SliceReader::new(certificate.value())?)?;
     let mut fields = SliceReader::new(signed.value())?;
@@ -487,7 +492,7 @@ mod tests {
 
     /// Mimics a Kubernetes secret update, which atomically swaps a directory symlink.
     #[test]
-    fn new_files_are_taken_and_broken_ones_are_not() {
+    fn valid_updates_are_loaded_and_broken_ones_ignored() {
         let dir = tempfile::tempdir().expect("a directory");
         let at = |name: &str| dir.path().join(name);
         write(&at("first"), 2039);
@@ -499,27 +504,27 @@ mod tests {
         let cert_file = Some(at("tls.crt"));
         let settings = TlsSettings { cert_file, key_file: Some(at("tls.key")), ..defaults() };
         let certificate = Certificate::read(&settings).expect("a pair");
-        assert_eq!(certificate.until(), "2040-01-01T00:00:00Z");
+        assert_eq!(certificate.expires_at(), "2040-01-01T00:00:00Z");
         let before = certificate.config();
-        certificate.look();
+        certificate.check_for_updates();
         assert!(Arc::ptr_eq(&before, &certificate.config()), "nothing has changed");
 
         std::fs::copy(at("second/tls.key"), at("first/tls.key")).expect("half of the new ones");
-        certificate.look();
+        certificate.check_for_updates();
         assert!(Arc::ptr_eq(&before, &certificate.config()));
         let said = certificate.watched.lock().said.failed.clone();
         assert!(said.contains("tls.key is not the key of the certificate in"), "{said}");
 
         symlink("second", at("..new")).expect("a link");
         std::fs::rename(at("..new"), at("..data")).expect("the new ones at once");
-        certificate.look();
-        assert_eq!(certificate.until(), "2080-01-01T00:00:00Z");
+        certificate.check_for_updates();
+        assert_eq!(certificate.expires_at(), "2080-01-01T00:00:00Z");
         assert!(certificate.days_left().expect("an end") > 10_000);
         assert_eq!(certificate.watched.lock().said.failed, "");
     }
 
     #[test]
-    fn a_look_goes_by_what_was_asked_for_last() {
+    fn reload_uses_the_last_valid_settings() {
         let dir = tempfile::tempdir().expect("a directory");
         let pair = |name: &str| {
             let at = |file: &str| Some(dir.path().join(name).join(file));
@@ -531,7 +536,7 @@ mod tests {
         certificate.renew(&pair("second")).expect("another pair");
         let set = certificate.config();
         certificate.renew(&pair("none")).expect_err("there are no such files");
-        certificate.look();
+        certificate.check_for_updates();
         assert!(Arc::ptr_eq(&set, &certificate.config()));
         assert_eq!(certificate.watched.lock().said.failed, "");
     }
@@ -547,7 +552,7 @@ mod tests {
         std::fs::write(at("chain.pem"), both).expect("written");
         let (cert_file, key_file) = (Some(at("chain.pem")), Some(at("own/tls.key")));
         let certificate = Certificate::read(&TlsSettings { cert_file, key_file, ..defaults() });
-        assert_eq!(certificate.expect("a pair").until(), "2040-01-01T00:00:00Z");
+        assert_eq!(certificate.expect("a pair").expires_at(), "2040-01-01T00:00:00Z");
     }
 
     #[test]
@@ -568,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn suites_and_versions_are_chosen_in_openssls_words() {
+    fn suites_and_versions_use_openssl_syntax() {
         let chosen = |given: &str| {
             let chosen = suites("tls-ciphers", given, &CIPHERS)?;
             let name = |suite: CipherSuite| {
@@ -596,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_are_kept_for_a_while() {
+    fn cached_sessions_expire() {
         let settings = |session_cache_timeout_seconds| TlsSettings {
             session_cache_timeout_seconds,
             ..defaults()

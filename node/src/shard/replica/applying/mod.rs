@@ -10,43 +10,47 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_engine::{Applying, Engine, Fatal, Unapplied, staged_for, unless_panic};
-use cairn_protocol::checksum::Summed;
+use cairn_engine::{ApplyError, Engine, EntryApplier, Fatal, catch_panic, staged_for};
+use cairn_protocol::checksum::ChecksummedBytes;
 use cairn_protocol::op::{EntryHeader, EntryRef as Operations};
 use cairn_store::log::LogId;
 use cairn_store::{Demand, Imported, StoreError};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
-pub(super) use self::run::{Run, Source};
+pub(super) use self::run::{EntryRun, EntrySource};
 pub(super) use self::stuck::Failures;
-use self::stuck::{Failure, Way, go_back};
-use crate::raft::responder::End;
+use self::stuck::{Failure, Resumption, roll_back};
+use crate::raft::responder::ProposalFailure;
 use crate::raft::snapshot::offer::Offer;
 use crate::raft::state_machine::GroupError;
-use crate::raft::state_machine::{Agreed, Applier, Aside};
-use crate::shard::batch::Outcome;
+use crate::raft::state_machine::{Applier, CommittedEntry, OffloadedApply};
+use crate::shard::batch::SubmissionOutcome;
+use crate::shard::capacity;
 use crate::shard::replica::EpochSize;
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
-use crate::shard::room;
 use crate::shard::stuck_note::StuckNote;
 use crate::shard::write_guard::WriteGuard;
 
 /// How many times a remote entry waits for space, and the timeout of each wait.
-const ROOM_ROUNDS: u32 = 2;
-const ROOM_WAIT: Duration = Duration::from_millis(500);
+const SPACE_WAIT_ROUNDS: u32 = 2;
+const SPACE_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The offloaded part of applying an entry.
-enum Work {
+enum OffloadedWork {
     /// Apply the whole entry, given its log payload.
-    Begin(Summed),
+    Begin(ChecksummedBytes),
     /// Roll back the failed operation.
     GoBack(Failure),
     /// Apply the rest of the entry.
     GoOn,
 }
 
-fn apply_agreed(replica: &Replica, id: LogId, entry: Agreed) -> Result<Option<Aside>, GroupError> {
+fn apply_committed(
+    replica: &Replica,
+    id: LogId,
+    entry: CommittedEntry,
+) -> Result<Option<OffloadedApply>, GroupError> {
     if replica.failures.is_held()
         && id.index.0 <= replica.failures.pulled_upto.load(Ordering::Relaxed)
     {
@@ -55,40 +59,41 @@ fn apply_agreed(replica: &Replica, id: LogId, entry: Agreed) -> Result<Option<As
         return Ok(None);
     }
     match entry {
-        Agreed::Operations(payload) => return apply_operations(replica, id, payload),
-        Agreed::Members(members) => {
+        CommittedEntry::Operations(payload) => return apply_operations(replica, id, payload),
+        CommittedEntry::Members(members) => {
             let set = replica.engine.write().store_mut().set_membership(&members);
-            set.map_err(|error| halted_at(replica, id.index.0, &error))?;
+            set.map_err(|error| halt_at(replica, id.index.0, &error))?;
         }
-        Agreed::Nothing => {}
+        CommittedEntry::Nothing => {}
     }
     replica.engine.write().finish_entry(id.term, id.index, 0);
-    replica.note_applied(id.term, id.index);
+    replica.publish_applied(id.term, id.index);
     Ok(None)
 }
 
 fn apply_operations(
     replica: &Replica,
     id: LogId,
-    payload: Summed,
-) -> Result<Option<Aside>, GroupError> {
+    payload: ChecksummedBytes,
+) -> Result<Option<OffloadedApply>, GroupError> {
     let operations = read_entry(replica, id, &payload)?;
     let applying = begin_entry(replica, id, operations.header())?;
-    replica.scripting.overtake(replica);
+    replica.scripting.preempt(replica);
     let own = replica.begin_applying(operations.header().seed);
-    let (goes_aside, is_long) = place_of(replica, own.as_ref(), &operations, payload.len() as u64);
-    let source = own.map_or_else(|| Source::Foreign(payload.clone(), None), Source::own);
-    let mut run = Run { is_long, ..Run::new(applying, source) };
+    let (goes_aside, is_long) =
+        choose_apply_mode(replica, own.as_ref(), &operations, payload.len() as u64);
+    let source = own.map_or_else(|| EntrySource::Foreign(payload.clone(), None), EntrySource::own);
+    let mut run = EntryRun { is_long, ..EntryRun::new(applying, source) };
     if goes_aside {
-        return Ok(Some(run.apply_aside(replica, Work::Begin(payload))));
+        return Ok(Some(run.apply_offloaded(replica, OffloadedWork::Begin(payload))));
     }
-    run.unfold(replica, id)?;
-    let failure = match replica.is_alone() {
-        true => run.apply_or_go_back(replica, replica.engine.write())?,
+    run.expand_staged(replica, id)?;
+    let failure = match replica.is_standalone() {
+        true => run.apply_or_roll_back(replica, replica.engine.write())?,
         false => run.attempt(replica, replica.engine.write())?,
     };
     // Offload the rollback: its replay could delay heartbeats.
-    Ok(failure.map(|failure| run.apply_aside(replica, Work::GoBack(failure))))
+    Ok(failure.map(|failure| run.apply_offloaded(replica, OffloadedWork::GoBack(failure))))
 }
 
 /// Returns a cursor at the entry's first operation.
@@ -96,8 +101,8 @@ pub(super) fn begin_entry(
     replica: &Replica,
     id: LogId,
     header: &EntryHeader,
-) -> Result<Applying, GroupError> {
-    Applying::new(id.term, id.index, header).map_err(|why| halted_at(replica, id.index.0, &why))
+) -> Result<EntryApplier, GroupError> {
+    EntryApplier::new(id.term, id.index, header).map_err(|why| halt_at(replica, id.index.0, &why))
 }
 
 fn read_entry<'p>(
@@ -105,23 +110,27 @@ fn read_entry<'p>(
     id: LogId,
     payload: &'p [u8],
 ) -> Result<Operations<'p>, GroupError> {
-    Operations::decode(payload).map_err(|error| halted_at(replica, id.index.0, &error))
+    Operations::decode(payload).map_err(|error| halt_at(replica, id.index.0, &error))
 }
 
 /// Expands a remote entry by inlining its staged operations.
-fn unfolded(replica: &Replica, id: LogId, payload: Summed) -> Result<Summed, GroupError> {
+fn expand_payload(
+    replica: &Replica,
+    id: LogId,
+    payload: ChecksummedBytes,
+) -> Result<ChecksummedBytes, GroupError> {
     if !read_entry(replica, id, &payload).is_ok_and(|entry| staged_for(&entry).is_some()) {
         return Ok(payload);
     }
-    let whole = replica.read().unfold(&payload);
-    let whole = whole.map_err(|damage| halted_at(replica, id.index.0, &damage))?;
-    Ok(whole.map_or(payload, Summed::on_demand))
+    let whole = replica.read().expand_staged(&payload);
+    let whole = whole.map_err(|damage| halt_at(replica, id.index.0, &damage))?;
+    Ok(whole.map_or(payload, ChecksummedBytes::on_demand))
 }
 
 /// Returns whether to offload the entry, and whether readers get a read snapshot meanwhile. An
 /// entry that is slow or must wait for space must not delay heartbeats. A standalone node has no
 /// heartbeats.
-fn place_of(
+fn choose_apply_mode(
     replica: &Replica,
     own: Option<&InFlight>,
     operations: &Operations<'_>,
@@ -131,43 +140,47 @@ fn place_of(
         return (true, true);
     }
     // Locally proposed entries have already passed the space check.
-    let may_lack_room = replica.is_medium_full() || own.is_none() && !replica.is_alone();
-    if may_lack_room && !has_room(replica, operations) {
+    let may_lack_room = replica.is_disk_full() || own.is_none() && !replica.is_standalone();
+    if may_lack_room && !has_space_for(replica, operations) {
         return (true, false);
     }
     let is_quick = match own {
         Some(own) => !own.may_take_long,
-        None => replica.is_alone() || room::is_quick(&replica.engine.read(), operations, bytes),
+        None => {
+            replica.is_standalone() || capacity::is_quick(&replica.engine.read(), operations, bytes)
+        }
     };
     if is_quick {
-        return (!replica.is_alone() && replica.executor.sets_aside_at_will(), false);
+        return (!replica.is_standalone() && replica.executor.offloads_randomly(), false);
     }
     let was_slow =
         own.and_then(|own| own.submissions.last()).is_some_and(|last| last.batch().was_slow());
     let engine = replica.engine.read();
-    let is_long = was_slow || room::has_long_write(&engine, operations);
-    (is_long || !replica.is_alone() && room::takes_long(&engine, operations), is_long)
+    let is_long = was_slow || capacity::has_long_write(&engine, operations);
+    (is_long || !replica.is_standalone() && capacity::takes_long(&engine, operations), is_long)
 }
 
-fn has_room(replica: &Replica, operations: &Operations<'_>) -> bool {
-    room::fit(&replica.engine.read(), operations).is_ok()
+fn has_space_for(replica: &Replica, operations: &Operations<'_>) -> bool {
+    capacity::fit(&replica.engine.read(), operations).is_ok()
 }
 
 /// Waits for checkpoints and compaction to free space for a remote entry: what fit in the leader's
 /// pool may not fit in this one. If the disk is full, waits until it has space. Blocks, so it must
 /// be offloaded.
-fn await_room(replica: &Replica, operations: &Operations<'_>) {
+fn await_space(replica: &Replica, operations: &Operations<'_>) {
     let mut round = 0;
-    while round < ROOM_ROUNDS || replica.is_medium_full() && replica.stop_reason().is_none() {
+    while round < SPACE_WAIT_ROUNDS || replica.is_disk_full() && replica.stop_reason().is_none() {
         round += 1;
         let lacks_room = || {
-            let Err(wanted) = room::fit(&replica.engine.read(), operations) else { return false };
+            let Err(wanted) = capacity::fit(&replica.engine.read(), operations) else {
+                return false;
+            };
             replica.pool_room.want(wanted);
             // If the entry still does not fit, the pool grows beyond its capacity.
-            replica.pace.hurry();
+            replica.pace.request_checkpoint();
             replica.pace.has_begun()
         };
-        if !replica.pool_room.await_commit(ROOM_WAIT, lacks_room) {
+        if !replica.pool_room.await_checkpoint(SPACE_WAIT_TIMEOUT, lacks_room) {
             return;
         }
     }
@@ -175,9 +188,9 @@ fn await_room(replica: &Replica, operations: &Operations<'_>) {
 
 /// Halts the replica after an operation of entry `index` failed. If the cause was a full disk,
 /// stops the node instead: a restart replays the entry from the log.
-fn failed_at(replica: &Replica, index: u64, fatal: &Fatal) -> GroupError {
-    if !fatal.source.is_no_room() {
-        return halted_at(replica, index, fatal);
+fn fail_at(replica: &Replica, index: u64, fatal: &Fatal) -> GroupError {
+    if !fatal.source.is_out_of_space() {
+        return halt_at(replica, index, fatal);
     }
     let reason = format!(
         "log entry {index} found the disk full when it was half applied: {fatal}; free space \
@@ -188,36 +201,38 @@ fn failed_at(replica: &Replica, index: u64, fatal: &Fatal) -> GroupError {
 }
 
 /// Halts the replica because entry `index` cannot be applied, and returns the error.
-fn halted_at(replica: &Replica, index: u64, why: &dyn std::fmt::Display) -> GroupError {
-    let reason =
-        format!("log entry {index} could not be applied: {why}; this shard no longer accepts writes");
+fn halt_at(replica: &Replica, index: u64, why: &dyn std::fmt::Display) -> GroupError {
+    let reason = format!(
+        "log entry {index} could not be applied: {why}; this shard no longer accepts writes"
+    );
     replica.halt(reason.clone());
     GroupError { reason }
 }
 
-impl Run<'static> {
+impl EntryRun<'static> {
     /// Applies an entry on a worker thread, blocking only users of the engine. Nothing is proposed
     /// meanwhile, because proposing reads the engine.
-    fn apply_aside(mut self, replica: &Replica, mut work: Work) -> Aside {
+    fn apply_offloaded(mut self, replica: &Replica, mut work: OffloadedWork) -> OffloadedApply {
         let replica = replica.itself();
         replica.progress.is_aside.store(true, Ordering::SeqCst);
         Box::pin(async move {
             loop {
-                let (applying, is_urgent) = (Arc::clone(&replica), matches!(work, Work::GoBack(_)));
-                let job = move || (self.work_on(&applying, work), self);
+                let (applying, is_urgent) =
+                    (Arc::clone(&replica), matches!(work, OffloadedWork::GoBack(_)));
+                let job = move || (self.perform(&applying, work), self);
                 let done = match is_urgent {
-                    true => replica.executor.aside_at_once(job).await,
-                    false => replica.executor.aside(job).await,
+                    true => replica.executor.offload_eagerly(job).await,
+                    false => replica.executor.offload(job).await,
                 };
                 replica.progress.is_aside.store(false, Ordering::SeqCst);
                 let failure;
                 (failure, self) =
-                    done.ok_or_else(|| halted_at(&replica, 0, &"its thread has ended"))?;
+                    done.ok_or_else(|| halt_at(&replica, 0, &"its thread has ended"))?;
                 let Some(failure) = failure.inspect_err(|_| self.abandon(&replica))? else {
                     return Ok(());
                 };
-                let way = replica.failures.stand(&replica, &failure).await;
-                if way.inspect_err(|_| self.abandon(&replica))? == Way::Replaced {
+                let way = replica.failures.wait_until_resolved(&replica, &failure).await;
+                if way.inspect_err(|_| self.abandon(&replica))? == Resumption::Replaced {
                     // Not earlier: if no pool arrives, the rest of the entry is still executed from
                     // its batches.
                     self.abandon(&replica);
@@ -226,37 +241,41 @@ impl Run<'static> {
                     return Ok(());
                 }
                 replica.progress.is_aside.store(true, Ordering::SeqCst);
-                work = Work::GoOn;
+                work = OffloadedWork::GoOn;
             }
         })
     }
 }
 
-impl Run<'_> {
+impl EntryRun<'_> {
     /// Inlines the staged operations of a remote entry. Local entries already have theirs.
-    fn unfold(&mut self, replica: &Replica, id: LogId) -> Result<(), GroupError> {
-        if let Source::Foreign(payload, _) = &mut self.source {
-            *payload = unfolded(replica, id, std::mem::take(payload))?;
+    fn expand_staged(&mut self, replica: &Replica, id: LogId) -> Result<(), GroupError> {
+        if let EntrySource::Foreign(payload, _) = &mut self.source {
+            *payload = expand_payload(replica, id, std::mem::take(payload))?;
         }
         Ok(())
     }
 
     /// Performs `work` on a thread that may block.
-    fn work_on(&mut self, replica: &Replica, work: Work) -> Result<Option<Failure>, GroupError> {
+    fn perform(
+        &mut self,
+        replica: &Replica,
+        work: OffloadedWork,
+    ) -> Result<Option<Failure>, GroupError> {
         let id = LogId::new(self.applying.term(), self.applying.position().entry);
         match work {
-            Work::GoBack(failure) => {
-                go_back(replica, &failure);
+            OffloadedWork::GoBack(failure) => {
+                roll_back(replica, &failure);
                 return Ok(Some(failure));
             }
-            Work::Begin(payload) => {
-                self.unfold(replica, id)?;
+            OffloadedWork::Begin(payload) => {
+                self.expand_staged(replica, id)?;
                 match &self.source {
-                    Source::Foreign(whole, _) => {
-                        await_room(replica, &read_entry(replica, id, whole)?)
+                    EntrySource::Foreign(whole, _) => {
+                        await_space(replica, &read_entry(replica, id, whole)?)
                     }
-                    _ if replica.is_medium_full() => {
-                        await_room(replica, &read_entry(replica, id, &payload)?)
+                    _ if replica.is_disk_full() => {
+                        await_space(replica, &read_entry(replica, id, &payload)?)
                     }
                     _ => {}
                 }
@@ -265,25 +284,25 @@ impl Run<'_> {
                         .begin_long_work(&replica.read(), read_entry(replica, id, &payload)?.ops());
                 }
             }
-            Work::GoOn => {}
+            OffloadedWork::GoOn => {}
         }
-        self.apply_or_go_back(replica, replica.engine.write())
+        self.apply_or_roll_back(replica, replica.engine.write())
     }
 
     /// Applies the rest of the entry. If an operation fails, a standalone node aborts it and
     /// continues. A group member rolls back to just before it and returns the failure.
-    pub(super) fn apply_or_go_back(
+    pub(super) fn apply_or_roll_back(
         &mut self,
         replica: &Replica,
         engine: RwLockWriteGuard<'_, Engine>,
     ) -> Result<Option<Failure>, GroupError> {
         let mut failed = self.attempt(replica, engine)?;
         while let Some(failure) = failed {
-            go_back(replica, &failure);
+            roll_back(replica, &failure);
             let Some(alone) = replica.alone.get() else { return Ok(Some(failure)) };
             replica
                 .failures
-                .void_alone(replica, alone, &failure)
+                .abort_standalone(replica, alone, &failure)
                 .inspect_err(|_| self.abandon(replica))?;
             failed = self.attempt(replica, replica.engine.write())?;
         }
@@ -291,7 +310,7 @@ impl Run<'_> {
     }
 
     /// Executes the rest of the entry, finishes it and replies. Every entry takes effect here.
-    /// After a failure the engine is inaccessible until the replica [has rolled back](go_back).
+    /// After a failure the engine is inaccessible until the replica [has rolled back](roll_back).
     fn attempt(
         &mut self,
         replica: &Replica,
@@ -303,14 +322,14 @@ impl Run<'_> {
         let mut turn = WriteGuard::begin(engine, &replica.progress.is_halfway, &replica.stats);
         turn.has_stand_in = std::mem::take(&mut self.is_long);
         if turn.has_stand_in {
-            replica.engine.put_up_stand_in(turn.engine());
+            replica.engine.publish_read_snapshot(turn.engine());
             turn.engine().hold_events(true);
         }
         turn.engine().set_checksums(self.source.checksums().cloned());
-        let executed = unless_panic(|| self.execute(replica, &mut turn));
+        let executed = catch_panic(|| self.execute(replica, &mut turn));
         turn.engine().set_checksums(None);
         if turn.has_stand_in {
-            replica.engine.withdraw_stand_in();
+            replica.engine.withdraw_read_snapshot();
             turn.engine().hold_events(false);
             replica.end_long_work();
         }
@@ -318,7 +337,7 @@ impl Run<'_> {
         let halted = match executed {
             Ok(Ok(())) => match self.finish(replica, turn, dead_before) {
                 Ok(()) => return Ok(None),
-                Err(fatal) => failed_at(replica, at.entry.0, &fatal),
+                Err(fatal) => fail_at(replica, at.entry.0, &fatal),
             },
             Ok(Err(why)) => {
                 let failure = replica.failures.begin(
@@ -333,18 +352,18 @@ impl Run<'_> {
                 }
                 drop(turn);
                 match why {
-                    Unapplied::Failed(fatal) if replica.is_alone() => {
-                        replica.location.note_stuck(Some(&StuckNote::new(at, &fatal)));
-                        failed_at(replica, at.entry.0, &fatal)
+                    ApplyError::Failed(fatal) if replica.is_standalone() => {
+                        replica.location.set_stuck(Some(&StuckNote::new(at, &fatal)));
+                        fail_at(replica, at.entry.0, &fatal)
                     }
-                    Unapplied::Failed(fatal) => failed_at(replica, at.entry.0, &fatal),
-                    why => halted_at(replica, at.entry.0, &why),
+                    ApplyError::Failed(fatal) => fail_at(replica, at.entry.0, &fatal),
+                    why => halt_at(replica, at.entry.0, &why),
                 }
             }
             // A panic between operations cannot be attributed to either.
             Err(panic) => {
                 drop(turn);
-                halted_at(replica, at.entry.0, &panic)
+                halt_at(replica, at.entry.0, &panic)
             }
         };
         self.abandon(replica);
@@ -363,22 +382,22 @@ impl Run<'_> {
         // Count only this entry's dead bytes, not those from new reader generations or compaction.
         let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
         self.applying.finish(turn.engine())?;
-        Replica::follow_limit(turn.engine());
-        let tight = turn.engine().store().is_tight();
-        replica.pool_room.note(turn.engine());
+        Replica::adjust_capacity_to_limit(turn.engine());
+        let tight = turn.engine().store().needs_backpressure();
+        replica.pool_room.refresh(turn.engine());
         let has_waiters = !replica.waiters.is_idle();
         if has_waiters {
-            replica.waiters.note_changed(turn.engine(), now_ms);
+            replica.waiters.check_changed_keys(turn.engine(), now_ms);
         }
         let work_nanos = turn.end();
         if has_waiters {
             replica.waiters.wake();
         }
-        replica.pace.note_applied(EpochSize { ops, bytes, dead_bytes, work_nanos }, tight);
-        self.answer();
+        replica.pace.on_applied(EpochSize { ops, bytes, dead_bytes, work_nanos }, tight);
+        self.complete_submissions();
         *replica.progress.demand.lock() = Demand::default();
         let index = self.applying.position().entry;
-        replica.note_applied(self.applying.term(), index);
+        replica.publish_applied(self.applying.term(), index);
         if replica.failures.is_held() {
             replica.failures.end_hold(replica, index);
         }
@@ -391,18 +410,22 @@ impl Applier for Replica {
         self.read()
     }
 
-    fn apply(&self, id: LogId, entry: Agreed) -> Result<Option<Aside>, GroupError> {
+    fn apply(
+        &self,
+        id: LogId,
+        entry: CommittedEntry,
+    ) -> Result<Option<OffloadedApply>, GroupError> {
         if let Some(stopped) = self.stop_reason() {
             return Err(stopped.clone());
         }
-        apply_agreed(self, id, entry)
+        apply_committed(self, id, entry)
     }
 
     fn leads(&self) -> bool {
         Replica::leads(self)
     }
 
-    fn is_set_aside(&self) -> bool {
+    fn is_offloaded(&self) -> bool {
         self.progress.is_aside.load(Ordering::SeqCst)
     }
 
@@ -415,27 +438,27 @@ impl Applier for Replica {
     }
 
     fn cannot_send(&self, damage: &StoreError) {
-        self.give_way(damage);
+        self.step_down_for_corruption(damage);
     }
 
     fn install(&self, imported: Imported) -> Result<(), String> {
         Replica::install(self, imported)
     }
 
-    fn give_up(&self, proposal: u64, end: End) {
+    fn fail_proposal(&self, proposal: u64, end: ProposalFailure) {
         let outcome = match end {
-            End::NotExecuted => Outcome::NotLeader,
-            End::Discarded => return,
-            End::Unknown => Outcome::Unknown,
+            ProposalFailure::NotExecuted => SubmissionOutcome::NotLeader,
+            ProposalFailure::Discarded => return,
+            ProposalFailure::Unknown => SubmissionOutcome::Unknown,
         };
         for submission in self.take_in_flight(proposal).iter().flat_map(|entry| &entry.submissions)
         {
-            if self.is_alone() { self.refuse(submission) } else { submission.end(outcome) }
+            if self.is_standalone() { self.refuse(submission) } else { submission.end(outcome) }
         }
         // Batches may be queued behind an internal entry, such as an eviction. During a leadership
         // transfer the leader would otherwise re-propose it in a busy loop.
-        if outcome == Outcome::NotLeader && !self.is_alone() {
-            self.give_back_queued();
+        if outcome == SubmissionOutcome::NotLeader && !self.is_standalone() {
+            self.reject_queued();
         }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use cairn_protocol::cluster::forward::{Ask, BACKUP, BackupStep};
+use cairn_protocol::cluster::forward::{BACKUP, BackupStep, PeerRequest};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{LogIndex, NodeId};
@@ -22,22 +22,22 @@ use crate::shard::start::block_on;
 use crate::transport::{Call, Class};
 
 /// Timeout per request. The first request waits for a checkpoint.
-const STEP_WITHIN: Duration = Duration::from_secs(70);
+const STEP_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Reads a peer's pool in chunks.
-struct Pieces<'r> {
+struct PeerPoolReader<'r> {
     replica: &'r Replica,
     from: NodeId,
     id: [u8; 16],
     piece: Bytes,
 }
 
-impl Pieces<'_> {
-    fn ask(&self, step: BackupStep) -> Result<Bytes, String> {
+impl PeerPoolReader<'_> {
+    fn request(&self, step: BackupStep) -> Result<Bytes, String> {
         let transport = self.replica.transport().ok_or("this node is standalone")?;
-        let request = Request::Forward(Ask::Backup { id: self.id, step }.into());
+        let request = Request::Forward(PeerRequest::Backup { id: self.id, step }.into());
         let (to, shard) = (self.from, self.replica.shard);
-        let call = Call { to, class: Class::Snapshot, shard, request, deadline: STEP_WITHIN };
+        let call = Call { to, class: Class::Snapshot, shard, request, deadline: STEP_TIMEOUT };
         match block_on(transport.call(call)).map_err(|error| error.to_string())? {
             Reply::Forward(Forwarded::Done { flags, payload, .. }) if flags & BACKUP != 0 => {
                 Ok(payload)
@@ -47,10 +47,10 @@ impl Pieces<'_> {
     }
 }
 
-impl Read for Pieces<'_> {
+impl Read for PeerPoolReader<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.piece.is_empty() {
-            self.piece = self.ask(BackupStep::Next).map_err(io::Error::other)?;
+            self.piece = self.request(BackupStep::Next).map_err(io::Error::other)?;
         }
         let len = into.len().min(self.piece.len());
         self.piece.copy_to_slice(&mut into[..len]);
@@ -60,21 +60,21 @@ impl Read for Pieces<'_> {
 
 /// Replaces the local pool with that of `from`, which must cover `upto`. On failure, logs the
 /// reason and returns false. Must run on the executor.
-pub(super) async fn take_pool_of(replica: &Arc<Replica>, from: NodeId, upto: LogIndex) -> bool {
+pub(super) async fn pull_pool_from(replica: &Arc<Replica>, from: NodeId, upto: LogIndex) -> bool {
     if replica.leads() {
-        replica.hand_to(from);
+        replica.start_leadership_transfer(from);
     }
-    replica.leave_in_flight();
-    let what = replica.among_shards();
+    replica.abandon_in_flight();
+    let what = replica.shard_suffix();
     tracing::warn!("node {from} has applied log entry {upto}{what}: starting a full sync from it");
     let (executor, replica) = (&replica.executor, Arc::clone(replica));
     let take = move || {
         let imported = fetch_pool(&replica, from, upto)?;
         replica.failures.pulled_upto.store(imported.head().applied().1.0, Ordering::Relaxed);
         replica.progress.is_halfway.store(false, Ordering::Relaxed);
-        replica.put_in_place(imported)
+        replica.install_pool(imported)
     };
-    let taken = executor.aside(take).await;
+    let taken = executor.offload(take).await;
     let taken = taken.unwrap_or_else(|| Err("internal error".to_owned()));
     taken.inspect_err(|why| tracing::error!("the full sync from node {from} failed: {why}")).is_ok()
 }
@@ -85,28 +85,28 @@ fn fetch_pool(replica: &Replica, from: NodeId, upto: LogIndex) -> Result<Importe
     *replica.arriving.lock() = None;
     let mut id = entropy::random_16();
     id[..8].copy_from_slice(&upto.0.to_le_bytes());
-    let mut pieces = Pieces { replica, from, id, piece: Bytes::new() };
-    pieces.ask(BackupStep::BeginBehind)?;
+    let mut pieces = PeerPoolReader { replica, from, id, piece: Bytes::new() };
+    pieces.request(BackupStep::BeginBehind)?;
     let imported = import(replica, &mut pieces);
     // If this fails, the peer releases the backup after a minute.
-    let _ = pieces.ask(BackupStep::End);
+    let _ = pieces.request(BackupStep::End);
     imported.map_err(|error| error.to_string())
 }
 
 fn import(
     replica: &Replica,
-    pieces: &mut Pieces<'_>,
+    pieces: &mut PeerPoolReader<'_>,
 ) -> Result<Imported, Box<dyn std::error::Error>> {
     let mut backup = BackupReader::open(pieces)?;
     let (head, mut options) = (backup.head().clone(), replica.pool_options());
     // The operation may have grown the peer's pool beyond the limit.
     options.capacity_bytes = options.capacity_bytes.max(head.pool_bytes());
-    let mut import = replica.location.arrive(head, &options)?;
+    let mut import = replica.location.begin_import(head, &options)?;
     // The end marker is not read, because finishing the import verifies the whole pool.
-    while import.wanted() < import.head().chunks()
+    while import.next_chunk() < import.head().chunks()
         && let Some((number, chunk)) = backup.next_chunk()?
     {
-        if number >= import.wanted() {
+        if number >= import.next_chunk() {
             import.put(number, chunk)?;
         }
     }

@@ -4,24 +4,25 @@
 use std::sync::Arc;
 
 use cairn_engine::{
-    Applying, Engine, Executes, Fatal, LOST_STAGE, Piece, Prefetch, Unapplied, WINDOW, apply_entry,
+    ApplyError, Engine, EntryApplier, Fatal, LOST_STAGE, OpExecutor, PREFETCH_WINDOW, Prefetch,
+    StageChunk, apply_entry,
 };
-use cairn_protocol::checksum::{Checksums, Summed};
+use cairn_protocol::checksum::{ChecksummedBytes, Checksums};
 use cairn_protocol::op::{EntryRef as Operations, OpRef};
 use cairn_protocol::resp::{Proto, Writer};
 
 use crate::ops::metrics::Counter;
-use crate::shard::batch::{Done, Submission};
+use crate::shard::batch::{BatchProgress, Submission};
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::waiters::Waiters;
-use crate::shard::waiters::hand_over::{self, Address};
+use crate::shard::waiters::delivery_attempt::{self, DeliveryHeader};
 use crate::shard::write_guard::WriteGuard;
 
 /// An entry that is being applied.
-pub(crate) struct Run<'p> {
-    pub(crate) applying: Applying,
-    pub(crate) source: Source<'p>,
+pub(crate) struct EntryRun<'p> {
+    pub(crate) applying: EntryApplier,
+    pub(crate) source: EntrySource<'p>,
     /// Operations and bytes applied so far, for epoch pacing.
     pub(crate) size: (u64, u64),
     /// The epoch's dead bytes at the start of the entry, if work began before its first operation.
@@ -31,42 +32,42 @@ pub(crate) struct Run<'p> {
 }
 
 /// Source of an entry's operations.
-pub(crate) enum Source<'p> {
+pub(crate) enum EntrySource<'p> {
     /// Locally proposed batches that await replies.
-    Own(Own),
+    Own(LocalBatches),
     /// The payload of an entry from another node or an earlier run.
-    Foreign(Summed, Option<Address>),
+    Foreign(ChecksummedBytes, Option<DeliveryHeader>),
     /// A chunk in a connection's buffer, with its checksums and reply buffer.
-    Piece(Piece<'p>, Arc<Checksums>, Vec<u8>),
+    Piece(StageChunk<'p>, Arc<Checksums>, Vec<u8>),
 }
 
 /// The batches of an entry.
-pub(crate) struct Own {
+pub(crate) struct LocalBatches {
     pub(super) entry: InFlight,
     /// Number of batches applied, and progress within the next.
-    done: (usize, Done),
+    done: (usize, BatchProgress),
     /// Whether the staged operations existed at the start of the entry.
     has_staged: Option<bool>,
 }
 
-impl Source<'_> {
-    pub(crate) fn own(entry: InFlight) -> Source<'static> {
-        Source::Own(Own { entry, done: Default::default(), has_staged: None })
+impl EntrySource<'_> {
+    pub(crate) fn own(entry: InFlight) -> EntrySource<'static> {
+        EntrySource::Own(LocalBatches { entry, done: Default::default(), has_staged: None })
     }
 
     /// Returns the checksums of the large values that this source keeps alive.
     pub(super) fn checksums(&self) -> Option<&Arc<Checksums>> {
         match self {
-            Source::Own(own) => own.entry.long_values.as_ref()?.payload.chunks(),
-            Source::Foreign(payload, _) => payload.chunks(),
-            Source::Piece(_, checksums, _) => Some(checksums),
+            EntrySource::Own(own) => own.entry.long_values.as_ref()?.payload.chunks(),
+            EntrySource::Foreign(payload, _) => payload.chunks(),
+            EntrySource::Piece(_, checksums, _) => Some(checksums),
         }
     }
 }
 
-impl<'p> Run<'p> {
-    pub(crate) fn new(applying: Applying, source: Source<'p>) -> Run<'p> {
-        Run { applying, source, size: (0, 0), dead_before: None, is_long: false }
+impl<'p> EntryRun<'p> {
+    pub(crate) fn new(applying: EntryApplier, source: EntrySource<'p>) -> EntryRun<'p> {
+        EntryRun { applying, source, size: (0, 0), dead_before: None, is_long: false }
     }
 
     /// Executes the operations that are left.
@@ -74,20 +75,20 @@ impl<'p> Run<'p> {
         &mut self,
         replica: &Replica,
         turn: &mut WriteGuard<'_>,
-    ) -> Result<(), Unapplied> {
+    ) -> Result<(), ApplyError> {
         let applying = &mut self.applying;
         match &mut self.source {
-            Source::Own(own) => return own.execute(replica, turn, applying, &mut self.size),
-            Source::Foreign(payload, next_for) => {
-                let operations = Operations::decode(payload).map_err(Unapplied::Damaged)?;
+            EntrySource::Own(own) => return own.execute(replica, turn, applying, &mut self.size),
+            EntrySource::Foreign(payload, next_for) => {
+                let operations = Operations::decode(payload).map_err(ApplyError::Damaged)?;
                 let count = operations.header().count;
                 let (waiters, each_bytes) =
                     (&*replica.waiters, payload.len() / count.max(1) as usize);
-                let mut following = Following { turn, waiters, next_for, each_bytes };
+                let mut following = RemoteApplier { turn, waiters, next_for, each_bytes };
                 apply_entry(&mut following, &operations, applying, None)?;
                 self.size = (count.into(), payload.len() as u64);
             }
-            Source::Piece(piece, _, reply) => {
+            EntrySource::Piece(piece, _, reply) => {
                 let mut w = Writer::new(reply, Proto::Resp2);
                 piece.with_op(|op| applying.next(turn.engine(), op, None, &mut w))?;
                 self.size = (1, piece.bytes.len() as u64);
@@ -99,35 +100,39 @@ impl<'p> Run<'p> {
 
     /// Returns whether any of the entry's transactions may hold script writes.
     pub(super) fn may_have_scripts(&self) -> bool {
-        let Source::Own(own) = &self.source else { return true };
-        own.entry.submissions.iter().any(|submission| submission.batch().is_rehearsed())
+        let EntrySource::Own(own) = &self.source else { return true };
+        own.entry.submissions.iter().any(|submission| submission.batch().has_dry_run())
     }
 
     /// Completes the submissions once the entry is fully applied.
-    pub(super) fn answer(&self) {
-        if let Source::Own(own) = &self.source {
+    pub(super) fn complete_submissions(&self) {
+        if let EntrySource::Own(own) = &self.source {
             own.entry.submissions.iter().for_each(|submission| submission.finish());
         }
     }
 
     /// Completes the submissions of an entry whose remainder will not be applied here.
     pub(super) fn abandon(&mut self, replica: &Replica) {
-        let Source::Own(own) = &mut self.source else { return };
+        let EntrySource::Own(own) = &mut self.source else { return };
         for (at, submission) in std::mem::take(&mut own.entry.submissions).iter().enumerate() {
             // The first batches were logged and applied.
-            if at < own.done.0 { submission.finish() } else { replica.leave(submission) }
+            if at < own.done.0 {
+                submission.finish()
+            } else {
+                replica.abandon_submission(submission)
+            }
         }
     }
 }
 
-impl Own {
+impl LocalBatches {
     fn execute(
         &mut self,
         replica: &Replica,
         turn: &mut WriteGuard<'_>,
-        applying: &mut Applying,
+        applying: &mut EntryApplier,
         (ops, bytes): &mut (u64, u64),
-    ) -> Result<(), Unapplied> {
+    ) -> Result<(), ApplyError> {
         if let (Some(staged), None) = (self.entry.staged, self.has_staged) {
             let has_staged = turn.engine().has_staged(staged);
             self.has_staged =
@@ -135,7 +140,7 @@ impl Own {
         }
         let submissions = &self.entry.submissions;
         for (at, submission) in submissions.iter().enumerate().skip(self.done.0) {
-            if at % WINDOW == 0 {
+            if at % PREFETCH_WINDOW == 0 {
                 prefetch(turn.engine(), &submissions[at..]);
             }
             let (mut batch, is_last) = (submission.batch(), at + 1 == submissions.len());
@@ -145,7 +150,7 @@ impl Own {
                 Some(false) if is_last => batch.fail(LOST_STAGE),
                 _ => batch.apply(turn, applying, &mut self.done.1, writes)?,
             }
-            self.done = (at + 1, Done::default());
+            self.done = (at + 1, BatchProgress::default());
             *bytes += batch.write_bytes() as u64;
             *ops += u64::from(batch.work());
             if batch.evicted() > 0 {
@@ -157,7 +162,7 @@ impl Own {
             drop(batch);
             if !is_last {
                 // Lets waiting readers in between two connections' batches.
-                turn.give_way();
+                turn.yield_if_due();
             }
         }
         Ok(())
@@ -165,30 +170,31 @@ impl Own {
 }
 
 /// Applies a remote entry and retains the results intended for blocked clients.
-struct Following<'f, 'g> {
+struct RemoteApplier<'f, 'g> {
     turn: &'f mut WriteGuard<'g>,
     waiters: &'f Waiters,
     /// The blocked client that the next operation serves.
-    next_for: &'f mut Option<Address>,
+    next_for: &'f mut Option<DeliveryHeader>,
     each_bytes: usize,
 }
 
-impl Executes for Following<'_, '_> {
+impl OpExecutor for RemoteApplier<'_, '_> {
     fn engine(&mut self) -> &mut Engine {
         self.turn.engine()
     }
 
-    fn execute(&mut self, op: &OpRef<'_>, applying: &mut Applying) -> Result<(), Unapplied> {
+    fn execute(&mut self, op: &OpRef<'_>, applying: &mut EntryApplier) -> Result<(), ApplyError> {
         let engine = self.turn.engine();
         match self.next_for.and_then(|to| Some((to, to.kept?))) {
             Some((to, kept)) => {
-                let (found, _) = hand_over::execute(engine, op, to.is_first, kept.proto, applying)?;
-                self.waiters.keep_foreign(engine, op, &to, found);
+                let (found, _) =
+                    delivery_attempt::execute(engine, op, to.is_first, kept.proto, applying)?;
+                self.waiters.retain_foreign_delivery(engine, op, &to, found);
             }
             None => drop(applying.next(engine, op, None, &mut Writer::suppressed())?),
         }
-        *self.next_for = Address::decode(op);
-        self.turn.ran(op.command.spec(), self.each_bytes);
+        *self.next_for = DeliveryHeader::decode(op);
+        self.turn.after_operation(op.command.spec(), self.each_bytes);
         Ok(())
     }
 }
@@ -200,6 +206,6 @@ fn prefetch(engine: &Engine, next: &[Arc<Submission>]) {
         return;
     }
     let mut keys = Prefetch::default();
-    keys.extend(next.iter().take(WINDOW).filter_map(|next| next.batch().locate(engine)));
+    keys.extend(next.iter().take(PREFETCH_WINDOW).filter_map(|next| next.batch().locate(engine)));
     keys.fetch(engine.store().view(), engine.recency());
 }

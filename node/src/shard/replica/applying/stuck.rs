@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use cairn_engine::{Engine, Position, Unapplied, Void, VoidCause, unless_panic};
-use cairn_protocol::checksum::Summed;
-use cairn_protocol::cluster::forward::{Ask, STUCK};
+use cairn_engine::{AbortCause, AbortedOp, ApplyError, Engine, OpPosition, catch_panic};
+use cairn_protocol::checksum::ChecksummedBytes;
+use cairn_protocol::cluster::forward::{PeerRequest, STUCK};
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::cluster::{Reply, Request};
 use cairn_protocol::ids::{LogIndex, NodeId, Term};
@@ -25,41 +25,42 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use super::pull::take_pool_of;
-use super::verdict::{Leaders, Verdict, Witness, Word, judge};
+use super::pull::pull_pool_from;
+use super::verdict::{Leaders, MemberReport, OpStatus, Verdict, decide_verdict};
 use crate::ops::metrics::Counter;
-use crate::raft::alone::Alone;
 use crate::raft::consensus::Consensus;
 use crate::raft::runtime::{self, Instant};
+use crate::raft::standalone::StandaloneLeader;
 use crate::raft::state_machine::GroupError;
-use crate::shard::replay::{Ahead, Entries, Replayed, cause_of, widen};
+use crate::shard::replay::{Entries, Lookahead, Replayed, abort_cause, widen};
 use crate::shard::replica::GroupMember;
 use crate::shard::replica::Replica;
 use crate::shard::stuck_note::StuckNote;
 use crate::transport::{Call, Class};
 
 /// Minimum and maximum interval for polling the log.
-const LOOK: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
+const POLL_INTERVAL_RANGE: (Duration, Duration) =
+    (Duration::from_millis(2), Duration::from_millis(200));
 /// Timeout for a member's reply. Also how long a follower waits for the leader's abort record
 /// before polling the members itself.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(300);
 /// After this long, the stall is reported to the operator and a lost proposal is retried.
-const LONG: Duration = Duration::from_secs(2);
+const LONG_STALL: Duration = Duration::from_secs(2);
 /// Terms whose leaders are remembered.
-const TERMS: usize = 64;
+const MAX_TERMS: usize = 64;
 /// The exit code of a process whose memory cannot be trusted (`EX_SOFTWARE`).
 const EXIT_BROKEN: i32 = 70;
 
 /// An operation that has failed.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
-    pub(super) at: Position,
+    pub(super) at: OpPosition,
     /// The term of its entry.
     term: Term,
     /// `None` if only an operator may abort the operation.
-    cause: Option<VoidCause>,
+    cause: Option<AbortCause>,
     /// Set if this operation is the abort record of an operation that this replica has executed.
-    executed: Option<Void>,
+    executed: Option<AbortedOp>,
     /// Later transactions of its entry may be scripts that saw its writes.
     may_have_scripts: bool,
     reason: String,
@@ -67,7 +68,7 @@ pub(crate) struct Failure {
 
 /// How a stalled replica resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Resumption {
     /// Retry the failed operation, which is now aborted or has more space.
     Again,
     /// Continue after the entries covered by a peer's pool.
@@ -80,14 +81,14 @@ pub(crate) struct Failures {
     /// Nothing may be proposed, and no epoch may end.
     is_held: AtomicBool,
     /// The failure it is stalled on, and the status it reports to peers.
-    stands: Mutex<Option<(Failure, Word)>>,
+    stands: Mutex<Option<(Failure, OpStatus)>>,
     /// Last index covered by a pool pulled from a peer. openraft has yet to deliver these entries.
     pub(crate) pulled_upto: AtomicU64,
     /// An earlier run may have applied the entries before this one.
     new_from: LogIndex,
     /// The last operation retried with more space, and whether that was the most it could ever have
     /// had.
-    widened: Mutex<Option<(Position, bool)>>,
+    widened: Mutex<Option<(OpPosition, bool)>>,
     leaders: Mutex<VecDeque<(Term, NodeId)>>,
     /// Description of the last aborted operation.
     last_void: Mutex<Option<String>>,
@@ -111,14 +112,14 @@ impl Failures {
         self.is_held.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn note_leader(&self, term: Term, leader: NodeId) {
+    pub(crate) fn record_leader(&self, term: Term, leader: NodeId) {
         let mut leaders = self.leaders.lock();
-        leaders.truncate(TERMS);
+        leaders.truncate(MAX_TERMS);
         leaders.push_front((term, leader));
     }
 
     /// Returns the leaders since an entry of `term`. `ahead` summarizes the log after that entry.
-    fn leaders(&self, term: Term, ahead: &Ahead) -> Leaders {
+    fn leaders(&self, term: Term, ahead: &Lookahead) -> Leaders {
         let known = self.leaders.lock();
         let leader = |term: &Term| known.iter().find(|(led, _)| led == term).map(|(_, node)| *node);
         match ahead.terms.iter().chain([&term]).map(leader).collect() {
@@ -128,49 +129,49 @@ impl Failures {
         }
     }
 
-    /// Makes the engine inaccessible until [`go_back`] completes, if a rollback can help. The
+    /// Makes the engine inaccessible until [`roll_back`] completes, if a rollback can help. The
     /// caller holds the write lock.
     pub(super) fn begin(
         &self,
         replica: &Replica,
         engine: &Engine,
-        (at, term): (Position, Term),
-        why: &Unapplied,
+        (at, term): (OpPosition, Term),
+        why: &ApplyError,
         may_have_scripts: bool,
     ) -> Option<Failure> {
         let is_replay = at.entry < self.new_from;
         let (mut cause, executed) = match why {
-            Unapplied::Failed(fatal) if !engine.is_void(at) => {
-                (Some(cause_of(fatal, engine.store(), is_replay)?), None)
+            ApplyError::Failed(fatal) if !engine.is_aborted(at) => {
+                (Some(abort_cause(fatal, engine.store(), is_replay)?), None)
             }
-            Unapplied::Executed(void) if !replica.is_alone() => (None, Some(*void)),
+            ApplyError::Executed(void) if !replica.is_standalone() => (None, Some(*void)),
             _ => return None,
         };
         let had_all_room = *self.widened.lock() == Some((at, true));
-        cause = cause.filter(|cause| *cause != VoidCause::NoRoom || !is_replay || had_all_room);
+        cause = cause.filter(|cause| *cause != AbortCause::NoRoom || !is_replay || had_all_room);
         let reason = why.to_string();
-        tracing::error!("{at}{} could not be applied: {reason}", replica.among_shards());
+        tracing::error!("{at}{} could not be applied: {reason}", replica.shard_suffix());
         let failure = Failure { at, term, cause, executed, may_have_scripts, reason };
-        let word = if cause.is_some() { Word::Fails } else { Word::Stuck };
+        let word = if cause.is_some() { OpStatus::Fails } else { OpStatus::Stuck };
         *self.stands.lock() = Some((failure.clone(), word));
         self.is_held.store(true, Ordering::SeqCst);
-        replica.engine.tear();
+        replica.engine.mark_torn();
         Some(failure)
     }
 
     /// Logs an abort record on a standalone node.
-    pub(super) fn void_alone(
+    pub(super) fn abort_standalone(
         &self,
         replica: &Replica,
-        alone: &Arc<Alone>,
+        alone: &Arc<StandaloneLeader>,
         failure: &Failure,
     ) -> Result<(), GroupError> {
-        let void = failure.void(failure.cause.unwrap_or(VoidCause::Panic));
-        if replica.log.refusal().is_none() {
-            alone.propose(Summed::new(void.entry(0)));
+        let void = failure.abort_record(failure.cause.unwrap_or(AbortCause::Panic));
+        if replica.log.disk_full_error().is_none() {
+            alone.propose(ChecksummedBytes::new(void.entry(0)));
             let is_durable = replica.log.wait_durable(replica.shard, alone.last()).is_ok();
             if is_durable && replica.stop_reason().is_none() {
-                self.learn_voids(replica, failure, &[(void, alone.last())]);
+                self.register_aborts(replica, failure, &[(void, alone.last())]);
                 return Ok(());
             }
         }
@@ -183,18 +184,23 @@ impl Failures {
         Err(GroupError { reason })
     }
 
-    fn learn_voids(&self, replica: &Replica, failure: &Failure, voids: &[(Void, LogIndex)]) {
+    fn register_aborts(
+        &self,
+        replica: &Replica,
+        failure: &Failure,
+        voids: &[(AbortedOp, LogIndex)],
+    ) {
         let mut engine = replica.engine.write();
         for (void, logged_at) in voids {
             // An abort record for an earlier operation is detected as a conflict when its entry is
             // applied.
-            if void.at >= failure.at && !engine.is_void(void.at) {
-                engine.learn_void(*void, *logged_at);
+            if void.at >= failure.at && !engine.is_aborted(void.at) {
+                engine.register_abort(*void, *logged_at);
                 replica.stats.count(Counter::voided_operations, 1);
             }
         }
         drop(engine);
-        let text = format!("{}{} is void: {}", failure.at, replica.among_shards(), failure.reason);
+        let text = format!("{}{} is void: {}", failure.at, replica.shard_suffix(), failure.reason);
         tracing::warn!("{text}");
         *self.last_void.lock() = Some(text);
         *self.stands.lock() = None;
@@ -204,47 +210,47 @@ impl Failures {
     ///
     /// # Errors
     /// The replica has stopped.
-    pub(super) async fn stand(
+    pub(super) async fn wait_until_resolved(
         &self,
         replica: &Arc<Replica>,
         failure: &Failure,
-    ) -> Result<Way, GroupError> {
-        let mut stand = Stand::new(failure, replica.executor.now());
+    ) -> Result<Resumption, GroupError> {
+        let mut stand = Stall::new(failure, replica.executor.now());
         let mut is_told = false;
         loop {
             if let Some(stopped) = replica.stop_reason() {
                 return Err(stopped.clone());
             }
             if let Some(consensus) = replica.consensus.get()
-                && let Some(way) = stand.try_to_end(replica, consensus).await
+                && let Some(way) = stand.try_resolve(replica, consensus).await
             {
                 *self.stands.lock() = None;
-                replica.location.note_stuck(None);
+                replica.location.set_stuck(None);
                 return Ok(way);
             }
             if !replica.leads() {
-                replica.give_back_queued();
+                replica.reject_queued();
             }
             let stood = replica.executor.now() - stand.since;
-            if stood >= LONG && failure.executed.is_none() {
-                self.keep_note(replica, failure, !std::mem::replace(&mut is_told, true));
+            if stood >= LONG_STALL && failure.executed.is_none() {
+                self.sync_marker(replica, failure, !std::mem::replace(&mut is_told, true));
             }
-            runtime::sleep((stood / 16).clamp(LOOK.0, LOOK.1)).await;
+            runtime::sleep((stood / 16).clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)).await;
         }
     }
 
     /// Writes the marker for `cairn repair`, and checks it for an operator's decision to abort the
     /// operation.
-    fn keep_note(&self, replica: &Replica, failure: &Failure, is_first: bool) {
+    fn sync_marker(&self, replica: &Replica, failure: &Failure, is_first: bool) {
         if is_first {
             tracing::error!("{}", replica.stuck().unwrap_or_default());
         }
         match replica.location.stuck().filter(|note| note.at == failure.at) {
             Some(note) if note.is_given_up => {
-                self.stands.lock().iter_mut().for_each(|(_, word)| *word = Word::GivenUp);
+                self.stands.lock().iter_mut().for_each(|(_, word)| *word = OpStatus::GivenUp);
             }
             None if is_first => {
-                replica.location.note_stuck(Some(&StuckNote::new(failure.at, &failure.reason)))
+                replica.location.set_stuck(Some(&StuckNote::new(failure.at, &failure.reason)))
             }
             _ => {}
         }
@@ -252,7 +258,7 @@ impl Failures {
 
     /// Allows one retry with more space, if the operation ran out of space and an earlier run may
     /// have applied it.
-    fn try_with_more_room(&self, replica: &Replica, failure: &Failure) -> bool {
+    fn retry_with_more_space(&self, replica: &Replica, failure: &Failure) -> bool {
         let mut widened = self.widened.lock();
         let is_tried = widened.is_some_and(|(at, _)| at == failure.at);
         if is_tried || failure.cause.is_some() || failure.executed.is_some() {
@@ -263,70 +269,73 @@ impl Failures {
     }
 
     /// Polls all members until their replies yield a verdict.
-    async fn ask_members(&self, replica: &Replica, at: Position, leaders: &Leaders) -> Verdict {
+    async fn poll_members(&self, replica: &Replica, at: OpPosition, leaders: &Leaders) -> Verdict {
         let Some(transport) = replica.transport.get() else { return Verdict::Wait };
         let own = transport.node();
         let witness = |member: &GroupMember| {
-            let word = if member.node == own { self.word_on(replica, at) } else { Word::Nothing };
-            Witness { node: member.node, is_voter: member.is_voter, word }
+            let word =
+                if member.node == own { self.status_at(replica, at) } else { OpStatus::Nothing };
+            MemberReport { node: member.node, is_voter: member.is_voter, word }
         };
-        let mut members: Vec<Witness> = replica.members().iter().map(witness).collect();
-        let ask = |(number, member): (usize, &Witness)| {
-            let request = Request::Forward(Ask::Stuck(at.encode().into()).into());
-            let (to, deadline) = (member.node, replica.timeouts.allow(ANSWERED_WITHIN, 2));
+        let mut members: Vec<MemberReport> = replica.members().iter().map(witness).collect();
+        let ask = |(number, member): (usize, &MemberReport)| {
+            let request = Request::Forward(PeerRequest::Stuck(at.encode().into()).into());
+            let (to, deadline) = (member.node, replica.timeouts.scale(REPLY_TIMEOUT, 2));
             let call = Call { to, class: Class::Snapshot, shard: replica.shard, request, deadline };
             let reply = transport.call(call);
             async move { (number, reply.await) }
         };
         let others = members.iter().enumerate().filter(|(_, member)| member.node != own);
         let mut replies: FuturesUnordered<_> = others.map(ask).collect();
-        while judge(&members, leaders) == Verdict::Wait
+        while decide_verdict(&members, leaders) == Verdict::Wait
             && let Some((number, reply)) = replies.next().await
         {
             if let Ok(Reply::Forward(Forwarded::Done { count, flags, payload })) = reply
                 && let (true, Some(applied)) = (flags & STUCK != 0, payload.first_chunk())
             {
-                members[number].word = Word::of(count, LogIndex(u64::from_le_bytes(*applied)));
+                members[number].word =
+                    OpStatus::from_code(count, LogIndex(u64::from_le_bytes(*applied)));
             }
         }
-        judge(&members, leaders)
+        decide_verdict(&members, leaders)
     }
 
-    fn word_on(&self, replica: &Replica, at: Position) -> Word {
+    fn status_at(&self, replica: &Replica, at: OpPosition) -> OpStatus {
         // Read the applied index first: the hold is set before anything is skipped.
         let applied = replica.applied();
         let is_past = applied >= at.entry && !self.is_held() && replica.stop_reason().is_none();
         match &*self.stands.lock() {
             Some((failure, word)) if failure.at == at => *word,
-            _ if is_past => Word::Past(applied),
-            _ => Word::Nothing,
+            _ if is_past => OpStatus::Past(applied),
+            _ => OpStatus::Nothing,
         }
     }
 
     /// Replies to a member that is stuck at the encoded position `at`.
-    pub(crate) fn tell_of_stuck(&self, replica: &Replica, at: &[u8]) -> Forwarded {
-        let word = Position::decode(at).map_or(Word::Nothing, |at| self.word_on(replica, at));
-        let applied = if let Word::Past(applied) = word { applied } else { LogIndex(0) };
+    pub(crate) fn answer_stuck_query(&self, replica: &Replica, at: &[u8]) -> Forwarded {
+        let word =
+            OpPosition::decode(at).map_or(OpStatus::Nothing, |at| self.status_at(replica, at));
+        let applied = if let OpStatus::Past(applied) = word { applied } else { LogIndex(0) };
         let payload = applied.0.to_le_bytes().to_vec().into();
-        Forwarded::Done { count: word.number(), flags: STUCK, payload }
+        Forwarded::Done { count: word.code(), flags: STUCK, payload }
     }
 
     /// Re-enables sealing and proposing if nothing is pending after entry `index`.
     pub(crate) fn end_hold(&self, replica: &Replica, index: LogIndex) {
         let is_ahead = index.0 < self.pulled_upto.load(Ordering::Relaxed);
-        if is_ahead || replica.read().awaits_void() {
+        if is_ahead || replica.read().has_pending_abort() {
             return;
         }
         // The aborted operation may have affected scripts. A running script is invalidated and
         // clears the cache itself.
-        replica.scripting.forget_unless_running();
+        replica.scripting.try_invalidate_cache();
         // Stall writers until a checkpoint, to shorten the replay after the next failure.
         let waits = replica.pace.has_begun();
         if waits {
             replica.pace.pause();
         }
         self.is_held.store(false, Ordering::SeqCst);
-        if waits { replica.pace.hurry() } else { replica.hurry() }
+        if waits { replica.pace.request_checkpoint() } else { replica.wake_driver_thread() }
     }
 }
 
@@ -339,12 +348,12 @@ impl Replica {
             "{at}{} cannot be applied: {reason}; the shard waits for a member that has applied \
              it, or for all later leaders to fail there too: start those that are down, or see \
              `cairn repair`",
-            self.among_shards()
+            self.shard_suffix()
         ))
     }
 
     /// Describes the last operation aborted since startup.
-    pub fn last_void(&self) -> Option<String> {
+    pub fn last_aborted(&self) -> Option<String> {
         self.failures.last_void.lock().clone()
     }
 }
@@ -354,25 +363,27 @@ fn entries(replica: &Replica) -> Entries<'_> {
 }
 
 /// Rolls the engine back to just before the failed operation. Takes as long as a replay.
-pub(super) fn go_back(replica: &Replica, failure: &Failure) {
-    replica.engine.mend(|engine| {
+pub(super) fn roll_back(replica: &Replica, failure: &Failure) {
+    replica.engine.repair(|engine| {
         if let Some(void) = failure.executed {
             if engine.store().sealed_applied().1 >= void.at.entry {
                 // A sealed epoch includes its writes, so only a peer's pool can help.
                 return;
             }
-            engine.learn_void(void, failure.at.entry);
+            engine.register_abort(void, failure.at.entry);
         }
         let store = engine.store();
-        let (capacity_bytes, most_bytes) = (store.usage().capacity_bytes, store.capacity_bytes_max());
+        let (capacity_bytes, most_bytes) =
+            (store.usage().capacity_bytes, store.capacity_bytes_max());
         let replay = |engine: &mut Engine| {
             // Readers may still pin the blocks that these entries allocated the first time.
             engine.store_mut().set_capacity_bytes(most_bytes);
-            let replayed = entries(replica, ).replay(engine, Some(failure.at), &mut Replayed::default());
+            let replayed =
+                entries(replica).replay(engine, Some(failure.at), &mut Replayed::default());
             engine.store_mut().set_capacity_bytes(capacity_bytes);
             replayed.map_err(|stopped| stopped.to_string())
         };
-        let gone_back = unless_panic(|| engine.rewind(replay)).and_then(|rewound| rewound);
+        let gone_back = catch_panic(|| engine.rewind(replay)).and_then(|rewound| rewound);
         if let Err(why) = gone_back.unwrap_or_else(|error| Err(error.to_string())) {
             // The in-memory state lacks acknowledged writes and must not be served.
             eprintln!(
@@ -386,30 +397,36 @@ pub(super) fn go_back(replica: &Replica, failure: &Failure) {
 }
 
 impl Failure {
-    fn void(&self, cause: VoidCause) -> Void {
-        Void { at: self.at, cause, takes_transactions: self.may_have_scripts }
+    fn abort_record(&self, cause: AbortCause) -> AbortedOp {
+        AbortedOp { at: self.at, cause, takes_transactions: self.may_have_scripts }
     }
 }
 
 /// State of a member stalled on one operation.
-struct Stand<'f> {
+struct Stall<'f> {
     failure: &'f Failure,
     since: Instant,
     /// Summary of the committed entries after it, up to `seen_upto`.
-    agreed: Ahead,
+    agreed: Lookahead,
     seen_upto: LogIndex,
     /// When this member last proposed the abort record or failed to pull a pool.
     tried: Option<Instant>,
 }
 
-impl<'f> Stand<'f> {
-    fn new(failure: &'f Failure, since: Instant) -> Stand<'f> {
-        Stand { failure, since, agreed: Ahead::default(), seen_upto: failure.at.entry, tried: None }
+impl<'f> Stall<'f> {
+    fn new(failure: &'f Failure, since: Instant) -> Stall<'f> {
+        Stall {
+            failure,
+            since,
+            agreed: Lookahead::default(),
+            seen_upto: failure.at.entry,
+            tried: None,
+        }
     }
 
     /// Scans all later entries, committed or not.
-    fn look(&mut self, replica: &Replica, consensus: &Consensus) -> Ahead {
-        let committed = consensus.look().committed().unwrap_or_default();
+    fn scan_log(&mut self, replica: &Replica, consensus: &Consensus) -> Lookahead {
+        let committed = consensus.status().committed().unwrap_or_default();
         let entries = entries(replica);
         let mut agreed = self.agreed.clone();
         if entries.look_ahead(self.seen_upto.next()..committed.next(), &mut agreed).is_ok() {
@@ -422,32 +439,39 @@ impl<'f> Stand<'f> {
         all
     }
 
-    fn has_void(&self, ahead: &Ahead) -> bool {
+    fn has_abort_record(&self, ahead: &Lookahead) -> bool {
         ahead.voids.iter().any(|(void, _)| void.at == self.failure.at)
     }
 
-    async fn try_to_end(&mut self, replica: &Arc<Replica>, consensus: &Consensus) -> Option<Way> {
+    async fn try_resolve(
+        &mut self,
+        replica: &Arc<Replica>,
+        consensus: &Consensus,
+    ) -> Option<Resumption> {
         let (failure, now) = (self.failure, replica.executor.now());
-        if failure.executed.is_some_and(|void| replica.read().is_void(void.at)) {
-            return Some(Way::Again);
+        if failure.executed.is_some_and(|void| replica.read().is_aborted(void.at)) {
+            return Some(Resumption::Again);
         }
-        let (term, ahead) = (replica.view.term(), self.look(replica, consensus));
-        if self.has_void(&self.agreed) {
-            replica.failures.learn_voids(replica, failure, &self.agreed.voids);
-            return Some(Way::Again);
+        let (term, ahead) = (replica.view.term(), self.scan_log(replica, consensus));
+        if self.has_abort_record(&self.agreed) {
+            replica.failures.register_aborts(replica, failure, &self.agreed.voids);
+            return Some(Resumption::Again);
         }
-        let is_due = replica.leads() || now - self.since >= ANSWERED_WITHIN;
-        if self.has_void(&ahead) || !is_due || self.tried.is_some_and(|at| now - at < LONG) {
+        let is_due = replica.leads() || now - self.since >= REPLY_TIMEOUT;
+        if self.has_abort_record(&ahead)
+            || !is_due
+            || self.tried.is_some_and(|at| now - at < LONG_STALL)
+        {
             return None;
         }
-        if replica.failures.try_with_more_room(replica, failure) {
-            return Some(Way::Again);
+        if replica.failures.retry_with_more_space(replica, failure) {
+            return Some(Resumption::Again);
         }
         let leaders = replica.failures.leaders(failure.term, &ahead);
-        let verdict = replica.failures.ask_members(replica, failure.at, &leaders).await;
+        let verdict = replica.failures.poll_members(replica, failure.at, &leaders).await;
         // The log may have grown while waiting for replies.
-        let later = self.look(replica, consensus);
-        if self.has_void(&later) {
+        let later = self.scan_log(replica, consensus);
+        if self.has_abort_record(&later) {
             return None;
         }
         // The current leader's log includes the entries of all earlier leaders.
@@ -455,22 +479,29 @@ impl<'f> Stand<'f> {
         let may_declare = replica.leads() && last_term == term;
         let cause = match verdict {
             Verdict::Void if may_declare => failure.cause?,
-            Verdict::GiveUp if may_declare => VoidCause::Operator,
+            Verdict::GiveUp if may_declare => AbortCause::Operator,
             // The peer may have skipped the operation because of an abort record that has not
             // arrived here yet.
-            Verdict::TakePool(_, upto) if upto > self.seen_upto && now - self.since < LONG => {
+            Verdict::TakePool(_, upto)
+                if upto > self.seen_upto && now - self.since < LONG_STALL =>
+            {
                 return None;
             }
             Verdict::TakePool(from, _) => {
-                let is_taken = take_pool_of(replica, from, failure.at.entry).await;
+                let is_taken = pull_pool_from(replica, from, failure.at.entry).await;
                 self.tried = Some(replica.executor.now());
-                return is_taken.then_some(Way::Replaced);
+                return is_taken.then_some(Resumption::Replaced);
             }
             _ => return None,
         };
         let seed = replica.executor.seeds().next_seed();
         let proposer: Weak<Replica> = Arc::downgrade(replica);
-        consensus.propose(Summed::new(failure.void(cause).entry(seed)), term, proposer, seed);
+        consensus.propose(
+            ChecksummedBytes::new(failure.abort_record(cause).entry(seed)),
+            term,
+            proposer,
+            seed,
+        );
         self.tried = Some(now);
         None
     }

@@ -5,7 +5,7 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 
 /// A member's status for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Word {
+pub(crate) enum OpStatus {
     /// The member has not reached it, is stuck elsewhere, or does not reply.
     Nothing,
     /// The operation fails there, possibly for a local reason.
@@ -18,30 +18,30 @@ pub(crate) enum Word {
     Past(LogIndex),
 }
 
-impl Word {
-    /// Returns the wire code. The index of [`Word::Past`] is sent separately.
-    pub(crate) fn number(self) -> u32 {
+impl OpStatus {
+    /// Returns the wire code. The index of [`OpStatus::Past`] is sent separately.
+    pub(crate) fn code(self) -> u32 {
         match self {
-            Word::Nothing => 0,
-            Word::Stuck => 1,
-            Word::Fails => 2,
-            Word::GivenUp => 3,
-            Word::Past(_) => 4,
+            OpStatus::Nothing => 0,
+            OpStatus::Stuck => 1,
+            OpStatus::Fails => 2,
+            OpStatus::GivenUp => 3,
+            OpStatus::Past(_) => 4,
         }
     }
 
-    pub(super) fn of(number: u32, applied: LogIndex) -> Word {
-        let words = [Word::Stuck, Word::Fails, Word::GivenUp, Word::Past(applied)];
-        words.into_iter().find(|word| word.number() == number).unwrap_or(Word::Nothing)
+    pub(super) fn from_code(number: u32, applied: LogIndex) -> OpStatus {
+        let words = [OpStatus::Stuck, OpStatus::Fails, OpStatus::GivenUp, OpStatus::Past(applied)];
+        words.into_iter().find(|word| word.code() == number).unwrap_or(OpStatus::Nothing)
     }
 }
 
 /// A member and its reported status.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Witness {
+pub(super) struct MemberReport {
     pub(super) node: NodeId,
     pub(super) is_voter: bool,
-    pub(super) word: Word,
+    pub(super) word: OpStatus,
 }
 
 /// The nodes that may have acknowledged the operation or exposed its writes to a client.
@@ -69,26 +69,26 @@ pub(super) enum Verdict {
     TakePool(NodeId, LogIndex),
 }
 
-pub(super) fn judge(members: &[Witness], leaders: &Leaders) -> Verdict {
+pub(super) fn decide_verdict(members: &[MemberReport], leaders: &Leaders) -> Verdict {
     let past = members.iter().find_map(|member| match member.word {
-        Word::Past(applied) => Some(Verdict::TakePool(member.node, applied)),
+        OpStatus::Past(applied) => Some(Verdict::TakePool(member.node, applied)),
         _ => None,
     });
     let voters = || members.iter().filter(|member| member.is_voter);
-    let is_majority = |says: fn(Word) -> bool| {
+    let is_majority = |says: fn(OpStatus) -> bool| {
         2 * voters().filter(|voter| says(voter.word)).count() > voters().count()
     };
-    let fails = |word| matches!(word, Word::Fails | Word::GivenUp);
+    let fails = |word| matches!(word, OpStatus::Fails | OpStatus::GivenUp);
     let fails_at = |node| members.iter().any(|member| member.node == node && fails(member.word));
     let is_unacknowledged = match leaders {
         Leaders::Known(leaders) => leaders.iter().copied().all(fails_at),
         Leaders::AmongVoters => voters().all(|voter| fails(voter.word)),
         Leaders::Unknown => false,
     };
-    let is_given_up = members.iter().any(|member| member.word == Word::GivenUp);
+    let is_given_up = members.iter().any(|member| member.word == OpStatus::GivenUp);
     match past {
         Some(take) => take,
-        None if is_given_up && is_majority(|word| word != Word::Nothing) => Verdict::GiveUp,
+        None if is_given_up && is_majority(|word| word != OpStatus::Nothing) => Verdict::GiveUp,
         None if is_unacknowledged && is_majority(fails) => Verdict::Void,
         None => Verdict::Wait,
     }
@@ -96,12 +96,12 @@ pub(super) fn judge(members: &[Witness], leaders: &Leaders) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::Word::{Fails, GivenUp, Nothing, Past, Stuck};
+    use super::OpStatus::{Fails, GivenUp, Nothing, Past, Stuck};
     use super::*;
 
     // Promise: failures.md#a-command-that-fails-inside
     #[test]
-    fn nothing_is_void_that_anybody_may_have_acknowledged() {
+    fn a_possibly_acknowledged_operation_is_never_aborted() {
         let known = |nodes: &[u64]| Leaders::Known(nodes.iter().copied().map(NodeId).collect());
         let take = Verdict::TakePool(NodeId(3), LogIndex(9));
         let rows = [
@@ -121,10 +121,12 @@ mod tests {
             ([GivenUp, Fails, Past(LogIndex(9))], known(&[1]), take),
         ];
         for (words, leaders, wanted) in rows {
-            let witness = |(node, word)| Witness { node: NodeId(node), is_voter: true, word };
-            let members: Vec<Witness> = (1..).zip(words).map(witness).collect();
-            assert_eq!(judge(&members, &leaders), wanted, "{words:?} {leaders:?}");
-            words.iter().for_each(|word| assert_eq!(Word::of(word.number(), LogIndex(9)), *word));
+            let witness = |(node, word)| MemberReport { node: NodeId(node), is_voter: true, word };
+            let members: Vec<MemberReport> = (1..).zip(words).map(witness).collect();
+            assert_eq!(decide_verdict(&members, &leaders), wanted, "{words:?} {leaders:?}");
+            words
+                .iter()
+                .for_each(|word| assert_eq!(OpStatus::from_code(word.code(), LogIndex(9)), *word));
         }
     }
 }

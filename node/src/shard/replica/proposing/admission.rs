@@ -6,18 +6,18 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cairn_engine::{Engine, Forecast, Outlook, can_be_tried};
+use cairn_engine::{Engine, Forecast, ForecastContext, can_speculate};
 use cairn_protocol::op::operations;
 use cairn_store::log::LogError;
-use cairn_store::{Demand, Spare};
+use cairn_store::{Demand, SpaceReserve};
 
 use super::Proposer;
-use crate::shard::batch::{Batch, Outcome, Submission};
+use crate::shard::batch::{Batch, Submission, SubmissionOutcome};
+use crate::shard::capacity;
 use crate::shard::eviction;
-use crate::shard::eviction::Foreseen;
+use crate::shard::eviction::ProjectedUsage;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::{Replica, refuse};
-use crate::shard::room;
 
 /// The admission decision for a submission.
 pub(super) enum Admission {
@@ -30,14 +30,14 @@ pub(super) enum Admission {
     /// It may fit after the in-flight entries are applied, or after a checkpoint and compaction.
     Waits,
     /// It may fit after this eviction is applied.
-    Evicts(Arc<Submission>, Foreseen),
+    Evicts(Arc<Submission>, ProjectedUsage),
     /// These operations do not fit.
     Denied(Vec<u32>, Demand),
 }
 
 /// Why a batch may overshoot a memory limit by more than the margin.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Doubt {
+pub(super) enum LimitRisk {
     /// Speculative execution will decide.
     NeedsTrial,
     /// Its transactions may need too much, and cannot be executed speculatively.
@@ -48,15 +48,18 @@ impl Proposer {
     /// Pauses proposing until the next in-flight entry is applied or, if there is none, until a
     /// checkpoint and compaction finish. A former leader's in-flight entries may never commit, so
     /// it redirects the submissions instead.
-    pub(super) fn wait_for_room(&mut self, replica: &Replica) {
-        if !replica.is_alone() && !replica.leads() {
-            return self.taken.drain(..).for_each(|submission| submission.end(Outcome::NotLeader));
+    pub(super) fn wait_for_space(&mut self, replica: &Replica) {
+        if !replica.is_standalone() && !replica.leads() {
+            return self
+                .taken
+                .drain(..)
+                .for_each(|submission| submission.end(SubmissionOutcome::NotLeader));
         }
-        self.give_back(replica);
+        self.requeue(replica);
         {
             let in_flight = replica.in_flight.lock();
             if !in_flight.is_empty() {
-                return replica.pool_room.set_promised(true);
+                return replica.pool_room.set_reserved(true);
             }
         }
         if !replica.pace.has_begun() {
@@ -69,22 +72,22 @@ impl Proposer {
             let queued = std::mem::take(&mut *replica.queue.lock());
             return queued.iter().for_each(|submission| replica.refuse(submission));
         }
-        replica.pace.hurry();
+        replica.pace.request_checkpoint();
     }
 
     /// Handles waiting batches when the log has no free segment. Waits for a checkpoint to free
     /// one, or else transfers leadership or rejects them.
     pub(super) fn await_segment(&mut self, replica: &Replica, refusal: &LogError) {
         let usage = replica.read().store().usage();
-        if replica.pace.has_begun() && self.room_wait.waits(&usage) {
+        if replica.pace.has_begun() && self.room_wait.should_wait(&usage) {
             // A checkpoint releases the entries covered by the previous one.
             replica.pool_room.want(Demand::default());
-            return self.wait_for_room(replica);
+            return self.wait_for_space(replica);
         }
-        let is_elsewhere = replica.make_way();
+        let is_elsewhere = replica.step_down_for_full_disk();
         for submission in self.taken.drain(..) {
             if is_elsewhere {
-                submission.end(Outcome::NotLeader);
+                submission.end(SubmissionOutcome::NotLeader);
                 continue;
             }
             refuse(&submission, &format!("MISCONF {refusal}"));
@@ -92,21 +95,22 @@ impl Proposer {
     }
 
     /// Fast path: admits a batch without a detailed check if there is ample space.
-    pub(super) fn glance(
+    pub(super) fn admit_fast(
         &mut self,
         replica: &Replica,
         engine: &Engine,
         batch: &Batch,
-        ahead: &Foreseen,
+        ahead: &ProjectedUsage,
     ) -> Option<Admission> {
         let in_flight = replica.in_flight_demand().and(ahead.demand);
-        let demand = room::at_a_glance(engine, batch, in_flight).or_else(|| {
+        let demand = capacity::quick_demand(engine, batch, in_flight).or_else(|| {
             let store = engine.store();
-            let demand = room::estimate(engine, batch).demand(store).and(batch.demand_of_stage());
+            let demand =
+                capacity::estimate(engine, batch).demand(store).and(batch.demand_of_stage());
             let sum = in_flight.and(store.demand_of_snapshots()).and(demand);
-            store.has_plenty(&sum, Spare::Deletes).then_some(demand)
+            store.fits_free_slabs(&sum, SpaceReserve::Deletes).then_some(demand)
         })?;
-        self.room_wait.renew();
+        self.room_wait.reset();
         Some(Admission::Fits(demand))
     }
 
@@ -121,7 +125,7 @@ impl Proposer {
         if !replica.in_flight.lock().is_empty() {
             return true;
         }
-        let waits = replica.pace.has_begun() && self.room_wait.waits(&engine.store().usage());
+        let waits = replica.pace.has_begun() && self.room_wait.should_wait(&engine.store().usage());
         if waits {
             replica.pool_room.want(wanted);
         }
@@ -130,7 +134,7 @@ impl Proposer {
 
     /// Checks whether a batch fits in the pool after the in-flight entries and the earlier batches
     /// of its entry. If `is_full`, transactions that add data are denied.
-    pub(super) fn weigh(
+    pub(super) fn admit(
         &mut self,
         replica: &Replica,
         engine: &Engine,
@@ -149,20 +153,20 @@ impl Proposer {
         let (store, stage) = (engine.store(), batch.demand_of_stage());
         let before = replica.in_flight_demand().and(store.demand_of_snapshots()).and(stage);
         let (writes, room, estimate) =
-            (batch.logged(), store.room_left(), room::estimate(engine, batch));
+            (batch.logged(), store.free_space(), capacity::estimate(engine, batch));
         let demand = estimate.demand(store);
-        if !is_full && room.takes(&before.and(demand), Spare::Deletes) {
-            self.room_wait.renew();
+        if !is_full && room.fits(&before.and(demand), SpaceReserve::Deletes) {
+            self.room_wait.reset();
             return Admission::Fits(demand.and(stage));
         }
-        let is_loose = demand != room::required(&estimate, store) && !is_full;
-        let is_tried = is_loose && !batch.has_hand_overs() && can_be_tried(operations(&writes));
-        if is_tried && room.takes(&before, Spare::Deletes) {
+        let is_loose = demand != capacity::required(&estimate, store) && !is_full;
+        let is_tried = is_loose && !batch.has_deliveries() && can_speculate(operations(&writes));
+        if is_tried && room.fits(&before, SpaceReserve::Deletes) {
             return Admission::NeedsTrial;
         }
-        let mut weighed = room::weigh(engine, &writes, &room, before, is_full);
+        let mut weighed = capacity::check_space(engine, &writes, &room, before, is_full);
         if weighed.denied.is_empty() {
-            self.room_wait.renew();
+            self.room_wait.reset();
             return Admission::Fits(weighed.demand.and(stage));
         }
         if is_tried {
@@ -175,7 +179,11 @@ impl Proposer {
         if self.is_worth_waiting(replica, engine, wanted) {
             return Admission::Waits;
         }
-        match self.evict_for_space(replica, engine, room.short_bytes(&wanted, Spare::Deletes)) {
+        match self.evict_for_space(
+            replica,
+            engine,
+            room.shortfall_bytes(&wanted, SpaceReserve::Deletes),
+        ) {
             Some((evicting, foreseen)) => Admission::Evicts(evicting, foreseen),
             None => Admission::Denied(weighed.denied, weighed.demand),
         }
@@ -188,34 +196,35 @@ impl Proposer {
         replica: &Replica,
         engine: &Engine,
         short_bytes: u64,
-    ) -> Option<(Arc<Submission>, Foreseen)> {
+    ) -> Option<(Arc<Submission>, ProjectedUsage)> {
         let draw = (self.now_ms, self.seeds.next_seed());
         let victims = eviction::choose_for_space(engine, replica.eviction(), draw, short_bytes);
         if victims.is_empty() {
             return None;
         }
         let evicted =
-            eviction::evict(engine, victims, replica.in_flight_demand(), Spare::Snapshots);
-        evicted.inspect(|_| self.room_wait.renew()).ok()
+            eviction::evict(engine, victims, replica.in_flight_demand(), SpaceReserve::Snapshots);
+        evicted.inspect(|_| self.room_wait.reset()).ok()
     }
 }
 
 /// Checks whether a batch may exceed the margins of its memory limits, given the in-flight entries
 /// and the operations `ahead` of it in its entry, which may add `ahead_bytes`.
-pub(super) fn doubt(
+pub(super) fn check_limit_risk(
     replica: &Replica,
     engine: &Engine,
     batch: &Batch,
-    ahead: &Foreseen,
+    ahead: &ProjectedUsage,
     (ahead_bytes, evicts_behind): (u64, bool),
-) -> Option<Doubt> {
+) -> Option<LimitRisk> {
     if !batch.has_transaction() && !engine.forecasts_commands() {
         return None;
     }
     // A large transaction's stage is dropped before it executes.
     let going_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
     let (known, coming_bytes, demand_bytes) = (batch.estimate(), ahead_bytes, ahead.demand.bytes);
-    let mut outlook = Outlook { known, coming_bytes, demand_bytes, going_bytes, evicts_behind };
+    let mut outlook =
+        ForecastContext { known, coming_bytes, demand_bytes, going_bytes, evicts_behind };
     for InFlight { foreseen, may_take_long, .. } in replica.in_flight.lock().iter() {
         let wide_bytes = if *may_take_long { foreseen.demand.bytes } else { 0 };
         outlook.coming_bytes = outlook.coming_bytes.saturating_add(foreseen.need.max(wide_bytes));
@@ -225,8 +234,8 @@ pub(super) fn doubt(
     let ops = operations(batch.writes());
     match engine.forecast(ops.clone(), &outlook) {
         Forecast::Fits => None,
-        _ if can_be_tried(ops) => Some(Doubt::NeedsTrial),
+        _ if can_speculate(ops) => Some(LimitRisk::NeedsTrial),
         Forecast::Unknown if !batch.has_forks() => None,
-        Forecast::Unknown | Forecast::Overshoots => Some(Doubt::IsFull),
+        Forecast::Unknown | Forecast::Overshoots => Some(LimitRisk::IsFull),
     }
 }

@@ -8,9 +8,9 @@ use crate::shard::replica::Replica;
 
 /// Maximum time that batches accumulate behind an uncommitted entry. After that, the leader may be
 /// partitioned.
-const GATHER_MS: u64 = 100;
+const MAX_ACCUMULATE_MS: u64 = 100;
 /// Number of batches that justifies a new entry, which is then ready when the followers are.
-const GATHER_BATCHES: usize = 32;
+const MAX_ACCUMULATED_BATCHES: usize = 32;
 
 impl Replica {
     /// Queues a batch. [`Submission::wait`] drives it until it is committed, applied and answered.
@@ -35,13 +35,14 @@ impl Replica {
     /// Like `drive`, but leaves new batches to their own connections. Otherwise a thread under load
     /// would never finish, and its clients would starve while other threads keep writing.
     pub(crate) fn drive_briefly(self: &Arc<Self>) {
-        self.drive_until(|| !self.executor.has_ready() && self.pass_on());
+        self.drive_until(|| !self.executor.has_ready() && self.wake_submitters());
     }
 
     /// Wakes the owners of the queued batches to drive next. Returns false if none is waiting.
-    fn pass_on(&self) -> bool {
+    fn wake_submitters(&self) -> bool {
         // Wake all: an owner's thread may be busy, or its client gone.
-        !self.holds_back() && self.queue.lock().iter().filter(|queued| queued.wake()).count() > 0
+        !self.is_proposing_paused()
+            && self.queue.lock().iter().filter(|queued| queued.wake()).count() > 0
     }
 
     /// Drives until no work is left, or until `goes_on` reports after a round that another thread
@@ -49,15 +50,15 @@ impl Replica {
     fn drive_until(self: &Arc<Self>, goes_on: impl Fn() -> bool) {
         while self.has_work() {
             let Some(mut driver) = self.driver.try_lock() else { return };
-            if self.executor.has_ready() && self.gathers() {
+            if self.executor.has_ready() && self.is_accumulating() {
                 // The acknowledgement that the queue is waiting for may have arrived.
                 self.executor.run();
-                self.look();
+                self.refresh_view();
             }
             self.executor.within(|| driver.propose_queued(self));
             self.executor.run();
-            self.look();
-            self.end_change();
+            self.refresh_view();
+            self.finish_joint_consensus();
             drop(driver);
             if goes_on() {
                 return;
@@ -69,17 +70,20 @@ impl Replica {
     /// after the last reply to the next driver, which then does it for both entries. The driver
     /// thread is the fallback.
     pub(crate) fn drive_for_replies(self: &Arc<Self>) {
-        if !self.is_alone() {
+        if !self.is_standalone() {
             return self.drive_briefly();
         }
-        let has_unanswered =
-            || !self.in_flight.lock().is_empty() || self.scripting.is_running() || self.is_aside();
+        let has_unanswered = || {
+            !self.in_flight.lock().is_empty()
+                || self.scripting.is_running()
+                || self.is_apply_offloaded()
+        };
         while self.has_queued() || self.executor.has_ready() && has_unanswered() {
             let Some(mut driver) = self.driver.try_lock() else { return };
             self.executor.within(|| driver.propose_queued(self));
             self.executor.run_while(has_unanswered);
             drop(driver);
-            if self.pass_on() {
+            if self.wake_submitters() {
                 return;
             }
         }
@@ -92,38 +96,38 @@ impl Replica {
     /// Returns whether there is work that can be proposed now.
     pub(super) fn has_queued(&self) -> bool {
         let is_long = self.has_long.load(Ordering::SeqCst);
-        let has_more = self.waiters.has_news() || self.scripting.has_ended() || is_long;
-        !self.holds_back() && (has_more || !self.queue.lock().is_empty())
+        let has_more = self.waiters.has_ready_keys() || self.scripting.has_ended() || is_long;
+        !self.is_proposing_paused() && (has_more || !self.queue.lock().is_empty())
     }
 
     /// Returns whether proposing is paused. It waits for a checkpoint, or for in-flight, offloaded
     /// or inherited entries, whose effects it needs to see.
-    pub(super) fn holds_back(&self) -> bool {
+    pub(super) fn is_proposing_paused(&self) -> bool {
         let waits = self.pace.is_paused()
-            || self.pool_room.is_promised() && (self.is_alone() || self.leads())
+            || self.pool_room.is_reserved() && (self.is_standalone() || self.leads())
             || self.progress.is_aside.load(Ordering::SeqCst)
             || self.failures.is_held()
             || self.scripting.is_running()
-            || self.has_inherited()
-            || self.gathers();
+            || self.has_inherited_entries()
+            || self.is_accumulating();
         // After a stop nothing would end the wait, so let submissions through to be rejected.
         waits && !self.stopped.load(Ordering::Acquire)
     }
 
     /// Returns whether to accumulate batches while an entry is being replicated. Followers get one
     /// append at a time, so new batches must wait anyway and can share an entry.
-    fn gathers(&self) -> bool {
-        if self.is_alone() || !self.leads() {
+    fn is_accumulating(&self) -> bool {
+        if self.is_standalone() || !self.leads() {
             return false;
         }
         let proposed_ms = self.in_flight.lock().front().map(|oldest| oldest.now_ms);
-        proposed_ms.is_some_and(|at_ms| at_ms.abs_diff(self.wall_ms()) < GATHER_MS)
-            && self.queue.lock().len() < GATHER_BATCHES
+        proposed_ms.is_some_and(|at_ms| at_ms.abs_diff(self.wall_ms()) < MAX_ACCUMULATE_MS)
+            && self.queue.lock().len() < MAX_ACCUMULATED_BATCHES
     }
 
     /// Returns whether a blocked client is due to claim idle pending stream entries. The next log
     /// entry does that.
     pub(crate) fn has_due_claims(&self) -> bool {
-        !self.waiters.is_idle() && self.waiters.note_due(&self.read(), self.executor.wall_ms())
+        !self.waiters.is_idle() && self.waiters.check_due(&self.read(), self.executor.wall_ms())
     }
 }

@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use cairn_engine::{ENGINE_VERSION_USUAL, Engine, Eviction, is_long_read};
-use cairn_store::Spare;
+use cairn_engine::{ENGINE_VERSION_BASE, Engine, Eviction, is_slow_read};
+use cairn_store::SpaceReserve;
 
-use super::admission::{Admission, Doubt, doubt};
-use super::{ENTRY_BYTES, ENTRY_OPS, Proposer, content_bytes};
-use crate::shard::batch::{Guard, Outcome, Submission};
+use super::admission::{Admission, LimitRisk, check_limit_risk};
+use super::{MAX_ENTRY_BYTES, MAX_ENTRY_OPS, Proposer, content_bytes};
+use crate::shard::batch::{Submission, SubmissionOutcome, WatchGuard};
+use crate::shard::capacity;
 use crate::shard::eviction;
-use crate::shard::eviction::{Foreseen, Wanted};
+use crate::shard::eviction::{EvictionPlan, ProjectedUsage};
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::refuse;
-use crate::shard::room;
 
 /// The evictions for an entry, before its writes.
 #[derive(Debug, Default)]
-struct MadeRoom {
+struct EntryEvictions {
     evicting: Option<Arc<Submission>>,
-    foreseen: Foreseen,
+    foreseen: ProjectedUsage,
     /// More evictions are needed before the writes fit.
     goes_alone: bool,
 }
@@ -28,7 +28,7 @@ impl Proposer {
     /// Builds one entry, with timestamp and seed, and returns it with its operation count. An entry
     /// without submissions means that all were answered here. Returns `None` if proposing must wait
     /// for pool space.
-    pub(super) fn stamp(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
+    pub(super) fn build_entry(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
         // No estimate can see those indexes yet.
         self.awaits_indexes = self.awaits_indexes && !replica.in_flight.lock().is_empty();
         if self.awaits_indexes {
@@ -36,10 +36,10 @@ impl Proposer {
         }
         let mut submissions = Vec::new();
         let (mut bytes, mut count, mut work, mut wide) = (0, 0u32, 0u32, false);
-        let (mut engine_version, mut reads_long) = (ENGINE_VERSION_USUAL, false);
+        let (mut engine_version, mut reads_long) = (ENGINE_VERSION_BASE, false);
         let evicts = replica.eviction().is_on();
-        let MadeRoom { evicting, mut foreseen, goes_alone: mut is_closed } =
-            self.make_room(replica)?;
+        let EntryEvictions { evicting, mut foreseen, goes_alone: mut is_closed } =
+            self.plan_evictions(replica)?;
         if let Some(evicting) = evicting {
             count += evicting.batch().write_count();
             submissions.push(evicting);
@@ -48,8 +48,8 @@ impl Proposer {
         // submission. Release it after a detailed admission check, which is slow.
         let mut held = None;
         while !is_closed
-            && bytes < ENTRY_BYTES
-            && work < ENTRY_OPS
+            && bytes < MAX_ENTRY_BYTES
+            && work < MAX_ENTRY_OPS
             && let Some(submission) = self.taken.pop_front()
         {
             let mut batch = submission.batch();
@@ -58,12 +58,12 @@ impl Proposer {
                 refuse(&submission, "ERR another node has not been upgraded yet");
                 continue;
             }
-            if batch.needs_trial() {
+            if batch.needs_speculation() {
                 drop(batch);
                 drop(held.take());
                 self.taken.push_front(submission);
                 if submissions.is_empty() {
-                    return self.rehearse(replica);
+                    return self.speculate(replica);
                 }
                 // Propose the earlier batches first.
                 break;
@@ -71,7 +71,7 @@ impl Proposer {
             if let Some(guard) = batch.guard() {
                 // The entry being applied may hold a batch lock while waiting for the engine.
                 drop(held.take());
-                if self.is_broken(replica, guard, &submissions) {
+                if self.is_watch_broken(replica, guard, &submissions) {
                     batch.abort();
                     drop(batch);
                     submission.finish();
@@ -88,10 +88,15 @@ impl Proposer {
             let engine = held.get_or_insert_with(|| replica.engine.read());
             let wide_bytes = if wide { foreseen.demand.bytes } else { 0 };
             let ahead_bytes = content_bytes(bytes, work).max(wide_bytes);
-            let doubt =
-                doubt(replica, engine, &batch, &foreseen, (ahead_bytes, self.evicts_behind));
-            if doubt == Some(Doubt::NeedsTrial) {
-                batch.ask_for_trial();
+            let doubt = check_limit_risk(
+                replica,
+                engine,
+                &batch,
+                &foreseen,
+                (ahead_bytes, self.evicts_behind),
+            );
+            if doubt == Some(LimitRisk::NeedsTrial) {
+                batch.require_speculation();
                 drop(batch);
                 self.taken.push_front(submission);
                 continue;
@@ -101,43 +106,45 @@ impl Proposer {
                 // Nothing may follow staged operations. Blocked clients are served after they are
                 // applied.
                 if batch.staged().is_none() {
-                    replica.waiters.feed(engine, &mut batch, is_up_to_date);
+                    replica.waiters.add_deliveries(engine, &mut batch, is_up_to_date);
                 }
             }
-            let is_full = doubt == Some(Doubt::IsFull);
+            let is_full = doubt == Some(LimitRisk::IsFull);
             let glance =
-                if is_full { None } else { self.glance(replica, engine, &batch, &foreseen) };
+                if is_full { None } else { self.admit_fast(replica, engine, &batch, &foreseen) };
             let admission = glance.unwrap_or_else(|| {
                 let engine = held.take().unwrap_or_else(|| replica.engine.read());
-                self.weigh(replica, &engine, &batch, !submissions.is_empty(), is_full)
+                self.admit(replica, &engine, &batch, !submissions.is_empty(), is_full)
             });
             match admission {
                 Admission::Fits(demand) => foreseen.demand = foreseen.demand.and(demand),
                 Admission::NeedsTrial => {
-                    batch.ask_for_trial();
+                    batch.require_speculation();
                     drop(batch);
                     self.taken.push_front(submission);
                     continue;
                 }
-                Admission::Denied(..) if replica.is_medium_full() && replica.make_way() => {
+                Admission::Denied(..)
+                    if replica.is_disk_full() && replica.step_down_for_full_disk() =>
+                {
                     drop(batch);
-                    submission.end(Outcome::NotLeader);
+                    submission.end(SubmissionOutcome::NotLeader);
                     continue;
                 }
                 Admission::Denied(..) if batch.staged().is_some() => {
-                    let text = replica.read().no_room().text().into_owned();
+                    let text = replica.read().oom_error().text().into_owned();
                     drop(batch);
                     refuse(&submission, &text);
                     continue;
                 }
                 Admission::Denied(denied, demand) => {
                     foreseen.demand = foreseen.demand.and(demand);
-                    let denying = room::denying(&denied);
+                    let denying = capacity::denying(&denied);
                     count += denying.batch().write_count();
                     submissions.push(denying);
                 }
                 later => {
-                    batch.take_back_hand_overs();
+                    batch.cancel_deliveries();
                     drop(batch);
                     self.taken.push_front(submission);
                     match later {
@@ -160,14 +167,14 @@ impl Proposer {
             // Followers look for a reference to staged operations only at the end of an entry.
             is_closed = batch.staged().is_some() || self.awaits_indexes;
             reads_long |=
-                batch.has_transaction() && batch.commands().iter().any(|spec| is_long_read(spec));
+                batch.has_transaction() && batch.commands().iter().any(|spec| is_slow_read(spec));
             engine_version = engine_version.max(batch.engine_version());
             drop(batch);
             submissions.push(submission);
         }
         let (now_ms, seed) = (self.now_ms, self.seeds.next_seed());
-        let sum_bytes = bytes as u64 + u64::from(work) * room::SHORT_BYTES;
-        let may_take_long = wide || reads_long || sum_bytes >= room::SLOW_BYTES;
+        let sum_bytes = bytes as u64 + u64::from(work) * capacity::SHORT_BYTES;
+        let may_take_long = wide || reads_long || sum_bytes >= capacity::SLOW_BYTES;
         if !evicts || bytes == 0 {
             // Eviction has computed a better estimate, unless the entry has no writes.
             foreseen.need = content_bytes(bytes, work);
@@ -186,17 +193,17 @@ impl Proposer {
 
     /// Plans evictions for the next entry, if eviction is allowed. Returns `None` if the deletes
     /// themselves must wait for pool space.
-    fn make_room(&mut self, replica: &Replica) -> Option<MadeRoom> {
+    fn plan_evictions(&mut self, replica: &Replica) -> Option<EntryEvictions> {
         let rules = replica.eviction();
         let engine = replica.engine.read();
-        self.evicts_behind = engine.store().has_fourth_engine() && engine.has_victims(rules.policy);
-        if !rules.is_on() && !engine.is_crowded() {
-            return Some(MadeRoom::default());
+        self.evicts_behind = engine.store().has_engine_v4() && engine.has_victims(rules.policy);
+        if !rules.is_on() && !engine.has_family_over_quota() {
+            return Some(EntryEvictions::default());
         }
-        let Wanted { need, short, victims, for_reserve_bytes } =
+        let EvictionPlan { need, short, victims, for_reserve_bytes } =
             self.choose_victims(replica, &engine, rules);
-        let foreseen = Foreseen { need, ..Foreseen::default() };
-        let nothing = MadeRoom { foreseen, ..MadeRoom::default() };
+        let foreseen = ProjectedUsage { need, ..ProjectedUsage::default() };
+        let nothing = EntryEvictions { foreseen, ..EntryEvictions::default() };
         if victims.is_empty() {
             // The remaining keys are unreadable or already being evicted.
             self.evicts_behind &= short == 0;
@@ -205,34 +212,39 @@ impl Proposer {
         let in_flight = replica.in_flight_demand();
         // Leave the last free space for compaction. Without it much space would stay dead, and
         // writers would wait for a few evictions at a time.
-        let evicted = match eviction::evict(&engine, victims, in_flight, Spare::AChange) {
+        let evicted = match eviction::evict(&engine, victims, in_flight, SpaceReserve::AChange) {
             Err(wanted) if self.is_worth_waiting(replica, &engine, wanted) => return None,
             Err(_) => {
                 let victims = self.choose_victims(replica, &engine, rules).victims;
                 if victims.is_empty() {
                     return Some(nothing);
                 }
-                eviction::evict(&engine, victims, in_flight, Spare::Snapshots)
+                eviction::evict(&engine, victims, in_flight, SpaceReserve::Snapshots)
             }
             evicted => evicted,
         };
         // If nothing can be evicted, the writes go through normal admission.
         let Ok((evicting, mut foreseen)) = evicted else { return Some(nothing) };
-        self.room_wait.renew();
-        self.reserve.note_evicted(for_reserve_bytes.min(foreseen.freed));
+        self.room_wait.reset();
+        self.reserve.record_evicted(for_reserve_bytes.min(foreseen.freed));
         // The writes wait for the remaining evictions.
         let goes_alone = foreseen.freed < short;
         foreseen.need = if goes_alone { 0 } else { need };
-        Some(MadeRoom { evicting: Some(evicting), foreseen, goes_alone })
+        Some(EntryEvictions { evicting: Some(evicting), foreseen, goes_alone })
     }
 
-    /// Chooses the keys to evict for the entry that `stamp` will build.
-    fn choose_victims(&mut self, replica: &Replica, engine: &Engine, rules: Eviction) -> Wanted {
+    /// Chooses the keys to evict for the entry that `build_entry` will build.
+    fn choose_victims(
+        &mut self,
+        replica: &Replica,
+        engine: &Engine,
+        rules: Eviction,
+    ) -> EvictionPlan {
         let draw = (self.now_ms, self.seeds.next_seed());
         let (mut bytes, mut work) = (0, 0);
         let entry = self.taken.iter().map_while(|submission| {
             let batch = submission.batch();
-            let is_full = bytes >= ENTRY_BYTES || work >= ENTRY_OPS;
+            let is_full = bytes >= MAX_ENTRY_BYTES || work >= MAX_ENTRY_OPS;
             (bytes, work) = (bytes + batch.write_bytes(), work + batch.work());
             (!is_full).then(|| eviction::need(engine, &batch, self.evicts_behind))
         });
@@ -242,29 +254,29 @@ impl Proposer {
             true => {
                 eviction::choose(engine, rules, &mut self.reserve, draw, entry, in_flight.clone())
             }
-            false => Wanted::default(),
+            false => EvictionPlan::default(),
         };
-        if engine.is_crowded() {
+        if engine.has_family_over_quota() {
             let going = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
-            wanted.victims.join(engine.victims_of_crowded(rules.samples, draw, &going));
+            wanted.victims.join(engine.victims_over_quota(rules.samples, draw, &going));
         }
         wanted
     }
 
     /// Returns whether a transaction's watched keys were modified, or may be by earlier pending
     /// writes. Also true after a term change, since other leaders' writes are not tracked.
-    pub(super) fn is_broken(
+    pub(super) fn is_watch_broken(
         &self,
         replica: &Replica,
-        guard: &Guard,
+        guard: &WatchGuard,
         ahead: &[Arc<Submission>],
     ) -> bool {
         let in_flight = replica.in_flight.lock();
         let in_flight = in_flight.iter().flat_map(|entry| &entry.submissions);
         let mut before = in_flight.chain(ahead);
         guard.term != replica.term()
-            || !replica.is_alone() && guard.term != replica.view.term()
-            || guard.watch.is_broken(self.now_ms)
+            || !replica.is_standalone() && guard.term != replica.view.term()
+            || guard.watch.is_dirty(self.now_ms)
             || before.any(|submission| submission.batch().may_touch(&guard.watch))
     }
 }

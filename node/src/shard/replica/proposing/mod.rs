@@ -1,43 +1,43 @@
 //! Builds log entries from submitted batches and proposes them to Raft.
 
 mod admission;
+mod direct_staging;
 mod driving;
 mod entry;
-mod keep;
-mod long_entry;
-mod piece;
+mod keep_speculation;
+mod large_entry;
 mod polls;
+mod speculation;
 pub(crate) mod switches;
-mod trials;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use cairn_engine::{FOURTH_ENGINE, LONG_OPERATIONS};
-use cairn_protocol::checksum::{CHUNK_BYTES, Summed};
+use cairn_engine::{ENGINE_V4, ENGINE_VERSION_LARGE_OPS};
+use cairn_protocol::checksum::{CHUNK_BYTES, ChecksummedBytes};
 use cairn_protocol::op::{ENTRY_HEADER_BYTES, encode_entry_header};
 
-use self::long_entry::LongEntry;
+use self::large_entry::LargeEntry;
 use crate::ops::entropy::Seeds;
 use crate::raft::runtime::Executor;
 use crate::raft::runtime::Instant;
 use crate::shard::batch::Submission;
+use crate::shard::capacity;
+use crate::shard::capacity::SpaceWait;
 use crate::shard::eviction::Reserve;
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::{InFlight, LongValues};
-use crate::shard::room;
-use crate::shard::room::RoomWait;
 
 /// An entry accepts no more submissions once its operations reach this size.
-const ENTRY_BYTES: usize = 1 << 20;
+const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// The same limit in operations, so that epochs end close to their target size.
-const ENTRY_OPS: u32 = 1024;
+const MAX_ENTRY_OPS: u32 = 1024;
 
 /// Roughly estimates how much live data `ops` operations of `bytes` encoded bytes may add.
 fn content_bytes(bytes: usize, ops: u32) -> u64 {
-    2 * (bytes as u64 + u64::from(ops) * room::SHORT_BYTES)
+    2 * (bytes as u64 + u64::from(ops) * capacity::SHORT_BYTES)
 }
 
 /// Proposal state. Its mutex is the driver lock.
@@ -55,7 +55,7 @@ pub(super) struct Proposer {
     /// Batches that were taken from the queue and have no entry yet.
     taken: VecDeque<Arc<Submission>>,
     /// Tracks the wait for pool space.
-    room_wait: RoomWait,
+    room_wait: SpaceWait,
     /// Space kept free for the next snapshot under an eviction policy.
     reserve: Reserve,
     /// Keys are evicted after the entry being built. Its speculative execution follows the same
@@ -64,7 +64,7 @@ pub(super) struct Proposer {
     /// Eviction rounds so far for the next script.
     script_evictions: u32,
     /// An entry too large for one log record. It is proposed before any other.
-    long: Option<LongEntry>,
+    long: Option<LargeEntry>,
     /// Until this time, no batch is executed speculatively to check whether it needs an entry.
     polls_from: Instant,
     /// An entry in flight changes which indexes cover a database.
@@ -79,7 +79,7 @@ impl Proposer {
             upgrade_due: Some(executor.now()),
             seeds: executor.seeds(),
             taken: VecDeque::new(),
-            room_wait: RoomWait::default(),
+            room_wait: SpaceWait::default(),
             reserve: Reserve::default(),
             evicts_behind: false,
             script_evictions: 0,
@@ -91,22 +91,22 @@ impl Proposer {
 
     /// Builds and proposes entries for all queued submissions.
     fn propose_queued(&mut self, replica: &Arc<Replica>) {
-        if replica.holds_back() {
+        if replica.is_proposing_paused() {
             return;
         }
-        if !self.go_on_with_long(replica) {
-            return self.give_back(replica);
+        if !self.continue_large_entry(replica) {
+            return self.requeue(replica);
         }
         if replica.scripting.has_ended() {
             self.propose_script(replica);
             // If the script must wait, it stays at the head of the queue.
-            self.give_back(replica);
-            if !self.go_on_with_long(replica) {
+            self.requeue(replica);
+            if !self.continue_large_entry(replica) {
                 return;
             }
         }
         std::mem::swap(&mut self.taken, &mut *replica.queue.lock());
-        if replica.waiters.has_news() {
+        if replica.waiters.has_ready_keys() {
             // Serve blocked clients before other writes can take their data.
             let now_ms = replica.executor.wall_ms();
             let follow_up = replica.waiters.follow_up(&replica.engine.read(), now_ms);
@@ -114,35 +114,35 @@ impl Proposer {
         }
         while !self.taken.is_empty() {
             if replica.scripting.is_running() {
-                return self.give_back(replica);
+                return self.requeue(replica);
             }
             if replica.stopped.load(Ordering::Acquire) {
                 self.taken.drain(..).for_each(|submission| replica.refuse(&submission));
                 return;
             }
-            if let Some(refusal) = replica.log.refusal() {
+            if let Some(refusal) = replica.log.disk_full_error() {
                 return self.await_segment(replica, &refusal);
             }
-            self.now_ms = self.next_ms(replica);
+            self.now_ms = self.next_timestamp_ms(replica);
             self.upgrade(replica);
-            let Some((entry, count)) = self.stamp(replica) else {
-                return self.wait_for_room(replica);
+            let Some((entry, count)) = self.build_entry(replica) else {
+                return self.wait_for_space(replica);
             };
             if !entry.submissions.is_empty() {
                 self.send(replica, entry, count);
             }
-            if !self.go_on_with_long(replica) {
-                return self.give_back(replica);
+            if !self.continue_large_entry(replica) {
+                return self.requeue(replica);
             }
-            if replica.log.is_short() {
+            if replica.log.lacks_spare() {
                 // The remaining log space is known only after this entry is appended.
-                return self.give_back(replica);
+                return self.requeue(replica);
             }
         }
     }
 
     /// Returns the dequeued submissions to the front of the queue.
-    fn give_back(&mut self, replica: &Replica) {
+    fn requeue(&mut self, replica: &Replica) {
         let mut queue = replica.queue.lock();
         while let Some(submission) = self.taken.pop_back() {
             queue.push_front(submission);
@@ -157,10 +157,10 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
         // One operation replaces those of the last submission, and one before it drops their stage.
         let last = entry.submissions.len() - 1;
         count = count + 2 - entry.submissions[last].batch().write_count();
-        entry.submissions.insert(last, long_entry::dropping(staged));
-        entry.engine_version = entry.engine_version.max(LONG_OPERATIONS);
+        entry.submissions.insert(last, large_entry::drop_stage_submission(staged));
+        entry.engine_version = entry.engine_version.max(ENGINE_VERSION_LARGE_OPS);
     }
-    let (payload, seed) = (payload_of(replica, &mut entry, count), entry.seed);
+    let (payload, seed) = (encode_payload(replica, &mut entry, count), entry.seed);
     let term = replica.view.term();
     replica.in_flight.lock().push_back(InFlight { term, ..entry });
     if let Some(alone) = replica.alone.get() {
@@ -173,19 +173,19 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
 }
 
 /// Encodes an entry of `count` operations, using the best engine version that all members support.
-fn payload_of(replica: &Replica, entry: &mut InFlight, count: u32) -> Summed {
+fn encode_payload(replica: &Replica, entry: &mut InFlight, count: u32) -> ChecksummedBytes {
     let (mut bytes, mut better_with) = (0, 0);
     for submission in &entry.submissions {
         let batch = submission.batch();
         bytes += if batch.staged().is_none() { batch.write_bytes() } else { 0 };
-        better_with = better_with.max(batch.better_with());
+        better_with = better_with.max(batch.preferred_engine_version());
     }
-    if better_with > entry.engine_version && replica.have_all(better_with) {
+    if better_with > entry.engine_version && replica.all_support_version(better_with) {
         entry.engine_version = better_with;
     }
     let mut payload = Vec::with_capacity(ENTRY_HEADER_BYTES + bytes);
     let mut header = entry.header(count);
-    if replica.common_version.load(Ordering::Relaxed) >= FOURTH_ENGINE {
+    if replica.common_version.load(Ordering::Relaxed) >= ENGINE_V4 {
         header.room_kib =
             entry.foreseen.demand.bytes.div_ceil(1 << 10).try_into().unwrap_or(u32::MAX);
     }
@@ -199,7 +199,7 @@ fn payload_of(replica: &Replica, entry: &mut InFlight, count: u32) -> Summed {
             writes.push(matches!(proposed, Cow::Borrowed(_)).then_some(start..payload.len()));
         }
     }
-    let payload = Summed::new(payload);
+    let payload = ChecksummedBytes::new(payload);
     entry.long_values =
         payload.chunks().map(|_| Box::new(LongValues { payload: payload.clone(), writes }));
     payload

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_engine::{At, unless_panic};
+use cairn_engine::{OpEnv, catch_panic};
 
 use super::Proposer;
-use super::trials::answer_at_once;
+use super::speculation::reply_without_entry;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 
@@ -36,18 +36,18 @@ impl Proposer {
         let Some(lease) = replica.lease() else { return false };
         let (start, term) = (replica.executor.now(), replica.term());
         let (at, version) =
-            (At { now_ms: self.now_ms, seed: self.seeds.next_seed() }, replica.engine_version());
+            (OpEnv { now_ms: self.now_ms, seed: self.seeds.next_seed() }, replica.engine_version());
         let mut engine = replica.engine.write();
         let mut batch = submission.batch();
         let is_attempt = batch.first_attempt().is_some();
-        engine.set_evicts_behind(self.evicts_behind);
-        engine.begin_trial(false);
-        let rehearsed = unless_panic(|| match is_attempt {
-            true => batch.rehearse_attempt(&mut engine, at, version),
-            false => batch.rehearse_polls(&mut engine, at, version),
+        engine.set_evicts_after(self.evicts_behind);
+        engine.begin_speculation(false);
+        let rehearsed = catch_panic(|| match is_attempt {
+            true => batch.dry_run_attempt(&mut engine, at, version),
+            false => batch.dry_run_polls(&mut engine, at, version),
         });
         let mut is_unchanged = rehearsed.unwrap_or(false);
-        if let Err(damage) = engine.end_trial() {
+        if let Err(damage) = engine.end_speculation() {
             replica.halt(format!("{damage}; this shard no longer accepts writes"));
             is_unchanged = false;
         }
@@ -62,13 +62,13 @@ impl Proposer {
         }
         drop((batch, engine));
         if is_unchanged {
-            answer_at_once(replica, std::slice::from_ref(submission), at);
+            reply_without_entry(replica, std::slice::from_ref(submission), at);
             if replica.still_holds(lease) {
                 submission.finish();
                 return true;
             }
         }
-        submission.batch().unanswer_polls();
+        submission.batch().undo_polls();
         let now = replica.executor.now();
         self.polls_from = now + ((now - start) * BACKOFF_FACTOR).clamp(BACKOFF_MIN, BACKOFF_MAX);
         false

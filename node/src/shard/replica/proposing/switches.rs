@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_engine::{
-    ENGINE_VERSION, FIFTH_ENGINE, FOURTH_ENGINE, encode_clock, encode_fill_limit, encode_upgrade,
+    ENGINE_V4, ENGINE_V5, ENGINE_VERSION, encode_clock, encode_fill_limit, encode_upgrade,
     encode_upgrade_5,
 };
 use cairn_protocol::cluster::envelope::{ENGINE_2, ENGINE_4, ENGINE_5};
@@ -20,25 +20,25 @@ use crate::shard::replica::in_flight::InFlight;
 /// How far the shard's clock may be ahead of the wall clock before it is set back. Below this it
 /// waits for the wall clock. Two leaders' clocks may differ by this much
 /// ([`crate::raft::clock_sync`]).
-const AHEAD_MS: u64 = 2000;
+const MAX_CLOCK_LEAD_MS: u64 = 2000;
 /// How long to wait for a member to announce its features before setting the clock back.
-pub(crate) const UNHEARD: Duration = Duration::from_secs(60);
+pub(crate) const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval for checking whether all members support the newest engine version.
-pub(crate) const ASKED: Duration = Duration::from_millis(100);
+pub(crate) const UPGRADE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before a version switch is proposed again.
-const SWITCHED_WITHIN: Duration = Duration::from_secs(1);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether a shard's clock is to be set back.
 fn is_far_ahead(clock_ms: u64, wall_ms: u64) -> bool {
-    clock_ms > wall_ms.saturating_add(AHEAD_MS)
+    clock_ms > wall_ms.saturating_add(MAX_CLOCK_LEAD_MS)
 }
 
 impl Proposer {
     /// Returns the next entry's timestamp: the wall clock, but not earlier than the previous entry.
     /// If the shard's clock is far ahead after a clock correction, first proposes an entry that
     /// sets it back.
-    pub(super) fn next_ms(&mut self, replica: &Arc<Replica>) -> u64 {
+    pub(super) fn next_timestamp_ms(&mut self, replica: &Arc<Replica>) -> u64 {
         let wall_ms = replica.executor.wall_ms();
         let before_ms = replica.in_flight.lock().back().map(|entry| entry.now_ms);
         let before_ms = before_ms.unwrap_or_else(|| replica.engine.read().store().clock_ms());
@@ -56,7 +56,7 @@ impl Proposer {
         );
         self.ahead_since = None;
         self.now_ms = wall_ms;
-        self.propose_newer(replica, CommandId::InternalClock, |out| encode_clock(out, wall_ms));
+        self.propose_internal(replica, CommandId::InternalClock, |out| encode_clock(out, wall_ms));
         wall_ms
     }
 
@@ -65,7 +65,7 @@ impl Proposer {
     fn may_set_clock(&mut self, replica: &Replica) -> bool {
         let now = replica.executor.now();
         let since = *self.ahead_since.get_or_insert(now);
-        replica.others_know(ENGINE_2, || now - since >= UNHEARD)
+        replica.peers_support(ENGINE_2, || now - since >= SILENT_MEMBER_TIMEOUT)
     }
 
     /// Proposes a switch to the newest engine version that all members support. An older member
@@ -83,34 +83,34 @@ impl Proposer {
         if now < due && !is_overdue() {
             return;
         }
-        let common = replica.note_upgraded();
-        self.upgrade_due = (common < ENGINE_VERSION).then_some(now + ASKED);
+        let common = replica.refresh_common_version();
+        self.upgrade_due = (common < ENGINE_VERSION).then_some(now + UPGRADE_CHECK_INTERVAL);
         if common == ENGINE_VERSION || !replica.leads() {
             return;
         }
         let all_have =
-            |version, feature| match replica.shard == ShardId::FIRST || replica.is_alone() {
+            |version, feature| match replica.shard == ShardId::FIRST || replica.is_standalone() {
                 // Wait for members that have never been heard from: they may run an older build.
-                true => replica.others_know(feature, || false),
+                true => replica.peers_support(feature, || false),
                 // Checking the group's members is not enough: any cluster node may join it.
                 false => replica.cluster_version() >= version,
             };
-        let (command, encode): (_, fn(&mut Vec<u8>)) = if all_have(FIFTH_ENGINE, ENGINE_5) {
+        let (command, encode): (_, fn(&mut Vec<u8>)) = if all_have(ENGINE_V5, ENGINE_5) {
             (CommandId::InternalUpgrade5, encode_upgrade_5)
-        } else if common < FOURTH_ENGINE && all_have(FOURTH_ENGINE, ENGINE_4) {
+        } else if common < ENGINE_V4 && all_have(ENGINE_V4, ENGINE_4) {
             (CommandId::InternalUpgrade, encode_upgrade)
-        } else if common >= 2 && !replica.engine.read().store().fills_limit() {
+        } else if common >= 2 && !replica.engine.read().store().uses_full_limit() {
             (CommandId::InternalFillLimit, encode_fill_limit)
         } else {
             return;
         };
-        self.upgrade_due = Some(now + SWITCHED_WITHIN);
-        self.now_ms = self.next_ms(replica);
-        self.propose_newer(replica, command, encode);
+        self.upgrade_due = Some(now + SWITCH_TIMEOUT);
+        self.now_ms = self.next_timestamp_ms(replica);
+        self.propose_internal(replica, command, encode);
     }
 
     /// Proposes an operation unknown to engine version 1, in its own entry.
-    fn propose_newer(
+    fn propose_internal(
         &mut self,
         replica: &Arc<Replica>,
         command: CommandId,
@@ -130,12 +130,13 @@ impl Replica {
     /// Proposes the version switch on an idle leader. The members' features are forgotten on
     /// restart, when one of them may be down. A standalone node has no peers, so it waits for its
     /// first write.
-    pub(crate) fn upgrade_unasked(self: &Arc<Self>) {
+    pub(crate) fn upgrade_when_idle(self: &Arc<Self>) {
         if self.engine_version() >= ENGINE_VERSION || !self.leads() {
             return;
         }
         let Some(mut driver) = self.driver.try_lock() else { return };
-        if !self.holds_back() && !self.has_queued() && self.log.refusal().is_none() {
+        if !self.is_proposing_paused() && !self.has_queued() && self.log.disk_full_error().is_none()
+        {
             self.executor.within(|| driver.upgrade(self));
         }
     }

@@ -8,8 +8,8 @@ use crate::ops::clock;
 const LINE_BYTES: usize = 1024;
 /// Lines per second for each tenant or restricted user, and for all of them together. Excess lines
 /// are dropped.
-const LINES_OF_ONE: usize = 10;
-const LINES_OF_ALL: usize = 100;
+const MAX_LINES_PER_USER: usize = 10;
+const MAX_LINES_TOTAL: usize = 100;
 
 /// The current second, and the author of each line logged in it.
 #[derive(Default)]
@@ -40,8 +40,8 @@ impl ScriptLog {
         if std::mem::replace(second, now) != now {
             writers.clear();
         }
-        let admits = writers.len() < LINES_OF_ALL
-            && writers.iter().filter(|it| *it == who).count() < LINES_OF_ONE;
+        let admits = writers.len() < MAX_LINES_TOTAL
+            && writers.iter().filter(|it| *it == who).count() < MAX_LINES_PER_USER;
         writers.extend(admits.then(|| who.to_vec()));
         admits
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_engine::{At, Engine, Fatal, Rehearsal, Running, Shortage, Stage};
+use cairn_engine::{DryRun, Engine, Fatal, OpEnv, RunningScript, ScriptEnv, Shortage};
 use cairn_protocol::command::{AnsweredBy, Spec};
 use cairn_protocol::ids::Term;
 use cairn_protocol::op::{OpRef, operations};
@@ -20,20 +20,22 @@ use cairn_protocol::{WireError, fuel};
 use cairn_store::{Db, StoreError, View};
 use parking_lot::{Mutex, RwLockWriteGuard};
 
-use super::{HOLD, Scripting, Taken, Trace, lacks_room, why_not};
+use super::{
+    MAX_LOCK_HOLD, Scripting, SpeculationUsage, Trace, is_out_of_space, script_error_reply,
+};
 use crate::ops::clock;
 use crate::shard::batch::Submission;
-use crate::shard::batch::rehearsed::{Ending, Rehearsing};
+use crate::shard::batch::dry_run::{DryRunContext, DryRunEnd};
+use crate::shard::capacity::leaf_operations;
 use crate::shard::replica::Replica;
 use crate::shard::replica::long_work::with_user;
 use crate::shard::replica::refuse;
-use crate::shard::room::leaves;
 
 /// Default delay before other writers get a BUSY error.
 const BUSY_AFTER: Duration = Duration::from_secs(5);
 
 /// A script still running after this long is logged.
-const TOLD_AFTER: Duration = Duration::from_secs(1);
+const LOG_AFTER: Duration = Duration::from_secs(1);
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 
@@ -44,7 +46,7 @@ pub(super) struct LongScript {
     runs: AtomicBool,
     /// A script has finished and awaits the proposer.
     has_ended: AtomicBool,
-    ended: Mutex<Option<Ended>>,
+    ended: Mutex<Option<FinishedScript>>,
     busy_after_ms: AtomicU64,
 }
 
@@ -60,22 +62,22 @@ impl Default for LongScript {
 }
 
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct FinishedScript {
     pub(crate) submission: Arc<Submission>,
-    pub(crate) at: At,
+    pub(crate) at: OpEnv,
     pub(crate) term: Term,
-    pub(crate) how: How,
+    pub(crate) how: ScriptOutcome,
 }
 
 /// Outcome of a long run.
 #[derive(Debug)]
-pub(crate) enum How {
+pub(crate) enum ScriptOutcome {
     /// Its writes can be proposed.
-    Rehearsed(Taken),
+    Rehearsed(SpeculationUsage),
     /// It hit the memory limit, and keys may be evicted for it.
-    Full(Taken),
+    Full(SpeculationUsage),
     /// It has filled the pool.
-    NoRoom(Taken),
+    NoRoom(SpeculationUsage),
     /// It exceeded a limit and will be rejected on the next run.
     Again,
     /// It failed with an error that is not the script's own reply.
@@ -85,9 +87,9 @@ pub(crate) enum How {
 }
 
 /// Engine access that takes the lock for commands and releases it periodically.
-struct InSlices<'r> {
+struct TimeSlicedEngine<'r> {
     replica: &'r Replica,
-    running: &'r Running,
+    running: &'r RunningScript,
     engine: Option<RwLockWriteGuard<'r, Engine>>,
     /// When the lock was acquired.
     since: Instant,
@@ -106,87 +108,87 @@ struct InSlices<'r> {
     trace: Trace,
 }
 
-impl<'r> InSlices<'r> {
-    fn hold(&mut self) -> Result<&mut Engine, Fatal> {
+impl<'r> TimeSlicedEngine<'r> {
+    fn lock_engine(&mut self) -> Result<&mut Engine, Fatal> {
         if self.engine.is_none() {
             let mut engine = self.replica.engine.write();
             self.since = clock::now();
-            self.is_overtaken |= !engine.is_on_trial();
+            self.is_overtaken |= !engine.is_speculating();
             if self.is_overtaken {
                 let source = StoreError::Stopped("the script was overtaken".to_owned());
                 return Err(Fatal { command: "script", source });
             }
-            engine.resume_trial();
+            engine.resume_speculation();
             self.engine = Some(engine);
         }
         Ok(self.engine.as_mut().expect("taken above"))
     }
 
-    fn let_go(&mut self) {
+    fn unlock_engine(&mut self) {
         if let Some(mut engine) = self.engine.take() {
-            engine.pause_trial();
+            engine.pause_speculation();
         }
     }
 
     /// A write takes as long again when it is applied, so its time counts twice.
-    fn note_write(&mut self, start: Instant) -> Result<(), Fatal> {
+    fn charge_write(&mut self, start: Instant) -> Result<(), Fatal> {
         let nanos = clock::nanos_since(start);
         self.write_nanos += nanos;
-        fuel::shorten(nanos);
+        fuel::shorten_deadline(nanos);
         Ok(fuel::check()?)
     }
 
     /// Releases the engine lock if it has been held too long.
-    fn give_way(&mut self) {
-        if self.engine.is_some() && self.since.elapsed() >= HOLD {
-            self.let_go();
+    fn yield_if_due(&mut self) {
+        if self.engine.is_some() && self.since.elapsed() >= MAX_LOCK_HOLD {
+            self.unlock_engine();
         }
     }
 }
 
-impl Stage for InSlices<'_> {
+impl ScriptEnv for TimeSlicedEngine<'_> {
     fn execute(
         &mut self,
-        rehearsal: &mut Rehearsal,
+        rehearsal: &mut DryRun,
         (spec, db, argv): (&'static Spec, Db, Argv<'_>),
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal> {
-        let (engine, start) = (self.hold()?, spec.is_write().then(clock::now));
+        let (engine, start) = (self.lock_engine()?, spec.is_write().then(clock::now));
         rehearsal.execute(engine, spec, db, argv, w)?;
-        start.map(|start| self.note_write(start)).transpose()?;
-        self.give_way();
+        start.map(|start| self.charge_write(start)).transpose()?;
+        self.yield_if_due();
         Ok(())
     }
 
-    fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
-        let (engine, start) = (self.hold()?, clock::now());
-        let shortage = engine.try_out(op, at)?;
-        self.note_write(start)?;
-        self.give_way();
+    fn speculate(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Option<Shortage>, Fatal> {
+        let (engine, start) = (self.lock_engine()?, clock::now());
+        let shortage = engine.speculate(op, at)?;
+        self.charge_write(start)?;
+        self.yield_if_due();
         Ok(shortage)
     }
 
-    fn lacks(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) -> bool {
-        self.hold().is_ok_and(|engine| Engine::lacks(engine, spec, db, argv))
+    fn is_misrouted(&mut self, (spec, db, argv): (&'static Spec, Db, Argv<'_>)) -> bool {
+        self.lock_engine().is_ok_and(|engine| Engine::is_misrouted(engine, spec, db, argv))
     }
 
-    fn has_all(&mut self) -> bool {
+    fn owns_all(&mut self) -> bool {
         // An aborted script makes no further calls.
-        self.hold().is_ok_and(|engine| engine.units().has_all())
+        self.lock_engine().is_ok_and(|engine| engine.units().owns_all())
     }
 
-    fn look(&mut self, look: &mut dyn FnMut(View<'_>)) {
+    fn with_view(&mut self, look: &mut dyn FnMut(View<'_>)) {
         // On error the script sees nothing, and is aborted at its next command.
-        if let Ok(engine) = self.hold() {
+        if let Ok(engine) = self.lock_engine() {
             look(engine.store().view());
         }
     }
 
     fn engine(&mut self) -> Result<&Engine, Fatal> {
-        Ok(self.hold()?)
+        Ok(self.lock_engine()?)
     }
 
-    fn make_room(&mut self) -> Result<(), Fatal> {
+    fn request_eviction(&mut self) -> Result<(), Fatal> {
         if !self.evicts {
             return Ok(());
         }
@@ -196,7 +198,7 @@ impl Stage for InSlices<'_> {
     }
 
     fn check(&mut self) -> Result<(), String> {
-        self.give_way();
+        self.yield_if_due();
         if self.running.is_killed() {
             return Err(KILLED.to_owned());
         }
@@ -204,12 +206,12 @@ impl Stage for InSlices<'_> {
             return Err("ERR the script was overtaken".to_owned());
         }
         let elapsed = self.began.elapsed();
-        if elapsed >= TOLD_AFTER && !std::mem::replace(&mut self.is_told, true) {
+        if elapsed >= LOG_AFTER && !std::mem::replace(&mut self.is_told, true) {
             self.replica.log_long_work();
         }
         if self.busy_after.is_some_and(|after| elapsed >= after) && !fuel::has_deadline() {
-            self.let_go();
-            tell_busy(self.replica);
+            self.unlock_engine();
+            reject_as_busy(self.replica);
         }
         Ok(())
     }
@@ -218,14 +220,14 @@ impl Stage for InSlices<'_> {
         self.began.elapsed()
     }
 
-    fn ask_server(
+    fn call_server(
         &mut self,
         command: (&'static Spec, Db, Argv<'_>),
         user: Option<&[u8]>,
         w: &mut Writer<'_>,
     ) -> Result<bool, Fatal> {
-        self.let_go();
-        Ok(self.replica.scripting.ask_server(self.replica, command, user, w))
+        self.unlock_engine();
+        Ok(self.replica.scripting.call_server(self.replica, command, user, w))
     }
 
     fn receivers(&mut self, db: Db, is_sharded: bool, channel: &[u8]) -> usize {
@@ -239,7 +241,7 @@ impl Stage for InSlices<'_> {
         is_tried: bool,
     ) -> Result<Option<u64>, WireError> {
         let replica = self.replica;
-        match self.hold() {
+        match self.lock_engine() {
             Ok(engine) => replica.scripting.permit(engine.store().view(), user, command, is_tried),
             Err(fatal) => Err(WireError::Custom(format!("ERR {fatal}"))),
         }
@@ -248,8 +250,8 @@ impl Stage for InSlices<'_> {
     fn trace(&mut self, command: (&'static Spec, Db, Argv<'_>)) {
         self.trace.add(command);
         if self.trace.is_full() {
-            self.let_go();
-            self.trace.show();
+            self.unlock_engine();
+            self.trace.flush();
         }
     }
 
@@ -275,23 +277,23 @@ impl Scripting {
     }
 
     /// Takes the finished script.
-    pub(crate) fn take_ended(&self) -> Option<Ended> {
+    pub(crate) fn take_ended(&self) -> Option<FinishedScript> {
         self.long.has_ended.swap(false, Ordering::SeqCst).then(|| self.long.ended.lock().take())?
     }
 
     /// Rolls back the running script, because other entries are about to change the data.
-    pub(crate) fn overtake(&self, replica: &Replica) {
+    pub(crate) fn preempt(&self, replica: &Replica) {
         if self.is_running() {
-            end_trial(replica);
+            end_speculation(replica);
         }
     }
 
     /// Starts a submission's dry run on a worker thread.
-    pub(crate) fn run_aside(
+    pub(crate) fn run_offloaded(
         &self,
         replica: &Replica,
         submission: Arc<Submission>,
-        at: At,
+        at: OpEnv,
         evicts: (bool, bool),
     ) {
         let executor = &replica.executor;
@@ -300,11 +302,14 @@ impl Scripting {
         drop(executor.spawn(async move {
             let (executing, script) = (Arc::clone(&replica), Arc::clone(&submission));
             let run = move || executing.scripting.run_long(&executing, &script, at, evicts);
-            let how = replica.executor.aside(run).await.unwrap_or_else(|| {
-                replica.scripting.overtake(&replica);
-                How::Refused("ERR the script failed with an internal error; see the node's log".to_owned())
+            let how = replica.executor.offload(run).await.unwrap_or_else(|| {
+                replica.scripting.preempt(&replica);
+                ScriptOutcome::Refused(
+                    "ERR the script failed with an internal error; see the node's log".to_owned(),
+                )
             });
-            *replica.scripting.long.ended.lock() = Some(Ended { submission, at, term, how });
+            *replica.scripting.long.ended.lock() =
+                Some(FinishedScript { submission, at, term, how });
             replica.scripting.long.has_ended.store(true, Ordering::SeqCst);
             replica.scripting.long.runs.store(false, Ordering::SeqCst);
         }));
@@ -314,30 +319,31 @@ impl Scripting {
         &self,
         replica: &Replica,
         submission: &Submission,
-        at: At,
+        at: OpEnv,
         (evicts, evicts_behind): (bool, bool),
-    ) -> How {
+    ) -> ScriptOutcome {
         let may_exceed = submission.batch().may_exceed();
         let (running, mut scripts, before) = {
             let mut engine = replica.engine.write();
-            engine.set_evicts_behind(evicts_behind);
-            replica.engine.put_up_stand_in(&mut engine);
-            engine.begin_trial(true);
-            engine.set_trial_may_exceed(may_exceed);
-            let before = Taken::of(&engine);
-            engine.pause_trial();
+            engine.set_evicts_after(evicts_behind);
+            replica.engine.publish_read_snapshot(&mut engine);
+            engine.begin_speculation(true);
+            engine.set_speculation_may_exceed(may_exceed);
+            let before = SpeculationUsage::of(&engine);
+            engine.pause_speculation();
             (Arc::clone(engine.running()), self.scripts(replica, &engine), before)
         };
         let mut batch = submission.batch();
         replica.begin_long_work(&replica.read_data(), operations(batch.writes()));
         let is_script = |op: &OpRef<'_>| op.command.spec().answered_by == AnsweredBy::Script;
-        if let Some((script, _)) = leaves(operations(batch.writes())).find(is_script).map(with_user)
+        if let Some((script, _)) =
+            leaf_operations(operations(batch.writes())).find(is_script).map(with_user)
         {
             running.begin((script.command.spec(), Db(script.db), script.argv()), at.now_ms);
         }
         let busy_after_ms = self.long.busy_after_ms.load(Ordering::Relaxed);
         let began = clock::now();
-        let mut stage = InSlices {
+        let mut stage = TimeSlicedEngine {
             replica,
             running: &running,
             engine: None,
@@ -352,48 +358,55 @@ impl Scripting {
             trace: self.begin_trace(),
         };
         let (databases, engine_version) = (Db::CLASSIC, replica.engine_version());
-        let mut with = Rehearsing {
+        let mut with = DryRunContext {
             scripts: &mut scripts,
             stage: &mut stage,
             databases,
             engine_version,
             hold: None,
         };
-        let rehearsed = batch.rehearse(&mut with, &at);
-        let taken = stage.hold().map_or(Taken::default(), |engine| before.since(engine));
-        stage.let_go();
+        let rehearsed = batch.dry_run(&mut with, &at);
+        let taken =
+            stage.lock_engine().map_or(SpeculationUsage::default(), |engine| before.since(engine));
+        stage.unlock_engine();
         let is_killed = running.is_killed();
         running.end();
         let undoing = clock::now();
-        let (is_overtaken, is_full) = (!end_trial(replica) || stage.is_overtaken, stage.is_full);
-        batch.note_long_trial(stage.write_nanos, clock::nanos_since(undoing));
+        let (is_overtaken, is_full) =
+            (!end_speculation(replica) || stage.is_overtaken, stage.is_full);
+        batch.record_long_speculation(stage.write_nanos, clock::nanos_since(undoing));
         let how = match rehearsed {
-            _ if is_overtaken => How::Overtaken,
-            Err(_) if is_full => How::Full(taken),
+            _ if is_overtaken => ScriptOutcome::Overtaken,
+            Err(_) if is_full => ScriptOutcome::Full(taken),
             // All its writes are rolled back.
-            Ok(_) if is_killed => How::Refused(batch.last_error().unwrap_or(KILLED.to_owned())),
-            Ok(Ending::Whole) => How::Rehearsed(taken),
-            Ok(Ending::Again | Ending::Late) => How::Again,
-            Err(fatal) if lacks_room(&fatal) => How::NoRoom(taken),
-            Err(fatal) => How::Refused(why_not(&fatal)),
+            Ok(_) if is_killed => {
+                ScriptOutcome::Refused(batch.last_error().unwrap_or(KILLED.to_owned()))
+            }
+            Ok(DryRunEnd::Whole) => ScriptOutcome::Rehearsed(taken),
+            Ok(DryRunEnd::Again | DryRunEnd::Late) => ScriptOutcome::Again,
+            Err(fatal) if is_out_of_space(&fatal) => ScriptOutcome::NoRoom(taken),
+            Err(fatal) => ScriptOutcome::Refused(script_error_reply(&fatal)),
         };
-        if matches!(how, How::Rehearsed(_) | How::Refused(_)) {
-            stage.trace.show();
+        if matches!(how, ScriptOutcome::Rehearsed(_) | ScriptOutcome::Refused(_)) {
+            stage.trace.flush();
         }
         match how {
-            How::Rehearsed(_) => scripts.settle(),
-            How::Overtaken => scripts.forget(),
-            How::Refused(_) | How::Full(_) | How::NoRoom(_) | How::Again => scripts.give_up(),
+            ScriptOutcome::Rehearsed(_) => scripts.confirm_pending(),
+            ScriptOutcome::Overtaken => scripts.invalidate(),
+            ScriptOutcome::Refused(_)
+            | ScriptOutcome::Full(_)
+            | ScriptOutcome::NoRoom(_)
+            | ScriptOutcome::Again => scripts.discard_pending(),
         }
         how
     }
 }
 
 /// Rolls back the long run. Returns false if it was already rolled back.
-fn end_trial(replica: &Replica) -> bool {
+fn end_speculation(replica: &Replica) -> bool {
     let mut engine = replica.engine.write();
-    let (was_on_trial, ended) = (engine.is_on_trial(), engine.end_trial());
-    replica.engine.withdraw_stand_in();
+    let (was_on_trial, ended) = (engine.is_speculating(), engine.end_speculation());
+    replica.engine.withdraw_read_snapshot();
     drop(engine);
     replica.end_long_work();
     if let Err(damage) = ended {
@@ -403,7 +416,7 @@ fn end_trial(replica: &Replica) -> bool {
 }
 
 /// Rejects the queued writes with a BUSY error.
-fn tell_busy(replica: &Replica) {
+fn reject_as_busy(replica: &Replica) {
     let waiting = std::mem::take(&mut *replica.queue.lock());
     waiting.iter().for_each(|submission| refuse(submission, &WireError::Busy.text()));
 }

@@ -1,8 +1,8 @@
 //! Runs scripts speculatively on the engine, and handles their calls to the server.
 
+pub(super) mod inline;
 mod log;
 pub(super) mod long;
-pub(super) mod short;
 mod trace;
 
 use std::sync::OnceLock;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_engine::{Engine, Fatal, PANICKED, Scripts};
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
-use cairn_protocol::fuel::{self, Bound};
+use cairn_protocol::fuel::{self, FuelLimits};
 use cairn_protocol::ids::Term;
 use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::{Db, StoreError, View};
@@ -23,15 +23,15 @@ use self::trace::{Monitor, Trace};
 use crate::shard::replica::Replica;
 
 /// Maximum time that scripts may hold the engine lock.
-pub(super) const HOLD: Duration = Duration::from_millis(1);
+pub(super) const MAX_LOCK_HOLD: Duration = Duration::from_millis(1);
 /// Memory limit of the interpreter, including compiled scripts.
-const MACHINE_BYTES: usize = 256 << 20;
+const INTERPRETER_MEMORY_BYTES: usize = 256 << 20;
 
 /// Counts the subscribers of a channel or shard channel.
 pub type CountReceivers = Box<dyn Fn(Db, bool, &[u8]) -> usize + Send + Sync>;
 /// Checks whether a user may run a command in a script that sees this view. The last argument is
 /// true if the command is about to run.
-pub type Permit = Box<
+pub type PermissionCheck = Box<
     dyn Fn(View<'_>, &[u8], (&'static Spec, Db, Argv<'_>), bool) -> Result<Option<u64>, WireError>
         + Send
         + Sync,
@@ -39,7 +39,7 @@ pub type Permit = Box<
 
 /// Executes a server-level command, optionally as a restricted user. Returns `None` for other
 /// commands.
-pub type AskServer = Box<
+pub type ServerCommandHandler = Box<
     dyn Fn(&Replica, (&'static Spec, Db, Argv<'_>), Option<&[u8]>, Proto) -> Option<Vec<u8>>
         + Send
         + Sync,
@@ -47,24 +47,24 @@ pub type AskServer = Box<
 
 /// Bytes used by a speculation, measured before its rollback.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Taken {
+pub(crate) struct SpeculationUsage {
     /// Bytes counted against the memory limit.
     pub(super) content_bytes: u64,
     /// Bytes allocated in the pool.
     pub(super) pool_bytes: u64,
 }
 
-impl Taken {
+impl SpeculationUsage {
     /// Returns the current usage. Call after the speculation has begun.
-    pub(super) fn of(engine: &Engine) -> Taken {
+    pub(super) fn of(engine: &Engine) -> SpeculationUsage {
         let store = engine.store();
-        Taken { content_bytes: store.content_bytes(), pool_bytes: store.taken_bytes() }
+        SpeculationUsage { content_bytes: store.content_bytes(), pool_bytes: store.taken_bytes() }
     }
 
     /// Returns the growth since `self` was measured.
-    pub(super) fn since(self, engine: &Engine) -> Taken {
-        let now = Taken::of(engine);
-        Taken {
+    pub(super) fn since(self, engine: &Engine) -> SpeculationUsage {
+        let now = SpeculationUsage::of(engine);
+        SpeculationUsage {
             content_bytes: now.content_bytes.saturating_sub(self.content_bytes),
             pool_bytes: now.pool_bytes.saturating_sub(self.pool_bytes),
         }
@@ -72,13 +72,13 @@ impl Taken {
 }
 
 /// Returns whether a speculation ran out of pool or disk space.
-pub(super) fn lacks_room(fatal: &Fatal) -> bool {
-    matches!(fatal.source, StoreError::Full) || fatal.source.is_no_room()
+pub(super) fn is_out_of_space(fatal: &Fatal) -> bool {
+    matches!(fatal.source, StoreError::Full) || fatal.source.is_out_of_space()
 }
 
 /// Runs server code for a script without a fuel limit, so it is never interrupted.
-fn uncut<T: Default>(work: impl FnOnce() -> T) -> T {
-    fuel::within(Bound::NONE, work).unwrap_or_default()
+fn without_fuel_limit<T: Default>(work: impl FnOnce() -> T) -> T {
+    fuel::within(FuelLimits::NONE, work).unwrap_or_default()
 }
 
 /// The interpreter of one replica, and the server as its scripts see it.
@@ -90,30 +90,30 @@ pub struct Scripting {
     long: LongScript,
     log: ScriptLog,
     count_receivers: OnceLock<CountReceivers>,
-    permit: OnceLock<Permit>,
+    permit: OnceLock<PermissionCheck>,
     /// Handler for server-level commands.
-    ask_server: OnceLock<AskServer>,
+    ask_server: OnceLock<ServerCommandHandler>,
     monitor: OnceLock<Monitor>,
 }
 
 impl Scripting {
     /// Sets the callback that counts a channel's subscribers. Only the first call has an effect.
-    pub fn count_receivers_by(&self, count: CountReceivers) {
+    pub fn set_receiver_counter(&self, count: CountReceivers) {
         let _ = self.count_receivers.set(count);
     }
 
     /// Sets the ACL check for scripts. Only the first call has an effect.
-    pub fn permit_by(&self, permit: Permit) {
+    pub fn set_permission_check(&self, permit: PermissionCheck) {
         let _ = self.permit.set(permit);
     }
 
     /// Sets the handler for server-level commands in scripts. Only the first call has an effect.
-    pub fn ask_server_by(&self, ask: AskServer) {
+    pub fn set_server_handler(&self, ask: ServerCommandHandler) {
         let _ = self.ask_server.set(ask);
     }
 
     /// Sets the MONITOR hook for script commands. Only the first call has an effect.
-    pub fn monitor_by(&self, monitor: Monitor) {
+    pub fn set_monitor(&self, monitor: Monitor) {
         let _ = self.monitor.set(monitor);
     }
 
@@ -122,14 +122,15 @@ impl Scripting {
     }
 
     /// Runs a server-level command. Returns false if the server does not handle it for scripts.
-    fn ask_server(
+    fn call_server(
         &self,
         replica: &Replica,
         command: (&'static Spec, Db, Argv<'_>),
         user: Option<&[u8]>,
         w: &mut Writer<'_>,
     ) -> bool {
-        let answer = uncut(|| self.ask_server.get()?(replica, command, user, w.proto()));
+        let answer =
+            without_fuel_limit(|| self.ask_server.get()?(replica, command, user, w.proto()));
         answer.map(|answer| w.raw(&answer)).is_some()
     }
 
@@ -156,37 +157,38 @@ impl Scripting {
         replica: &Replica,
         engine: &Engine,
     ) -> MappedMutexGuard<'_, Scripts> {
-        replica.note_switch(engine);
+        replica.record_version_switch(engine);
         let mut scripts = self.machine.lock();
-        let term = if replica.is_alone() { Term(0) } else { replica.view.term() };
+        let term = if replica.is_standalone() { Term(0) } else { replica.view.term() };
         if scripts.as_ref().is_none_or(|(known_in, _)| *known_in != term) {
             let mut machine = scripts.take().map(|(_, scripts)| scripts);
             // Other nodes may have been leader in between.
-            machine.iter_mut().for_each(Scripts::forget);
-            *scripts = Some((term, machine.unwrap_or_else(|| Scripts::new(MACHINE_BYTES))));
+            machine.iter_mut().for_each(Scripts::invalidate);
+            *scripts =
+                Some((term, machine.unwrap_or_else(|| Scripts::new(INTERPRETER_MEMORY_BYTES))));
         }
         let mut scripts =
             MutexGuard::map(scripts, |scripts| &mut scripts.as_mut().expect("made above").1);
         // Members that support the fill-limit entry also keep scripts across a rollback.
-        scripts.set_shared(engine.store().fills_limit());
+        scripts.set_shared(engine.store().uses_full_limit());
         scripts
     }
 
     /// Invalidates the interpreter's script cache.
-    pub(super) fn forget(&self) {
-        self.machine.lock().iter_mut().for_each(|(_, scripts)| scripts.forget());
+    pub(super) fn invalidate_cache(&self) {
+        self.machine.lock().iter_mut().for_each(|(_, scripts)| scripts.invalidate());
     }
 
     /// Invalidates the script cache unless the interpreter is in use. Never blocks.
-    pub(super) fn forget_unless_running(&self) {
+    pub(super) fn try_invalidate_cache(&self) {
         if let Some(Some((_, scripts))) = self.machine.try_lock().as_deref_mut() {
-            scripts.forget();
+            scripts.invalidate();
         }
     }
 }
 
 /// Returns the error reply for a script that could not complete.
-pub(super) fn why_not(fatal: &Fatal) -> String {
+pub(super) fn script_error_reply(fatal: &Fatal) -> String {
     match &fatal.source {
         StoreError::TooLong { .. } => format!("ERR {}; nothing was written", fatal.source),
         StoreError::Refused(reply) => reply.clone(),

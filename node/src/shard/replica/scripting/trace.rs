@@ -7,17 +7,17 @@ use cairn_protocol::resp::Argv;
 use cairn_store::Db;
 
 /// A long-running script's buffer is flushed at this size, since the script may never end.
-const KEPT_BYTES: usize = 1 << 20;
+const FLUSH_BYTES: usize = 1 << 20;
 
 /// Sends one command to the MONITOR clients.
-type Show = Box<dyn Fn(&OpRef<'_>)>;
+type MonitorSink = Box<dyn Fn(&OpRef<'_>)>;
 
-/// Returns a [`Show`] if there are MONITOR clients.
-pub type Monitor = Box<dyn Fn() -> Option<Show> + Send + Sync>;
+/// Returns a [`MonitorSink`] if there are MONITOR clients.
+pub type Monitor = Box<dyn Fn() -> Option<MonitorSink> + Send + Sync>;
 
 /// The buffered commands of one speculation.
 pub(crate) struct Trace {
-    show: Option<Show>,
+    show: Option<MonitorSink>,
     ops: Vec<u8>,
 }
 
@@ -33,12 +33,12 @@ impl Trace {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.ops.len() >= KEPT_BYTES
+        self.ops.len() >= FLUSH_BYTES
     }
 
-    pub(crate) fn show(&mut self) {
+    pub(crate) fn flush(&mut self) {
         if let Some(show) = &self.show {
-            super::uncut(|| operations(&self.ops).flatten().for_each(|op| show(&op)));
+            super::without_fuel_limit(|| operations(&self.ops).flatten().for_each(|op| show(&op)));
             self.ops.clear();
         }
     }

@@ -15,7 +15,7 @@ fn silent() -> Arc<dyn Handler> {
 }
 
 /// Starts a call on its own thread and waits until it is in flight.
-fn on_its_way(a: &QuicTransport, call: Call) -> std::thread::JoinHandle<Result<Reply, CallError>> {
+fn spawn_call(a: &QuicTransport, call: Call) -> std::thread::JoinHandle<Result<Reply, CallError>> {
     let future = a.call(call);
     let waiting = a.peers()[0].links[0].waiting_calls;
     let thread = std::thread::spawn(move || wait(future));
@@ -27,7 +27,7 @@ fn on_its_way(a: &QuicTransport, call: Call) -> std::thread::JoinHandle<Result<R
 /// A node under the same id at the same address.
 fn restart(node: u64, listen: SocketAddr) -> QuicTransport {
     let transport = QuicTransport::start(Options { listen, ..options(node) }).expect("a transport");
-    transport.serve(obliging());
+    transport.serve(echo_handler());
     transport
 }
 
@@ -52,10 +52,11 @@ fn introduction(node: u64) -> Request {
 fn a_deadline_ends_a_call_that_nobody_answers() {
     let (a, b) = pair();
     b.serve(silent());
-    wait(a.ask_address(&address(&b), ask().request, Duration::from_millis(100))).expect_err("late");
+    wait(a.call_address(&address(&b), read_index_call().request, Duration::from_millis(100)))
+        .expect_err("late");
     let deadline = Duration::from_millis(300);
     let start = Instant::now();
-    let outcome = wait(a.call(Call { deadline, ..ask() }));
+    let outcome = wait(a.call(Call { deadline, ..read_index_call() }));
     assert_eq!(outcome, Err(CallError::Timeout { to: NodeId(2), after: deadline }));
     assert!((300..2000).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
     let link = &a.peers()[0].links[0];
@@ -63,7 +64,7 @@ fn a_deadline_ends_a_call_that_nobody_answers() {
 }
 
 #[test]
-fn the_handler_goes_on_when_the_asker_gives_up() {
+fn the_handler_completes_after_the_caller_cancels() {
     let (a, b) = pair();
     let (started, starts) = std::sync::mpsc::channel();
     let (go, gone) = watch::channel(false);
@@ -74,11 +75,11 @@ fn the_handler_goes_on_when_the_asker_gives_up() {
             started.send(()).expect("the test waits");
             gone.wait_for(|gone| *gone).await.expect("the test says when");
             ended.send(()).expect("the test waits");
-            answer_of_3().map_err(|_| refused(RefusedCode::Failed, ""))
+            read_index_reply().map_err(|_| refused(RefusedCode::Failed, ""))
         })
     }));
     let deadline = Duration::from_millis(200);
-    wait(a.call(Call { deadline, ..ask() })).expect_err("late");
+    wait(a.call(Call { deadline, ..read_index_call() })).expect_err("late");
     starts.recv_timeout(DEADLINE).expect("it was started");
     go.send(true).expect("the handler waits");
     ends.recv_timeout(DEADLINE).expect("it came to its end");
@@ -86,7 +87,7 @@ fn the_handler_goes_on_when_the_asker_gives_up() {
 
 #[test]
 #[ignore = "slow"]
-fn too_many_calls_are_full_at_once() {
+fn calls_over_the_limit_fail_immediately() {
     let mut options = options(1);
     options.limits.calls_max = 3;
     options.limits.calls_bytes_max = 10_000;
@@ -94,8 +95,8 @@ fn too_many_calls_are_full_at_once() {
     let b = start(2);
     b.serve(silent());
     a.set_peer(NodeId(2), &address(&b));
-    let call = Call { deadline: Duration::from_secs(2), ..ask() };
-    let _first = on_its_way(
+    let call = Call { deadline: Duration::from_secs(2), ..read_index_call() };
+    let _first = spawn_call(
         &a,
         Call { request: echo(Bytes::from(vec![0; 20_000])).request, ..call.clone() },
     );
@@ -115,7 +116,7 @@ fn too_many_calls_are_full_at_once() {
 }
 
 #[test]
-fn a_peer_that_was_never_there_is_unreachable_and_not_asked_too_often() {
+fn an_absent_peer_is_unreachable_and_retried_with_backoff() {
     let mut options = options(1);
     options.limits.connect_timeout = Duration::from_millis(200);
     options.limits.pause_min = Duration::from_millis(300);
@@ -124,70 +125,82 @@ fn a_peer_that_was_never_there_is_unreachable_and_not_asked_too_often() {
     a.set_peer(NodeId(2), &port.local_addr().expect("an address").to_string());
     let unreachable =
         |outcome| matches!(outcome, Err(CallError::Unreachable { to: NodeId(2), .. }));
-    assert!(unreachable(wait(a.call(ask()))));
+    assert!(unreachable(wait(a.call(read_index_call()))));
     let start = Instant::now();
     for _ in 0..100 {
-        assert!(unreachable(wait(a.call(ask()))));
+        assert!(unreachable(wait(a.call(read_index_call()))));
     }
     assert_in_time(start, Duration::from_millis(250));
     assert_eq!(a.peers()[0].links[0].state, LinkState::BackingOff);
     // The deadline expires during the connection attempt, so nothing was sent.
     let deadline = Duration::from_millis(20);
-    assert!(unreachable(wait(a.call(Call { deadline, class: Class::Snapshot, ..ask() }))));
-    let nobody = wait(a.call(Call { to: NodeId(8), ..ask() }));
+    assert!(unreachable(wait(a.call(Call {
+        deadline,
+        class: Class::Snapshot,
+        ..read_index_call()
+    }))));
+    let nobody = wait(a.call(Call { to: NodeId(8), ..read_index_call() }));
     assert!(matches!(nobody, Err(CallError::Unreachable { to: NodeId(8), .. })), "{nobody:?}");
 }
 
 /// Returns a node in a long backoff for node 2, and node 2's address.
-fn pausing() -> (QuicTransport, SocketAddr) {
+fn node_in_backoff() -> (QuicTransport, SocketAddr) {
     let mut long = options(1);
     long.limits.connect_timeout = Duration::from_millis(200);
     (long.limits.pause_min, long.limits.pause_max) = (DEADLINE * 20, DEADLINE * 20);
     let a = QuicTransport::start(long).expect("a transport");
-    a.serve(obliging());
+    a.serve(echo_handler());
     let port = UdpSocket::bind(any_port()).expect("a port");
     let there = port.local_addr().expect("an address");
     a.set_peer(NodeId(2), &there.to_string());
     for class in Class::ALL {
-        wait(a.call(Call { class, ..ask() })).expect_err("nobody is there");
+        wait(a.call(Call { class, ..read_index_call() })).expect_err("nobody is there");
     }
     drop(port);
     (a, there)
 }
 
 #[test]
-fn a_peer_that_comes_by_itself_ends_the_pause() {
-    let (a, there) = pausing();
+fn an_incoming_connection_ends_the_backoff() {
+    let (a, there) = node_in_backoff();
     let b = restart(2, there);
     b.set_peer(NodeId(1), &address(&a));
     for class in Class::ALL {
-        wait(b.call(Call { to: NodeId(1), class, ..ask() })).expect("an answer");
-        assert_eq!(wait(a.call(Call { class, ..ask() })), answer_of_3(), "{class:?}");
+        wait(b.call(Call { to: NodeId(1), class, ..read_index_call() })).expect("an answer");
+        assert_eq!(
+            wait(a.call(Call { class, ..read_index_call() })),
+            read_index_reply(),
+            "{class:?}"
+        );
     }
 }
 
 /// A returning follower opens no heartbeat connection. It waits for the leader's.
 #[test]
-fn a_peer_that_says_anything_ends_the_pauses_of_all_classes() {
-    let (a, there) = pausing();
+fn any_contact_ends_the_backoff_of_all_classes() {
+    let (a, there) = node_in_backoff();
     let b = restart(2, there);
-    wait(b.ask_address(&address(&a), introduction(2), DEADLINE)).expect("an answer");
+    wait(b.call_address(&address(&a), introduction(2), DEADLINE)).expect("an answer");
     for class in Class::ALL {
-        assert_eq!(wait(a.call(Call { class, ..ask() })), answer_of_3(), "{class:?}");
+        assert_eq!(
+            wait(a.call(Call { class, ..read_index_call() })),
+            read_index_reply(),
+            "{class:?}"
+        );
     }
 }
 
 /// The old address is silent, so its connection would otherwise last until the idle timeout.
 #[test]
-fn a_peer_that_comes_from_another_address_is_looked_for_there() {
+fn a_peer_is_dialled_at_its_new_address() {
     let mut patient = options(1);
     patient.limits.idle_timeout = DEADLINE * 4;
     let (a, b) = (QuicTransport::start(patient).expect("a transport"), start(2));
-    a.serve(obliging());
-    b.serve(obliging());
+    a.serve(echo_handler());
+    b.serve(echo_handler());
     a.set_peer(NodeId(2), &address(&b));
     for class in Class::ALL {
-        wait(a.call(Call { class, ..ask() })).expect("an answer");
+        wait(a.call(Call { class, ..read_index_call() })).expect("an answer");
     }
     // No close notification and no ICMP error.
     let _silent = silence(b);
@@ -196,17 +209,17 @@ fn a_peer_that_comes_from_another_address_is_looked_for_there() {
     drop(port);
     let moved = Options { listen, advertise: listen.to_string(), ..options(2) };
     let b = QuicTransport::start(moved).expect("a transport");
-    b.serve(obliging());
-    wait(b.ask_address(&address(&a), introduction(2), DEADLINE)).expect("an answer");
+    b.serve(echo_handler());
+    wait(b.call_address(&address(&a), introduction(2), DEADLINE)).expect("an answer");
     for class in Class::ALL {
-        let call = || Call { class, deadline: Duration::from_millis(500), ..ask() };
-        eventually("it is reached again", || wait(a.call(call())) == answer_of_3());
+        let call = || Call { class, deadline: Duration::from_millis(500), ..read_index_call() };
+        eventually("it is reached again", || wait(a.call(call())) == read_index_reply());
     }
 }
 
 /// A relayed network path that can drop or delay packets.
 #[derive(Default)]
-struct Way {
+struct RelayPath {
     is_closed: AtomicBool,
     /// Moves the first client to a new source port, which breaks its connections.
     is_moved: AtomicBool,
@@ -214,7 +227,7 @@ struct Way {
     delay_ms: AtomicU64,
 }
 
-impl Way {
+impl RelayPath {
     /// Sends a packet after the configured delay.
     fn carry(&self, packet: &[u8], send: impl FnOnce(&[u8]) + Send + 'static) {
         match self.delay_ms.load(Ordering::Relaxed) {
@@ -231,8 +244,9 @@ impl Way {
 }
 
 /// Relays packets between any client and `to`. Its threads run until the process exits.
-fn relay(to: SocketAddr) -> (SocketAddr, Arc<Way>) {
-    let (front, way) = (UdpSocket::bind(any_port()).expect("a port"), Arc::new(Way::default()));
+fn relay(to: SocketAddr) -> (SocketAddr, Arc<RelayPath>) {
+    let (front, way) =
+        (UdpSocket::bind(any_port()).expect("a port"), Arc::new(RelayPath::default()));
     let (here, between) = (front.local_addr().expect("an address"), way.clone());
     std::thread::spawn(move || {
         let (mut packet, mut guests, mut first) = ([0; 65_536], HashMap::new(), None);
@@ -261,7 +275,7 @@ fn relay(to: SocketAddr) -> (SocketAddr, Arc<Way>) {
     (here, way)
 }
 
-fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, guest: SocketAddr, way: &Way) {
+fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, guest: SocketAddr, way: &RelayPath) {
     let mut packet = [0; 65_536];
     while let Some(from) = from.upgrade() {
         let len = from.recv(&mut packet).unwrap_or_default();
@@ -278,22 +292,22 @@ fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, guest: SocketAddr, way:
 /// QUIC alone could take as long as the outage lasted to retransmit the request.
 #[test]
 #[ignore = "slow"]
-fn what_was_asked_while_there_was_no_way_is_answered_soon_after() {
+fn a_call_made_during_an_outage_completes_soon_after_it() {
     let (a, b) = (start(1), start(2));
-    b.serve(obliging());
+    b.serve(echo_handler());
     let (between, way) = relay(b.local_address());
     a.set_peer(NodeId(2), &between.to_string());
-    wait(a.call(ask())).expect("an answer");
+    wait(a.call(read_index_call())).expect("an answer");
     for _ in 0..2 {
         way.is_closed.store(true, Ordering::Relaxed);
-        let call = on_its_way(&a, Call { deadline: DEADLINE * 2, ..ask() });
+        let call = spawn_call(&a, Call { deadline: DEADLINE * 2, ..read_index_call() });
         std::thread::sleep(Duration::from_millis(2600));
         way.is_closed.store(false, Ordering::Relaxed);
         let since = Instant::now();
         let outcome = call.join().expect("a thread");
         // A slightly longer outage would close the connection.
         assert!(outcome.is_ok(), "{outcome:?}");
-        assert_eq!(outcome, answer_of_3());
+        assert_eq!(outcome, read_index_reply());
         assert_in_time(since, Duration::from_millis(400));
     }
 }
@@ -304,17 +318,17 @@ fn what_was_asked_while_there_was_no_way_is_answered_soon_after() {
 fn a_peer_on_another_continent_is_reached() {
     const ROUND_TRIP: Duration = Duration::from_millis(700);
     let near = options(1).limits;
-    let far = near.clone().farther(ROUND_TRIP);
+    let far = near.clone().with_extra_rtt(ROUND_TRIP);
     // Both sides use the same limits, as in a real cluster.
     let b =
         QuicTransport::start(Options { limits: far.clone(), ..options(2) }).expect("a transport");
-    b.serve(obliging());
+    b.serve(echo_handler());
     let (between, way) = relay(b.local_address());
     way.delay_ms.store(ROUND_TRIP.as_millis() as u64 / 2, Ordering::Relaxed);
     for (limits, is_reached) in [(near, false), (far, true)] {
         let a = QuicTransport::start(Options { limits, ..options(1) }).expect("a transport");
         a.set_peer(NodeId(2), &between.to_string());
-        let outcome = wait(a.call(Call { deadline: DEADLINE, ..ask() }));
+        let outcome = wait(a.call(Call { deadline: DEADLINE, ..read_index_call() }));
         assert!(outcome.is_ok() || !is_reached, "{outcome:?}");
         assert_eq!(outcome.is_ok(), is_reached);
     }
@@ -323,16 +337,16 @@ fn a_peer_on_another_continent_is_reached() {
 #[test]
 fn a_silent_connection_is_replaced_when_the_peer_answers_on_another() {
     let (a, b) = (Arc::new(start(1)), start(2));
-    b.serve(obliging());
+    b.serve(echo_handler());
     let (between, way) = relay(b.local_address());
     a.set_peer(NodeId(2), &between.to_string());
-    let brief = |class| Call { class, deadline: Duration::from_millis(90), ..ask() };
+    let brief = |class| Call { class, deadline: Duration::from_millis(90), ..read_index_call() };
     for class in [Class::Replication, Class::Heartbeat] {
         eventually("it answers", || wait(a.call(brief(class))).is_ok());
     }
     way.is_moved.store(true, Ordering::Relaxed);
     let since = Instant::now();
-    let long = on_its_way(&a, Call { deadline: DEADLINE * 2, ..ask() });
+    let long = spawn_call(&a, Call { deadline: DEADLINE * 2, ..read_index_call() });
     eventually("it answers", || {
         wait(a.call(brief(Class::Heartbeat))).expect("it has a connection of its own");
         std::thread::sleep(Duration::from_millis(50));
@@ -345,7 +359,7 @@ fn a_silent_connection_is_replaced_when_the_peer_answers_on_another() {
 
 #[test]
 #[ignore = "slow"]
-fn a_peer_that_vanishes_breaks_what_was_on_its_way() {
+fn a_peer_that_vanishes_breaks_in_flight_calls() {
     let mut options = options(1);
     options.limits.idle_timeout = Duration::from_millis(800);
     options.limits.connect_timeout = Duration::from_millis(300);
@@ -353,20 +367,20 @@ fn a_peer_that_vanishes_breaks_what_was_on_its_way() {
     let b = start(2);
     a.set_peer(NodeId(2), &address(&b));
     b.serve(silent());
-    let call = on_its_way(&a, ask());
+    let call = spawn_call(&a, read_index_call());
     drop(b);
     let outcome = call.join().expect("a thread");
     assert!(matches!(outcome, Err(CallError::Broken { .. })), "{outcome:?}");
-    let outcome = wait(a.call(ask()));
+    let outcome = wait(a.call(read_index_call()));
     assert!(matches!(outcome, Err(CallError::Unreachable { .. })), "{outcome:?}");
 }
 
 #[test]
 fn a_peer_that_restarts_says_so_and_is_reached_again() {
     let (a, b) = pair();
-    wait(a.call(ask())).expect("an answer");
+    wait(a.call(read_index_call())).expect("an answer");
     b.serve(silent());
-    let call = on_its_way(&a, ask());
+    let call = spawn_call(&a, read_index_call());
     let there = b.local_address();
     let start = Instant::now();
     drop(b);
@@ -378,7 +392,7 @@ fn a_peer_that_restarts_says_so_and_is_reached_again() {
     );
     // It did not have to wait for the idle timeout, nor for the deadline.
     assert_in_time(start, Duration::from_secs(3));
-    assert_eq!(wait(a.call(ask())), answer_of_3());
+    assert_eq!(wait(a.call(read_index_call())), read_index_reply());
     assert_eq!(a.peers()[0].links[0].reconnects, 1);
 }
 
@@ -394,7 +408,7 @@ fn calls_during_restarts_are_answered_broken_or_unreachable() {
         std::thread::spawn(move || {
             let mut answered = 0;
             while !stop.load(Ordering::Relaxed) {
-                match wait(a.call(ask())) {
+                match wait(a.call(read_index_call())) {
                     Ok(_) => answered += 1,
                     Err(CallError::Broken { .. } | CallError::Unreachable { .. }) => {}
                     Err(CallError::Refused { refused, .. })
@@ -414,14 +428,14 @@ fn calls_during_restarts_are_answered_broken_or_unreachable() {
         drop(old);
         b = Some(restart(2, there));
     }
-    eventually("it is reached again", || wait(a.call(ask())).is_ok());
+    eventually("it is reached again", || wait(a.call(read_index_call())).is_ok());
     stop.store(true, Ordering::Relaxed);
     assert!(caller.join().expect("no other outcome") > 0);
 }
 
 /// A name may resolve to several addresses, and a host that is down does not respond.
 #[test]
-fn a_silent_address_does_not_take_the_time_of_the_next() {
+fn a_silent_address_does_not_block_the_next() {
     let (a, b) = pair();
     let port = UdpSocket::bind(any_port()).expect("a socket that never answers");
     let silent = port.local_addr().expect("its address").to_string();
@@ -438,42 +452,44 @@ fn a_silent_address_does_not_take_the_time_of_the_next() {
 
 /// A dead name server does not always return an error.
 #[test]
-fn a_name_that_is_not_found_any_more_leads_where_it_led() {
+fn a_failed_lookup_uses_the_cached_addresses() {
     let (a, b) = pair();
     let name = "no-such-name.invalid:16379";
     a.set_peer(NodeId(2), name);
-    wait(a.call(ask())).expect_err("it leads nowhere");
+    wait(a.call(read_index_call())).expect_err("it leads nowhere");
     a.net.names.lock().insert(name.to_owned(), vec![b.local_address()]);
-    eventually("it is reached", || wait(a.call(ask())) == answer_of_3());
+    eventually("it is reached", || wait(a.call(read_index_call())) == read_index_reply());
 }
 
 #[test]
 fn a_removed_peer_is_unreachable_but_may_still_ask() {
     let (a, b) = pair();
-    a.serve(obliging());
+    a.serve(echo_handler());
     b.set_peer(NodeId(1), &address(&a));
-    wait(a.call(ask())).expect("an answer");
+    wait(a.call(read_index_call())).expect("an answer");
     b.serve(silent());
-    let call = on_its_way(&a, ask());
+    let call = spawn_call(&a, read_index_call());
     a.remove_peer(NodeId(2));
     let outcome = call.join().expect("a thread");
     assert!(matches!(outcome, Err(CallError::Broken { .. })), "{outcome:?}");
-    let outcome = wait(a.call(ask()));
+    let outcome = wait(a.call(read_index_call()));
     assert!(matches!(outcome, Err(CallError::Unreachable { .. })), "{outcome:?}");
-    eventually("it asks again", || wait(b.call(Call { to: NodeId(1), ..ask() })).is_ok());
+    eventually("it asks again", || {
+        wait(b.call(Call { to: NodeId(1), ..read_index_call() })).is_ok()
+    });
     a.set_peer(NodeId(2), &address(&b));
-    b.serve(obliging());
-    assert_eq!(wait(a.call(ask())), answer_of_3());
+    b.serve(echo_handler());
+    assert_eq!(wait(a.call(read_index_call())), read_index_reply());
 }
 
 #[test]
-fn secrets_are_changed_without_a_pause() {
+fn secrets_rotate_without_downtime() {
     let (old, new) = (SECRET, "ffeeddccbbaa99887766554433221100");
     let node = |node, secrets: String| {
         let identity = Identity::from_secrets(NodeId(node), &secrets).expect("an identity");
         let transport = QuicTransport::start(Options { identity, ..options(node) });
         let transport = transport.expect("a transport");
-        transport.serve(obliging());
+        transport.serve(echo_handler());
         transport
     };
     // Any two nodes are at most one rotation step apart.
@@ -481,11 +497,11 @@ fn secrets_are_changed_without_a_pause() {
     let meet = |a: &String, b: &String| {
         let (a, b) = (node(1, a.clone()), node(2, b.clone()));
         a.set_peer(NodeId(2), &address(&b));
-        wait(a.call(ask()))
+        wait(a.call(read_index_call()))
     };
     for pair in steps.windows(2) {
-        assert_eq!(meet(&pair[0], &pair[1]), answer_of_3());
-        assert_eq!(meet(&pair[1], &pair[0]), answer_of_3());
+        assert_eq!(meet(&pair[0], &pair[1]), read_index_reply());
+        assert_eq!(meet(&pair[1], &pair[0]), read_index_reply());
     }
     meet(&steps[0], &steps[3]).expect_err("strangers");
 }
@@ -524,9 +540,9 @@ fn certificates_from_files_name_their_nodes() {
         QuicTransport::start(Options { identity, ..options(node) }).expect("a transport")
     };
     let (a, b) = (node(1), node(2));
-    b.serve(obliging());
+    b.serve(echo_handler());
     a.set_peer(NodeId(2), &address(&b));
-    assert_eq!(wait(a.call(ask())), answer_of_3());
+    assert_eq!(wait(a.call(read_index_call())), read_index_reply());
     let error = identity(3, 1).expect_err("another's name").to_string();
     assert!(error.contains("node-3.cairn"), "{error}");
     let swapped = Identity::from_files(NodeId(1), &path("ca.pem"), &path("1.pem"), &path("2.key"));

@@ -39,7 +39,7 @@ impl Impostor {
         let there = to.local_address();
         let (endpoint, connection) = runtime.block_on(async {
             let endpoint = Endpoint::client(any_port()).expect("an endpoint");
-            let connecting = endpoint.connect_with(client, there, tls::NAME_OF_ANY);
+            let connecting = endpoint.connect_with(client, there, tls::ANY_NODE_NAME);
             let connection = connecting.expect("a way").await.expect("a handshake");
             (endpoint, connection)
         });
@@ -51,19 +51,19 @@ impl Impostor {
     }
 
     /// Sends `bytes` on a new stream and returns the reply.
-    fn say(&self, bytes: &[u8]) -> Result<(Envelope, Bytes), String> {
+    fn send_raw(&self, bytes: &[u8]) -> Result<(Envelope, Bytes), String> {
         self.runtime.block_on(async {
             let (send, receive) = self.connection.open_bi().await.map_err(|e| e.to_string())?;
-            let mut outbox = Outbox::new(send);
+            let mut outbox = MessageWriter::new(send);
             // The peer may stop the stream early. Only the reply matters.
             let _ = outbox.send(vec![Bytes::copy_from_slice(bytes)]).await;
-            hear(receive).await
+            read_reply(receive).await
         })
     }
 
     /// Sends `bytes` and returns the expected refusal.
     fn refusal_of(&self, bytes: &[u8]) -> Refused {
-        let (envelope, body) = self.say(bytes).expect("an answer");
+        let (envelope, body) = self.send_raw(bytes).expect("an answer");
         match wire::decode_reply(&envelope, Kind::Refused, body) {
             Ok(Reply::Refused(refused)) => refused,
             other => panic!("not refused: {other:?}"),
@@ -73,7 +73,7 @@ impl Impostor {
     /// Sends `hello` and asserts that it is accepted.
     fn introduce(&self, hello: Hello) {
         let bytes = request(hello.node.0, CLUSTER, &Request::Hello(hello));
-        let (envelope, _) = self.say(&bytes).expect("an answer");
+        let (envelope, _) = self.send_raw(&bytes).expect("an answer");
         assert_eq!(envelope.kind, Kind::Hello);
     }
 
@@ -83,8 +83,8 @@ impl Impostor {
     }
 }
 
-async fn hear(receive: quinn::RecvStream) -> Result<(Envelope, Bytes), String> {
-    let mut inbox = Inbox::new(receive);
+async fn read_reply(receive: quinn::RecvStream) -> Result<(Envelope, Bytes), String> {
+    let mut inbox = MessageReader::new(receive);
     let envelope = inbox.envelope().await.map_err(|error| format!("{error:?}"))?;
     let body = inbox.body(&envelope).await.map_err(|error| format!("{error:?}"))?;
     Ok((envelope, body))
@@ -92,7 +92,7 @@ async fn hear(receive: quinn::RecvStream) -> Result<(Envelope, Bytes), String> {
 
 fn request(from: u64, cluster: ClusterId, request: &Request) -> Vec<u8> {
     let (from, to, shard) = (NodeId(from), NodeId(2), ShardId::NONE);
-    let stamp = Stamp { cluster, from, to, request_id: 5, shard };
+    let stamp = Addressing { cluster, from, to, request_id: 5, shard };
     wire::encode_request(&stamp, request).expect("a request").concat()
 }
 
@@ -110,18 +110,22 @@ fn hello_of(node: u64) -> Hello {
 
 fn still_answers(a: &QuicTransport) {
     for class in Class::ALL {
-        assert_eq!(wait(a.call(Call { class, ..ask() })), answer_of_3(), "{class:?}");
+        assert_eq!(
+            wait(a.call(Call { class, ..read_index_call() })),
+            read_index_reply(),
+            "{class:?}"
+        );
     }
 }
 
 /// Random bytes, from a seed that a failing test prints.
-struct Chance(Seeds);
+struct TestRng(Seeds);
 
-impl Chance {
-    fn new() -> Chance {
+impl TestRng {
+    fn new() -> TestRng {
         let seed = entropy::random_u64();
         println!("seed {seed}");
-        Chance(Seeds::from_seed(seed))
+        TestRng(Seeds::from_seed(seed))
     }
 
     fn below(&mut self, end: usize) -> usize {
@@ -134,10 +138,10 @@ impl Chance {
 }
 
 #[test]
-fn datagrams_of_rubbish_disturb_nobody() {
+fn garbage_datagrams_do_not_disturb_calls() {
     let (a, b) = pair();
-    wait(a.call(ask())).expect("an answer");
-    let mut chance = Chance::new();
+    wait(a.call(read_index_call())).expect("an answer");
+    let mut chance = TestRng::new();
     let socket = UdpSocket::bind(any_port()).expect("a socket");
     for round in 0..20_000 {
         let len = 8 + chance.below(1400);
@@ -150,7 +154,7 @@ fn datagrams_of_rubbish_disturb_nobody() {
         }
         let _ = socket.send_to(&bytes, b.local_address());
         if round % 1000 == 0 {
-            assert_eq!(wait(a.call(ask())), answer_of_3());
+            assert_eq!(wait(a.call(read_index_call())), read_index_reply());
         }
     }
     still_answers(&a);
@@ -169,7 +173,7 @@ fn first_packets(count: usize) -> Vec<Vec<u8>> {
         // Use a new socket each time, to capture only the first packet.
         let sink = runtime.block_on(tokio::net::UdpSocket::bind(any_port())).expect("a socket");
         let there = sink.local_addr().expect("its address");
-        let connecting = endpoint.connect_with(client.clone(), there, tls::NAME_OF_ANY);
+        let connecting = endpoint.connect_with(client.clone(), there, tls::ANY_NODE_NAME);
         let _connecting = connecting.expect("a way");
         let received = runtime.block_on(time::timeout(DEADLINE, sink.recv(&mut packet)));
         let len = received.expect("in time").expect("a packet");
@@ -183,11 +187,11 @@ fn first_packets(count: usize) -> Vec<Vec<u8>> {
 // Promise: failures.md#bad-input-and-strangers
 #[test]
 #[ignore = "slow"]
-fn a_flood_of_handshakes_takes_a_bounded_place_and_is_counted() {
+fn a_handshake_flood_is_bounded_and_counted() {
     let mut options = options(2);
     options.limits.handshake_timeout = Duration::from_millis(1500);
     let b = QuicTransport::start(options).expect("a transport");
-    b.serve(obliging());
+    b.serve(echo_handler());
     let packets = first_packets(200);
     let socket = UdpSocket::bind(any_port()).expect("a socket");
     for packet in &packets {
@@ -218,7 +222,7 @@ fn handshakes_above_the_bound_are_refused() {
 }
 
 /// Relays a client's packets to `to` from an unknown address, and passes back only Retry packets.
-fn silencing(to: SocketAddr) -> SocketAddr {
+fn retry_only_relay(to: SocketAddr) -> SocketAddr {
     let stranger = UdpSocket::bind("127.0.0.2:0").expect("a socket");
     let near = UdpSocket::bind(any_port()).expect("a socket");
     let address = near.local_addr().expect("its address");
@@ -250,7 +254,7 @@ fn silencing(to: SocketAddr) -> SocketAddr {
 /// Unknown clients start handshakes, pass address validation, and go silent.
 // Promise: failures.md#bad-input-and-strangers
 #[test]
-fn strangers_that_go_silent_do_not_keep_a_peer_out() {
+fn stalled_handshakes_do_not_lock_out_a_peer() {
     let mut options = options(2);
     options.limits.trusts_loopback = false;
     options.limits.handshakes_trusted = 4;
@@ -258,7 +262,7 @@ fn strangers_that_go_silent_do_not_keep_a_peer_out() {
     options.limits.handshakes_each = 3;
     let timeout = options.limits.handshake_timeout;
     let b = QuicTransport::start(options).expect("a transport");
-    b.serve(obliging());
+    b.serve(echo_handler());
     let a = start(1);
     b.set_peer(NodeId(1), &address(&a));
     a.set_peer(NodeId(2), &address(&b));
@@ -270,9 +274,9 @@ fn strangers_that_go_silent_do_not_keep_a_peer_out() {
         Endpoint::client(any_port()).expect("an endpoint")
     };
     let since = std::time::Instant::now();
-    let ways: Vec<SocketAddr> = (0..32).map(|_| silencing(b.local_address())).collect();
+    let ways: Vec<SocketAddr> = (0..32).map(|_| retry_only_relay(b.local_address())).collect();
     let _connecting: Vec<_> = runtime.block_on(async {
-        let connect = |way| endpoint.connect_with(client.clone(), way, tls::NAME_OF_ANY);
+        let connect = |way| endpoint.connect_with(client.clone(), way, tls::ANY_NODE_NAME);
         let connecting = ways.into_iter().map(|way| connect(way).expect("a way")).collect();
         time::sleep(Duration::from_millis(500)).await;
         connecting
@@ -290,7 +294,7 @@ fn nodes_with_different_secrets_do_not_talk() {
     other.identity = Identity::from_secrets(NodeId(5), OTHER_SECRET).expect("an identity");
     let stranger = QuicTransport::start(other).expect("a transport");
     stranger.set_peer(NodeId(2), &address(&b));
-    let error = wait(stranger.call(ask())).expect_err("refused");
+    let error = wait(stranger.call(read_index_call())).expect_err("refused");
     assert!(matches!(error, CallError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains("CAIRN_CLUSTER_SECRET"), "{error}");
     eventually("both have counted it", || {
@@ -301,9 +305,9 @@ fn nodes_with_different_secrets_do_not_talk() {
 
 /// Accepts any server certificate.
 #[derive(Debug)]
-struct Credulous;
+struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for Credulous {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -357,28 +361,28 @@ impl ResolvesClientCert for NoCertificate {
 }
 
 #[test]
-fn who_does_not_judge_is_judged_all_the_same() {
+fn a_client_that_skips_verification_is_still_verified() {
     let (a, b) = pair();
     let stranger = Identity::from_secrets(NodeId(1), OTHER_SECRET).expect("an identity");
     let mut with_wrong = stranger.client_config().expect("a configuration");
-    with_wrong.dangerous().set_certificate_verifier(Arc::new(Credulous));
+    with_wrong.dangerous().set_certificate_verifier(Arc::new(AcceptAnyCertificate));
     let mut with_none = with_wrong.clone();
     with_none.client_auth_cert_resolver = Arc::new(NoCertificate);
     for (count, config) in [with_wrong, with_none].into_iter().enumerate() {
         let impostor = Impostor::connect(quic_client(config), &b);
         let hello = request(1, CLUSTER, &Request::Hello(hello_of(1)));
-        impostor.say(&hello).expect_err("no answer");
-        assert!(dial::is_about_certificates(&impostor.end()));
+        impostor.send_raw(&hello).expect_err("no answer");
+        assert!(dial::is_certificate_error(&impostor.end()));
         eventually("it is counted", || b.refused().certificates == count as u64 + 1);
     }
     still_answers(&a);
 }
 
 #[test]
-fn a_node_at_anothers_address_is_not_taken_for_it() {
+fn the_wrong_node_at_a_peer_address_is_rejected() {
     let (a, b) = pair();
     a.set_peer(NodeId(3), &address(&b));
-    let error = wait(a.call(Call { to: NodeId(3), ..ask() })).expect_err("refused");
+    let error = wait(a.call(Call { to: NodeId(3), ..read_index_call() })).expect_err("refused");
     assert!(matches!(error, CallError::Unreachable { to: NodeId(3), .. }), "{error}");
     assert!(error.to_string().contains("certificate not accepted"), "{error}");
     assert_eq!(a.refused().certificates, 1);
@@ -386,7 +390,7 @@ fn a_node_at_anothers_address_is_not_taken_for_it() {
 }
 
 #[test]
-fn a_certificate_that_names_no_node_proves_nobody() {
+fn a_certificate_must_name_exactly_one_node() {
     let (a, b) = pair();
     for (count, names) in [&["localhost"][..], &["node-1.cairn", "node-2.cairn"]].iter().enumerate()
     {
@@ -431,13 +435,13 @@ fn a_node_of_another_cluster_is_refused_and_both_are_named() {
     let other = QuicTransport::start(Options { cluster: elsewhere, ..options(4) });
     let other = other.expect("a transport");
     other.set_peer(NodeId(2), &address(&b));
-    let error = wait(other.call(ask())).expect_err("refused");
+    let error = wait(other.call(read_index_call())).expect_err("refused");
     assert!(matches!(error, CallError::Unreachable { .. }), "{error}");
     let text = error.to_string();
     assert!(text.contains(&CLUSTER.to_string()) && text.contains(&elsewhere.to_string()), "{text}");
     assert_eq!(b.refused(), RefusedCounts { clusters: 1, ..RefusedCounts::default() });
     let request = Request::ReadIndex(ReadIndexRequest);
-    let asked = wait(other.ask_address(&address(&b), request, DEADLINE));
+    let asked = wait(other.call_address(&address(&b), request, DEADLINE));
     assert!(
         matches!(&asked, Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Cluster),
         "{asked:?}"
@@ -459,16 +463,16 @@ fn a_node_of_no_cluster_may_introduce_itself_and_no_more() {
         met: Vec::new(),
     };
     let request = Request::Introduce(introduce.clone());
-    let met = wait(newcomer.call(Call { request, ..ask() }));
+    let met = wait(newcomer.call(Call { request, ..read_index_call() }));
     // The reply carries a cluster id, which is allowed.
     assert_eq!(met, Ok(Reply::Introduce(introduce)));
-    let refused = wait(newcomer.call(ask()));
+    let refused = wait(newcomer.call(read_index_call()));
     assert!(
         matches!(&refused, Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Cluster),
         "{refused:?}"
     );
     newcomer.set_cluster(CLUSTER);
-    assert_eq!(wait(newcomer.call(ask())), answer_of_3());
+    assert_eq!(wait(newcomer.call(read_index_call())), read_index_reply());
 }
 
 #[test]
@@ -489,13 +493,13 @@ fn claims_of_another_identity_are_refused() {
     impostor.introduce(hello_of(9));
     let refused = impostor.refusal_of(&request(5, CLUSTER, &read));
     assert_eq!(refused.code, RefusedCode::Identity, "{}", refused.text);
-    impostor.say(&request(9, CLUSTER, &read)).expect("an answer under its own name");
+    impostor.send_raw(&request(9, CLUSTER, &read)).expect("an answer under its own name");
     assert_eq!(b.refused(), RefusedCounts { identities: 3, ..RefusedCounts::default() });
     still_answers(&a);
 }
 
 #[test]
-fn nothing_is_heard_before_hello_nor_hello_twice() {
+fn hello_must_come_first_and_only_once() {
     let (a, b) = pair();
     let impostor = Impostor::of_node(9, &b);
     let read = request(9, CLUSTER, &Request::ReadIndex(ReadIndexRequest));
@@ -509,7 +513,7 @@ fn nothing_is_heard_before_hello_nor_hello_twice() {
 }
 
 #[test]
-fn who_never_says_hello_is_not_waited_for() {
+fn a_connection_without_hello_times_out() {
     let mut options = options(2);
     options.limits.handshake_timeout = Duration::from_millis(300);
     let b = QuicTransport::start(options).expect("a transport");
@@ -520,7 +524,7 @@ fn who_never_says_hello_is_not_waited_for() {
 }
 
 #[test]
-fn claimed_lengths_are_neither_believed_nor_exceeded() {
+fn announced_lengths_are_bounded_and_enforced() {
     let (a, b) = pair();
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(hello_of(9));
@@ -547,12 +551,12 @@ fn claimed_lengths_are_neither_believed_nor_exceeded() {
 }
 
 #[test]
-fn streams_of_rubbish_are_refused_one_by_one() {
+fn garbage_streams_are_refused_individually() {
     let (a, b) = pair();
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(hello_of(9));
     let good = request(9, CLUSTER, &echo(Bytes::from(vec![1; 300])).request);
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     for round in 0..500 {
         let bytes = if round % 2 == 0 {
             let len = chance.below(300);
@@ -569,7 +573,7 @@ fn streams_of_rubbish_are_refused_one_by_one() {
     }
     let counts = b.refused();
     assert_eq!(counts.malformed + counts.versions, 500, "{counts:?}");
-    impostor.say(&good).expect("what is no rubbish is answered");
+    impostor.send_raw(&good).expect("what is no rubbish is answered");
     still_answers(&a);
 }
 
@@ -578,7 +582,7 @@ fn a_slow_stream_is_not_waited_for() {
     let mut options = options(2);
     options.limits.message_timeout = Duration::from_millis(200);
     let b = QuicTransport::start(options).expect("a transport");
-    b.serve(obliging());
+    b.serve(echo_handler());
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(hello_of(9));
     let refused = impostor.runtime.block_on(async {
@@ -586,7 +590,7 @@ fn a_slow_stream_is_not_waited_for() {
         send.write_all(&request(9, CLUSTER, &echo(Bytes::new()).request)[..50])
             .await
             .expect("sent");
-        let (envelope, body) = hear(receive).await.expect("an answer");
+        let (envelope, body) = read_reply(receive).await.expect("an answer");
         wire::decode_reply(&envelope, Kind::Refused, body).expect("a refusal")
     });
     let text = format!("{refused:?}");
@@ -595,7 +599,7 @@ fn a_slow_stream_is_not_waited_for() {
 }
 
 #[test]
-fn a_request_that_was_given_up_half_way_is_no_fault() {
+fn a_request_cancelled_midway_is_not_counted_as_malformed() {
     let (a, b) = pair();
     // A small send window ensures that the request is cancelled midway.
     let mut client = client_of(&options(9).identity);
@@ -607,20 +611,20 @@ fn a_request_that_was_given_up_half_way_is_no_fault() {
     let long = request(9, CLUSTER, &echo(Bytes::from(vec![7; 16 << 20])).request);
     impostor.runtime.block_on(async {
         let (send, _receive) = impostor.connection.open_bi().await.expect("a stream");
-        let mut outbox = Outbox::new(send);
+        let mut outbox = MessageWriter::new(send);
         let sending = outbox.send(vec![Bytes::from(long)]);
         assert!(time::timeout(Duration::from_millis(5), sending).await.is_err(), "all was sent");
         drop(outbox);
         // Let the sent bytes arrive and be validated.
         time::sleep(Duration::from_millis(300)).await;
     });
-    impostor.say(&request(9, CLUSTER, &ask().request)).expect("an answer");
+    impostor.send_raw(&request(9, CLUSTER, &read_index_call().request)).expect("an answer");
     still_answers(&a);
     assert_eq!(b.refused(), RefusedCounts::default());
 }
 
 #[test]
-fn one_peer_cannot_take_more_places_than_it_has() {
+fn a_peer_cannot_exceed_its_request_limit() {
     let mut options = options(2);
     options.limits.calls_max = 4;
     let b = QuicTransport::start(options).expect("a transport");
@@ -632,12 +636,12 @@ fn one_peer_cannot_take_more_places_than_it_has() {
     }));
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(hello_of(9));
-    let read = Bytes::from(request(9, CLUSTER, &ask().request));
+    let read = Bytes::from(request(9, CLUSTER, &read_index_call().request));
     // Requests cancelled by the caller are still being handled.
     let give_up_many = async {
         loop {
             let (send, mut receive) = impostor.connection.open_bi().await.expect("a stream");
-            Outbox::new(send).send(vec![read.clone()]).await.expect("sent");
+            MessageWriter::new(send).send(vec![read.clone()]).await.expect("sent");
             receive.stop(VarInt::from_u32(0)).expect("given up");
         }
     };

@@ -63,7 +63,7 @@ pub(super) fn wait(submit: impl FnOnce(Done)) -> Result<()> {
 }
 
 #[test]
-fn what_was_appended_is_read_now_and_after_an_open() {
+fn appended_entries_are_readable_before_and_after_reopen() {
     for (dir, kind) in dirs("append") {
         let opts = options(&dir, kind);
         let (log, recovered) = open(&opts).expect("opens");
@@ -103,7 +103,7 @@ fn what_was_appended_is_read_now_and_after_an_open() {
 }
 
 #[test]
-fn votes_truncations_and_purges_last() {
+fn votes_truncations_and_purges_persist() {
     for (dir, kind) in dirs("marks") {
         let opts = options(&dir, kind);
         let (log, _) = open(&opts).expect("opens");
@@ -129,7 +129,7 @@ fn votes_truncations_and_purges_last() {
 }
 
 #[test]
-fn a_shard_that_is_forgotten_begins_anew_and_leaves_the_others() {
+fn removed_shard_starts_empty_and_others_are_unaffected() {
     const OTHER: ShardId = ShardId(9);
     for (dir, kind) in dirs("forget") {
         let opts = options(&dir, kind);
@@ -143,8 +143,8 @@ fn a_shard_that_is_forgotten_begins_anew_and_leaves_the_others() {
             }
         }
         wait(|done| log.save_vote(SHARD, b"me", done)).expect("votes");
-        log.forget(SHARD).expect("forgets");
-        log.forget(SHARD).expect("has nothing to forget");
+        log.remove_shard(SHARD).expect("forgets");
+        log.remove_shard(SHARD).expect("has nothing to forget");
         assert_eq!(log.shard(SHARD), ShardState::default());
         let others = log.shard(OTHER);
         drop(log);
@@ -170,7 +170,7 @@ fn a_shard_that_is_forgotten_begins_anew_and_leaves_the_others() {
 
 #[test]
 #[ignore = "slow"]
-fn segments_are_used_again() {
+fn segments_are_recycled() {
     for (dir, kind) in dirs("recycle") {
         let opts = options(&dir, kind);
         let (log, _) = open(&opts).expect("opens");
@@ -244,7 +244,7 @@ fn reads_are_bounded_and_say_what_is_missing() {
 }
 
 #[test]
-fn what_cannot_follow_is_refused_and_nothing_of_it_kept() {
+fn invalid_append_is_rejected_atomically() {
     let (dir, kind) = dirs("order").remove(0);
     let (log, _) = open(&options(&dir, kind)).expect("opens");
     log.append_now(&[entry(2, 5, &[])]).expect("a first entry may have any index");
@@ -317,7 +317,7 @@ fn a_shard_that_never_purges_does_not_pin_segments() {
 
 /// A backup tool may have made the files sparse.
 #[test]
-fn a_copy_with_holes_gets_its_space_back() {
+fn sparse_copy_is_reallocated() {
     use std::os::unix::fs::MetadataExt;
     let (dir, kind) = dirs("holes").remove(0);
     let opts = options(&dir, kind);

@@ -7,8 +7,8 @@ use super::basic::{Dir, dirs, entry, id, open};
 use crate::log::medium::LogFile;
 use crate::log::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
-const LONG_BYTES: usize = 1000;
+const TIMEOUT: Duration = Duration::from_secs(20);
+const LARGE_BYTES: usize = 1000;
 
 fn options(dir: &Dir, kind: LogKind) -> LogOptions {
     LogOptions { segment_bytes: 64 << 10, ..LogOptions::new(&dir.0, kind) }
@@ -18,8 +18,8 @@ fn options(dir: &Dir, kind: LogKind) -> LogOptions {
 struct Gated<T>(T, Sender<Sender<io::Result<()>>>);
 
 impl LogMedium for Gated<DirMedium> {
-    fn place(&self) -> String {
-        self.0.place()
+    fn location(&self) -> String {
+        self.0.location()
     }
     fn list(&self) -> io::Result<Vec<String>> {
         self.0.list()
@@ -49,10 +49,10 @@ impl LogFile for Gated<Arc<dyn LogFile>> {
         self.0.read_at(offset, into)
     }
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        if offset > 0 && bytes.len() >= LONG_BYTES {
+        if offset > 0 && bytes.len() >= LARGE_BYTES {
             let (tell, told) = channel();
             self.1.send(tell).expect("the test waits");
-            told.recv_timeout(PATIENCE).expect("the test waits for the log's lock")?;
+            told.recv_timeout(TIMEOUT).expect("the test waits for the log's lock")?;
         }
         self.0.write_at(offset, bytes)
     }
@@ -67,12 +67,12 @@ impl LogFile for Gated<Arc<dyn LogFile>> {
 fn gated(name: &str, kind: LogKind) -> (Dir, Log, Receiver<Sender<io::Result<()>>>) {
     let ((dir, _), (gate, writes)) = (dirs(name).remove(0), channel());
     let medium = DirMedium::new(&dir.0, Access::PageCache).expect("a directory");
-    let opened = Log::open_by_hand(Arc::new(Gated(medium, gate)), &options(&dir, kind));
+    let opened = Log::open_without_threads(Arc::new(Gated(medium, gate)), &options(&dir, kind));
     (dir, opened.expect("opens").0, writes)
 }
 
-fn append_long(log: &Log, shard: u32) -> Result<()> {
-    log.append_now(&[Entry { shard: ShardId(shard), ..entry(1, 1, &[&[7; LONG_BYTES]]) }])
+fn append_large(log: &Log, shard: u32) -> Result<()> {
+    log.append_now(&[Entry { shard: ShardId(shard), ..entry(1, 1, &[&[7; LARGE_BYTES]]) }])
 }
 
 fn first_payload(log: &Log) -> Result<Vec<u8>> {
@@ -80,15 +80,15 @@ fn first_payload(log: &Log) -> Result<Vec<u8>> {
 }
 
 #[test]
-fn long_payloads_are_copied_at_once_and_count_in_order() {
+fn large_payloads_are_copied_concurrently_and_complete_in_order() {
     for is_sound in [true, false] {
         let (dir, log, writes) = gated("ahead", LogKind::Memory);
-        let shards_after_a_crash = || Log::look(&dir.0).expect("is sound").0.shards.len();
+        let shards_after_a_crash = || Log::inspect(&dir.0).expect("is sound").0.shards.len();
         std::thread::scope(|threads| {
-            let first = threads.spawn(|| append_long(&log, 1));
-            let first_copy = writes.recv_timeout(PATIENCE).expect("a copy");
-            let second = threads.spawn(|| append_long(&log, 2));
-            let second_copy = writes.recv_timeout(PATIENCE).expect("a copy beside it");
+            let first = threads.spawn(|| append_large(&log, 1));
+            let first_copy = writes.recv_timeout(TIMEOUT).expect("a copy");
+            let second = threads.spawn(|| append_large(&log, 2));
+            let second_copy = writes.recv_timeout(TIMEOUT).expect("a copy beside it");
             second_copy.send(Ok(())).expect("it waits");
             let reader = threads.spawn(|| first_payload(&log));
             std::thread::sleep(Duration::from_millis(50));
@@ -97,25 +97,25 @@ fn long_payloads_are_copied_at_once_and_count_in_order() {
             let outcome = if is_sound { Ok(()) } else { Err(io::ErrorKind::Other.into()) };
             first_copy.send(outcome).expect("it waits");
             assert_eq!([first, second].map(|it| it.join().expect("ends").is_ok()), [is_sound; 2]);
-            assert_eq!(reader.join().expect("ends").ok(), is_sound.then(|| vec![7; LONG_BYTES]));
+            assert_eq!(reader.join().expect("ends").ok(), is_sound.then(|| vec![7; LARGE_BYTES]));
         });
         assert_eq!(shards_after_a_crash(), if is_sound { 2 } else { 0 });
     }
 }
 
 #[test]
-fn a_write_to_the_page_cache_holds_up_no_reader() {
+fn page_cache_write_does_not_block_readers() {
     let (_dir, log, writes) = gated("unlocked", LogKind::FileEverySec);
     std::thread::scope(|threads| {
-        threads.spawn(|| append_long(&log, 1).expect("appends"));
-        let write = writes.recv_timeout(PATIENCE).expect("a write");
-        assert_eq!(first_payload(&log), Ok(vec![7; LONG_BYTES]));
+        threads.spawn(|| append_large(&log, 1).expect("appends"));
+        let write = writes.recv_timeout(TIMEOUT).expect("a write");
+        assert_eq!(first_payload(&log), Ok(vec![7; LARGE_BYTES]));
         write.send(Ok(())).expect("it waits");
     });
 }
 
 #[test]
-fn long_and_short_entries_of_many_threads_are_all_there() {
+fn concurrent_large_and_small_entries_all_persist() {
     let payload = |shard: ShardId, index: u64| {
         vec![(index + u64::from(shard.0)) as u8; [20, 900, 3001, 0, 77][index as usize % 5]]
     };

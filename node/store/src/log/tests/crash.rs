@@ -57,7 +57,7 @@ fn script(rig: &mut Rig) {
 
 fn run_to(kind: LogKind, point: usize) -> (Rig, usize) {
     let disk = CrashDisk::new(None, Unit::of(kind));
-    disk.stash_at(point);
+    disk.snapshot_at(point);
     let mut rig = Rig::open(disk, kind, &[Model::new()]).expect("opens");
     script(&mut rig);
     let points = rig.disk.points();
@@ -78,27 +78,28 @@ fn every_persist_point_recovers_what_was_acknowledged() {
         assert!(files <= 6, "{kind:?}: segments are used again, not {files} files made");
         for point in 0..points {
             let (rig, _) = run_to(kind, point);
-            let stash = rig.disk.stashed().expect("the script gets there");
+            let stash = rig.disk.saved_snapshot().expect("the script gets there");
             let allowed = rig.allowed(&stash);
             for seed in 0..12 {
                 let mut rng = Rng(seed);
                 let image = stash.image(&mut rng, None);
                 let again = Rig::open(image, kind, allowed);
                 let again = again.unwrap_or_else(|e| panic!("{kind:?} {point} {seed}: {e}"));
-                goes_on(again, kind).unwrap_or_else(|e| panic!("{kind:?} {point} {seed}: {e}"));
+                check_appendable(again, kind)
+                    .unwrap_or_else(|e| panic!("{kind:?} {point} {seed}: {e}"));
             }
         }
     }
 }
 
 /// After a crash the log accepts entries, and stale records after them stay invalid.
-fn goes_on(mut rig: Rig, kind: LogKind) -> std::result::Result<(), String> {
+fn check_appendable(mut rig: Rig, kind: LogKind) -> std::result::Result<(), String> {
     let last = rig.log.last(A).map_or(0, |id| id.index.0);
     append(&mut rig, A, 99, last + 1..last + 3, 20);
     rig.settle();
-    let stash = rig.disk.stash_now();
+    let stash = rig.disk.snapshot_now();
     let allowed = rig.allowed(&stash).to_vec();
-    Rig::open(stash.whole(), kind, &allowed).map(drop)
+    Rig::open(stash.after_kill(), kind, &allowed).map(drop)
 }
 
 #[test]
@@ -107,12 +108,12 @@ fn an_open_that_crashes_changes_nothing() {
     drop(rig);
     for point in (0..points).step_by(7) {
         let (rig, _) = run_to(LogKind::File, point);
-        let stash = rig.disk.stashed().expect("the script gets there");
+        let stash = rig.disk.saved_snapshot().expect("the script gets there");
         let disk = stash.image(&mut Rng(5), None);
         let first = Rig::open(disk.clone(), LogKind::File, rig.allowed(&stash)).expect("opens");
         let state = [first.now()];
         drop(first);
-        let again = disk.stash_now().image(&mut Rng(6), None);
+        let again = disk.snapshot_now().image(&mut Rng(6), None);
         Rig::open(again, LogKind::File, &state).expect("opens to the same");
     }
 }
@@ -167,7 +168,7 @@ fn the_first_failed_sync_is_final() {
 }
 
 #[test]
-fn waiting_callbacks_hear_of_a_failure() {
+fn pending_callbacks_receive_the_error() {
     let mut rig = Rig::open(CrashDisk::new(None, Unit::Sector), LogKind::File, &[Model::new()])
         .expect("opens");
     append(&mut rig, A, 1, 1..2, 10);
@@ -185,7 +186,7 @@ fn waiting_callbacks_hear_of_a_failure() {
 }
 
 #[test]
-fn another_boot_is_seen_and_written_down() {
+fn new_boot_id_is_detected_and_recorded() {
     let disk = CrashDisk::new(None, Unit::Sector);
     let boot = |id: u8| {
         let options = LogOptions {
@@ -223,13 +224,13 @@ fn each_line_that_syncs_is_needed() {
     let mut callers = std::collections::BTreeSet::new();
     for kind in KINDS {
         let disk = CrashDisk::new(None, Unit::of(kind));
-        disk.ask_callers(None);
+        disk.track_callers(None);
         let mut rig = Rig::open(disk.clone(), kind, &[Model::new()]).expect("opens");
         script(&mut rig);
         callers.extend(disk.callers());
-        let left = disk.stash_now().whole();
-        left.ask_callers(None);
-        let mut rig = Rig::take_over(left.clone(), kind, &[rig.now()]).expect("opens");
+        let left = disk.snapshot_now().after_kill();
+        left.track_callers(None);
+        let mut rig = Rig::open_after_kill(left.clone(), kind, &[rig.now()]).expect("opens");
         rig.settle();
         callers.extend(left.callers());
     }
@@ -238,7 +239,8 @@ fn each_line_that_syncs_is_needed() {
     assert!(callers.len() >= 9, "{callers:?}");
     for caller in callers {
         let of_a_copy = (0..20).find_map(|seed| {
-            let outcome = of_a_copy(seed, &caller).and_then(|()| after_a_failure(seed, &caller));
+            let outcome = check_unsynced_copy(seed, &caller)
+                .and_then(|()| check_after_failed_sync(seed, &caller));
             Some((seed, outcome.err()?))
         });
         let of_lives =
@@ -250,7 +252,7 @@ fn each_line_that_syncs_is_needed() {
 }
 
 #[test]
-fn what_was_waited_for_is_durable() {
+fn wait_durable_syncs_the_entry() {
     let disk = CrashDisk::new(None, Unit::Sector);
     let (log, _) = super::model::open(&disk, LogKind::File).expect("opens");
     let payload: [&[u8]; 1] = [b"one"];
@@ -259,7 +261,7 @@ fn what_was_waited_for_is_durable() {
         log.append(&[entry(index)], Box::new(|done| done.expect("appends")));
         assert!(log.has_queued());
         log.wait_durable(super::basic::SHARD, LogIndex(index)).expect("writes");
-        let left = disk.stash_now().durable();
+        let left = disk.snapshot_now().durable();
         let (log, _) = super::model::open(&left, LogKind::File).expect("opens");
         assert_eq!(log.last(super::basic::SHARD).map(|last| last.index), Some(LogIndex(index)));
     }
@@ -269,15 +271,15 @@ fn what_was_waited_for_is_durable() {
 
 /// Once a write is acknowledged on a copied, never-synced log, all of the log survives a power
 /// loss. Syncs from the call site `ignored` are skipped.
-fn of_a_copy(seed: u64, ignored: &str) -> std::result::Result<(), String> {
+fn check_unsynced_copy(seed: u64, ignored: &str) -> std::result::Result<(), String> {
     for kind in [LogKind::File, LogKind::FileEverySec] {
         let (rig, _) = run_to(kind, usize::MAX);
-        let copy = rig.disk.stash_now().copied();
-        copy.ask_callers(Some(ignored.to_owned()));
+        let copy = rig.disk.snapshot_now().copied();
+        copy.track_callers(Some(ignored.to_owned()));
         let mut rig = Rig::open(copy, kind, &[rig.now()])?;
         rig.vote(B, b"acknowledged");
         while rig.log.inner.step() {}
-        let crashed = rig.disk.stash_now().image(&mut Rng(seed), None);
+        let crashed = rig.disk.snapshot_now().image(&mut Rng(seed), None);
         Rig::open(crashed, kind, &[rig.now()])?;
     }
     Ok(())
@@ -286,9 +288,10 @@ fn of_a_copy(seed: u64, ignored: &str) -> std::result::Result<(), String> {
 /// The log is killed, copied, and reopened with another durability setting.
 // Promise: consistency.md#durability
 #[test]
-fn copies_and_what_could_not_be_synced_become_durable() {
+fn copied_and_unsynced_data_becomes_durable() {
     for seed in 0..20 {
-        let outcome = of_a_copy(seed, "").and_then(|()| after_a_failure(seed, ""));
+        let outcome =
+            check_unsynced_copy(seed, "").and_then(|()| check_after_failed_sync(seed, ""));
         outcome.unwrap_or_else(|e| panic!("seed {seed}: {e}"));
     }
 }
@@ -315,17 +318,17 @@ fn unsynced(kind: LogKind, failing: bool) -> (CrashDisk, Vec<Model>) {
     shard.entries.retain(|index, _| *index <= 3);
     shard.last.iter_mut().for_each(|last| last.index.0 = 3);
     let allowed = [before, rig.now()].into_iter().chain((kind == LogKind::Dax).then_some(first));
-    (rig.disk.stash_now().whole(), allowed.collect())
+    (rig.disk.snapshot_now().after_kill(), allowed.collect())
 }
 
 /// Data whose sync failed is made durable by the next run, even if that writes nothing new.
-fn after_a_failure(seed: u64, ignored: &str) -> std::result::Result<(), String> {
+fn check_after_failed_sync(seed: u64, ignored: &str) -> std::result::Result<(), String> {
     for kind in [LogKind::File, LogKind::Dax] {
         let (left, allowed) = unsynced(kind, true);
-        left.ask_callers(Some(ignored.to_owned()));
-        let mut rig = Rig::take_over(left, kind, &allowed)?;
+        left.track_callers(Some(ignored.to_owned()));
+        let mut rig = Rig::open_after_kill(left, kind, &allowed)?;
         rig.settle();
-        let crashed = rig.disk.stash_now().image(&mut Rng(seed), None);
+        let crashed = rig.disk.snapshot_now().image(&mut Rng(seed), None);
         Rig::open(crashed, kind, &[rig.now()])?;
     }
     Ok(())
@@ -334,21 +337,21 @@ fn after_a_failure(seed: u64, ignored: &str) -> std::result::Result<(), String> 
 /// After a kill with a missing or failed sync, a restart and one acknowledged write, that write and
 /// all earlier ones survive a power loss.
 #[test]
-fn what_was_read_back_is_made_durable_before_anything_follows_it() {
+fn recovered_data_is_synced_before_new_writes() {
     let kinds = [LogKind::File, LogKind::FileEverySec];
     for (first, failing) in [(kinds[0], true), (kinds[1], true), (kinds[1], false)] {
         for then in kinds {
             for seed in 0..20 {
                 let what = format!("{first:?}, a failed sync: {failing}, {then:?}, seed {seed}");
                 let (left, allowed) = unsynced(first, failing);
-                let mut rig = Rig::take_over(left, then, &allowed).expect("opens");
+                let mut rig = Rig::open_after_kill(left, then, &allowed).expect("opens");
                 assert_eq!(rig.now(), allowed[1], "{what}");
                 // So far the log has only been read.
-                let looked_at = rig.disk.stash_now().image(&mut Rng(seed), None);
+                let looked_at = rig.disk.snapshot_now().image(&mut Rng(seed), None);
                 Rig::open(looked_at, then, &states_between(&allowed)).expect("opens");
                 rig.vote(B, b"acknowledged");
                 while rig.log.inner.step() {}
-                let crashed = rig.disk.stash_now().image(&mut Rng(seed), None);
+                let crashed = rig.disk.snapshot_now().image(&mut Rng(seed), None);
                 let now = [rig.now()];
                 Rig::open(crashed, then, &now).unwrap_or_else(|e| panic!("{what}: {e}"));
             }
@@ -371,7 +374,7 @@ fn states_between(ends: &[Model]) -> Vec<Model> {
 
 /// The kernel may evict pages that it failed to write, losing their contents.
 #[test]
-fn what_is_gone_before_it_could_be_written_again_is_no_silent_loss() {
+fn eviction_before_rewrite_is_reported() {
     let (left, _) = unsynced(LogKind::File, true);
     let (log, _) = open(&left, LogKind::File).expect("opens");
     left.tamper("000001.seg", |bytes| bytes[1536..2048].fill(0));
@@ -384,13 +387,13 @@ fn what_is_gone_before_it_could_be_written_again_is_no_silent_loss() {
 
 /// Other Raft members rely on the entries that a node acknowledges.
 #[test]
-fn what_was_read_back_is_not_taken_over_before_it_is_durable_nor_when_it_cannot_be() {
+fn recovered_data_is_reported_durable_only_after_a_successful_sync() {
     for (kind, fails) in
         [LogKind::File, LogKind::Dax].into_iter().flat_map(|k| [(k, false), (k, true)])
     {
         let (left, allowed) = unsynced(kind, true);
-        let rig = Rig::take_over(left, kind, &allowed).expect("opens");
-        assert!(!rig.log.has_taken_over(), "{kind:?}");
+        let rig = Rig::open_after_kill(left, kind, &allowed).expect("opens");
+        assert!(!rig.log.is_inherited_durable(), "{kind:?}");
         if fails {
             rig.disk.fail_in(0);
         }
@@ -398,6 +401,6 @@ fn what_was_read_back_is_not_taken_over_before_it_is_durable_nor_when_it_cannot_
         rig.log.append(&[], Box::new(move |r| tx.send(r).expect("the test waits")));
         while rig.log.inner.step() {}
         assert_eq!(rx.recv().expect("called").is_err(), fails, "{kind:?}");
-        assert_eq!(rig.log.has_taken_over(), !fails, "{kind:?}");
+        assert_eq!(rig.log.is_inherited_durable(), !fails, "{kind:?}");
     }
 }

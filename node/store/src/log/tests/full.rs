@@ -13,8 +13,8 @@ struct Disk {
 }
 
 impl LogMedium for Disk {
-    fn place(&self) -> String {
-        self.dir.place()
+    fn location(&self) -> String {
+        self.dir.location()
     }
     fn list(&self) -> io::Result<Vec<String>> {
         self.dir.list()
@@ -52,7 +52,7 @@ fn eventually(what: impl Fn() -> bool) -> bool {
 
 // Promise: failures.md#a-full-disk
 #[test]
-fn a_log_says_that_the_disk_is_full_while_it_can_still_be_written_and_goes_on_when_it_is_not() {
+fn log_reports_a_full_disk_early_and_recovers() {
     let base = std::env::temp_dir();
     let dir = Dir::new(base.to_str().unwrap_or("/tmp"), "full");
     let medium = DirMedium::new(&dir.0, Access::PageCache).expect("a directory");
@@ -70,16 +70,16 @@ fn a_log_says_that_the_disk_is_full_while_it_can_still_be_written_and_goes_on_wh
         log.append_now(&[entry(1, next, &[&[7; 1000]])]).expect("there is room for it");
         next
     };
-    log.inner.spares.hint();
+    log.inner.spares.request_spare();
     append(&log);
-    assert!(eventually(|| !log.is_short()), "one is made ahead");
+    assert!(eventually(|| !log.lacks_spare()), "one is made ahead");
 
     disk.is_full.store(true, Ordering::Relaxed);
     let mut last;
     let refusal = loop {
         last = append(&log);
         assert!(last < 200, "it is never told");
-        if let Some(refusal) = log.refusal() {
+        if let Some(refusal) = log.disk_full_error() {
             break refusal;
         }
     };
@@ -90,12 +90,15 @@ fn a_log_says_that_the_disk_is_full_while_it_can_still_be_written_and_goes_on_wh
 
     // Either a purge or free disk space makes segments available again.
     log.purge(SHARD, id(1, last)).expect("purges");
-    assert!(eventually(|| log.refusal().is_none()), "segments that are free again are used");
-    while log.refusal().is_none() {
+    assert!(
+        eventually(|| log.disk_full_error().is_none()),
+        "segments that are free again are used"
+    );
+    while log.disk_full_error().is_none() {
         append(&log);
     }
     disk.is_full.store(false, Ordering::Relaxed);
-    assert!(eventually(|| log.refusal().is_none()), "the disk was asked again");
+    assert!(eventually(|| log.disk_full_error().is_none()), "the disk was asked again");
     for _ in 0..100 {
         append(&log);
     }

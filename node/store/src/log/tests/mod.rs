@@ -6,8 +6,8 @@ mod content;
 
 mod basic;
 mod concurrent;
+mod corruption;
 mod crash;
-mod damage;
 mod full;
 mod model;
-mod pair;
+mod with_pool;

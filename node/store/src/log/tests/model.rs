@@ -2,7 +2,7 @@
 //!
 //! `CAIRN_SEED=n` runs one seed, `CAIRN_SEEDS=n` that many.
 
-use crate::log::crash_disk::{CrashDisk, Rng, Stash, Sync, Unit};
+use crate::log::crash_disk::{CrashDisk, DiskSnapshot, Rng, SyncKind, Unit};
 use crate::log::*;
 use cairn_protocol::seeds::seeds;
 
@@ -108,7 +108,7 @@ impl Rig {
 
     /// Opens the disk of a killed process. The recovered state may not be durable yet, so a power
     /// loss may still revert it to any earlier state in `allowed`.
-    pub fn take_over(
+    pub fn open_after_kill(
         disk: CrashDisk,
         kind: LogKind,
         allowed: &[Model],
@@ -130,7 +130,7 @@ impl Rig {
         self.history[self.history.len() - 1].clone()
     }
 
-    fn note(&mut self, mut model: Model) {
+    fn push_state(&mut self, mut model: Model) {
         model.retain(|_, shard| *shard != ShardModel::default());
         self.history.push(model);
         let submitted = self.history.len() - 1;
@@ -155,7 +155,7 @@ impl Rig {
         let mut model = self.now();
         for entry in entries {
             model.entry(entry.shard).or_default().append(entry);
-            self.note(model.clone());
+            self.push_state(model.clone());
         }
         // A node appends so too, and only then is a long payload written ahead of its header.
         match self.log.is_immediate() {
@@ -167,21 +167,21 @@ impl Rig {
     pub fn vote(&mut self, shard: ShardId, vote: &[u8]) {
         let mut model = self.now();
         model.entry(shard).or_default().vote = Some(vote.to_vec());
-        self.note(model);
+        self.push_state(model);
         self.log.save_vote(shard, vote, self.done(true));
     }
 
     pub fn truncate(&mut self, shard: ShardId, keep: Option<LogId>) {
         let mut model = self.now();
         model.entry(shard).or_default().truncate(keep);
-        self.note(model);
+        self.push_state(model);
         self.log.truncate_after(shard, keep, self.done(false));
     }
 
     pub fn purge(&mut self, shard: ShardId, upto: LogId) {
         let mut model = self.now();
         model.entry(shard).or_default().purge(upto);
-        self.note(model);
+        self.push_state(model);
         let purged = self.log.purge(shard, upto);
         assert!(purged.is_ok() || self.has_failed(), "{purged:?}");
     }
@@ -199,7 +199,7 @@ impl Rig {
     }
 
     /// The states that a crash at `stash` may leave.
-    pub fn allowed(&self, stash: &Stash) -> &[Model] {
+    pub fn allowed(&self, stash: &DiskSnapshot) -> &[Model] {
         &self.history[stash.progress.acknowledged..=stash.progress.submitted]
     }
 
@@ -291,18 +291,18 @@ impl Rig {
 }
 
 /// Runs a seeded series of process lifetimes, each ended by a crash, a kill or a clean shutdown.
-pub fn run(seed: u64, ignored: Option<Sync>) -> std::result::Result<(), String> {
-    lives(seed, ignored, |_| {})
+pub fn run(seed: u64, ignored: Option<SyncKind>) -> std::result::Result<(), String> {
+    run_lifetimes(seed, ignored, |_| {})
 }
 
 /// Like [`run`], but skips the syncs from one call site.
 pub fn run_without(seed: u64, caller: &str) -> std::result::Result<(), String> {
-    lives(seed, None, |disk| disk.ask_callers(Some(caller.to_owned())))
+    run_lifetimes(seed, None, |disk| disk.track_callers(Some(caller.to_owned())))
 }
 
-fn lives(
+fn run_lifetimes(
     seed: u64,
-    ignored: Option<Sync>,
+    ignored: Option<SyncKind>,
     prepare: impl Fn(&CrashDisk),
 ) -> std::result::Result<(), String> {
     let mut rng = Rng(seed);
@@ -320,26 +320,26 @@ fn lives(
     for _ in 0..1 + rng.below(6) {
         let orderly = rng.one_in(5);
         if !orderly {
-            rig.disk.stash_at(rng.below(60) as usize);
+            rig.disk.snapshot_at(rng.below(60) as usize);
         }
         if rng.one_in(8) {
             rig.disk.fail_in(rng.below(30) as usize);
         }
         for _ in 0..5 + rng.below(60) {
             rig.random(&mut rng);
-            if rig.disk.stashed().is_some() || rig.has_failed() {
+            if rig.disk.saved_snapshot().is_some() || rig.has_failed() {
                 break;
             }
         }
         if orderly {
             rig.settle();
         }
-        let stash = rig.disk.stashed().unwrap_or_else(|| rig.disk.stash_now());
+        let stash = rig.disk.saved_snapshot().unwrap_or_else(|| rig.disk.snapshot_now());
         let allowed = rig.allowed(&stash).to_vec();
         if rng.one_in(2) {
-            let killed = stash.whole();
+            let killed = stash.after_kill();
             prepare(&killed);
-            rig = Rig::take_over(killed, kind(&mut rng), &allowed)?;
+            rig = Rig::open_after_kill(killed, kind(&mut rng), &allowed)?;
             continue;
         }
         // The next lifetime starts from the last image.
@@ -355,7 +355,7 @@ fn lives(
 }
 
 /// Runs a seed, converting a panic into an error.
-pub fn outcome(seed: u64, ignored: Option<Sync>) -> std::result::Result<(), String> {
+pub fn outcome(seed: u64, ignored: Option<SyncKind>) -> std::result::Result<(), String> {
     let run = std::panic::catch_unwind(|| run(seed, ignored));
     run.unwrap_or_else(|_| Err("panicked".to_owned()))
 }
@@ -363,7 +363,7 @@ pub fn outcome(seed: u64, ignored: Option<Sync>) -> std::result::Result<(), Stri
 /// Random histories with crashes and reopens among the operations.
 // Promise: consistency.md#durability
 #[test]
-fn random_lives_match_the_model() {
+fn random_histories_match_the_model() {
     for seed in seeds(3000) {
         if let Err(e) = outcome(seed, None) {
             panic!("replay with CAIRN_SEED={seed}: {e}");
@@ -374,8 +374,8 @@ fn random_lives_match_the_model() {
 /// Mutation test: skipping any kind of sync must fail some seed.
 #[test]
 #[ignore = "slow"]
-fn taking_a_sync_out_is_caught() {
-    for sync in [Sync::Batch, Sync::Opening, Sync::Dir, Sync::NewFile] {
+fn skipped_sync_is_detected() {
+    for sync in [SyncKind::Batch, SyncKind::Opening, SyncKind::Dir, SyncKind::NewFile] {
         let red: Vec<_> = (0..600).filter_map(|seed| run(seed, Some(sync)).err()).collect();
         println!("without {sync:?}: {} of 600 seeds are red", red.len());
         assert!(!red.is_empty(), "nobody misses the sync {sync:?}");

@@ -40,7 +40,7 @@ fn value(view: &View<'_>, record: &Record<'_>) -> Result<Vec<u8>, StoreError> {
                 Ok(true)
             })?;
         }
-        Type::ZSet => tree.ranked(0, false, &mut |name, score| {
+        Type::ZSet => tree.visit_by_rank(0, false, &mut |name, score| {
             spell(&mut out, name);
             spell(&mut out, &score.to_le_bytes());
             Ok(true)

@@ -1,42 +1,42 @@
 //! Large histories: thousands of random operations on all structures, with snapshots, rollbacks,
 //! growth, compaction and an earlier crash. Crash points and their images are sampled.
 
-use super::life::{Life, Story};
+use super::recorded_pool::{RecordedPool, Scenario};
 use cairn_store::hash::mix;
-use cairn_store::{Db, Evacuation, SnapshotOutcome, StoreError, Type};
+use cairn_store::{Compaction, Db, SnapshotOutcome, StoreError, Type};
 
 /// Checkpoints per history, and operations per checkpoint.
-const COMMITS: u64 = 16;
+const CHECKPOINTS: u64 = 16;
 const OPERATIONS: u64 = 70;
 /// Keys that are written over and over.
 const KEYS: u64 = 250;
 
 struct Writer {
-    life: Life,
+    life: RecordedPool,
     state: u64,
     snapshots: Vec<Vec<u8>>,
     taken: u64,
-    pass: Evacuation,
+    pass: Compaction,
 }
 
 /// Generates a history from a seed. Odd seeds start from a crash image.
-pub fn history(seed: u64) -> Story {
-    let mut life = Life::create(32);
+pub fn history(seed: u64) -> Scenario {
+    let mut life = RecordedPool::create(32);
     if seed % 2 == 1 {
         let mut first = Writer::new(life, !seed);
         first.run(4);
-        life = Life::reopen(&first.life.die_in_last_commit(), 32);
+        life = RecordedPool::reopen(&first.life.die_in_last_checkpoint(), 32);
     }
     let mut writer = Writer::new(life, seed);
-    writer.run(COMMITS);
+    writer.run(CHECKPOINTS);
     writer.life.end("a large history")
 }
 
 impl Writer {
-    fn new(life: Life, seed: u64) -> Writer {
+    fn new(life: RecordedPool, seed: u64) -> Writer {
         let snapshots = life.store.snapshots().expect("a sound pool");
         let snapshots: Vec<_> = snapshots.into_iter().rev().map(|kept| kept.name).collect();
-        let (taken, pass) = (snapshots.len() as u64, Evacuation::of_everything());
+        let (taken, pass) = (snapshots.len() as u64, Compaction::exhaustive());
         Writer { life, state: mix(seed), snapshots, taken: taken + (seed << 8), pass }
     }
 
@@ -53,7 +53,7 @@ impl Writer {
             let ahead = self.below(12);
             // Writes made during the checkpoint.
             let next: Vec<(String, Vec<u8>)> = (0..ahead).map(|_| self.text()).collect();
-            self.life.commit_while(|life| {
+            self.life.checkpoint_while(|life| {
                 for (name, value) in &next {
                     life.put(name, value);
                 }
@@ -100,9 +100,7 @@ impl Writer {
             _ => {
                 let store = &mut self.life.store;
                 for _ in 0..6 {
-                    store
-                        .evacuate(&mut self.pass, 60, key.is_multiple_of(2))
-                        .expect("a sound pool");
+                    store.compact(&mut self.pass, 60, key.is_multiple_of(2)).expect("a sound pool");
                 }
                 store.recycle_dead(200);
             }
@@ -118,7 +116,7 @@ impl Writer {
             let member = [n as u8; 24];
             match kind {
                 "h" => drop(edit.put(&member, &[n as u8; 50])?),
-                "z" => drop(edit.rank_put(&member, n as f64)?),
+                "z" => drop(edit.zset_put(&member, n as f64)?),
                 _ => edit.list_insert(n % edit.len(), &member)?,
             }
             Ok(())

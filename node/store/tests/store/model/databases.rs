@@ -1,6 +1,6 @@
 //! Forks of databases among the operations of a history: branches of branches, rollbacks, and drops in any order.
 
-use cairn_store::{Facts, Role};
+use cairn_store::{DbInfo, Role};
 
 use super::*;
 
@@ -42,9 +42,9 @@ pub fn step(store: &mut Store, model: &mut Content, rng: &mut Rng) {
     match rng.below(40) {
         0..=19 if one != other => {
             if other.member() >= Db::CLASSIC && store.view().role(other).unwrap().is_none() {
-                let inherited_bytes = store.view().whole_bytes(one);
-                let facts = Facts { role: Role::Branch, inherited_bytes, ..Facts::default() };
-                store.put_facts(other, &facts).unwrap();
+                let inherited_bytes = store.view().bytes_with_derived(one);
+                let facts = DbInfo { role: Role::Branch, inherited_bytes, ..DbInfo::default() };
+                store.put_db_info(other, &facts).unwrap();
             }
             store.fork_db(one, other).unwrap();
             model.retain(|(db, _), _| Db(*db).of_keys() != other);
@@ -56,11 +56,11 @@ pub fn step(store: &mut Store, model: &mut Content, rng: &mut Rng) {
         }
         20..=28 => {
             let goes = |db: &Db| *db == other || other.member() == 0 && db.family() == other;
-            DATABASES.into_iter().rev().filter(goes).for_each(|db| store.forget_db(db).unwrap());
+            DATABASES.into_iter().rev().filter(goes).for_each(|db| store.delete_db(db).unwrap());
             model.retain(|(db, _), _| !goes(&Db(*db).of_keys()));
         }
         29 if rng.below(3) == 0 => {
-            store.forget_all().unwrap();
+            store.delete_all_dbs().unwrap();
             model.clear();
         }
         30..=34 => compare(store, model, [one, other], 1 + rng.below(50)),
@@ -74,7 +74,7 @@ fn compare(store: &Store, model: &Content, [new, old]: [Db; 2], steps: u64) {
     loop {
         let each: &mut cairn_store::EachDifference<'_, '_> = &mut |now, then| {
             let name = now.or(then).unwrap().key()?.into_owned();
-            let pair = [now, then].map(|it| it.map(|it| (kept(&view, it), it.deadline_ms())));
+            let pair = [now, then].map(|it| it.map(|it| (read_value(&view, it), it.deadline_ms())));
             assert!(found.insert(name, pair).is_none(), "a quiet walk shows a key once");
             Ok(found.len() % 7 > 0)
         };
@@ -96,16 +96,16 @@ fn fill(store: &mut Store, db: Db, keys: impl Iterator<Item = u32>, byte: u8) {
     }
 }
 
-fn settled_bytes(store: &mut Store, committer: &mut Committer) -> u64 {
+fn settled_bytes(store: &mut Store, committer: &mut Checkpointer) -> u64 {
     while store.reclaim(1000).unwrap() {}
-    commit(store, committer);
+    checkpoint(store, committer);
     store.usage().live_bytes
 }
 
 // Promise: databases.md#what-it-costs
 #[test]
 #[ignore = "slow"]
-fn forks_take_what_differs_and_give_it_back() {
+fn forks_use_space_only_for_differences_and_release_it() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     let (db, branch) = (Db(42), Db(42).relative(1));
@@ -128,11 +128,11 @@ fn forks_take_what_differs_and_give_it_back() {
     store.fork_db(Db(42).relative(2), db).unwrap();
     assert!(settled_bytes(&mut store, &mut committer).abs_diff(alone) < 2000);
     assert_eq!(store.view().shared_upto(branch).unwrap(), 0);
-    assert_sound(&mem);
+    assert_consistent(&mem);
 }
 
 #[test]
-fn evacuation_copies_nothing_that_forks_share() {
+fn compaction_copies_nothing_that_forks_share() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     for db in [Db(1), Db(42)] {
@@ -140,13 +140,13 @@ fn evacuation_copies_nothing_that_forks_share() {
         store.fork_db(db, db.relative(1)).unwrap();
     }
     let before = settled_bytes(&mut store, &mut committer);
-    let mut pass = Evacuation::of_everything();
-    while store.evacuate(&mut pass, 1000, false).unwrap() != cairn_store::Progress::Done {
-        commit(&mut store, &mut committer);
+    let mut pass = Compaction::exhaustive();
+    while store.compact(&mut pass, 1000, false).unwrap() != cairn_store::CompactionProgress::Done {
+        checkpoint(&mut store, &mut committer);
         store.recycle_dead(10_000);
     }
     assert_eq!(settled_bytes(&mut store, &mut committer), before);
-    assert_sound(&mem);
+    assert_consistent(&mem);
 }
 
 // Promise: databases.md#what-it-costs

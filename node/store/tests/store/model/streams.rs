@@ -7,19 +7,19 @@ const STREAM: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadli
 
 /// A stream in the model. Entries start with an ascending number.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Kept {
+pub struct StreamModel {
     words: [u64; STREAM_WORDS],
     entries: Vec<Vec<u8>>,
     named: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Kept {
+impl StreamModel {
     fn first_at_or_after(&self, number: u32) -> usize {
         self.entries.partition_point(|entry| entry[..4] < number.to_be_bytes()[..])
     }
 }
 
-pub fn kept(tree: &Tree<'_>) -> Kept {
+pub fn read_stream(tree: &Tree<'_>) -> StreamModel {
     let (mut named, words) = (Vec::new(), tree.words().unwrap());
     tree.named_from(b"", false, &mut |name, value| {
         named.push((name.to_vec(), value.to_vec()));
@@ -27,11 +27,11 @@ pub fn kept(tree: &Tree<'_>) -> Kept {
     })
     .unwrap();
     assert!(named.is_sorted());
-    Kept { words, entries: elements(tree), named: named.into_iter().collect() }
+    StreamModel { words, entries: elements(tree), named: named.into_iter().collect() }
 }
 
 /// Appends an entry.
-fn push(edit: &mut cairn_store::Edit<'_>, model: &mut Kept, rng: &mut Rng) {
+fn push(edit: &mut cairn_store::Edit<'_>, model: &mut StreamModel, rng: &mut Rng) {
     let last =
         model.entries.last().map_or(0, |last| u32::from_be_bytes(*last.first_chunk().unwrap()));
     let mut entry = (last + 1 + rng.below(3) as u32).to_be_bytes().to_vec();
@@ -47,7 +47,7 @@ fn name(rng: &mut Rng) -> Vec<u8> {
     name
 }
 
-fn put(edit: &mut cairn_store::Edit<'_>, model: &mut Kept, rng: &mut Rng) {
+fn put(edit: &mut cairn_store::Edit<'_>, model: &mut StreamModel, rng: &mut Rng) {
     let (name, value) = (name(rng), vec![7; rng.below(60) as usize]);
     let is_new = model.named.insert(name.clone(), value.clone()).is_none();
     assert_eq!(edit.put_named(&name, &value).unwrap(), is_new);
@@ -55,7 +55,7 @@ fn put(edit: &mut cairn_store::Edit<'_>, model: &mut Kept, rng: &mut Rng) {
 
 /// Makes a key a stream, which may be empty.
 pub fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
-    let (deadline_ms, mut kept) = (deadline(rng), Kept::default());
+    let (deadline_ms, mut kept) = (random_expiry(rng), StreamModel::default());
     let (entries, named) = ([0, 3, 200][rng.below(3) as usize], [0, 3, 300][rng.below(3) as usize]);
     let key = store.key(&at.1);
     let done = store.build(Db(at.0), &key, Meta { deadline_ms, ..STREAM }, |edit| {
@@ -64,12 +64,12 @@ pub fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Ve
         Ok::<(), StoreError>(())
     });
     done.unwrap();
-    model.insert(at, (super::Kept::Stream(kept), deadline_ms));
+    model.insert(at, (super::ModelValue::Stream(kept), deadline_ms));
 }
 
 pub fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
-    let Some((super::Kept::Stream(kept), _)) = model.get_mut(&at) else { return };
+    let Some((super::ModelValue::Stream(kept), _)) = model.get_mut(&at) else { return };
     let done = store.edit(Db(at.0), &key, |edit| -> Result<(), StoreError> {
         for _ in 0..rng.below(30) {
             let len = kept.entries.len() as u64;
@@ -102,7 +102,7 @@ pub fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec
                     edit.set_words(kept.words)?;
                 }
             }
-            look(&edit.tree()?, kept, rng)?;
+            check_lookups(&edit.tree()?, kept, rng)?;
         }
         Ok(())
     });
@@ -110,7 +110,7 @@ pub fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec
 }
 
 /// Looks for one entry and one name.
-fn look(tree: &Tree<'_>, kept: &Kept, rng: &mut Rng) -> Result<(), StoreError> {
+fn check_lookups(tree: &Tree<'_>, kept: &StreamModel, rng: &mut Rng) -> Result<(), StoreError> {
     let number = rng.below(2 * kept.entries.len() as u64 + 3) as u32;
     let found = tree.seek(|entry| Ok(entry[..4].cmp(&number.to_be_bytes())))?;
     let place = kept.first_at_or_after(number);

@@ -6,7 +6,7 @@ use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::{Export, Head, Import, TransferError};
 
 /// Options for the receiver's pools.
-const THERE: PoolOptions =
+const TARGET: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [1, 2], new_uuid: [9; 16] };
 
 fn heap() -> Arc<Mem> {
@@ -31,7 +31,7 @@ fn state(store: &Store) -> State {
         clock_ms: store.clock_ms(),
         membership: store.membership().to_vec(),
         limit_bytes: store.limit_bytes(),
-        fills_limit: store.fills_limit(),
+        fills_limit: store.uses_full_limit(),
         live_bytes: store.usage().live_bytes,
         kept_bytes: store.usage().kept_bytes,
     }
@@ -41,11 +41,11 @@ fn state(store: &Store) -> State {
 struct Sender {
     media: Arc<CrashMedia>,
     store: Store,
-    committer: Committer,
+    committer: Checkpointer,
     model: History,
     committed: History,
     state: State,
-    pass: Evacuation,
+    pass: Compaction,
     universe: u64,
     index: u64,
 }
@@ -62,7 +62,7 @@ impl Sender {
             model: History::default(),
             committed: History::default(),
             state: State::default(),
-            pass: Evacuation::of_everything(),
+            pass: Compaction::exhaustive(),
             universe: [10, 100, 1000][rng.below(3) as usize],
             index: 0,
         };
@@ -70,7 +70,7 @@ impl Sender {
         sender
     }
 
-    fn commit(&mut self, rng: &mut Rng) {
+    fn checkpoint(&mut self, rng: &mut Rng) {
         self.index += 1;
         self.store.set_applied(Term(3), LogIndex(self.index), 100 + self.index);
         self.store.set_membership(&rng.next().to_le_bytes()).unwrap();
@@ -80,7 +80,7 @@ impl Sender {
             self.committed = self.model.clone();
             // The writer continues during the checkpoint.
             step(&mut self.store, &mut self.model.live, rng, self.universe);
-            release(&mut self.store, self.committer.commit(sealed).unwrap());
+            release(&mut self.store, self.committer.checkpoint(sealed).unwrap());
         }
     }
 
@@ -91,15 +91,15 @@ impl Sender {
         self.media = Arc::new(crashed);
         let mem = Arc::new(Mem::new(Box::new(self.media.clone())));
         (self.store, self.committer, _) = Store::open(mem, &OPTIONS).unwrap();
-        self.pass = Evacuation::of_everything();
+        self.pass = Compaction::exhaustive();
         self.model = self.committed.clone();
     }
 
     fn change(&mut self, rng: &mut Rng) {
         match rng.below(100) {
-            0..=4 => self.commit(rng),
+            0..=4 => self.checkpoint(rng),
             5..=10 => step_snapshots(&mut self.store, &mut self.model, rng),
-            11..=16 => evacuate(&mut self.store, &mut self.pass, rng),
+            11..=16 => compact(&mut self.store, &mut self.pass, rng),
             17..=22 => drop(self.store.reclaim(1 + rng.below(200) as usize).unwrap()),
             23 => drop(self.store.pin()),
             _ => step(&mut self.store, &mut self.model.live, rng, self.universe),
@@ -119,8 +119,8 @@ fn gather(export: &Export, sender: &mut Sender, number: u64, rng: &mut Rng) -> V
 }
 
 /// Sends corrupt, truncated and out-of-order chunks, none of which may have any effect.
-fn annoy(import: &mut Import, bytes: &[u8], rng: &mut Rng) {
-    let wanted = import.wanted();
+fn send_bad_chunks(import: &mut Import, bytes: &[u8], rng: &mut Rng) {
+    let wanted = import.next_chunk();
     let mut flipped = bytes.to_vec();
     let bit = rng.below(bytes.len() as u64 * 8);
     flipped[bit as usize / 8] ^= 1 << (bit % 8);
@@ -137,22 +137,22 @@ fn annoy(import: &mut Import, bytes: &[u8], rng: &mut Rng) {
         let refused = import.put(wanted - 1, bytes).expect_err("it is another");
         assert!(matches!(refused, TransferError::Damaged { .. }), "{refused}");
     }
-    assert_eq!(import.wanted(), wanted);
+    assert_eq!(import.next_chunk(), wanted);
 }
 
 /// Opens the received pool and compares it with the sender's.
-fn assert_arrived(mem: Arc<Mem>, expected: &History, sent: &State) -> (Store, Committer) {
-    assert_sound(&mem);
-    let (store, committer, opened) = Store::open(mem, &THERE).unwrap();
+fn assert_arrived(mem: Arc<Mem>, expected: &History, sent: &State) -> (Store, Checkpointer) {
+    assert_consistent(&mem);
+    let (store, committer, opened) = Store::open(mem, &TARGET).unwrap();
     assert_eq!(opened.note, None);
-    assert_eq!(store.uuid(), THERE.new_uuid);
+    assert_eq!(store.uuid(), TARGET.new_uuid);
     assert_eq!(state(&store), *sent);
     assert!(history(&store) == *expected, "what arrives is what was committed");
     (store, committer)
 }
 
 #[test]
-fn a_pool_arrives_as_its_last_commit_left_it() {
+fn transfer_delivers_the_last_checkpoint() {
     for seed in seeds(12) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let mut rng = Rng(seed ^ 0x7e1e);
@@ -164,7 +164,7 @@ fn a_pool_arrives_as_its_last_commit_left_it() {
             sender.crash(&mut rng);
         }
         if rng.below(4) > 0 {
-            sender.commit(&mut rng);
+            sender.checkpoint(&mut rng);
         }
         for _ in 0..rng.below(60) {
             // Uncheckpointed writes are not sent.
@@ -175,13 +175,13 @@ fn a_pool_arrives_as_its_last_commit_left_it() {
         let head = Head::decode(&export.head().encode()).unwrap();
         assert_eq!(&head, export.head());
         let mem = heap();
-        let mut import = Import::begin_on(mem.clone(), head.clone(), &THERE).unwrap();
+        let mut import = Import::begin_on(mem.clone(), head.clone(), &TARGET).unwrap();
         let mut last: Option<Vec<u8>> = None;
-        while import.wanted() < head.chunks() {
-            let number = import.wanted();
+        while import.next_chunk() < head.chunks() {
+            let number = import.next_chunk();
             let bytes = gather(&export, &mut sender, number, &mut rng);
             if rng.below(4) == 0 {
-                annoy(&mut import, &bytes, &mut rng);
+                send_bad_chunks(&mut import, &bytes, &mut rng);
             }
             import.put(number, &bytes).unwrap();
             import.put(number, &bytes).expect("again does no harm");
@@ -189,70 +189,70 @@ fn a_pool_arrives_as_its_last_commit_left_it() {
                 import.put(number - 1, &last).expect("nor does the one before");
             }
             if rng.below(8) == 0 {
-                import = Import::resume_on(mem.clone(), head.clone(), &THERE).unwrap().unwrap();
-                assert_eq!(import.wanted(), number + 1, "memory keeps what was put there");
+                import = Import::resume_on(mem.clone(), head.clone(), &TARGET).unwrap().unwrap();
+                assert_eq!(import.next_chunk(), number + 1, "memory keeps what was put there");
             }
         }
         assert!(export.begin(head.chunks()).is_none());
         drop(export);
         drop(import.finish(&mut |_, _| {}).unwrap());
         let (store, committer) = assert_arrived(mem.clone(), &expected, &sent);
-        go_on(mem, store, committer, expected, &mut rng);
+        exercise_pool(mem, store, committer, expected, &mut rng);
         // Nor has sending harmed the sender.
-        sender.commit(&mut rng);
+        sender.checkpoint(&mut rng);
         assert!(history(&sender.store) == sender.model);
-        sender.commit(&mut rng);
-        assert_sound(&sender.store.mem_arc());
+        sender.checkpoint(&mut rng);
+        assert_consistent(&sender.store.mem_arc());
     }
 }
 
 /// Runs random operations on a received pool.
-fn go_on(
+fn exercise_pool(
     mem: Arc<Mem>,
     mut store: Store,
-    mut committer: Committer,
+    mut committer: Checkpointer,
     mut model: History,
     rng: &mut Rng,
 ) {
     for _ in 0..rng.below(200) {
         match rng.below(20) {
-            0 => commit(&mut store, &mut committer),
+            0 => checkpoint(&mut store, &mut committer),
             1 => step_snapshots(&mut store, &mut model, rng),
             2 => drop(store.reclaim(50).unwrap()),
             _ => step(&mut store, &mut model.live, rng, 100),
         }
     }
-    commit(&mut store, &mut committer);
+    checkpoint(&mut store, &mut committer);
     assert!(history(&store) == model);
-    assert_sound(&mem);
+    assert_consistent(&mem);
 }
 
 /// Asserts that a crash during an import leaves a complete pool or none, possibly resumable.
 /// Returns whether it is complete.
 fn assert_none_or_whole(image: &[u8], chunks: &[Vec<u8>], head: &Head, expected: &History) -> bool {
     let reopened = || Arc::new(Mem::new(Box::new(HeapMedia::with_bytes(image, 2 * CAPACITY))));
-    let is_whole = Store::open(reopened(), &THERE).is_ok();
+    let is_whole = Store::open(reopened(), &TARGET).is_ok();
     if is_whole {
         let mem = reopened();
-        assert_sound(&mem);
-        let (store, _, _) = Store::open(mem, &THERE).unwrap();
+        assert_consistent(&mem);
+        let (store, _, _) = Store::open(mem, &TARGET).unwrap();
         assert!(history(&store) == *expected);
     }
     let mem = reopened();
-    if let Some(mut import) = Import::resume_on(mem.clone(), head.clone(), &THERE).unwrap() {
-        for number in import.wanted()..head.chunks() {
+    if let Some(mut import) = Import::resume_on(mem.clone(), head.clone(), &TARGET).unwrap() {
+        for number in import.next_chunk()..head.chunks() {
             import.put(number, &chunks[number as usize]).unwrap();
         }
         drop(import.finish(&mut |_, _| {}).unwrap());
-        assert_sound(&mem);
-        let (store, _, _) = Store::open(mem, &THERE).unwrap();
+        assert_consistent(&mem);
+        let (store, _, _) = Store::open(mem, &TARGET).unwrap();
         assert!(history(&store) == *expected);
     }
     is_whole
 }
 
 #[test]
-fn a_crash_while_a_pool_arrives_never_leaves_half_of_one() {
+fn import_is_atomic_under_crashes() {
     let (mut images, mut whole) = (0, 0);
     for seed in seeds(3) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
@@ -261,7 +261,7 @@ fn a_crash_while_a_pool_arrives_never_leaves_half_of_one() {
         for _ in 0..rng.below(150) {
             sender.change(&mut rng);
         }
-        sender.commit(&mut rng);
+        sender.checkpoint(&mut rng);
         let (expected, export) = (sender.committed.clone(), sender.store.export());
         let head = export.head().clone();
         let chunks: Vec<_> = (0..head.chunks())
@@ -281,7 +281,7 @@ fn a_crash_while_a_pool_arrives_never_leaves_half_of_one() {
             );
         };
         watch(&found, 1);
-        let mut import = Import::begin_on(mem, head.clone(), &THERE).unwrap();
+        let mut import = Import::begin_on(mem, head.clone(), &TARGET).unwrap();
         for (number, bytes) in chunks.iter().enumerate() {
             import.put(number as u64, bytes).unwrap();
             import.sync().unwrap();

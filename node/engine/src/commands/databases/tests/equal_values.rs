@@ -1,6 +1,6 @@
 //! DIFF compares logical values, regardless of encoding and history.
 
-use super::{bench, made, say};
+use super::{bench, create_db, reply_text};
 
 /// Returns whether DIFF reports `k` as changed. Both arguments are `;`-separated commands that
 /// create the key. `LONG` expands to a string too large for a packed collection, and `MANY` to
@@ -9,18 +9,18 @@ fn is_changed(before: &str, after: &str) -> bool {
     let many: Vec<String> = (0..3000).map(|number| number.to_string()).collect();
     let mut bench = bench();
     for (text, is_first) in [(before, true), (after, false)] {
-        say(&mut bench, "DEL k");
+        reply_text(&mut bench, "DEL k");
         for line in text.split("; ") {
             let whole = line.replace("LONG", &"x".repeat(40_000)).replace("MANY", &many.join(" "));
-            let reply = say(&mut bench, &whole);
+            let reply = reply_text(&mut bench, &whole);
             assert!(!reply.starts_with('-'), "{line}: {reply}");
         }
         if is_first {
-            made(&mut bench, "CAIRN.DB SNAPSHOT s");
+            create_db(&mut bench, "CAIRN.DB SNAPSHOT s");
         }
     }
     bench.advance_ms(10);
-    match &say(&mut bench, "CAIRN.DB DIFF 0 SNAPSHOT s")[..] {
+    match &reply_text(&mut bench, "CAIRN.DB DIFF 0 SNAPSHOT s")[..] {
         "*4|$1|0|*0|*0|*0" => false,
         "*4|$1|0|*0|*1|$1|k|*0" => true,
         other => panic!("{before} and {after}: {other}"),

@@ -6,18 +6,18 @@ use super::*;
 use crate::NamesChange;
 use crate::keyspace::names::{VACANT_MS, number_of};
 
-fn change(bench: &mut Bench, change: NamesChange<'_>) -> String {
+fn change(bench: &mut TestEngine, change: NamesChange<'_>) -> String {
     let reply = bench.internal(|out| change.encode(out, placeholder(b"ada")));
     String::from_utf8_lossy(&reply).trim_end().to_owned()
 }
 
-fn select(bench: &mut Bench) -> Db {
+fn select(bench: &mut TestEngine) -> Db {
     let reply = change(bench, NamesChange::Give(b"ada"));
     bench.db = Db(reply.strip_prefix(':').expect(&reply).parse().unwrap());
     bench.db
 }
 
-fn outlives_sweep(bench: &mut Bench, after_ms: u64) -> bool {
+fn outlives_sweep(bench: &mut TestEngine, after_ms: u64) -> bool {
     bench.advance_ms(after_ms);
     change(bench, NamesChange::Sweep);
     number_of(&bench.engine.store().view(), b"ada").is_some()
@@ -25,7 +25,7 @@ fn outlives_sweep(bench: &mut Bench, after_ms: u64) -> bool {
 
 // Promise: databases.md#names
 #[test]
-fn a_name_goes_after_its_database_and_its_number_is_not_given_again() {
+fn unused_name_is_swept_and_its_number_is_not_reused() {
     let bench = &mut bench();
     let first = select(bench);
     for keeps in [&["SET k v"][..], &["CAIRN.SNAPSHOT CREATE all", "FLUSHALL"]] {
@@ -42,26 +42,26 @@ fn a_name_goes_after_its_database_and_its_number_is_not_given_again() {
     assert!(!outlives_sweep(bench, 1));
     assert!(select(bench) > first);
     bench.check(&[("SET k v", "+OK")]);
-    refuses(bench, &format!("MOVE k {}", first.0), "-NOSUCHDB");
+    assert_error(bench, &format!("MOVE k {}", first.0), "-NOSUCHDB");
     bench.db = first;
     for line in ["GET k", "SET k v", "CAIRN.DB BRANCH"] {
-        refuses(bench, line, "-NOSUCHDB");
+        assert_error(bench, line, "-NOSUCHDB");
     }
 }
 
 #[test]
-fn the_count_of_a_slot_follows_it_to_another_shard() {
+fn name_counter_migrates_with_its_slot() {
     let (here, there) = (&mut bench(), &mut bench());
     let first = select(here);
-    let sent = send(here, there, None);
+    let sent = migrate(here, there, None);
     assert!(outlives_sweep(here, VACANT_MS) && !outlives_sweep(here, VACANT_MS));
-    send(here, there, Some(&sent));
+    migrate(here, there, Some(&sent));
     assert!(select(there) > first);
 }
 
 // Promise: databases.md#numbers
 #[test]
-fn a_slot_without_numbers_or_room_refuses_only_new_names() {
+fn full_slot_rejects_only_new_names() {
     let other = (0..)
         .map(|n| format!("n{n}"))
         .find(|it| slot_of(it.as_bytes()) == slot_of(b"ada"))
@@ -80,9 +80,9 @@ fn a_slot_without_numbers_or_room_refuses_only_new_names() {
 }
 
 #[test]
-fn entries_before_the_switch_know_no_names() {
-    let bench = &mut Bench::before_the_switch();
+fn legacy_entries_reject_names() {
+    let bench = &mut TestEngine::before_upgrade();
     bench.engine.begin_entry(3);
-    refuses(bench, "CAIRN.DB BRANCH NAME x", "-ERR syntax");
-    refuses(bench, "MOVE k 3000000000", "-ERR DB index is out of range");
+    assert_error(bench, "CAIRN.DB BRANCH NAME x", "-ERR syntax");
+    assert_error(bench, "MOVE k 3000000000", "-ERR DB index is out of range");
 }

@@ -2,17 +2,17 @@
 
 use cairn_store::Db;
 
-use crate::commands::test::Bench;
-use crate::observe::events::{EventClasses, Happening};
-use crate::{PassedOver, encode_fill_limit, encode_memory};
+use crate::commands::test::TestEngine;
+use crate::observe::events::{EventClasses, EventPayload};
+use crate::{ExpiryCursor, encode_fill_limit, encode_memory};
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// Reclaims expired keys and fields as the leader does. Returns the number of fields removed.
-fn reclaim(bench: &mut Bench, most: usize) -> u32 {
+fn reclaim(bench: &mut TestEngine, most: usize) -> u32 {
     let (now_ms, mut removed) = (bench.now_ms(), 0);
     loop {
-        let expired = bench.engine.expired(now_ms, &mut PassedOver::default(), most);
+        let expired = bench.engine.expired(now_ms, &mut ExpiryCursor::default(), most);
         assert!(expired.damage.is_none());
         let mut ops = Vec::new();
         let mut keep = |encode: &dyn Fn(&mut Vec<u8>)| {
@@ -33,8 +33,8 @@ fn reclaim(bench: &mut Bench, most: usize) -> u32 {
 }
 
 #[test]
-fn deadlines_are_set_told_and_cleared() {
-    let mut bench = Bench::new();
+fn ttls_are_set_reported_and_cleared() {
+    let mut bench = TestEngine::new();
     bench.check(&[
         ("HSET h a 1 b 2 c 3", ":3"),
         ("HEXPIRE h 10 FIELDS 2 a x", "*2|:1|:-2"),
@@ -60,8 +60,8 @@ fn deadlines_are_set_told_and_cleared() {
 }
 
 #[test]
-fn a_field_is_gone_at_its_deadline_for_every_command() {
-    let mut bench = Bench::new();
+fn expired_field_is_invisible_to_every_command() {
+    let mut bench = TestEngine::new();
     bench.check(&[
         ("HSET h a 1 b 2 n 5", ":3"),
         ("HPEXPIRE h 10 FIELDS 2 a n", "*2|:1|:1"),
@@ -105,7 +105,7 @@ fn a_field_is_gone_at_its_deadline_for_every_command() {
 }
 
 #[test]
-fn a_hash_without_fields_is_no_key_whoever_comes() {
+fn fully_expired_hash_counts_as_missing() {
     for (command, wanted) in [
         ("HSET h b 1", ":1"),
         ("HINCRBY h a 1", ":1"),
@@ -117,7 +117,7 @@ fn a_hash_without_fields_is_no_key_whoever_comes() {
         ("HDEL h a", ":0"),
         ("RESTORE h 0 x", "-ERR DUMP payload version or checksum are wrong"),
     ] {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         bench.check(&[("HSET h a 1", ":1"), ("HPEXPIRE h 5 FIELDS 1 a", "*1|:1")]);
         bench.check(&[("EXPIRE h 100", ":1")]);
         bench.advance_ms(5);
@@ -129,7 +129,7 @@ fn a_hash_without_fields_is_no_key_whoever_comes() {
 }
 
 #[test]
-fn conditions_compare_with_the_deadline_there_is() {
+fn conditions_compare_with_the_current_ttl() {
     // Replies to setting a TTL of 50 and 200 s: first without a TTL, then with one of 100 s.
     let rows: &[(&str, [&str; 4])] = &[
         ("", [":1", ":1", ":1", ":1"]),
@@ -138,7 +138,7 @@ fn conditions_compare_with_the_deadline_there_is() {
         ("GT ", [":0", ":0", ":0", ":1"]),
         ("LT ", [":1", ":1", ":1", ":0"]),
     ];
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     for (condition, wanted) in rows {
         for (case, wanted) in wanted.iter().enumerate() {
             bench.check(&[("DEL h", if case == 0 && condition.is_empty() { ":0" } else { ":1" })]);
@@ -162,8 +162,8 @@ fn conditions_compare_with_the_deadline_there_is() {
 }
 
 #[test]
-fn writes_take_a_deadline_away_or_keep_it() {
-    let mut bench = Bench::new();
+fn writes_clear_or_keep_ttls() {
+    let mut bench = TestEngine::new();
     bench.check(&[
         ("HSETEX h EX 10 FIELDS 4 a 1 b 2 c 3 d 4", ":1"),
         ("HSET h a 5", ":0"),
@@ -187,7 +187,7 @@ fn writes_take_a_deadline_away_or_keep_it() {
 
 #[test]
 fn hsetex_sets_all_or_nothing() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     bench.check(&[
         ("HSETEX h FXX FIELDS 1 a 1", ":0"),
         ("EXISTS h", ":0"),
@@ -214,7 +214,7 @@ fn hsetex_sets_all_or_nothing() {
 
 #[test]
 fn hgetex_and_hgetdel_answer_values() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     bench.check(&[
         ("HSET h a 1 b 2 c 3", ":3"),
         ("HGETEX h FIELDS 2 a x", "*2|$1|1|$-1"),
@@ -235,14 +235,14 @@ fn hgetex_and_hgetdel_answer_values() {
 }
 
 #[test]
-fn mistakes_are_told_as_redis_tells_them() {
+fn errors_match_redis() {
     let misplaced = "-ERR Mandatory argument FIELDS is missing or not at the right position";
     let not_positive = "-ERR Number of fields must be a positive integer";
     let mismatch = "-ERR The `numfields` parameter must match the number of arguments";
     let twice = "-ERR FIELDS keyword specified multiple times";
     let set_one = "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
     let get_one = "-ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified";
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     bench.check(&[
         ("SET s v", "+OK"),
         ("HTTL s FOO 1 a", WRONG_TYPE),
@@ -293,7 +293,7 @@ fn mistakes_are_told_as_redis_tells_them() {
 #[test]
 fn expired_fields_are_reclaimed_a_few_at_a_time() {
     for most in [1, 7, 1000] {
-        let mut bench = Bench::new();
+        let mut bench = TestEngine::new();
         for n in 0..300 {
             let (key, field) = (format!("h{}", n % 3), format!("f{n}"));
             bench.run(&[b"HSET", key.as_bytes(), field.as_bytes(), b"v"]);
@@ -318,12 +318,12 @@ fn expired_fields_are_reclaimed_a_few_at_a_time() {
 
 #[test]
 fn events_are_those_of_redis() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     bench.engine.watches().listen(EventClasses::HASH.or(EventClasses::GENERIC));
-    let told = |bench: &Bench| {
+    let told = |bench: &TestEngine| {
         let happened = bench.engine.watches().events.take().happenings;
         let names = happened.iter().map(|happening| match &happening.what {
-            Happening::Event { name, .. } => &**name,
+            EventPayload::Event { name, .. } => &**name,
             other => panic!("{other:?}"),
         });
         names.collect::<Vec<_>>().join(" ")
@@ -366,8 +366,8 @@ fn events_are_those_of_redis() {
 
 /// A command rejected with OOM changes nothing. Commands that only free memory are never rejected.
 #[test]
-fn a_full_store_gives_no_deadlines_and_takes_them_away() {
-    let mut bench = Bench::new();
+fn full_store_rejects_new_ttls_but_clears_them() {
+    let mut bench = TestEngine::new();
     let value = vec![b'v'; 900];
     for n in 0..100 {
         bench.run(&[b"HSET", b"h", format!("{n}").as_bytes(), &value]);
@@ -396,8 +396,8 @@ const FROM_REDIS: [&str; 2] = [
 ];
 
 #[test]
-fn deadlines_are_dumped_and_restored_in_redis_s_forms() {
-    let mut bench = Bench::new();
+fn ttls_round_trip_in_redis_dump_formats() {
+    let mut bench = TestEngine::new();
     let long = format!("$70|{}", "v".repeat(70));
     for (payload, (value, encoding)) in
         FROM_REDIS.iter().zip([(&long[..], "$9|hashtable"), ("$1|1", "$10|listpackex")])
@@ -405,7 +405,7 @@ fn deadlines_are_dumped_and_restored_in_redis_s_forms() {
         let digits = payload.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
         let payload: Vec<u8> = digits.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect();
         let restore = [&b"RESTORE"[..], b"h", b"0", &payload, b"REPLACE"];
-        if !bench.engine.store().fills_limit() {
+        if !bench.engine.store().uses_full_limit() {
             let refused = b"-ERR DUMP payload version or checksum are wrong\r\n";
             assert_eq!(bench.run(&restore), refused, "replicas of older builds would refuse it");
             bench.internal(encode_fill_limit);

@@ -5,8 +5,8 @@ use cairn_store::Db;
 
 use super::{run, text_of};
 use crate::ENGINE_VERSION;
-use crate::base::seed::Draws;
-use crate::commands::test::Bench;
+use crate::base::seed::SeededRng;
+use crate::commands::test::TestEngine;
 
 #[derive(Clone, Debug, PartialEq)]
 enum Model {
@@ -23,13 +23,13 @@ fn listed(texts: impl Iterator<Item = String>) -> String {
     texts.collect::<Vec<_>>().join(",")
 }
 
-fn any_name(draws: &mut Draws) -> String {
+fn any_name(draws: &mut SeededRng) -> String {
     format!("n{}", draws.below(12))
 }
 
 impl Model {
     /// A value of about `bytes` at most.
-    fn any(draws: &mut Draws, bytes: u64) -> Model {
+    fn any(draws: &mut SeededRng, bytes: u64) -> Model {
         let count = draws.below(bytes.min(60) / 6 + 1);
         match draws.below(if bytes > 500 { 5 } else { 10 }) {
             0 => {
@@ -59,7 +59,7 @@ impl Model {
         }
     }
 
-    fn number(draws: &mut Draws, kind: u64) -> Model {
+    fn number(draws: &mut SeededRng, kind: u64) -> Model {
         let value = draws.bits() as i64;
         match kind {
             0 => Model::Float((value >> 48) as f64 / 4.0),
@@ -108,7 +108,7 @@ impl Model {
     }
 
     /// Picks a random descendant, and appends its path to `path`.
-    fn somewhere(&mut self, draws: &mut Draws, path: &mut String) -> &mut Model {
+    fn random_descendant(&mut self, draws: &mut SeededRng, path: &mut String) -> &mut Model {
         let len = match self {
             Model::Array(elements) => elements.len(),
             Model::Object(members) => members.len(),
@@ -124,11 +124,11 @@ impl Model {
             _ => unreachable!(),
         };
         path.push_str(&step);
-        child.somewhere(draws, path)
+        child.random_descendant(draws, path)
     }
 
     /// Applies `change` to all descendants, in post-order.
-    fn everywhere(&mut self, change: &impl Fn(&mut Model)) {
+    fn for_each_descendant(&mut self, change: &impl Fn(&mut Model)) {
         match self {
             Model::Array(elements) => elements.iter_mut().for_each(|inner| inner.with_all(change)),
             Model::Object(members) => {
@@ -139,15 +139,15 @@ impl Model {
     }
 
     fn with_all(&mut self, change: &impl Fn(&mut Model)) {
-        self.everywhere(change);
+        self.for_each_descendant(change);
         change(self);
     }
 }
 
 /// Changes one value of the model; returns the command that does the same, without its key.
-fn change_one(model: &mut Model, draws: &mut Draws, bytes: u64) -> Vec<String> {
+fn change_one(model: &mut Model, draws: &mut SeededRng, bytes: u64) -> Vec<String> {
     let mut path = "$".to_owned();
-    let place = model.somewhere(draws, &mut path);
+    let place = model.random_descendant(draws, &mut path);
     let bytes = if draws.below(3) == 0 { bytes / 3 } else { 40 };
     let (value, name) = (Model::any(draws, bytes), any_name(draws));
     let (text, choice) = (value.text(), draws.below(8));
@@ -220,7 +220,7 @@ fn change_one(model: &mut Model, draws: &mut Draws, bytes: u64) -> Vec<String> {
 }
 
 /// Like `change_one`, for values at all depths.
-fn change_many(model: &mut Model, draws: &mut Draws) -> Vec<String> {
+fn change_many(model: &mut Model, draws: &mut SeededRng) -> Vec<String> {
     let name = any_name(draws);
     let path = format!("$..{name}");
     let words: &[&str] = match draws.below(4) {
@@ -233,7 +233,7 @@ fn change_many(model: &mut Model, draws: &mut Draws) -> Vec<String> {
             &["DEL", &path]
         }
         1 => {
-            model.everywhere(&|value| match value {
+            model.for_each_descendant(&|value| match value {
                 Model::Integer(number) => *number += 1,
                 Model::Float(number) => *number += 1.0,
                 _ => {}
@@ -241,7 +241,7 @@ fn change_many(model: &mut Model, draws: &mut Draws) -> Vec<String> {
             &["NUMINCRBY", "$..*", "1"]
         }
         2 => {
-            model.everywhere(&|value| {
+            model.for_each_descendant(&|value| {
                 if let Model::Array(elements) = value {
                     elements.push(Model::Integer(7));
                 }
@@ -249,7 +249,7 @@ fn change_many(model: &mut Model, draws: &mut Draws) -> Vec<String> {
             &["ARRAPPEND", "$..*", "7"]
         }
         _ => {
-            model.everywhere(&|value| {
+            model.for_each_descendant(&|value| {
                 if let Model::Array(elements) = value {
                     elements.pop();
                 }
@@ -261,10 +261,10 @@ fn change_many(model: &mut Model, draws: &mut Draws) -> Vec<String> {
 }
 
 #[test]
-fn documents_are_what_their_model_is() {
+fn documents_match_the_model() {
     let (mut whole, mut cut) = (0, 0);
     for seed in seeds(24) {
-        let (mut draws, mut bench) = (Draws::new(seed), Bench::new());
+        let (mut draws, mut bench) = (SeededRng::new(seed), TestEngine::new());
         let bytes = [200, 3000, 30_000, 120_000][seed as usize % 4];
         let mut model = Model::Object(
             (0..6).map(|n| (format!("n{n}"), Model::any(&mut draws, bytes))).collect(),
@@ -285,7 +285,7 @@ fn documents_are_what_their_model_is() {
             assert!(!reply.starts_with('-'), "{what}: {reply}");
             assert!(text_of(&mut bench, "k", ".") == model.text(), "{what}");
             let mut path = "$".to_owned();
-            let inner = model.somewhere(&mut draws, &mut path).text();
+            let inner = model.random_descendant(&mut draws, &mut path).text();
             assert!(text_of(&mut bench, "k", &path) == format!("[{inner}]"), "{what}, then {path}");
             let store = bench.engine.store();
             let is_cut = store.get(Db(0), &store.key(b"k")).unwrap().unwrap().value().is_tree();

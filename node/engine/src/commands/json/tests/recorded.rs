@@ -12,13 +12,13 @@ use cairn_protocol::resp::{Argv, Proto, Writer};
 use cairn_store::Db;
 use serde_json::{Value, json};
 
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 use crate::recordings::{bytes, read, recorded};
-use crate::{Asks, At, ENGINE_VERSION, Rehearsal, Scripts, Watch, encode_exec};
+use crate::{DryRun, ENGINE_VERSION, OpEnv, ScriptRequest, Scripts, Watch, encode_exec};
 
 /// An engine plus a connection's transaction and script handling.
 struct Session<'s> {
-    bench: Bench,
+    bench: TestEngine,
     scripts: &'s mut Scripts,
     proto: Proto,
     /// The commands since MULTI, and whether one was refused.
@@ -71,7 +71,7 @@ impl Session<'_> {
         if is_refused {
             return json!({"-": "EXECABORT"});
         }
-        if watch.is_broken(self.bench.now_ms()) {
+        if watch.is_dirty(self.bench.now_ms()) {
             return if self.proto == Proto::Resp2 { json!({"*": null}) } else { Value::Null };
         }
         let mut body = Vec::new();
@@ -86,7 +86,7 @@ impl Session<'_> {
     /// Dry-runs a script, then applies its writes.
     fn script(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let argv = Argv::from(words);
-        let asks = Asks {
+        let asks = ScriptRequest {
             spec: resolve(argv).expect("a command"),
             db: Db(0),
             argv,
@@ -96,14 +96,14 @@ impl Session<'_> {
             user: None,
             note_read: None,
         };
-        let at = At { now_ms: self.bench.now_ms(), seed: 0 };
-        let (mut rehearsal, mut reply) = (Rehearsal::new(at, ENGINE_VERSION), Vec::new());
-        self.bench.engine.begin_trial(false);
+        let at = OpEnv { now_ms: self.bench.now_ms(), seed: 0 };
+        let (mut rehearsal, mut reply) = (DryRun::new(at, ENGINE_VERSION), Vec::new());
+        self.bench.engine.begin_speculation(false);
         self.scripts
             .execute(&mut &mut self.bench.engine, &mut rehearsal, &asks, &mut reply)
             .unwrap();
-        self.bench.engine.end_trial().unwrap();
-        self.scripts.give_up();
+        self.bench.engine.end_speculation().unwrap();
+        self.scripts.discard_pending();
         self.bench.internal(|out| encode_exec(out, rehearsal.operations()));
         reply
     }
@@ -163,14 +163,14 @@ impl Leniency {
 
 /// Earlier events in a stream that explain later differences.
 #[derive(Default)]
-struct Past {
+struct StreamHistory {
     has_removed: bool,
     has_rounded: bool,
     /// The reason why a document may have diverged from RedisJSON's.
     parted: Option<&'static str>,
 }
 
-impl Past {
+impl StreamHistory {
     fn note(&mut self, command: &str, theirs: &str) {
         let has = |word: &str| command.to_uppercase().contains(word);
         self.has_removed |=
@@ -245,15 +245,15 @@ const UNBROKEN: &str = "a write that changes nothing breaks no WATCH here";
 #[cairn_needs::needs(recordings)]
 #[test]
 #[ignore = "slow"]
-fn replies_are_those_of_redisjson() {
+fn replies_match_redisjson() {
     let lines = recorded("json");
     let (mut scripts, mut counts) = (Scripts::new(64 << 20), BTreeMap::<_, u32>::new());
     for stream in lines.chunk_by(|one, other| one["stream"] == other["stream"]) {
         let proto = if stream[0]["proto"] == 3 { Proto::Resp3 } else { Proto::Resp2 };
-        let (bench, scripts) = (Bench::new(), &mut scripts);
+        let (bench, scripts) = (TestEngine::new(), &mut scripts);
         let mut session = Session { bench, scripts, proto, queued: None, watch: Arc::default() };
-        session.bench.speak(proto);
-        let (mut past, mut shown) = (Past::default(), 0);
+        session.bench.set_proto(proto);
+        let (mut past, mut shown) = (StreamHistory::default(), 0);
         for line in stream {
             let ours =
                 session.run(line["cmd"].as_array().expect("words").iter().map(bytes).collect());

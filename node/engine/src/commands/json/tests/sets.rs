@@ -1,8 +1,8 @@
 //! JSON.MSET with many values for one document.
 
-use super::{refuses, run, text_of};
-use crate::base::seed::Draws;
-use crate::commands::test::Bench;
+use super::{assert_error, run, text_of};
+use crate::base::seed::SeededRng;
+use crate::commands::test::TestEngine;
 
 fn mset(sets: &[(String, String)]) -> Vec<&str> {
     let triples = sets.iter().flat_map(|(path, value)| ["k", path.as_str(), value.as_str()]);
@@ -12,14 +12,14 @@ fn mset(sets: &[(String, String)]) -> Vec<&str> {
 /// The legacy engine sets each value separately, so it serves as the oracle.
 #[test]
 #[ignore = "slow"]
-fn values_that_are_set_together_leave_what_they_would_one_by_one() {
+fn batched_sets_match_sequential_sets() {
     let values =
         ["1", "2.5", r#""x""#, "{}", "[1,2,3]", "[[],{}]", r#"{"a":{"b":[0,1]},"c":null}"#];
     let steps = [".a", ".a", ".b", ".b", ".c", ".d", ".e", "[0]", "[-1]", "[-9]", "[2]", ".*"];
     let first = r#"{"a":{"a":[1,2,3],"b":{"c":1}},"b":[{"a":1},[4,5],{}],"c":[0.5,1.5]}"#;
-    let (mut benches, mut done) = ([Bench::new(), Bench::before_the_switch()], 0);
+    let (mut benches, mut done) = ([TestEngine::new(), TestEngine::before_upgrade()], 0);
     for seed in 0..3000 {
-        let mut draws = Draws::new(seed);
+        let mut draws = SeededRng::new(seed);
         let mut pick = |end: usize| draws.below(end as u64) as usize;
         let sets: Vec<(String, String)> = (0..2 + pick(6))
             .map(|_| {
@@ -44,7 +44,7 @@ fn values_that_are_set_together_leave_what_they_would_one_by_one() {
 #[test]
 #[ignore = "slow"]
 fn many_values_for_one_document_take_one_pass() {
-    let (mut bench, count) = (Bench::new(), 50_000);
+    let (mut bench, count) = (TestEngine::new(), 50_000);
     let zeros = vec!["0"; count].join(",");
     run(&mut bench, &["JSON.SET", "k", "$", &format!(r#"{{"list":[{zeros}]}}"#)]);
     let sets = (0..count).flat_map(|at| {
@@ -57,16 +57,20 @@ fn many_values_for_one_document_take_one_pass() {
 
 // Promise: json.md#limits
 #[test]
-fn values_that_are_set_together_keep_to_the_limits() {
-    let mut bench = Bench::new();
+fn batched_sets_respect_limits() {
+    let mut bench = TestEngine::new();
     run(
         &mut bench,
         &["JSON.SET", "k", "$", &format!(r#"{{"a":[1],"b":"{}"}}"#, "x".repeat(4 << 20))],
     );
     let wildcards = vec![("$.a[*]".to_owned(), "2".to_owned()); 70];
-    refuses(&mut bench, &mset(&wildcards), "more than 256 MiB of one document");
+    assert_error(&mut bench, &mset(&wildcards), "more than 256 MiB of one document");
     assert_eq!(run(&mut bench, &mset(&wildcards[..20])), "+OK\r\n");
     let deep = "[".repeat(126) + &"]".repeat(126);
-    refuses(&mut bench, &["JSON.MSET", "k", "$.c", "{}", "k", "$.c.d", &deep], "nested 127 levels");
+    assert_error(
+        &mut bench,
+        &["JSON.MSET", "k", "$.c", "{}", "k", "$.c.d", &deep],
+        "nested 127 levels",
+    );
     assert_eq!(run(&mut bench, &["JSON.MSET", "k", "$.c", "{}", "k", "$.c", &deep]), "+OK\r\n");
 }

@@ -1,7 +1,7 @@
 //! Keys, fields and members longer than a block behave like short ones.
 
-use crate::commands::test::Bench;
-use crate::{PassedOver, state_hash};
+use crate::commands::test::TestEngine;
+use crate::{ExpiryCursor, state_hash};
 
 /// Names that differ in their last letter alone.
 fn names() -> [String; 3] {
@@ -14,7 +14,7 @@ fn bulk(text: &str) -> String {
 
 /// Runs commands in which `A`, `B` and `C` stand for long names, in replies as bulk strings.
 #[track_caller]
-fn check(bench: &mut Bench, rows: &[(&str, &str)]) {
+fn check(bench: &mut TestEngine, rows: &[(&str, &str)]) {
     let names = names();
     let of = |word: &str| match word {
         "A" | "B" | "C" => Some(&names[usize::from(word.as_bytes()[0] - b'A')]),
@@ -46,7 +46,7 @@ fn check(bench: &mut Bench, rows: &[(&str, &str)]) {
 
 #[test]
 fn keys_are_found_moved_and_listed() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     check(
         &mut bench,
         &[
@@ -74,8 +74,8 @@ fn keys_are_found_moved_and_listed() {
 }
 
 #[test]
-fn members_are_found_and_stand_in_order() {
-    let mut bench = Bench::new();
+fn members_are_found_and_ordered() {
+    let mut bench = TestEngine::new();
     check(
         &mut bench,
         &[
@@ -112,8 +112,8 @@ fn members_are_found_and_stand_in_order() {
 }
 
 #[test]
-fn collections_with_them_are_dumped_and_restored() {
-    let mut bench = Bench::new();
+fn long_members_are_dumped_and_restored() {
+    let mut bench = TestEngine::new();
     check(&mut bench, &[("SADD s A B x", ":3"), ("HSET h A 1", ":1"), ("ZADD z 1 B 1 A", ":2")]);
     let before = state_hash(bench.engine.store().view()).unwrap();
     for key in [&b"s"[..], b"h", b"z"] {
@@ -126,12 +126,12 @@ fn collections_with_them_are_dumped_and_restored() {
 }
 
 #[test]
-fn keys_whose_time_has_passed_are_named_to_be_reclaimed() {
-    let mut bench = Bench::new();
+fn expired_keys_are_listed_for_reclamation() {
+    let mut bench = TestEngine::new();
     check(&mut bench, &[("SET A 1 PX 5", "+OK"), ("SET B 1 PX 5", "+OK"), ("SET C 1", "+OK")]);
     bench.advance_ms(5);
     check(&mut bench, &[("EXISTS A B C", ":1")]);
-    let expired = bench.engine.expired(bench.now_ms(), &mut PassedOver::default(), 64);
+    let expired = bench.engine.expired(bench.now_ms(), &mut ExpiryCursor::default(), 64);
     let mut lengths = Vec::new();
     expired.encode(|encode| {
         let mut op = Vec::new();
@@ -143,8 +143,8 @@ fn keys_whose_time_has_passed_are_named_to_be_reclaimed() {
 
 /// Older builds reject these commands entirely, so replicas that apply the same entries must too.
 #[test]
-fn none_are_taken_beside_older_builds() {
-    let mut bench = Bench::beside_older_builds();
+fn legacy_engine_rejects_long_names() {
+    let mut bench = TestEngine::legacy();
     let what = |what| format!("-ERR {what} of 40001 bytes is longer than the 15000 allowed");
     let (key, field, member) = (what("a key"), what("a field"), what("a member"));
     check(

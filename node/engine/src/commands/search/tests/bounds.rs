@@ -5,10 +5,10 @@ use cairn_protocol::op::{encode_op, operations};
 use cairn_protocol::resp::Argv;
 
 use super::{check, run, words};
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 
-fn with_long_string(schema: &str) -> Bench {
-    let mut bench = Bench::new();
+fn with_long_string(schema: &str) -> TestEngine {
+    let mut bench = TestEngine::new();
     let create = format!("FT.CREATE~i~ON~JSON~SCHEMA~{schema}~AS~b~TAG");
     let set = format!(r#"JSON.SET~k~$~{{"b":["{}"]}}"#, "x".repeat(100_000));
     check(&mut bench, &[(&create, "+OK"), (&set, "+OK")]);
@@ -27,7 +27,7 @@ fn a_document_whose_path_repeats_a_long_value_is_left_out() {
 }
 
 #[test]
-fn a_query_is_refused_before_it_makes_too_much() {
+fn oversized_results_are_rejected_early() {
     let mut bench = with_long_string("$.b");
     let many = format!("FT.AGGREGATE~i~*~LOAD~3~{}~AS~x~DIALECT~3", repeating(12_000));
     assert!(run(&mut bench, &many).starts_with("-ERR the rows of this query take more than"));
@@ -36,14 +36,14 @@ fn a_query_is_refused_before_it_makes_too_much() {
 }
 
 #[test]
-fn a_write_that_makes_a_hash_a_document_is_weighed_with_all_its_fields() {
-    let mut bench = Bench::new();
+fn estimate_covers_all_fields_of_a_newly_indexed_hash() {
+    let mut bench = TestEngine::new();
     let text: String = (0..5000).map(|number| format!("w{number} ")).collect();
     let create = "FT.CREATE~i~SCHEMA~t~TEXT~NOSTEM~n~NUMERIC";
     check(&mut bench, &[(create, "+OK"), (&format!("HSET~h~t~{text}~n~bad"), ":2")]);
     let mut op = Vec::new();
     encode_op(&mut op, CommandId::HSet, 0, Argv::from(&words("HSET~h~n~1")[..]));
-    let growth = |bench: &Bench| bench.engine.estimate(operations(&op)).added_bytes();
+    let growth = |bench: &TestEngine| bench.engine.estimate(operations(&op)).added_bytes();
     let (foreseen, before) = (growth(&bench), bench.engine.store().content_bytes());
     check(&mut bench, &[("HSET~h~n~1", ":0")]);
     let grown = bench.engine.store().content_bytes() - before;
@@ -52,15 +52,15 @@ fn a_write_that_makes_a_hash_a_document_is_weighed_with_all_its_fields() {
 }
 
 /// An index of one hash whose field `t` has this text, and is not indexed.
-fn with_text(text: &str) -> Bench {
-    let mut bench = Bench::new();
+fn with_text(text: &str) -> TestEngine {
+    let mut bench = TestEngine::new();
     let set = format!("HSET~h~n~1~t~{text}");
     check(&mut bench, &[("FT.CREATE~i~SCHEMA~n~NUMERIC", "+OK"), (&set, ":2")]);
     bench
 }
 
 #[test]
-fn a_step_gives_back_what_it_has_freed() {
+fn freed_memory_returns_to_the_query_budget() {
     let mut bench = with_text(&"x".repeat(4 << 20));
     let copies = "~APPLY~@t~AS~t".repeat(300);
     let lengths = vec!["strlen(substr(@t,0,-1))"; 300].join("+");
@@ -90,7 +90,7 @@ fn steps_take_time_in_proportion_to_their_number_and_their_texts() {
 // Promise: search.md#limits
 #[test]
 fn a_word_that_query_and_text_repeat_is_read_once() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     let set = format!("HSET~h~t~{}y", "x ".repeat(50_000));
     check(&mut bench, &[("FT.CREATE~i~SCHEMA~t~TEXT~NOSTEM", "+OK"), (&set, ":1")]);
     let words = "x ".repeat(5000);
@@ -111,7 +111,7 @@ fn a_word_that_query_and_text_repeat_is_read_once() {
 // Promise: search.md#limits
 #[test]
 fn a_pattern_reads_each_tag_once() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     check(&mut bench, &[("FT.CREATE~i~SCHEMA~t~TAG", "+OK")]);
     for number in 0..100 {
         check(&mut bench, &[(&format!("HSET~h{number}~t~{}{number}", "a".repeat(4000)), ":1")]);

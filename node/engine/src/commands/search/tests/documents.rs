@@ -1,10 +1,10 @@
 //! Indexes over JSON documents.
 
 use super::{check, run};
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 
-fn with_documents() -> Bench {
-    let mut bench = Bench::new();
+fn with_documents() -> TestEngine {
+    let mut bench = TestEngine::new();
     check(
         &mut bench,
         &[
@@ -70,7 +70,7 @@ fn replies_have_the_first_match_or_from_dialect_three_on_all() {
 
 #[test]
 fn many_documents_are_sorted_by_their_first_number() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     run(&mut bench, "FT.CREATE~i~ON~JSON~SCHEMA~$.n~AS~n~NUMERIC");
     for n in 0..300 {
         run(&mut bench, &format!("JSON.SET~k{n}~$~{{\"n\":[{},{}]}}", n / 2, 1000 - 7 * n));

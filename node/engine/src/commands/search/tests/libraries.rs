@@ -1,12 +1,12 @@
 //! The commands that client libraries send, word for word.
 
 use super::{check, run};
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 
 /// redisvl's MessageHistory.
 #[test]
 fn a_history_of_messages_is_kept_and_found() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     let unknown = run(&mut bench, "FT.INFO~mh").to_lowercase();
     assert!(unknown.contains("unknown index name") && unknown.contains("no such index"));
     let search = "FT.SEARCH~mh~@session_tag:{01M7Y0Y209CA2WXSGN8ETR58TQ}~RETURN~7~entry_id~session_tag~role~content\
@@ -53,7 +53,7 @@ fn a_history_of_messages_is_kept_and_found() {
 /// redisvl's SearchIndex: its filters.
 #[test]
 fn filters_of_an_index_are_combined() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     let filter = "((@user:{b\\ c|a} @age:[5 +inf]) | (@job:(eng*) @loc:[1.0 2.0 5 km]))";
     check(
         &mut bench,

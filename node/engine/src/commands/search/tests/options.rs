@@ -1,11 +1,11 @@
 //! FT.CREATE options, synonyms, and syntax that only some clients use.
 
-use super::filling::wrong;
+use super::backfill::index_errors;
 use super::{check, found, index_all, run};
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 
-fn after(commands: &[&str]) -> Bench {
-    let mut bench = Bench::new();
+fn after(commands: &[&str]) -> TestEngine {
+    let mut bench = TestEngine::new();
     for command in commands {
         let reply = run(&mut bench, command);
         assert!(!reply.starts_with('-'), "{command}: {reply}");
@@ -15,11 +15,11 @@ fn after(commands: &[&str]) -> Bench {
 }
 
 /// Checks what a query finds after each write, and that the index agrees with its keys.
-fn follows(bench: &mut Bench, query: &str, rows: &[(&str, &str)]) {
+fn check_after_writes(bench: &mut TestEngine, query: &str, rows: &[(&str, &str)]) {
     for (write, wanted) in rows {
         run(bench, write);
         assert_eq!(found(bench, query), *wanted, "after {write}");
-        assert_eq!(wrong(bench), [""; 0], "after {write}");
+        assert_eq!(index_errors(bench), [""; 0], "after {write}");
     }
 }
 
@@ -27,7 +27,7 @@ fn follows(bench: &mut Bench, query: &str, rows: &[(&str, &str)]) {
 fn keys_enter_and_leave_an_index_as_its_filter_says() {
     let create = "FT.CREATE~i~FILTER~@age > 16 && !startswith(@__key, 'x')~SCHEMA~t~TEXT";
     let mut bench = after(&["HSET~a~t~tea~age~20", "HSET~b~t~tea~age~9", create]);
-    follows(
+    check_after_writes(
         &mut bench,
         "tea",
         &[
@@ -40,13 +40,13 @@ fn keys_enter_and_leave_an_index_as_its_filter_says() {
     );
     assert!(run(&mut bench, "FT.ALTER~i~SCHEMA~ADD~years~AS~age~TAG").contains("uses this name"));
     assert!(run(&mut bench, "FT.INFO~i").contains("+filter|"));
-    assert!(run(&mut Bench::before_the_switch(), create).contains("finish the upgrade"));
+    assert!(run(&mut TestEngine::before_upgrade(), create).contains("finish the upgrade"));
 }
 
 #[test]
 fn a_document_is_stemmed_again_when_its_language_changes() {
     let mut bench = after(&["FT.CREATE~i~ON~JSON~LANGUAGE_FIELD~$.in~SCHEMA~$t~AS~t~TEXT"]);
-    follows(
+    check_after_writes(
         &mut bench,
         "haus~LANGUAGE~german",
         &[
@@ -67,12 +67,12 @@ fn documents_rank_by_their_own_scores() {
         let mut bench =
             after(&["FT.CREATE~i~SCORE~0.5~SCORE_FIELD~s~SCHEMA~t~TEXT", "HSET~a~t~tea"]);
         let rows = [("HSET~b~t~tea~s~0.9", "b a"), ("HSET~a~s~1", "a b"), ("HSET~a~s~nan", "b a")];
-        follows(&mut bench, query, &rows);
+        check_after_writes(&mut bench, query, &rows);
     }
 }
 
 #[test]
-fn a_word_finds_the_terms_of_its_groups() {
+fn terms_expand_to_their_synonyms() {
     let mut bench = after(&[
         "FT.CREATE~i~SCHEMA~t~TEXT",
         "HSET~a~t~boy",
@@ -100,7 +100,7 @@ fn a_word_finds_the_terms_of_its_groups() {
 }
 
 #[test]
-fn rare_forms_mean_what_they_mean_to_redisearch() {
+fn rare_syntax_matches_redisearch() {
     let mut bench = after(&[
         "FT.CREATE~i~SCHEMA~g~TAG~SORTABLE~n~NUMERIC~v~VECTOR~FLAT~6~TYPE~INT8~DIM~1~DISTANCE_METRIC~L2",
         "HSET~a~g~Red~n~1~v~x",

@@ -3,27 +3,27 @@
 use cairn_protocol::seeds::seeds;
 use cairn_store::{Db, Store};
 
-use super::filling::wrong;
+use super::backfill::index_errors;
 use super::run;
-use crate::base::seed::Draws;
-use crate::commands::test::Bench;
+use crate::base::seed::SeededRng;
+use crate::commands::test::TestEngine;
 use crate::index::catalogue;
 use crate::index::postings::TERM;
-use crate::index::runs::Lists;
+use crate::index::runs::PostingLists;
 
 const SCHEMA: &str = "SCHEMA~title~TEXT~WEIGHT~3~text~TEXT~tags~TAG~INDEXMISSING~n~NUMERIC~at~GEO";
 
 /// Creates the index `old` before the upgrade to engine version 4, and `new` after it.
-fn with_both() -> Bench {
-    let mut bench = Bench::before_the_switch();
+fn with_both() -> TestEngine {
+    let mut bench = TestEngine::before_upgrade();
     assert_eq!(run(&mut bench, &format!("FT.CREATE~old~{SCHEMA}")), "+OK|");
-    bench.engine.store_mut().begin_fourth_engine();
+    bench.engine.store_mut().enable_engine_v4();
     assert_eq!(run(&mut bench, &format!("FT.CREATE~new~{SCHEMA}")), "+OK|");
     bench
 }
 
 /// Few words are frequent, and many are rare.
-fn word(draws: &mut Draws) -> String {
+fn word(draws: &mut SeededRng) -> String {
     let end = 1 << draws.below(12);
     let letters = draws
         .below(end)
@@ -34,11 +34,11 @@ fn word(draws: &mut Draws) -> String {
     format!("wo{letters}{}", ["", "", "s", "ing"][draws.below(4) as usize])
 }
 
-fn text(draws: &mut Draws, words: u64) -> String {
+fn text(draws: &mut SeededRng, words: u64) -> String {
     (0..draws.below(words)).map(|_| word(draws) + " ").collect()
 }
 
-fn field(draws: &mut Draws, which: u64) -> String {
+fn field(draws: &mut SeededRng, which: u64) -> String {
     match which {
         0 => format!("title~{}", text(draws, 4)),
         1 if draws.below(60) == 0 => {
@@ -52,7 +52,7 @@ fn field(draws: &mut Draws, which: u64) -> String {
     }
 }
 
-fn query(draws: &mut Draws) -> String {
+fn query(draws: &mut SeededRng) -> String {
     let ([a, b, c], n) = ([(); 3].map(|()| word(draws)), draws.below(1500));
     let query = match draws.below(18) {
         0 => a,
@@ -85,11 +85,11 @@ fn query(draws: &mut Draws) -> String {
 }
 
 /// Returns an index's size in bytes, and the number of runs that a term lookup searches.
-fn size(bench: &Bench, index: &[u8]) -> (u64, usize) {
+fn size(bench: &TestEngine, index: &[u8]) -> (u64, usize) {
     let view = bench.engine.store().view();
     let record = catalogue::elements(&view, Db(0), index).unwrap().unwrap();
-    let lists = Lists::of(&view.tree(&record).unwrap()).unwrap();
-    (Store::counted_bytes(&record), lists.sources(&[TERM]).len())
+    let lists = PostingLists::of(&view.tree(&record).unwrap()).unwrap();
+    (Store::accounted_bytes(&record), lists.sources(&[TERM]).len())
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn size(bench: &Bench, index: &[u8]) -> (u64, usize) {
 fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
     for seed in seeds(6).step_by(10) {
         println!("seed {seed}");
-        let (mut draws, mut bench, mut keys) = (Draws::new(seed), with_both(), 1);
+        let (mut draws, mut bench, mut keys) = (SeededRng::new(seed), with_both(), 1);
         let empty = size(&bench, b"new");
         for step in 1..=3000 {
             let back = 1 << draws.below(12);
@@ -122,12 +122,12 @@ fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
                 assert!(old.starts_with('*') && old == new, "{step}: {query}\n{old}\n{new}");
             }
         }
-        assert_eq!(wrong(&bench), [""; 0]);
+        assert_eq!(index_errors(&bench), [""; 0]);
         assert_eq!(run(&mut bench, "FT.TAGVALS~old~tags"), run(&mut bench, "FT.TAGVALS~new~tags"));
         let [(old_bytes, _), (bytes, runs)] = [b"old", b"new"].map(|it| size(&bench, it));
         assert!(bytes < old_bytes / 2 && runs < 30, "{bytes} and {old_bytes} bytes, {runs} runs");
         (1..=keys).for_each(|key| drop(run(&mut bench, &format!("DEL~k{key}"))));
-        assert_eq!(wrong(&bench), [""; 0]);
+        assert_eq!(index_errors(&bench), [""; 0]);
         // Only the segments of unfinished merges are still listed.
         assert!(size(&bench, b"new").0 < empty.0 + 500);
     }

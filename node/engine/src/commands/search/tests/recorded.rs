@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::index_all;
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 use crate::recordings::{bytes, recorded};
 
 fn words(command: &Value) -> Vec<Vec<u8>> {
     command.as_array().expect("words").iter().map(bytes).collect()
 }
 
-fn run(bench: &mut Bench, words: &[Vec<u8>]) -> Value {
+fn run(bench: &mut TestEngine, words: &[Vec<u8>]) -> Value {
     let argv: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     let reply = bench.run(&argv);
     read(&mut &reply[..])
@@ -127,7 +127,7 @@ fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> 
         .iter()
         .filter_map(|line| Some((line.get("set")?.to_string(), line.get("load")?)))
         .collect();
-    let mut benches: BTreeMap<String, Bench> = BTreeMap::new();
+    let mut benches: BTreeMap<String, TestEngine> = BTreeMap::new();
     let (mut same, mut other, mut counts) = (0, Vec::new(), BTreeMap::<&str, u32>::new());
     for line in &lines {
         let Some(on) = line.get("on") else { continue };
@@ -136,7 +136,7 @@ fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> 
             continue;
         }
         let bench = benches.entry(on.to_string()).or_insert_with(|| {
-            let mut bench = Bench::new();
+            let mut bench = TestEngine::new();
             for command in loads[&on.to_string()].as_array().expect("commands") {
                 let reply = run(&mut bench, &self::words(command));
                 assert!(reply.get("error").is_none(), "{command}: {reply}");

@@ -1,10 +1,10 @@
 //! Scores, highlights and summaries.
 
 use super::{check, run};
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 
-fn with_texts() -> Bench {
-    let mut bench = Bench::new();
+fn with_texts() -> TestEngine {
+    let mut bench = TestEngine::new();
     check(
         &mut bench,
         &[
@@ -94,8 +94,8 @@ fn an_aggregation_that_outgrows_its_memory_is_an_error() {
 }
 
 #[test]
-fn a_word_and_its_stem_stand_at_the_same_place() {
-    let mut bench = Bench::new();
+fn word_and_stem_share_a_position() {
+    let mut bench = TestEngine::new();
     run(&mut bench, "FT.CREATE~m~SCHEMA~t~TEXT");
     run(&mut bench, "HSET~k~t~x x x running x x x tea");
     // Three terms with an IDF of 1, a maximum term frequency of 6, and a distance of 4.
@@ -105,7 +105,7 @@ fn a_word_and_its_stem_stand_at_the_same_place() {
 
 #[test]
 fn a_score_that_overflows_is_the_best() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     run(&mut bench, "FT.CREATE~m~SCHEMA~t~TEXT");
     run(&mut bench, "HSET~k~t~rare");
     (0..9).for_each(|n| drop(run(&mut bench, &format!("HSET~{n}~t~common"))));

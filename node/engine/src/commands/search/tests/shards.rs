@@ -2,27 +2,28 @@
 
 use cairn_protocol::command::{CommandId, resolve};
 use cairn_protocol::resp::{Argv, Proto, Writer};
-use cairn_protocol::slot_map::{Run, Unit};
+use cairn_protocol::slot_map::{Unit, UnitRange};
 
 use super::{run, words};
-use crate::base::seed::At;
-use crate::commands::test::Bench;
+use crate::base::seed::OpEnv;
+use crate::commands::test::TestEngine;
 use crate::keyspace::units::{UnitsChange, encode_units};
-use crate::search::inquiry::{Inquiry, Progress};
+use crate::search::distributed::{DistributedSearch, SearchProgress};
 
 const RUNS: [(u16, u16); 3] = [(0, 4999), (5000, 10_999), (11_000, 16_383)];
 const CREATE: &str = "FT.CREATE~i~PREFIX~1~k~SCHEMA~t~TAG~n~NUMERIC~SORTABLE~w~TEXT\
                       ~v~VECTOR~FLAT~6~TYPE~UINT8~DIM~2~DISTANCE_METRIC~L2";
 
-fn give_away(shard: &mut Bench, (first, last): (u16, u16)) {
-    let (run, to) = (Run::new(first, last).expect("units"), cairn_protocol::ids::ShardId(9));
+fn give_away(shard: &mut TestEngine, (first, last): (u16, u16)) {
+    let (run, to) = (UnitRange::new(first, last).expect("units"), cairn_protocol::ids::ShardId(9));
     let reply = shard.internal(|out| encode_units(out, UnitsChange::Give(to), run, 0));
     assert!(reply.starts_with(b":"), "{}", reply.escape_ascii());
 }
 
 /// One shard with all documents, and three with a third each.
-fn benches() -> (Bench, [Bench; 3]) {
-    let (mut whole, mut shards) = (Bench::new(), [Bench::new(), Bench::new(), Bench::new()]);
+fn benches() -> (TestEngine, [TestEngine; 3]) {
+    let (mut whole, mut shards) =
+        (TestEngine::new(), [TestEngine::new(), TestEngine::new(), TestEngine::new()]);
     run(&mut whole, CREATE);
     for (shard, own) in shards.iter_mut().zip(RUNS) {
         run(shard, CREATE);
@@ -46,22 +47,32 @@ fn benches() -> (Bench, [Bench; 3]) {
     (whole, shards)
 }
 
-fn inquire(shards: &mut [Bench], command: &str, proto: Proto, readable: Option<&str>) -> Progress {
+fn query_shards(
+    shards: &mut [TestEngine],
+    command: &str,
+    proto: Proto,
+    readable: Option<&str>,
+) -> SearchProgress {
     let words = words(command);
     let argv = Argv::from(&words[..]);
     let readable = readable.map(|pattern| vec![pattern.as_bytes().to_vec()]);
-    let mut inquiry = Inquiry::new(resolve(argv).expect("a command"), 0, argv, readable);
+    let mut inquiry = DistributedSearch::new(resolve(argv).expect("a command"), 0, argv, readable);
     loop {
-        let asked = inquiry.words(shards.len());
+        let asked = inquiry.shard_args(shards.len());
         let asked: Vec<&[u8]> = asked.iter().map(Vec::as_slice).collect();
-        let ask = |shard: &mut Bench| {
-            let (at, mut reply) = (At { now_ms: shard.now_ms(), seed: 0 }, Vec::new());
+        let ask = |shard: &mut TestEngine| {
+            let (at, mut reply) = (OpEnv { now_ms: shard.now_ms(), seed: 0 }, Vec::new());
             let (spec, w) = (CommandId::InternalSearch.spec(), &mut Writer::new(&mut reply, proto));
             shard.engine.read(spec, shard.db, Argv::from(&asked[..]), &at, w).expect("sound");
             reply
         };
-        match inquiry.take(&shards.iter_mut().map(ask).collect::<Vec<_>>(), proto, 0, 0.0) {
-            Progress::Again => {}
+        match inquiry.process_replies(
+            &shards.iter_mut().map(ask).collect::<Vec<_>>(),
+            proto,
+            0,
+            0.0,
+        ) {
+            SearchProgress::Again => {}
             progress => return progress,
         }
     }
@@ -71,7 +82,7 @@ fn inquire(shards: &mut [Bench], command: &str, proto: Proto, readable: Option<&
 fn several_shards_answer_as_one_would() {
     let (mut whole, mut shards) = benches();
     for proto in [Proto::Resp2, Proto::Resp3] {
-        whole.speak(proto);
+        whole.set_proto(proto);
         for command in [
             "FT.SEARCH~i~@t:{1}~SORTBY~n~LIMIT~2~5",
             "FT.SEARCH~i~*~SORTBY~n~DESC~NOCONTENT~WITHSORTKEYS",
@@ -95,7 +106,8 @@ fn several_shards_answer_as_one_would() {
              ~COMBINE~LINEAR~6~ALPHA~0.5~BETA~50~WINDOW~5~PARAMS~2~v~!A",
             "FT.TAGVALS~i~t",
         ] {
-            let Progress::Reply(reply) = inquire(&mut shards, command, proto, None) else {
+            let SearchProgress::Reply(reply) = query_shards(&mut shards, command, proto, None)
+            else {
                 panic!("{command} has no reply");
             };
             let wanted = whole.run(&words(command));
@@ -114,10 +126,13 @@ fn several_shards_answer_as_one_would() {
 }
 
 #[test]
-fn no_reply_is_made_while_a_key_is_nowhere_or_definitions_differ() {
+fn no_reply_while_a_slot_is_unowned_or_definitions_differ() {
     let (_, mut shards) = benches();
-    let is_unsettled = |shards: &mut [Bench]| {
-        matches!(inquire(shards, "FT.SEARCH~i~*", Proto::Resp2, None), Progress::Unsettled(_))
+    let is_unsettled = |shards: &mut [TestEngine]| {
+        matches!(
+            query_shards(shards, "FT.SEARCH~i~*", Proto::Resp2, None),
+            SearchProgress::Unsettled(_)
+        )
     };
     assert!(!is_unsettled(&mut shards));
     for shard in 0..3 {
@@ -133,8 +148,12 @@ fn an_index_is_searched_only_by_users_who_may_read_all_its_prefixes() {
     let (_, mut shards) = benches();
     for command in ["FT.SEARCH~i~*", "FT.INFO~i", "FT.TAGVALS~i~t", "FT.AGGREGATE~i~*"] {
         for (pattern, is_denied) in [("k*", false), ("k1*", true), ("other*", true)] {
-            let progress = inquire(&mut shards, command, Proto::Resp2, Some(pattern));
-            assert_eq!(matches!(progress, Progress::Denied), is_denied, "{command} with {pattern}");
+            let progress = query_shards(&mut shards, command, Proto::Resp2, Some(pattern));
+            assert_eq!(
+                matches!(progress, SearchProgress::Denied),
+                is_denied,
+                "{command} with {pattern}"
+            );
         }
     }
 }

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use cairn_protocol::seeds::seeds;
 
 use super::{check, index_all, run};
-use crate::base::seed::Draws;
-use crate::commands::test::Bench;
-use crate::index::vector::{Element, Metric, Space};
+use crate::base::seed::SeededRng;
+use crate::commands::test::TestEngine;
+use crate::index::vector::{ElementType, Metric, VectorSpace};
 
 /// The keys with their tag and vector, and the index on them.
 struct Model {
-    bench: Bench,
-    space: Space,
+    bench: TestEngine,
+    space: VectorSpace,
     is_json: bool,
     keys: BTreeMap<String, (u64, Vec<f64>)>,
 }
@@ -27,10 +27,13 @@ impl Model {
     }
 
     /// Generates vectors in a few tight clusters, so that their quantized codes collide.
-    fn any(&self, draws: &mut Draws) -> Vec<f64> {
+    fn any(&self, draws: &mut SeededRng) -> Vec<f64> {
         let cluster = draws.below(3);
-        let fine =
-            if matches!(self.space.element, Element::Int8 | Element::UInt8) { 1.0 } else { 0.01 };
+        let fine = if matches!(self.space.element, ElementType::Int8 | ElementType::UInt8) {
+            1.0
+        } else {
+            0.01
+        };
         let number = |at: u64| {
             (1 + (at + 1) * (cluster + 1) * 17 % 100) as f64 + draws.below(20) as f64 * fine
         };
@@ -38,7 +41,7 @@ impl Model {
         self.space.numbers(&self.blob(&numbers)).expect("a vector")
     }
 
-    fn change(&mut self, draws: &mut Draws) {
+    fn change(&mut self, draws: &mut SeededRng) {
         let (key, tag, numbers) =
             (format!("k{}", draws.below(400)), draws.below(150), self.any(draws));
         let tag = if tag < 100 { tag % 2 } else { tag };
@@ -64,7 +67,7 @@ impl Model {
         self.keys.insert(key, (tag, numbers));
     }
 
-    fn ask(&mut self, draws: &mut Draws) {
+    fn ask(&mut self, draws: &mut SeededRng) {
         let (probe, tag) = (
             self.any(draws),
             [None, Some(0), Some(100 + draws.below(50))][draws.below(3) as usize],
@@ -101,15 +104,15 @@ impl Model {
 }
 
 #[test]
-fn the_nearest_are_those_that_a_look_at_all_vectors_finds() {
+fn knn_matches_brute_force() {
     for seed in seeds(36) {
         println!("seed {seed}");
-        let draws = &mut Draws::new(seed);
+        let draws = &mut SeededRng::new(seed);
         let (element, metric) =
-            (Element::ALL[seed as usize % 6], Metric::ALL[seed as usize / 6 % 3]);
+            (ElementType::ALL[seed as usize % 6], Metric::ALL[seed as usize / 6 % 3]);
         let dimensions = [1, 3, 24, 100, 1100][draws.below(5) as usize];
-        let (space, is_json) = (Space { dimensions, element, metric }, seed / 18 % 2 == 1);
-        let mut model = Model { bench: Bench::new(), space, is_json, keys: BTreeMap::new() };
+        let (space, is_json) = (VectorSpace { dimensions, element, metric }, seed / 18 % 2 == 1);
+        let mut model = Model { bench: TestEngine::new(), space, is_json, keys: BTreeMap::new() };
         (0..100).for_each(|_| model.change(draws));
         let (on, path) = if is_json { ("JSON", "$.") } else { ("HASH", "") };
         let create = format!(
@@ -126,8 +129,8 @@ fn the_nearest_are_those_that_a_look_at_all_vectors_finds() {
     }
 }
 
-fn with_points() -> Bench {
-    let mut bench = Bench::new();
+fn with_points() -> TestEngine {
+    let mut bench = TestEngine::new();
     check(
         &mut bench,
         &[
@@ -180,7 +183,7 @@ fn text_and_vector_are_fused_by_their_ranks() {
 
 #[test]
 fn another_field_changes_without_a_write_to_text_or_vector() {
-    let mut bench = Bench::new();
+    let mut bench = TestEngine::new();
     run(
         &mut bench,
         "FT.CREATE~i~SCHEMA~n~NUMERIC~w~TEXT~v~VECTOR~FLAT~6~TYPE~UINT8~DIM~4000~DISTANCE_METRIC~L2",
@@ -189,7 +192,7 @@ fn another_field_changes_without_a_write_to_text_or_vector() {
     run(&mut bench, &format!("HSET~a~n~1~w~{}~v~{}", text.join(" "), "x".repeat(4000)));
     // A snapshot retains the old copy of every rewritten block.
     run(&mut bench, "CAIRN.SNAPSHOT~CREATE~before");
-    let taken = |bench: &Bench| {
+    let taken = |bench: &TestEngine| {
         let usage = bench.engine.store().usage();
         usage.live_bytes + usage.dead_bytes + usage.kept_bytes
     };

@@ -5,7 +5,7 @@ use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 
 use super::{check, found};
-use crate::commands::test::Bench;
+use crate::commands::test::TestEngine;
 use crate::index::catalogue;
 
 const TEXTS: [&str; 7] = [
@@ -18,12 +18,12 @@ const TEXTS: [&str; 7] = [
     "plain",
 ];
 
-fn create(mut bench: Bench) -> Bench {
+fn create(mut bench: TestEngine) -> TestEngine {
     check(&mut bench, &[("FT.CREATE~i~LANGUAGE~russian~SCHEMA~t~TEXT", "+OK")]);
     bench
 }
 
-fn fill(bench: &mut Bench) {
+fn fill(bench: &mut TestEngine) {
     for (key, text) in TEXTS.iter().enumerate() {
         check(bench, &[(&format!("HSET~{key}~t~{text}"), ":1")]);
     }
@@ -31,7 +31,7 @@ fn fill(bench: &mut Bench) {
 
 #[test]
 fn queries_phrases_and_highlights_split_text_as_the_index_does() {
-    let mut bench = create(Bench::new());
+    let mut bench = create(TestEngine::new());
     fill(&mut bench);
     for (query, wanted) in [
         ("tea", "0"),
@@ -69,11 +69,11 @@ fn queries_phrases_and_highlights_split_text_as_the_index_does() {
 
 #[test]
 fn an_older_index_keeps_its_words_here_and_in_another_shard() {
-    let (mut here, mut there) = (create(Bench::before_the_switch()), Bench::new());
-    here.engine.store_mut().begin_fourth_engine();
+    let (mut here, mut there) = (create(TestEngine::before_upgrade()), TestEngine::new());
+    here.engine.store_mut().enable_engine_v4();
     check(&mut here, &[("FT.ALTER~i~SCHEMA~ADD~u~TEXT", "+OK")]);
     let kept = catalogue::definition(&here.engine.store().view(), here.db, b"i").unwrap();
-    let words = catalogue::recreation(b"i", &kept);
+    let words = catalogue::recreate_args(b"i", &kept);
     there.internal(|out| encode_op(out, CommandId::FtCreate, 0, Argv::from(&words[..])));
     for bench in [&mut here, &mut there] {
         fill(bench);

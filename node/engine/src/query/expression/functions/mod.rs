@@ -1,8 +1,8 @@
 //! The functions of expressions.
 
+mod geo;
 mod numbers;
-mod places;
-mod texts;
+mod strings;
 mod times;
 
 use std::ops::RangeInclusive;
@@ -33,7 +33,7 @@ pub(super) struct Cost {
 
 impl Function {
     /// Sets the cost. Required for functions that build or scan a string or list.
-    const fn costing(mut self, cost: fn(&[&Value]) -> Cost) -> Function {
+    const fn with_cost(mut self, cost: fn(&[&Value]) -> Cost) -> Function {
         self.cost = cost;
         self
     }
@@ -48,7 +48,7 @@ const fn function(
 }
 
 static FUNCTIONS: [Function; 33] = [
-    function("exists", 1..=1, |values| Value::truth(*values[0] != Value::Null)),
+    function("exists", 1..=1, |values| Value::from_bool(*values[0] != Value::Null)),
     function("abs", 1..=1, |values| numbers::of_one(values, f64::abs)),
     function("ceil", 1..=1, |values| numbers::of_one(values, f64::ceil)),
     function("floor", 1..=1, |values| numbers::of_one(values, f64::floor)),
@@ -61,17 +61,17 @@ static FUNCTIONS: [Function; 33] = [
     function("max", 1..=usize::MAX, |values| numbers::best(values, f64::max)),
     function("to_number", 1..=1, |values| values[0].number().map_or(Value::Null, Value::Number)),
     function("to_str", 1..=1, |values| Value::Text(values[0].print()))
-        .costing(texts::cost_of_printing),
-    function("lower", 1..=1, texts::lower).costing(texts::cost_of_case),
-    function("upper", 1..=1, texts::upper).costing(texts::cost_of_case),
-    function("strlen", 1..=1, texts::strlen),
-    function("substr", 3..=3, texts::substr).costing(texts::cost_of_substr),
-    function("startswith", 2..=2, texts::startswith),
-    function("contains", 2..=2, texts::contains).costing(texts::cost_of_contains),
-    function("format", 1..=usize::MAX, texts::format).costing(texts::cost_of_printing),
-    function("split", 1..=3, texts::split).costing(texts::cost_of_split),
-    function("timefmt", 1..=2, times::timefmt).costing(times::cost_of_timefmt),
-    function("parsetime", 2..=2, times::parsetime).costing(times::cost_of_parsetime),
+        .with_cost(strings::cost_of_printing),
+    function("lower", 1..=1, strings::lower).with_cost(strings::cost_of_case),
+    function("upper", 1..=1, strings::upper).with_cost(strings::cost_of_case),
+    function("strlen", 1..=1, strings::strlen),
+    function("substr", 3..=3, strings::substr).with_cost(strings::cost_of_substr),
+    function("startswith", 2..=2, strings::startswith),
+    function("contains", 2..=2, strings::contains).with_cost(strings::cost_of_contains),
+    function("format", 1..=usize::MAX, strings::format).with_cost(strings::cost_of_printing),
+    function("split", 1..=3, strings::split).with_cost(strings::cost_of_split),
+    function("timefmt", 1..=2, times::timefmt).with_cost(times::cost_of_timefmt),
+    function("parsetime", 2..=2, times::parsetime).with_cost(times::cost_of_parsetime),
     function("minute", 1..=1, |values| times::of_moment(values, |moment| moment.round(60))),
     function("hour", 1..=1, |values| times::of_moment(values, |moment| moment.round(3600))),
     function("day", 1..=1, |values| times::of_moment(values, |moment| moment.round(86_400))),
@@ -81,7 +81,7 @@ static FUNCTIONS: [Function; 33] = [
     function("dayofyear", 1..=1, |values| times::of_moment(values, |moment| moment.yearday())),
     function("monthofyear", 1..=1, |values| times::of_moment(values, |moment| moment.month - 1)),
     function("year", 1..=1, |values| times::of_moment(values, |moment| moment.year)),
-    function("geodistance", 2..=4, places::distance),
+    function("geodistance", 2..=4, geo::distance),
 ];
 
 /// Builds a call from a lowercase function name, checking its arity.

@@ -4,7 +4,7 @@ use super::super::Dialect::{One, Two};
 use super::*;
 
 #[test]
-fn signs_and_words_bind_as_the_dialect_says() {
+fn precedence_depends_on_dialect() {
     let rows = [
         ("(one two)", "INTERSECT { 1one 1two }", "INTERSECT { 1one 1two }"),
         (
@@ -139,7 +139,7 @@ fn words_and_patterns() {
 }
 
 #[test]
-fn tags_are_taken_as_they_stand() {
+fn tags_are_literal() {
     let rows = [
         ("@tag:{ Hello World | b }", "TAG:@tag { hello world b }"),
         ("@Case:{A\\ b}", "TAG:@Case { A b }"),
@@ -163,7 +163,7 @@ fn tags_are_taken_as_they_stand() {
 }
 
 #[test]
-fn numbers_places_and_vectors() {
+fn numeric_geo_and_vector_clauses() {
     let rows = [
         ("@n:[(1 +inf]", "NUMERIC {1.000000 < @n <= inf}"),
         ("@n:[-INF (-2.5]", "NUMERIC {-inf <= @n < -2.500000}"),
@@ -258,9 +258,9 @@ fn from_dialect_2_on_a_field_must_exist_and_have_the_type() {
 
 #[test]
 fn a_command_limits_the_fields_and_the_stems() {
-    let (fields, analysis, params) = (Fields::usual(), Analysis::default(), BTreeMap::new());
+    let (fields, analysis, params) = (Fields::sample(), Analysis::default(), BTreeMap::new());
     let in_fields = [b"t".to_vec(), b"plain".to_vec()];
-    let request = Request {
+    let request = ParseOptions {
         dialect: Two,
         schema: &fields,
         analysis: &analysis,

@@ -1,7 +1,7 @@
 //! Queries as client libraries send them: LangGraph's checkpointer and store, redisvl, LangChain.
 
 use super::super::Dialect::{One, Two};
-use super::super::ast::{Bound, Kind, Node, TagValue};
+use super::super::ast::{Bound, Node, NodeKind, TagValue};
 use super::*;
 
 /// Reads a query to an index with the fields that the libraries define.
@@ -13,7 +13,7 @@ fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
         ("step age", FieldKind::Numeric),
         ("loc", FieldKind::Geo),
     ];
-    let fields = kinds.iter().fold(Fields::usual(), |fields, (names, kind)| {
+    let fields = kinds.iter().fold(Fields::sample(), |fields, (names, kind)| {
         names.split(' ').fold(fields, |fields, name| fields.with(name, *kind))
     });
     read_with(&fields, dialect, text)
@@ -21,16 +21,16 @@ fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
 
 fn tag(field: &str, value: &str) -> Node {
     let values = vec![TagValue::Exact(value.into())];
-    Node::new(Kind::Tags { field: field.into(), values })
+    Node::new(NodeKind::Tags { field: field.into(), values })
 }
 
 #[test]
 fn filters_have_the_tree_that_their_writers_expect() {
     let filter = read(Two, "((@thread_id:{t1} @source:{loop}) @step:[0 0])").unwrap().root;
     let zero = Bound { value: 0.0, inclusive: true };
-    let step = Node::new(Kind::Range { field: b"step".to_vec(), min: zero, max: zero });
-    let both = Node::new(Kind::And(vec![tag("thread_id", "t1"), tag("source", "loop")]));
-    assert_eq!(filter.kind, Kind::And(vec![both, step]));
+    let step = Node::new(NodeKind::Range { field: b"step".to_vec(), min: zero, max: zero });
+    let both = Node::new(NodeKind::And(vec![tag("thread_id", "t1"), tag("source", "loop")]));
+    assert_eq!(filter.kind, NodeKind::And(vec![both, step]));
 
     // `AND` and `a` are stop words, so only the tag remains.
     let history = read(Two, "@content:(a) AND @session_id:{s}").unwrap().root;
@@ -38,8 +38,11 @@ fn filters_have_the_tree_that_their_writers_expect() {
 
     // Without DIALECT: the store's namespaces have their dots escaped, in documents as well.
     for query in [r"@t:user\.1 @key:{k1}", r#"(@t:("user\.1") @key:{k1})"#] {
-        let Kind::And(parts) = read(One, query).unwrap().root.kind else { panic!("{query}") };
-        assert!(matches!(&parts[0].kind, Kind::Word { word, .. } if word == b"user.1"), "{query}");
+        let NodeKind::And(parts) = read(One, query).unwrap().root.kind else { panic!("{query}") };
+        assert!(
+            matches!(&parts[0].kind, NodeKind::Word { word, .. } if word == b"user.1"),
+            "{query}"
+        );
         assert_eq!(parts[1], tag("key", "k1"));
     }
 }
@@ -71,7 +74,7 @@ fn all_queries_of_the_libraries_are_understood() {
         assert!(read(dialect, query).is_ok(), "{query}: {:?}", read(dialect, query));
     }
     let query = read(Two, "@prefix:user*=>[KNN 5 @v $vector AS vector_distance]").unwrap();
-    assert_eq!(query.root.kind, Kind::Prefix(b"user".to_vec()));
+    assert_eq!(query.root.kind, NodeKind::Prefix(b"user".to_vec()));
     let knn = query.knn.unwrap();
     assert_eq!(
         (knn.k, knn.blob, knn.distance_as),

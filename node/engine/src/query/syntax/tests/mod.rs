@@ -1,16 +1,16 @@
 //! Tests of the query language as a whole.
 
 mod dialects;
+mod errors;
 mod libraries;
 mod recorded;
-mod refused;
 
 use std::collections::BTreeMap;
 
 use super::ast::Query;
 use super::explain::explain;
 use super::schema::{Field, FieldKind, Schema};
-use super::{Dialect, Request, parse};
+use super::{Dialect, ParseOptions, parse};
 use crate::query::text::tags::TagRules;
 use crate::query::text::terms::Analysis;
 
@@ -38,7 +38,7 @@ impl Fields {
     /// The default test schema: `t` and `body` are text, `plain` is unstemmed text, and `tag`, `n`,
     /// `g` and `v` are tag, numeric, geo and vector fields. `full` and `all` index empty and
     /// missing values.
-    fn usual() -> Self {
+    fn sample() -> Self {
         let tags =
             |case_sensitive| FieldKind::Tag(TagRules { separator: Some(b','), case_sensitive });
         let mut fields = Self::default()
@@ -63,7 +63,7 @@ impl Fields {
 /// Parses a query against the default schema, with the parameters `vector`, `r`, `k`, `word`, `id`
 /// and `km`.
 fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
-    read_with(&Fields::usual(), dialect, text)
+    read_with(&Fields::sample(), dialect, text)
 }
 
 /// Parses a query against the given schema.
@@ -77,7 +77,7 @@ fn read_with(fields: &Fields, dialect: Dialect, text: &str) -> Result<Query, Str
         ("km", "km"),
     ];
     let params = params.map(|(name, value)| (name.into(), value.into())).into();
-    let request = Request {
+    let request = ParseOptions {
         dialect,
         schema: fields,
         analysis: &Analysis::default(),

@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use super::super::ast::{Kind, Node, TagValue};
+use super::super::ast::{Node, NodeKind, TagValue};
 use super::*;
 use crate::query::text::fuzzy::Fuzzy;
 use crate::query::text::terms::{STEM_MARK, Terms, stem_term};
@@ -112,27 +112,27 @@ fn matches(node: &Node, document: &Document, fields: &Fields) -> bool {
         words.any(|word| word[0] != STEM_MARK && fits(&word))
     };
     match &node.kind {
-        Kind::All => true,
-        Kind::Nothing => false,
-        Kind::Word { word, stem } => texts().any(|terms| {
+        NodeKind::All => true,
+        NodeKind::Nothing => false,
+        NodeKind::Word { word, stem } => texts().any(|terms| {
             let has = |term: &[u8]| terms.positions().contains_key(term);
             has(word) || stem.as_ref().is_some_and(|stem| has(&stem_term(stem)) || has(stem))
         }),
-        Kind::Prefix(text) => any_word(&mut |word| word.starts_with(text)),
-        Kind::Suffix(text) => any_word(&mut |word| word.ends_with(text)),
-        Kind::Infix(text) => {
+        NodeKind::Prefix(text) => any_word(&mut |word| word.starts_with(text)),
+        NodeKind::Suffix(text) => any_word(&mut |word| word.ends_with(text)),
+        NodeKind::Infix(text) => {
             any_word(&mut |word| word.windows(text.len()).any(|part| part == text))
         }
-        Kind::Wildcard(pattern) => any_word(&mut |word| Pattern::new(pattern).matches(word)),
-        Kind::Fuzzy { word, distance } => {
+        NodeKind::Wildcard(pattern) => any_word(&mut |word| Pattern::new(pattern).matches(word)),
+        NodeKind::Fuzzy { word, distance } => {
             let mut fuzzy = Fuzzy::new(word, *distance);
             any_word(&mut |other| fuzzy.matches(other))
         }
-        Kind::And(parts) => parts.iter().all(|part| matches(part, document, fields)),
-        Kind::Or(parts) => parts.iter().any(|part| matches(part, document, fields)),
-        Kind::Not(part) => !matches(part, document, fields),
-        Kind::Optional(_) => true,
-        Kind::Tags { field, values } => {
+        NodeKind::And(parts) => parts.iter().all(|part| matches(part, document, fields)),
+        NodeKind::Or(parts) => parts.iter().any(|part| matches(part, document, fields)),
+        NodeKind::Not(part) => !matches(part, document, fields),
+        NodeKind::Optional(_) => true,
+        NodeKind::Tags { field, values } => {
             let Some(FieldKind::Tag(rules)) = fields.field(field).map(|field| field.kind) else {
                 return false;
             };
@@ -145,7 +145,7 @@ fn matches(node: &Node, document: &Document, fields: &Fields) -> bool {
                 })
             })
         }
-        Kind::Range { field, min, max } => {
+        NodeKind::Range { field, min, max } => {
             let number: Option<f64> = document.values.get(field).and_then(|text| text.parse().ok());
             let above = |number: f64| number > min.value || (min.inclusive && number == min.value);
             let below = |number: f64| number < max.value || (max.inclusive && number == max.value);
@@ -174,7 +174,7 @@ fn queries_find_what_redisearch_found() {
             Some(at) => [(text(&words[at + 2]), text(&words[at + 3]))].into(),
             None => BTreeMap::new(),
         };
-        let request = Request {
+        let request = ParseOptions {
             dialect: Dialect::Two,
             schema: &data.fields,
             analysis: &Analysis::default(),

@@ -5,16 +5,16 @@ use std::cmp::Ordering;
 use regex_lite::{Regex, RegexBuilder};
 
 use super::super::document::Document;
-use super::super::form::Kind;
+use super::super::form::JsonType;
 use super::super::node::Node;
-use super::Step;
-use super::find::{Work, matches};
+use super::PathStep;
+use super::find::{PathBudget, matches};
 use crate::base::failure::Outcome;
 
 /// Maximum size of a compiled regex. Matching time grows with it.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 /// Cost of compiling a regex, in visited values.
-const COMPILING_LOOKS: usize = 500;
+const COMPILE_COST: usize = 500;
 
 #[derive(Clone, Debug)]
 pub(super) enum Filter {
@@ -32,9 +32,9 @@ pub(super) enum Term {
     /// A value in its binary form.
     Value(Vec<u8>),
     /// Steps from `@`.
-    Current(Vec<Step>),
+    Current(Vec<PathStep>),
     /// Steps from `$`.
-    Root(Vec<Step>),
+    Root(Vec<PathStep>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +64,8 @@ impl Pattern {
         Some(Pattern { regex: builder.ok()?, states })
     }
 
-    fn is_in(&self, node: &Node<'_>, work: &mut Work) -> Outcome<bool> {
-        if node.kind() != Kind::String {
+    fn is_match(&self, node: &Node<'_>, work: &mut PathBudget) -> Outcome<bool> {
+        if node.kind() != JsonType::String {
             return Ok(false);
         }
         work.spend(1 + node.range().len().saturating_mul(1 + self.states / 8))?;
@@ -79,7 +79,7 @@ impl Filter {
         &self,
         current: Node<'_>,
         root: Node<'_>,
-        work: &mut Work,
+        work: &mut PathBudget,
     ) -> Outcome<bool> {
         work.spend(1)?;
         match self {
@@ -96,7 +96,7 @@ impl Filter {
             Filter::Exists(term) => term.with(current, root, work, |_, _| Ok(true)),
             Filter::Matches(_, None) => Ok(false),
             Filter::Matches(term, Some(pattern)) => {
-                term.with(current, root, work, |node, work| pattern.is_in(node, work))
+                term.with(current, root, work, |node, work| pattern.is_match(node, work))
             }
             Filter::Compare(left, comparison, right) => {
                 left.with(current, root, work, |left, work| {
@@ -116,8 +116,8 @@ impl Term {
         &self,
         current: Node<'_>,
         root: Node<'_>,
-        work: &mut Work,
-        test: impl FnOnce(&Node<'_>, &mut Work) -> Outcome<bool>,
+        work: &mut PathBudget,
+        test: impl FnOnce(&Node<'_>, &mut PathBudget) -> Outcome<bool>,
     ) -> Outcome<bool> {
         let found = match self {
             Term::Value(bytes) => return test(&Document::of(bytes).root()?, work),
@@ -132,7 +132,7 @@ impl Term {
 }
 
 impl Comparison {
-    fn holds(self, left: &Node<'_>, right: &Node<'_>, work: &mut Work) -> Outcome<bool> {
+    fn holds(self, left: &Node<'_>, right: &Node<'_>, work: &mut PathBudget) -> Outcome<bool> {
         if left.kind() == right.kind() {
             work.spend_on(left)?;
             work.spend_on(right)?;
@@ -140,9 +140,9 @@ impl Comparison {
         let wanted = match self {
             Comparison::Equal => return Ok(left.equals(right)?),
             Comparison::Matches => {
-                work.spend(COMPILING_LOOKS + right.range().len())?;
+                work.spend(COMPILE_COST + right.range().len())?;
                 let pattern = right.string()?.and_then(|text| Pattern::new(&text));
-                return pattern.map_or(Ok(false), |pattern| pattern.is_in(left, work));
+                return pattern.map_or(Ok(false), |pattern| pattern.is_match(left, work));
             }
             Comparison::Less => Ordering::is_lt,
             Comparison::LessOrEqual => Ordering::is_le,
@@ -156,9 +156,9 @@ impl Comparison {
 /// None for values that have no order between them.
 fn order(left: &Node<'_>, right: &Node<'_>) -> Outcome<Option<Ordering>> {
     Ok(match (left.kind(), right.kind()) {
-        (Kind::String, Kind::String) => Some(left.string()?.cmp(&right.string()?)),
-        (Kind::Boolean, Kind::Boolean) => Some(left.as_bool().cmp(&right.as_bool())),
-        (Kind::Null, Kind::Null) => Some(Ordering::Equal),
+        (JsonType::String, JsonType::String) => Some(left.string()?.cmp(&right.string()?)),
+        (JsonType::Boolean, JsonType::Boolean) => Some(left.as_bool().cmp(&right.as_bool())),
+        (JsonType::Null, JsonType::Null) => Some(Ordering::Equal),
         _ => left.number().zip(right.number()).and_then(|(left, right)| left.compare(right)),
     })
 }

@@ -1,36 +1,36 @@
 //! Path evaluation. Each step maps one list of values to the next, so long paths do not recurse.
 
-use super::super::form::Kind;
+use super::super::form::JsonType;
 use super::super::node::Node;
-use super::Step;
+use super::PathStep;
 use crate::base::failure::{Failure, Outcome};
 
 /// Maximum number of matches after any step.
 const MATCHES_MAX: usize = 1 << 21;
 /// Base budget of visited values.
-const LOOKS_MIN: u64 = 1 << 20;
+const VISITS_MIN: u64 = 1 << 20;
 /// Additional budget per byte of the document.
-const LOOKS_A_BYTE: u64 = 16;
+const VISITS_PER_BYTE: u64 = 16;
 /// Budget of a read that holds the shard's lock.
-const LOOKS_AT_ONCE: u64 = 4000;
+const VISITS_UNDER_LOCK: u64 = 4000;
 
 /// The remaining budget of visited values. It bounds paths such as `$..*..*..*`.
 #[derive(Debug)]
-pub(crate) struct Work {
+pub(crate) struct PathBudget {
     left: u64,
     /// Whether exhausting the budget defers the read instead of failing it.
     defers: bool,
 }
 
-impl Work {
+impl PathBudget {
     /// The bound for one command on a document. It is the same on every replica.
-    pub(crate) fn for_document(root: &Node<'_>) -> Work {
-        Work { left: LOOKS_MIN + LOOKS_A_BYTE * root.range().len() as u64, defers: false }
+    pub(crate) fn for_document(root: &Node<'_>) -> PathBudget {
+        PathBudget { left: VISITS_MIN + VISITS_PER_BYTE * root.range().len() as u64, defers: false }
     }
 
     /// The bound for a reader that holds the shard's lock.
-    pub(crate) fn under_lock() -> Work {
-        Work { left: LOOKS_AT_ONCE, defers: true }
+    pub(crate) fn under_lock() -> PathBudget {
+        PathBudget { left: VISITS_UNDER_LOCK, defers: true }
     }
 
     pub(crate) fn left(&self) -> u64 {
@@ -53,16 +53,16 @@ impl Work {
     /// Charges for reading a whole value. String bytes are cheaper than container bytes, each of
     /// which may be a value.
     pub(crate) fn spend_on(&mut self, node: &Node<'_>) -> Outcome {
-        let bytes_a_look = if node.kind() == Kind::String { 64 } else { 8 };
+        let bytes_a_look = if node.kind() == JsonType::String { 64 } else { 8 };
         self.spend(1 + node.range().len() / bytes_a_look)
     }
 }
 
 pub(super) fn matches<'d>(
-    steps: &[Step],
+    steps: &[PathStep],
     start: Node<'d>,
     root: Node<'d>,
-    work: &mut Work,
+    work: &mut PathBudget,
 ) -> Outcome<Vec<Node<'d>>> {
     let (mut nodes, mut search) = (vec![start], Search { root, work, found: Vec::new() });
     for step in steps {
@@ -79,29 +79,29 @@ pub(super) fn matches<'d>(
 
 struct Search<'d, 'w> {
     root: Node<'d>,
-    work: &'w mut Work,
+    work: &'w mut PathBudget,
     found: Vec<Node<'d>>,
 }
 
 impl<'d> Search<'d, '_> {
-    fn follow(&mut self, step: &Step, node: Node<'d>) -> Outcome {
+    fn follow(&mut self, step: &PathStep, node: Node<'d>) -> Outcome {
         self.work.spend(1)?;
         match (step, node.kind()) {
-            (Step::Names(names), Kind::Object) => {
+            (PathStep::Names(names), JsonType::Object) => {
                 names.iter().try_for_each(|name| self.member(&node, name))
             }
-            (Step::Indices(indices), Kind::Array) => indices.iter().try_for_each(|index| {
+            (PathStep::Indices(indices), JsonType::Array) => indices.iter().try_for_each(|index| {
                 let index = clamped(*index, node.len());
                 self.elements(&node, index, node.len().min(index + 1), 1)
             }),
-            (&Step::Slice { start, end, step }, Kind::Array) => {
+            (&PathStep::Slice { start, end, step }, JsonType::Array) => {
                 let start = start.map_or(0, |start| clamped(start, node.len()));
                 let end = end.map_or(node.len(), |end| clamped(end, node.len()));
                 self.elements(&node, start, end, step)
             }
-            (Step::Children, _) => self.elements(&node, 0, node.len(), 1),
-            (Step::Descendants, _) => self.descendants(node),
-            (Step::Filter(filter), Kind::Array | Kind::Object) => {
+            (PathStep::Children, _) => self.elements(&node, 0, node.len(), 1),
+            (PathStep::Descendants, _) => self.descendants(node),
+            (PathStep::Filter(filter), JsonType::Array | JsonType::Object) => {
                 for child in node.children() {
                     let child = child?;
                     if filter.holds(child, self.root, self.work)? {

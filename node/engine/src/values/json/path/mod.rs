@@ -7,7 +7,7 @@ mod filter;
 mod find;
 mod parse;
 
-pub(crate) use find::Work;
+pub(crate) use find::PathBudget;
 pub(super) use find::clamped;
 
 use super::node::Node;
@@ -17,13 +17,13 @@ use filter::Filter;
 /// A path that was parsed.
 #[derive(Clone, Debug)]
 pub(crate) struct Path {
-    steps: Vec<Step>,
+    steps: Vec<PathStep>,
     is_legacy: bool,
 }
 
 /// One step of a path.
 #[derive(Clone, Debug)]
-enum Step {
+enum PathStep {
     /// The members with these escaped names.
     Names(Vec<Vec<u8>>),
     /// The elements with these indices; negative ones count from the end.
@@ -41,7 +41,7 @@ enum Step {
 }
 
 /// A step of a static path.
-pub(crate) enum Turn<'p> {
+pub(crate) enum StaticStep<'p> {
     /// An escaped member name.
     Name(&'p [u8]),
     Index(i64),
@@ -51,19 +51,19 @@ impl Path {
     /// Parses a path. A syntax error includes its position.
     #[inline]
     pub(crate) fn parse(text: &[u8]) -> Outcome<Path> {
-        let is_legacy = Path::spells_legacy(text);
+        let is_legacy = Path::is_legacy_text(text);
         let steps =
-            if Path::spells_root(text) { Vec::new() } else { parse::steps(text, is_legacy)? };
+            if Path::is_root_text(text) { Vec::new() } else { parse::steps(text, is_legacy)? };
         Ok(Path { steps, is_legacy })
     }
 
     /// Whether a text is one of the two usual paths for the whole document.
-    pub(crate) fn spells_root(text: &[u8]) -> bool {
+    pub(crate) fn is_root_text(text: &[u8]) -> bool {
         matches!(text, b"$" | b".")
     }
 
     /// Whether a text is taken for a legacy path.
-    pub(crate) fn spells_legacy(text: &[u8]) -> bool {
+    pub(crate) fn is_legacy_text(text: &[u8]) -> bool {
         !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
@@ -81,40 +81,43 @@ impl Path {
     }
 
     /// Returns whether the path is static: it has at most one match in any document.
-    pub(crate) fn is_single(&self) -> bool {
+    pub(crate) fn is_static(&self) -> bool {
         self.steps.iter().all(|step| match step {
-            Step::Names(names) => names.len() == 1,
-            Step::Indices(indices) => indices.len() == 1,
+            PathStep::Names(names) => names.len() == 1,
+            PathStep::Indices(indices) => indices.len() == 1,
             _ => false,
         })
     }
 
     /// Returns the parent's path and the last step, or `None` if the path is the root or not
-    /// [static](Self::is_single).
-    pub(crate) fn split_last(&self) -> Option<(Path, Turn<'_>)> {
-        let (_, before) = self.steps.split_last().filter(|_| self.is_single())?;
-        Some((Path { steps: before.to_vec(), is_legacy: self.is_legacy }, self.turn(before.len())?))
+    /// [static](Self::is_static).
+    pub(crate) fn split_last(&self) -> Option<(Path, StaticStep<'_>)> {
+        let (_, before) = self.steps.split_last().filter(|_| self.is_static())?;
+        Some((
+            Path { steps: before.to_vec(), is_legacy: self.is_legacy },
+            self.static_step(before.len())?,
+        ))
     }
 
-    /// Returns the step at index `before` of a [static](Self::is_single) path.
-    pub(super) fn turn(&self, before: usize) -> Option<Turn<'_>> {
+    /// Returns the step at index `before` of a [static](Self::is_static) path.
+    pub(super) fn static_step(&self, before: usize) -> Option<StaticStep<'_>> {
         match self.steps.get(before)? {
-            Step::Names(names) => Some(Turn::Name(&names[0])),
-            Step::Indices(indices) => Some(Turn::Index(indices[0])),
+            PathStep::Names(names) => Some(StaticStep::Name(&names[0])),
+            PathStep::Indices(indices) => Some(StaticStep::Index(indices[0])),
             _ => None,
         }
     }
 
     /// Returns the matches under `root`, including duplicates.
     pub(crate) fn find<'d>(&self, root: Node<'d>) -> Outcome<Vec<Node<'d>>> {
-        self.find_within(root, &mut Work::for_document(&root))
+        self.find_within(root, &mut PathBudget::for_document(&root))
     }
 
     /// Like `find`, with the caller's work budget.
     pub(crate) fn find_within<'d>(
         &self,
         root: Node<'d>,
-        work: &mut Work,
+        work: &mut PathBudget,
     ) -> Outcome<Vec<Node<'d>>> {
         find::matches(&self.steps, root, root, work)
     }

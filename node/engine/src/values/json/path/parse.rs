@@ -13,7 +13,7 @@
 use cairn_protocol::WireError;
 
 use super::super::{form, text};
-use super::Step;
+use super::PathStep;
 use super::filter::{Comparison, Filter, Pattern, Term};
 use crate::base::failure::{Failure, Outcome};
 
@@ -23,7 +23,7 @@ const NESTING_MAX: usize = 32;
 /// Maximum number of regexes in a path. They are compiled before the work budget applies.
 const PATTERNS_MAX: usize = 32;
 
-pub(super) fn steps(text: &[u8], is_legacy: bool) -> Outcome<Vec<Step>> {
+pub(super) fn steps(text: &[u8], is_legacy: bool) -> Outcome<Vec<PathStep>> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(Failure::reply("ERR a JSON path may have 65536 bytes at most"));
     }
@@ -36,7 +36,7 @@ pub(super) fn steps(text: &[u8], is_legacy: bool) -> Outcome<Vec<Step>> {
         steps.push(parser.after_dot()?);
     }
     parser.steps(&mut steps)?;
-    if parser.next().is_some() { Err(parser.wrong("'.' or '['")) } else { Ok(steps) }
+    if parser.next().is_some() { Err(parser.syntax_error("'.' or '['")) } else { Ok(steps) }
 }
 
 struct Parser<'t> {
@@ -68,7 +68,7 @@ impl<'t> Parser<'t> {
     }
 
     #[cold]
-    fn wrong(&self, expected: &str) -> Failure {
+    fn syntax_error(&self, expected: &str) -> Failure {
         let position = self.at + 1;
         WireError::Custom(format!(
             "ERR invalid JSON path: expected {expected} at position {position}"
@@ -76,10 +76,10 @@ impl<'t> Parser<'t> {
         .into()
     }
 
-    fn steps(&mut self, steps: &mut Vec<Step>) -> Outcome {
+    fn steps(&mut self, steps: &mut Vec<PathStep>) -> Outcome {
         loop {
             if self.takes("..") {
-                steps.push(Step::Descendants);
+                steps.push(PathStep::Descendants);
             } else if !self.takes(".") && self.next() != Some(b'[') {
                 return Ok(());
             }
@@ -87,28 +87,28 @@ impl<'t> Parser<'t> {
         }
     }
 
-    fn after_dot(&mut self) -> Outcome<Step> {
+    fn after_dot(&mut self) -> Outcome<PathStep> {
         if self.takes("*") {
-            return Ok(Step::Children);
+            return Ok(PathStep::Children);
         }
         if self.takes("[") {
             let step = self.bracket()?;
-            return if self.takes("]") { Ok(step) } else { Err(self.wrong("']'")) };
+            return if self.takes("]") { Ok(step) } else { Err(self.syntax_error("']'")) };
         }
         let name = self
             .take_while(|byte| byte.is_ascii_graphic() && !b".[]()*@?,'\"\\=<>!&|".contains(&byte));
         match name {
-            [] => Err(self.wrong("'*', a plain name, or any name as [\"name\"]")),
-            _ => Ok(Step::Names(vec![name.to_vec()])),
+            [] => Err(self.syntax_error("'*', a plain name, or any name as [\"name\"]")),
+            _ => Ok(PathStep::Names(vec![name.to_vec()])),
         }
     }
 
-    fn bracket(&mut self) -> Outcome<Step> {
+    fn bracket(&mut self) -> Outcome<PathStep> {
         if self.takes("*") {
-            return Ok(Step::Children);
+            return Ok(PathStep::Children);
         }
         if self.takes("?") {
-            return self.any().map(Step::Filter);
+            return self.any().map(PathStep::Filter);
         }
         if let Some(b'"' | b'\'') = self.next() {
             let mut names = Vec::new();
@@ -117,23 +117,23 @@ impl<'t> Parser<'t> {
                 text::escape(&self.string()?, &mut name);
                 names.push(name);
             }
-            return Ok(Step::Names(names));
+            return Ok(PathStep::Names(names));
         }
         let start = self.index();
         if self.takes(":") {
             let end = self.index();
             let step = if self.takes(":") { self.index() } else { None };
             return match usize::try_from(step.unwrap_or(1)) {
-                Ok(step @ 1..) => Ok(Step::Slice { start, end, step }),
-                _ => Err(self.wrong("a step above 0")),
+                Ok(step @ 1..) => Ok(PathStep::Slice { start, end, step }),
+                _ => Err(self.syntax_error("a step above 0")),
             };
         }
         let mut indices =
-            vec![start.ok_or_else(|| self.wrong("an index, a name in quotes, '*' or '?'"))?];
+            vec![start.ok_or_else(|| self.syntax_error("an index, a name in quotes, '*' or '?'"))?];
         while self.takes(",") {
-            indices.push(self.index().ok_or_else(|| self.wrong("an index"))?);
+            indices.push(self.index().ok_or_else(|| self.syntax_error("an index"))?);
         }
-        Ok(Step::Indices(indices))
+        Ok(PathStep::Indices(indices))
     }
 
     /// Parses an index, saturating on overflow.
@@ -152,17 +152,21 @@ impl<'t> Parser<'t> {
 
     /// Parses a quoted string. Only quotes and backslashes can be escaped.
     fn string(&mut self) -> Outcome<Vec<u8>> {
-        let Some(quote @ (b'"' | b'\'')) = self.next() else { return Err(self.wrong("a quote")) };
+        let Some(quote @ (b'"' | b'\'')) = self.next() else {
+            return Err(self.syntax_error("a quote"));
+        };
         self.at += 1;
         let mut string = Vec::new();
         loop {
             match self.text[self.at..] {
-                [] => return Err(self.wrong("a closing quote")),
+                [] => return Err(self.syntax_error("a closing quote")),
                 [b'\\', byte @ (b'\\' | b'"' | b'\''), ..] => {
                     string.push(byte);
                     self.at += 1;
                 }
-                [b'\\', ..] => return Err(self.wrong("a quote or a backslash behind a backslash")),
+                [b'\\', ..] => {
+                    return Err(self.syntax_error("a quote or a backslash behind a backslash"));
+                }
                 [byte, ..] if byte == quote => break,
                 [byte, ..] => string.push(byte),
             }
@@ -202,7 +206,7 @@ impl<'t> Parser<'t> {
         use Comparison::*;
         if self.takes("(") {
             let filter = self.any()?;
-            return if self.takes(")") { Ok(filter) } else { Err(self.wrong("')'")) };
+            return if self.takes(")") { Ok(filter) } else { Err(self.syntax_error("')'")) };
         }
         let left = self.term()?;
         if self.takes("!=") {
@@ -251,7 +255,7 @@ impl<'t> Parser<'t> {
                 let value = super::super::parse(&word.to_ascii_lowercase(), None);
                 value.map(|value| Term::Value(value.bytes)).map_err(|_| {
                     self.at = start;
-                    self.wrong("'@', '$', a string, a number, true, false or null")
+                    self.syntax_error("'@', '$', a string, a number, true, false or null")
                 })
             }
         }

@@ -17,11 +17,11 @@
 
 use cairn_protocol::number::parse_u64;
 
-use super::modules::{self, Data, Module};
+use super::modules::{self, AuxData, ModuleId};
 use super::skip::{skip_module, skip_value};
 use super::strings::{byte, bytes};
 use super::templates::{self, Templates};
-use super::{Crc64, Refused, Source, array, newer, payload, read_length, read_string, write};
+use super::{Crc64, RdbError, Source, array, newer, payload, read_length, read_string, write};
 
 #[cfg(test)]
 mod tests;
@@ -38,7 +38,7 @@ const DATABASE_NUMBER: &[u8] = b"cairn-db-number";
 /// libraries.
 const TENANT_LIBRARY: &[u8] = b"cairn-library";
 /// First RDB version with a checksum.
-const SUMMED_SINCE: u32 = 5;
+const CHECKSUM_VERSION: u32 = 5;
 
 /// All RDB value types are below this.
 const FIRST_OPCODE: u8 = 240;
@@ -46,14 +46,14 @@ const TEMPLATE: u8 = 242;
 const SLOT: u8 = 244;
 /// Opcode of a function library.
 pub const LIBRARY: u8 = 245;
-const EARLY_LIBRARY: u8 = 246;
+const LIBRARY_PRE_GA: u8 = 246;
 const MODULE_DATA: u8 = 247;
 const IDLE: u8 = 248;
-const USES: u8 = 249;
-const ABOUT: u8 = 250;
-const SIZES: u8 = 251;
-const DEADLINE_MS: u8 = 252;
-const DEADLINE_SECONDS: u8 = 253;
+const FREQ: u8 = 249;
+const AUX: u8 = 250;
+const RESIZE_DB: u8 = 251;
+const EXPIRE_TIME_MS: u8 = 252;
+const EXPIRE_TIME_SECONDS: u8 = 253;
 const DATABASE: u8 = 254;
 const END: u8 = 255;
 
@@ -134,7 +134,7 @@ impl std::fmt::Display for FileError {
 }
 
 /// A source that counts and checksums the bytes read, and can capture them.
-struct Tap<S> {
+struct TeeSource<S> {
     source: S,
     at: u64,
     sum: Crc64,
@@ -144,7 +144,7 @@ struct Tap<S> {
     kept: Option<(Vec<u8>, u64)>,
 }
 
-impl<S: Source> Source for Tap<S> {
+impl<S: Source> Source for TeeSource<S> {
     fn take(&mut self, len: u64) -> Option<&[u8]> {
         let Some(bytes) = self.source.take(len) else {
             self.has_ended = true;
@@ -166,7 +166,7 @@ impl<S: Source> Source for Tap<S> {
 
 /// Reads an RDB file in a single sequential pass.
 pub struct FileReader<S> {
-    source: Tap<S>,
+    source: TeeSource<S>,
     version: u32,
     /// Whether the file uses Valkey's type numbering.
     is_valkey: bool,
@@ -184,7 +184,7 @@ impl<S: Source> FileReader<S> {
     /// [`FileError`] if this is not an RDB file or its version is unsupported.
     pub fn open(source: S) -> Result<FileReader<S>, FileError> {
         let (sum, kept) = (Crc64::default(), None);
-        let mut source = Tap { source, at: 0, sum, is_summed: true, has_ended: false, kept };
+        let mut source = TeeSource { source, at: 0, sum, is_summed: true, has_ended: false, kept };
         let head = source.take(9).map(<[u8]>::to_vec);
         let refused = |what: String, is_cut| Err(FileError { what, at: 0, is_cut });
         let Some(head) = head else {
@@ -230,7 +230,7 @@ impl<S: Source> FileReader<S> {
     }
 
     /// Bytes read so far.
-    pub fn at(&self) -> u64 {
+    pub fn offset(&self) -> u64 {
         self.source.at
     }
 
@@ -262,8 +262,10 @@ impl<S: Source> FileReader<S> {
             let has_ended = self.source.has_ended;
             let what = match wrong {
                 _ if has_ended => "it ends before its end mark: it was cut short".to_owned(),
-                Wrong::Said(what) => what,
-                Wrong::Malformed => "what stands there makes no sense: it is damaged".to_owned(),
+                ItemError::Said(what) => what,
+                ItemError::Malformed => {
+                    "what stands there makes no sense: it is damaged".to_owned()
+                }
             };
             FileError {
                 what,
@@ -273,25 +275,25 @@ impl<S: Source> FileReader<S> {
         })
     }
 
-    fn read_item(&mut self, scratch: &mut Vec<u8>) -> Result<Option<Item>, Wrong> {
+    fn read_item(&mut self, scratch: &mut Vec<u8>) -> Result<Option<Item>, ItemError> {
         let (mut deadline_ms, mut own_db, source) = (None, None, &mut self.source);
         loop {
             match byte(source)? {
                 END => return self.read_end().map(|()| None),
                 DATABASE => self.db = own_db.take().unwrap_or(read_length(source)?),
-                SIZES => {
+                RESIZE_DB => {
                     let keys = read_length(source)?;
                     read_length(source)?;
                     return Ok(Some(Item::Sizes { keys }));
                 }
-                ABOUT => {
+                AUX => {
                     let field = read_string(source, scratch)?;
                     let (is_script, is_name) = (*field == *SCRIPT, *field == *DATABASE_NAME);
                     let (is_number, is_library) =
                         (*field == *DATABASE_NUMBER, *field == *TENANT_LIBRARY);
                     let value = read_string(source, scratch)?;
                     if is_number {
-                        own_db = Some(parse_u64(value).ok_or(Wrong::Malformed)?);
+                        own_db = Some(parse_u64(value).ok_or(ItemError::Malformed)?);
                     }
                     if is_library {
                         return Ok(Some(Item::Library(value.to_vec())));
@@ -306,7 +308,7 @@ impl<S: Source> FileReader<S> {
                 TEMPLATE if !self.is_valkey => self.templates.add(source)?,
                 modules::KEY_DATA if !self.is_valkey => modules::skip_key_data(source)?,
                 opcode @ FIRST_OPCODE..SLOT => {
-                    return Err(Wrong::Said(format!(
+                    return Err(ItemError::Said(format!(
                         "something that only newer servers write, of kind {opcode}"
                     )));
                 }
@@ -315,36 +317,36 @@ impl<S: Source> FileReader<S> {
                     let code = read_string(source, scratch)?.to_vec();
                     return Ok(Some(Item::Library(code)));
                 }
-                EARLY_LIBRARY => {
+                LIBRARY_PRE_GA => {
                     let what = "a library of functions as only a candidate of Redis 7.0 wrote it";
-                    return Err(Wrong::Said(what.to_owned()));
+                    return Err(ItemError::Said(what.to_owned()));
                 }
                 MODULE_DATA => {
-                    let module = Module::read(source)?;
+                    let module = ModuleId::read(source)?;
                     // Skip `when_opcode` and `when`.
                     read_length(source)?;
                     read_length(source)?;
                     match module.read_data(source)? {
-                        Data::Nothing => {}
-                        Data::Indexes(names) => return Ok(Some(Item::Indexes(names))),
-                        Data::Other => return Ok(Some(Item::ModuleData(module.name))),
+                        AuxData::Nothing => {}
+                        AuxData::Indexes(names) => return Ok(Some(Item::Indexes(names))),
+                        AuxData::Other => return Ok(Some(Item::ModuleData(module.name))),
                     }
                 }
                 // LRU and LFU data is not imported.
                 IDLE => drop(read_length(source)?),
-                USES => drop(byte(source)?),
-                DEADLINE_MS => {
+                FREQ => drop(byte(source)?),
+                EXPIRE_TIME_MS => {
                     let ms = i64::from_le_bytes(array(&mut bytes(source, 8)?)?);
                     deadline_ms = Some(u64::try_from(ms).unwrap_or(0));
                 }
-                DEADLINE_SECONDS => {
+                EXPIRE_TIME_SECONDS => {
                     let seconds = i32::from_le_bytes(array(&mut bytes(source, 4)?)?);
                     deadline_ms = Some(u64::try_from(seconds).unwrap_or(0) * 1000);
                 }
                 kind => {
                     let name = read_string(source, scratch)?.to_vec();
                     let value = match templates::is_kind(kind) && !self.is_valkey {
-                        true => sealed(self.templates.read_hash(kind, source)?),
+                        true => seal_value(self.templates.read_hash(kind, source)?),
                         false => read_file_value((kind, self.is_valkey), source, &name, scratch)?,
                     };
                     return Ok(Some(Item::Key(FileKey { db: self.db, name, deadline_ms, value })));
@@ -353,13 +355,13 @@ impl<S: Source> FileReader<S> {
         }
     }
 
-    fn read_end(&mut self) -> Result<(), Wrong> {
+    fn read_end(&mut self) -> Result<(), ItemError> {
         let sum = self.source.sum.value();
-        if self.version >= SUMMED_SINCE {
+        if self.version >= CHECKSUM_VERSION {
             let told = u64::from_le_bytes(array(&mut bytes(&mut self.source, 8)?)?);
             if told != 0 && told != sum {
                 let what = "its checksum does not fit: something before it is damaged";
-                return Err(Wrong::Said(what.to_owned()));
+                return Err(ItemError::Said(what.to_owned()));
             }
         }
         self.is_over = true;
@@ -368,20 +370,20 @@ impl<S: Source> FileReader<S> {
 }
 
 /// An error in reading an item.
-enum Wrong {
+enum ItemError {
     /// The data is invalid.
     Malformed,
     Said(String),
 }
 
-impl From<Refused> for Wrong {
-    fn from(_: Refused) -> Wrong {
-        Wrong::Malformed
+impl From<RdbError> for ItemError {
+    fn from(_: RdbError) -> ItemError {
+        ItemError::Malformed
     }
 }
 
 /// Turns a type byte and value into a payload, unless it is too large for a request.
-fn sealed(content: Vec<u8>) -> FileValue {
+fn seal_value(content: Vec<u8>) -> FileValue {
     match content.len() + payload::FOOTER_BYTES {
         len if len > VALUE_BYTES_MAX => FileValue::TooLong(len as u64),
         _ => FileValue::Payload(payload::seal(content, payload::VERSION)),
@@ -390,19 +392,19 @@ fn sealed(content: Vec<u8>) -> FileValue {
 
 fn read_file_value<S: Source>(
     (kind, is_valkey): (u8, bool),
-    source: &mut Tap<S>,
+    source: &mut TeeSource<S>,
     name: &[u8],
     scratch: &mut Vec<u8>,
-) -> Result<FileValue, Wrong> {
+) -> Result<FileValue, ItemError> {
     match kind {
         write::STRING => Ok(FileValue::String(read_string(source, scratch)?.to_vec())),
         // This format has no end marker, so only the module could skip it.
-        6 => Err(Wrong::Said(format!(
+        6 => Err(ItemError::Said(format!(
             "the key '{}' is of a module's type as only a candidate of Redis 4.0 wrote it",
             name.escape_ascii()
         ))),
         modules::KIND => {
-            let module = Module::read(source)?;
+            let module = ModuleId::read(source)?;
             if module.has_entries() {
                 let id = write::length(modules::id(&module.name, module.version));
                 let head = [&[kind], id.as_bytes()].concat();
@@ -414,14 +416,14 @@ fn read_file_value<S: Source>(
                 return Ok(if len > VALUE_BYTES_MAX as u64 {
                     FileValue::TooLong(len)
                 } else {
-                    sealed(newer::known_kind(kind, is_valkey, &kept[1..])?.unwrap_or(kept))
+                    seal_value(newer::downgrade_value(kind, is_valkey, &kept[1..])?.unwrap_or(kept))
                 });
             }
             if !module.is_json() {
                 skip_module(source)?;
                 return Ok(FileValue::Module(module.to_string()));
             }
-            Ok(sealed(modules::in_known_form(&module, source)?))
+            Ok(seal_value(modules::downgrade_json(&module, source)?))
         }
         kind => {
             source.kept = Some((vec![kind], 1 + payload::FOOTER_BYTES as u64));
@@ -431,11 +433,11 @@ fn read_file_value<S: Source>(
                 Ok(()) if len > VALUE_BYTES_MAX as u64 => Ok(FileValue::TooLong(len)),
                 Ok(()) if kind == newer::ARRAY => Ok(FileValue::Array),
                 Ok(()) => {
-                    let known = newer::known_kind(kind, is_valkey, &kept[1..])?;
+                    let known = newer::downgrade_value(kind, is_valkey, &kept[1..])?;
                     Ok(FileValue::Payload(payload::seal(known.unwrap_or(kept), payload::VERSION)))
                 }
                 Err(refused) if source.has_ended => Err(refused.into()),
-                Err(_) => Err(Wrong::Said(format!(
+                Err(_) => Err(ItemError::Said(format!(
                     "the value of the key '{}' is of kind {kind}, and is damaged or not known to this \
                      build",
                     name.escape_ascii()
@@ -464,7 +466,7 @@ impl FileWriter {
             out.extend_from_slice(MAGIC);
             out.extend_from_slice(format!("{version:04}").as_bytes());
             for (name, value) in about {
-                out.push(ABOUT);
+                out.push(AUX);
                 write::push_string(out, name.as_bytes());
                 write::push_string(out, value.as_bytes());
             }
@@ -497,7 +499,7 @@ impl FileWriter {
 
     fn field(&mut self, name: &[u8], value: &[u8], out: &mut Vec<u8>) {
         self.put(out, |out| {
-            out.push(ABOUT);
+            out.push(AUX);
             write::push_string(out, name);
             write::push_string(out, value);
         });
@@ -508,7 +510,7 @@ impl FileWriter {
         self.put(out, |out| {
             out.push(DATABASE);
             out.extend_from_slice(write::length(db).as_bytes());
-            out.push(SIZES);
+            out.push(RESIZE_DB);
             out.extend_from_slice(write::length(keys).as_bytes());
             out.extend_from_slice(write::length(expires).as_bytes());
         });
@@ -518,7 +520,7 @@ impl FileWriter {
     pub fn key(&mut self, kind: u8, name: &[u8], deadline_ms: Option<u64>, out: &mut Vec<u8>) {
         self.put(out, |out| {
             if let Some(ms) = deadline_ms {
-                out.push(DEADLINE_MS);
+                out.push(EXPIRE_TIME_MS);
                 out.extend_from_slice(&ms.to_le_bytes());
             }
             out.push(kind);

@@ -1,7 +1,7 @@
 //! Tests with valid, truncated and corrupt RDB files from Redis and Cairn.
 
 use super::*;
-use crate::base::seed::Draws;
+use crate::base::seed::SeededRng;
 use crate::values::rdb::tests::mutated;
 
 /// `SAVE` of redis-server 7.0.15: a function library, and small and large keys of all types in two
@@ -53,7 +53,7 @@ const REDIS_8: &[u8] = include_bytes!("redis-8.8.rdb");
 const VALKEY_9: &[u8] = include_bytes!("valkey-9.1.rdb");
 
 #[test]
-fn files_of_todays_servers_are_read() {
+fn reads_recent_redis_and_valkey_files() {
     let common = [
         "0 fields: kind 24",
         "0 h: kind 16",
@@ -108,13 +108,13 @@ fn a_file_of_redis_is_read() {
 
 /// As Redis 4 to 6 write them for their replicas.
 #[test]
-fn scripts_that_came_with_a_file_are_handed_on() {
+fn reads_lua_aux_fields() {
     let file = b"REDIS0009\xfa\x03lua\x08return 1\xfa\x01a\x01b\xff\0\0\0\0\0\0\0\0";
     assert_eq!(read(file), (vec![Item::Script(b"return 1".to_vec())], Ok(())));
 }
 
 #[test]
-fn what_is_cut_or_damaged_is_told() {
+fn truncation_and_corruption_are_detected() {
     for len in 0..REDIS.len() {
         let (_, ended) = read(&REDIS[..len]);
         let error = ended.expect_err("it is not whole");
@@ -133,7 +133,7 @@ fn what_is_cut_or_damaged_is_told() {
 }
 
 #[test]
-fn parts_that_are_passed_over_and_what_is_none() {
+fn skipped_and_invalid_records() {
     let file = |version: &str, parts: &[u8]| {
         let mut file = [b"REDIS", version.as_bytes(), parts].concat();
         file.extend([&[END][..], &[0; 8]].concat());
@@ -192,13 +192,18 @@ fn templates_and_documents_of_version_15_become_plain_values() {
     let hash = b"\x04\x02\x01a\x01x\x01b\x017".to_vec();
     let document = [&[modules::KIND][..], &modules::json(b"[1]")].concat();
     let wanted = [("p", hash.clone()), ("q", hash), ("j", document)].map(|(name, content)| {
-        Item::Key(FileKey { db: 0, name: name.into(), deadline_ms: None, value: sealed(content) })
+        Item::Key(FileKey {
+            db: 0,
+            name: name.into(),
+            deadline_ms: None,
+            value: seal_value(content),
+        })
     });
     assert_eq!(items, wanted);
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn round_trip() {
     let mut out = Vec::new();
     let mut writer = FileWriter::begin(&[("by", "somebody")], &mut out);
     writer.library(b"code", &mut out);
@@ -216,14 +221,14 @@ fn what_is_written_is_read() {
 }
 
 #[test]
-fn nothing_is_made_room_for_that_is_only_claimed() {
+fn declared_lengths_are_not_trusted() {
     // Disable the checksum, so that only the parser can detect the corruption.
     let mut sound = REDIS.to_vec();
     let end = sound.len() - 8;
     sound[end..].fill(0);
     let (mut whole, mut refused) = (0, 0);
     for seed in 0..20_000 {
-        let mut draws = Draws::new(seed);
+        let mut draws = SeededRng::new(seed);
         let damaged = mutated(&mut draws, &sound);
         let (items, ended) = read(&damaged);
         match ended {

@@ -3,25 +3,25 @@
 use cairn_protocol::resp::Argv;
 use cairn_store::Db;
 
-use super::super::filling::{say, wrong};
+use super::super::backfill::{index_errors, reply_text};
 use super::super::{index_all, run, words};
-use crate::base::seed::Draws;
-use crate::commands::test::Bench;
+use crate::base::seed::SeededRng;
+use crate::commands::test::TestEngine;
 use crate::index::catalogue;
 use crate::with_approximation;
 
 const CREATE: &str = "FT.CREATE i ON JSON SCHEMA $.n AS n NUMERIC $.v[*] AS v \
                       VECTOR HNSW 8 TYPE FLOAT32 DIM 12 DISTANCE_METRIC L2 APPROXIMATE YES";
 
-fn any(draws: &mut Draws, offset: f32) -> Vec<f32> {
+fn any(draws: &mut SeededRng, offset: f32) -> Vec<f32> {
     (0..12).map(|_| offset + draws.below(1024) as f32 / 1024.0).collect()
 }
 
-fn put(bench: &mut Bench, n: u64, vectors: &[Vec<f32>]) {
+fn put(bench: &mut TestEngine, n: u64, vectors: &[Vec<f32>]) {
     assert_eq!(run(bench, &format!("JSON.SET~k{n}~$~{{\"n\":{n},\"v\":{vectors:?}}}")), "+OK|");
 }
 
-fn keys(bench: &mut Bench, query: &str, vector: &[f32]) -> Vec<String> {
+fn keys(bench: &mut TestEngine, query: &str, vector: &[f32]) -> Vec<String> {
     keys_by(
         bench,
         &format!("FT.SEARCH~i~{query}~NOCONTENT~LIMIT~0~999~DIALECT~2~PARAMS~2~v"),
@@ -29,7 +29,7 @@ fn keys(bench: &mut Bench, query: &str, vector: &[f32]) -> Vec<String> {
     )
 }
 
-fn keys_by(bench: &mut Bench, command: &str, vector: &[f32]) -> Vec<String> {
+fn keys_by(bench: &mut TestEngine, command: &str, vector: &[f32]) -> Vec<String> {
     let blob: Vec<u8> = vector.iter().flat_map(|number| number.to_le_bytes()).collect();
     let reply =
         String::from_utf8(bench.run(&[&words(command)[..], &[&blob[..]]].concat())).unwrap();
@@ -38,10 +38,10 @@ fn keys_by(bench: &mut Bench, command: &str, vector: &[f32]) -> Vec<String> {
 }
 
 /// Measures recall against exact search. `query` omits its closing bracket.
-fn recall(bench: &mut Bench, query: &str, offset: f32) -> f64 {
+fn recall(bench: &mut TestEngine, query: &str, offset: f32) -> f64 {
     let (mut hits, mut all) = (0, 0);
     for seed in 0..12 {
-        let vector = any(&mut Draws::new(100 + seed), offset);
+        let vector = any(&mut SeededRng::new(100 + seed), offset);
         let exact = keys(bench, &format!("{query} HYBRID_POLICY ADHOC_BF]"), &vector);
         let found = keys(bench, &format!("{query}]"), &vector);
         assert!(found.len() == exact.len() || query.contains("RANGE") && found.len() < exact.len());
@@ -54,10 +54,10 @@ fn recall(bench: &mut Bench, query: &str, offset: f32) -> f64 {
 #[test]
 #[ignore = "slow"]
 fn most_neighbours_are_found_whatever_happens_to_the_keys() {
-    let (bench, draws) = (&mut Bench::new(), &mut Draws::new(1));
+    let (bench, draws) = (&mut TestEngine::new(), &mut SeededRng::new(1));
     for step in 0..3600 {
         if step == 300 {
-            say(bench, CREATE);
+            reply_text(bench, CREATE);
         }
         let vectors: Vec<_> = (0..1 + draws.below(5) / 3).map(|_| any(draws, 0.0)).collect();
         put(bench, 50 + step % 3000, &vectors);
@@ -65,12 +65,12 @@ fn most_neighbours_are_found_whatever_happens_to_the_keys() {
     index_all(bench);
     let (probe, knn) = (any(draws, 0.0), "*=>[KNN 10 @v $v EF_RUNTIME 1]");
     let before = keys(bench, knn, &probe);
-    say(bench, "CAIRN.DB SNAPSHOT s");
+    reply_text(bench, "CAIRN.DB SNAPSHOT s");
     // Many near vectors of one document crowd no other document out.
     put(bench, 0, &vec![probe.clone(); 50]);
     run(bench, &format!("JSON.ARRAPPEND~k0~$.v~{probe:?}"));
-    (100..400).for_each(|n| drop(say(bench, &format!("DEL k{n}"))));
-    before.iter().for_each(|key| drop(say(bench, &format!("PEXPIRE {key} 1"))));
+    (100..400).for_each(|n| drop(reply_text(bench, &format!("DEL k{n}"))));
+    before.iter().for_each(|key| drop(reply_text(bench, &format!("PEXPIRE {key} 1"))));
     bench.advance_ms(1);
     let after = keys(bench, knn, &probe);
     assert!(after.len() == 10 && after[0] == "k0" && !after.iter().any(|key| before.contains(key)));
@@ -89,7 +89,7 @@ fn most_neighbours_are_found_whatever_happens_to_the_keys() {
         [("$e", "EF_RUNTIME 1"), ("1~FILTER~3~*~POLICY~ADHOC", "HYBRID_POLICY ADHOC_BF")]
     {
         for seed in 100..112 {
-            let vector = any(&mut Draws::new(seed), 0.0);
+            let vector = any(&mut SeededRng::new(seed), 0.0);
             let hybrid = format!(
                 "FT.HYBRID~i~SEARCH~none~VSIM~@v~$v~KNN~4~K~40~EF_RUNTIME~{options}~COMBINE~RRF~2~WINDOW~40~\
                  LIMIT~0~40~PARAMS~4~e~1~v"
@@ -98,16 +98,16 @@ fn most_neighbours_are_found_whatever_happens_to_the_keys() {
             assert_eq!(keys_by(bench, &hybrid, &vector), wanted, "{options}");
         }
     }
-    assert_eq!(wrong(bench), [""; 0]);
-    say(bench, "CAIRN.DB ROLLBACK s");
+    assert_eq!(index_errors(bench), [""; 0]);
+    reply_text(bench, "CAIRN.DB ROLLBACK s");
     assert_eq!(keys(bench, knn, &probe), before);
 }
 
 #[test]
 #[ignore = "slow"]
 fn vectors_that_their_codes_cannot_tell_apart_are_searched_exactly() {
-    let (bench, draws) = (&mut Bench::new(), &mut Draws::new(2));
-    say(bench, CREATE);
+    let (bench, draws) = (&mut TestEngine::new(), &mut SeededRng::new(2));
+    reply_text(bench, CREATE);
     (0..420).for_each(|n| put(bench, n, &[(); 5].map(|()| any(draws, 1000.0))));
     assert_eq!(recall(bench, "*=>[KNN 10 @v $v EF_RUNTIME 1", 1000.0), 1.0);
 }
@@ -115,20 +115,24 @@ fn vectors_that_their_codes_cannot_tell_apart_are_searched_exactly() {
 #[test]
 fn the_check_finds_partitions_that_differ_from_the_codes() {
     for (from, wanted) in [(b"v\x01a", "0 of its 1 vectors"), (b"v\x01c", "a wrong partition")] {
-        let bench = &mut Bench::new();
-        say(bench, CREATE);
+        let bench = &mut TestEngine::new();
+        reply_text(bench, CREATE);
         put(bench, 0, &[vec![1.0; 12]]);
         let (index, _) = catalogue::find(&bench.engine.store().view(), Db(0), b"i").unwrap();
         index.edit(bench.engine.store_mut(), |edit| edit.remove_named_between(from, b"w")).unwrap();
-        assert!(wrong(bench).concat().contains(wanted), "{:?}", wrong(bench));
+        assert!(index_errors(bench).concat().contains(wanted), "{:?}", index_errors(bench));
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn many_vectors_bring_advice_also_beside_an_empty_field() {
-    let (bench, field) = (&mut Bench::new(), "VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
-    say(bench, &format!("FT.CREATE i ON JSON SCHEMA $.v[*] AS größe {field} $.w AS w {field}"));
+fn info_suggests_approximation_despite_an_empty_field() {
+    let (bench, field) =
+        (&mut TestEngine::new(), "VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
+    reply_text(
+        bench,
+        &format!("FT.CREATE i ON JSON SCHEMA $.v[*] AS größe {field} $.w AS w {field}"),
+    );
     for n in 1..=20 {
         (0..1000).for_each(|at| put(bench, 1000 * n + at, &[vec![1.0]]));
         let facts = String::from_utf8(bench.run(&words("FT.INFO~i"))).unwrap();
@@ -137,12 +141,12 @@ fn many_vectors_bring_advice_also_beside_an_empty_field() {
 }
 
 #[test]
-fn the_choice_is_checked_and_shown() {
-    assert!(say(&mut Bench::before_the_switch(), CREATE).contains("finish the upgrade"));
-    let bench = &mut Bench::new();
-    assert!(say(bench, &CREATE.replace("HNSW", "FLAT")).contains("FLAT has no attribute"));
-    assert!(say(bench, &CREATE.replace("YES", "1")).contains("YES or NO"));
-    say(bench, CREATE);
+fn approximate_option_is_validated_and_reported() {
+    assert!(reply_text(&mut TestEngine::before_upgrade(), CREATE).contains("finish the upgrade"));
+    let bench = &mut TestEngine::new();
+    assert!(reply_text(bench, &CREATE.replace("HNSW", "FLAT")).contains("FLAT has no attribute"));
+    assert!(reply_text(bench, &CREATE.replace("YES", "1")).contains("YES or NO"));
+    reply_text(bench, CREATE);
     put(bench, 0, &vec![vec![1.0; 12]; 4097]);
     let info = run(bench, "FT.INFO~i");
     assert!(
@@ -152,7 +156,7 @@ fn the_choice_is_checked_and_shown() {
 }
 
 #[test]
-fn the_parameter_chooses_only_where_the_client_has_not() {
+fn default_does_not_override_an_explicit_option() {
     for (given, wanted) in [
         ("vector vector hnsw 6 _", "vector vector hnsw 8 APPROXIMATE YES _"),
         (

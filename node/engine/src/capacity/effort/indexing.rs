@@ -1,0 +1,52 @@
+//! Estimates a write's index maintenance, which its arguments do not reveal.
+
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::spec::Space;
+use cairn_protocol::command::{Categories, databases};
+use cairn_protocol::op::OpRef;
+use cairn_store::Db;
+
+use super::{ELEMENT_COST_BYTES, renames};
+use crate::base::failure::inspect_or_default;
+use crate::entry::engine::Engine;
+
+/// Assumed growth of a renamed key earlier in the same batch.
+const UNSEEN_BYTES: u64 = 64 << 10;
+/// Cost of removing a term from an index, relative to inserting it.
+const REMOVAL_FACTOR: u64 = 6;
+
+impl Engine {
+    /// Returns an upper estimate of the document bytes that indexes read for a write. Stops
+    /// counting at `enough_bytes`.
+    pub fn index_maintenance_cost(&self, op: &OpRef<'_>, enough_bytes: u64) -> u64 {
+        let (spec, argv, view) = (op.command.spec(), op.argv(), self.store.view());
+        let is_hash = spec.categories.contains(Categories::HASH);
+        let fields = (is_hash && !op.has_staged()).then_some(argv);
+        inspect_or_default(op, || {
+            let new_bytes = match spec.space {
+                _ if !spec.is_write() => return 0,
+                _ if renames(op) => self.bytes_of_keys(op) + UNSEEN_BYTES,
+                space if is_hash || space == Space::Document => argv.total_bytes() as u64,
+                _ => 0,
+            };
+            let mut sum = 0;
+            for db in
+                databases::numeric_args(spec.id, argv).map(|(_, db)| db).chain([op.db]).map(Db)
+            {
+                for name in keys_of(spec, argv).filter_map(|at| argv.get(at)) {
+                    for index in self.derived.of(&view, db, name) {
+                        let old_bytes = self.content_bytes(db, name);
+                        sum += ELEMENT_COST_BYTES
+                            + index.tokenized_bytes(new_bytes, fields).max(new_bytes)
+                            + index.tokenized_bytes(old_bytes, None) * REMOVAL_FACTOR
+                            + old_bytes;
+                        if sum >= enough_bytes {
+                            return sum;
+                        }
+                    }
+                }
+            }
+            sum
+        })
+    }
+}

@@ -1,0 +1,217 @@
+//! Speculative execution on the leader, to find whether a transaction or script is admitted and how
+//! far it overshoots.
+//!
+//! On rejection the leader rolls it back. Replicas never apply any of this.
+
+use std::collections::BTreeMap;
+
+use cairn_protocol::command::{AnsweredBy, CommandId};
+use cairn_protocol::op::OpRef;
+use cairn_protocol::resp::{Proto, Writer};
+use cairn_protocol::{Cause, WireError, fuel};
+use cairn_store::{Db, Store, StoreError};
+
+use crate::base::effects::Effects;
+use crate::base::failure::Fatal;
+use crate::base::seed::OpEnv;
+use crate::entry::engine::Engine;
+use crate::entry::transaction::Transaction;
+use crate::keyspace::admission::{AdmissionDecision, ChargedLimits, MemoryGauge};
+
+/// A memory limit that blocks a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    /// The error for the client.
+    pub refusal: WireError,
+    /// Evicting keys from the shard would resolve it.
+    pub yields_to_eviction: bool,
+    /// Partial writes were made: roll back and reject the whole operation.
+    pub spoils_trial: bool,
+}
+
+impl Shortage {
+    /// Extracts a shortage from a write's reply.
+    pub(crate) fn in_reply(engine: &Engine, reply: &[u8]) -> Option<Shortage> {
+        let cause = Cause::of_reply(reply).filter(|cause| cause.is_out_of_space())?;
+        let text = String::from_utf8_lossy(&reply[1..]).trim_end().to_owned();
+        // With a margin, a write that is refused below the limit is too large by itself.
+        let is_crowded = |shard: MemoryGauge| shard.is_full() || shard.margin_bytes == 0;
+        let yields_to_eviction =
+            cause == Cause::ShardFull && engine.room.gauge(&engine.store).is_some_and(is_crowded);
+        Some(Shortage { refusal: WireError::Custom(text), yields_to_eviction, spoils_trial: true })
+    }
+}
+
+/// The initial state of the limits that a transaction or script has written under.
+#[derive(Debug, Default)]
+pub(crate) struct Baseline {
+    shard: Option<MemoryGauge>,
+    families: BTreeMap<Db, MemoryGauge>,
+    /// Some of its commands add data.
+    has_added: bool,
+}
+
+impl Baseline {
+    /// To be called before each write in `db`.
+    pub(crate) fn capture(
+        &mut self,
+        engine: &Engine,
+        db: Db,
+        adds: ChargedLimits,
+    ) -> Result<(), StoreError> {
+        let store = &engine.store;
+        self.has_added |= adds != ChargedLimits::default();
+        if self.shard.is_none() {
+            self.shard = engine.room.gauge(store);
+        }
+        // Migrated keys already passed their family's quota on the source shard.
+        if engine.puts.is_some() {
+            return Ok(());
+        }
+        for db in [Some(db), adds.to_family.filter(|other| *other != db)].into_iter().flatten() {
+            if !self.families.contains_key(&db.family())
+                && let Some(family) = MemoryGauge::of_family(store, db)?
+            {
+                self.families.insert(db.family(), family);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first of these limits that was full. They must have been [captured](Self::capture).
+    pub(crate) fn full(&self, adds: ChargedLimits) -> Option<Shortage> {
+        let family = adds.to_family.and_then(|db| self.families.get(&db.family()));
+        let shard = self.shard.as_ref().filter(|_| adds.to_shard);
+        family.into_iter().chain(shard).find(|gauge| gauge.is_full()).map(|gauge| Shortage {
+            refusal: gauge.oom_error(),
+            yields_to_eviction: gauge.family.is_none(),
+            spoils_trial: false,
+        })
+    }
+
+    /// Returns the first limit exceeded by more than its margin.
+    ///
+    /// TTLs and deliveries use space too, but are never rejected on their own. So if no command
+    /// adds data, usage may always grow by one margin.
+    pub(crate) fn overshot(&self, store: &Store) -> Result<Option<Shortage>, StoreError> {
+        // Check families first, so that no other database is evicted for a write they reject.
+        Baseline::first(self.families.values().chain(&self.shard), store, |before, grown_bytes| {
+            let free_bytes = if self.has_added { 0 } else { before.margin_bytes };
+            grown_bytes > free_bytes && !before.fits(grown_bytes, 0)
+        })
+    }
+
+    /// The first limit that could never hold what has been added.
+    fn outgrown(&self, store: &Store, db: Db) -> Result<Option<Shortage>, StoreError> {
+        let family = self.families.get(&db.family());
+        Baseline::first(family.into_iter().chain(&self.shard), store, |before, grown_bytes| {
+            grown_bytes > before.ceiling_bytes()
+        })
+    }
+
+    fn first<'g>(
+        gauges: impl Iterator<Item = &'g MemoryGauge>,
+        store: &Store,
+        is_short: impl Fn(&MemoryGauge, u64) -> bool,
+    ) -> Result<Option<Shortage>, StoreError> {
+        for before in gauges {
+            let now = match before.family {
+                Some(family) => MemoryGauge::of_family(store, family)?,
+                None => MemoryGauge::of_shard(store),
+            };
+            let Some(now) = now else { continue };
+            let grown_bytes = now.held_bytes.saturating_sub(before.held_bytes);
+            // The limit itself may have been changed meanwhile.
+            let before =
+                MemoryGauge { held_bytes: before.held_bytes, evicts: before.evicts, ..now };
+            if is_short(&before, grown_bytes) {
+                let yields_to_eviction = now.family.is_none() && grown_bytes <= now.limit_bytes;
+                let refusal = now.oom_error();
+                return Ok(Some(Shortage { refusal, yields_to_eviction, spoils_trial: true }));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Engine {
+    /// Speculatively executes a command or a transaction without scripts. Returns the limit that
+    /// blocks it, if any.
+    ///
+    /// # Errors
+    /// As [`Engine::apply`].
+    pub fn speculate(&mut self, op: &OpRef<'_>, at: &OpEnv) -> Result<Option<Shortage>, Fatal> {
+        let Some(once) = op.dedup_id() else { return self.speculate_first_attempt(op, at) };
+        // A retry of this operation may run in the same speculation, so deduplicate here too.
+        let mut shortage = None;
+        self.execute_once((op, once), at, (&mut Writer::suppressed(), None), |engine, w| {
+            if op.command == CommandId::InternalRecall {
+                return Ok(engine.recall(op, w));
+            }
+            shortage = engine.speculate_first_attempt(op, at)?;
+            Ok(Effects::default())
+        })?;
+        Ok(shortage)
+    }
+
+    fn speculate_first_attempt(
+        &mut self,
+        op: &OpRef<'_>,
+        at: &OpEnv,
+    ) -> Result<Option<Shortage>, Fatal> {
+        if op.command != CommandId::InternalExec {
+            return self.speculate_writes(std::iter::once((*op, *at)), true);
+        }
+        let parts = Transaction::new(op, at)?;
+        if !self.begin_exec(op) {
+            return Ok(None);
+        }
+        let is_refused = matches!(self.room.verdict, AdmissionDecision::Refused(_));
+        let shortage = self.speculate_writes(parts, is_refused);
+        self.end_exec();
+        shortage
+    }
+
+    /// `refuses_whole` means that a rejection leaves no partial writes.
+    fn speculate_writes<'o>(
+        &mut self,
+        ops: impl Iterator<Item = (OpRef<'o>, OpEnv)>,
+        refuses_whole: bool,
+    ) -> Result<Option<Shortage>, Fatal> {
+        let damage = |source| Fatal { command: "exec", source };
+        let (mut baseline, mut reply) = (Baseline::default(), Vec::new());
+        for (op, at) in ops {
+            fuel::check()?;
+            fuel::charge_bytes(reply.len());
+            reply.clear();
+            if op.command.spec().answered_by == AnsweredBy::Read {
+                // A read counts only by its time and its reply.
+                if fuel::is_bounded() {
+                    self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;
+                }
+                continue;
+            }
+            let (db, adds) =
+                (Db(op.db), ChargedLimits::of(op.command.spec(), Db(op.db), op.argv()));
+            // Index backfill has its own bounds; this only checks that the pool has space.
+            if op.command != CommandId::InternalIndex {
+                baseline.capture(self, db, adds).map_err(damage)?;
+            }
+            if let Some(shard) = baseline.shard.as_mut().filter(|_| op.has_staged()) {
+                // Staged arguments count as part of its growth.
+                shard.held_bytes = shard.held_bytes.saturating_sub(self.staged_bytes(&op));
+            }
+            self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;
+            if let Some(shortage) = Shortage::in_reply(self, &reply) {
+                return Ok(Some(Shortage { spoils_trial: !refuses_whole, ..shortage }));
+            }
+            // A few commands can copy a value again and again until the pool is full.
+            let outgrown = baseline.outgrown(&self.store, adds.to_family.unwrap_or(db));
+            if let Some(shortage) = outgrown.map_err(damage)? {
+                return Ok(Some(shortage));
+            }
+        }
+        fuel::charge_bytes(reply.len());
+        baseline.overshot(&self.store).map_err(damage)
+    }
+}

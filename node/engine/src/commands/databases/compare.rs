@@ -1,0 +1,101 @@
+//! Selecting the database to compare against, and comparing two databases.
+
+use cairn_protocol::command::Args;
+use cairn_protocol::{WireError, database};
+use cairn_store::{Db, DbInfo, Record, View};
+
+use super::definitions::definitions_of;
+use super::{custom_error, snapshot_named};
+use crate::base::failure::Outcome;
+use crate::keyspace::ReadContext;
+use crate::keyspace::rules::check_exists;
+use crate::values::typed::same_value;
+
+/// Tree nodes and keys visited per batch of a comparison.
+const BATCH_STEPS: u64 = 1000;
+
+/// Reads SNAPSHOT name, DB db or BASE.
+pub(super) fn parse_comparison_target(cx: &ReadContext<'_>, args: &mut Args<'_>) -> Outcome<Db> {
+    if let Some(name) = args.keyword_with_value("SNAPSHOT") {
+        return snapshot_named(&cx.view, cx.db, name);
+    }
+    if args.keyword("BASE") {
+        return Ok(base_of(&cx.view, cx.db)?.0);
+    }
+    let number = args.keyword_with_value("DB").ok_or(WireError::Syntax)?;
+    require_exists(&cx.view, Db(database::parse(number, Db::CLASSIC)?))
+}
+
+/// Returns `db`, or an error if it is a deleted snapshot or branch.
+pub(super) fn require_exists(view: &View<'_>, db: Db) -> Outcome<Db> {
+    check_exists(view, db)?.map_or(Ok(db), |refusal| Err(refusal.into()))
+}
+
+fn base_of(view: &View<'_>, branch: Db) -> Outcome<(Db, DbInfo)> {
+    view.base_of(require_exists(view, branch)?)?.ok_or_else(|| {
+        custom_error(format!(
+            "NOBASE database {} is no branch, or was made before branches kept the state at their fork: compare it \
+             by CAIRN.DB DIFF with DB, or take it whole by a plain CAIRN.DB ADOPT",
+            branch.0
+        ))
+    })
+}
+
+/// Returns the base of `branch`, which must be a branch of `origin`.
+pub(super) fn base_between(view: &View<'_>, origin: Db, branch: Db) -> Outcome<Db> {
+    let (base, facts) = base_of(view, branch)?;
+    match branch.relative(facts.origin) {
+        own if own == origin => Ok(base),
+        Db(own) => Err(custom_error(format!(
+            "ERR the branch {} was made from database {own}: send this command there",
+            branch.0
+        ))),
+    }
+}
+
+/// Filters out an expired record.
+pub(super) fn filter_live<'a>(
+    cx: &ReadContext<'_>,
+    record: Option<Record<'a>>,
+) -> Outcome<Option<Record<'a>>> {
+    Ok(match record {
+        Some(record) if cx.exists(&record)? => Some(record),
+        _ => None,
+    })
+}
+
+/// Looks up an unexpired key in any database, without recording an access.
+pub(super) fn peek_key<'a>(
+    cx: &ReadContext<'a>,
+    db: Db,
+    name: &[u8],
+) -> Outcome<Option<Record<'a>>> {
+    filter_live(cx, cx.view.get(db, &cx.view.key(name))?)
+}
+
+/// Returns whether two keys differ in type, value or expiry time.
+pub(super) fn differ<'a>(view: &View<'a>, new: &Record<'a>, old: &Record<'a>) -> Outcome<bool> {
+    Ok(new.deadline_ms() != old.deadline_ms() || !same_value(view, new, old)?)
+}
+
+/// Whether the database differs from another in a key or an index.
+pub(super) fn has_changed_since(cx: &ReadContext<'_>, other: Db) -> Outcome<bool> {
+    let (view, mut cursor) = (cx.view, 0);
+    loop {
+        let mut found = Vec::new();
+        cursor = view.differences(cx.db, (view, other), cursor, BATCH_STEPS, &mut |new, old| {
+            found.push((new.copied(), old.copied()));
+            Ok(true)
+        })?;
+        for (new, old) in found {
+            match (filter_live(cx, new)?, filter_live(cx, old)?) {
+                (None, None) => {}
+                (Some(new), Some(old)) if !differ(&view, &new, &old)? => {}
+                _ => return Ok(true),
+            }
+        }
+        if cursor == 0 {
+            return Ok(definitions_of(&view, cx.db)? != definitions_of(&view, other)?);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Memory [`admission`](crate::keyspace::admission) for scripts and transactions that contain them.
+//!
+//! A limit that was full at the start rejects the first write that may add data. No other write is
+//! rejected midway. At the end, the whole run is rejected if it exceeded a limit by more than the
+//! margin.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::Spec;
+use cairn_protocol::op::OpRef;
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, Store, StoreError};
+
+use super::{DryRun, ScriptEnv};
+use crate::base::failure::Fatal;
+use crate::capacity::speculation::{Baseline, Shortage};
+use crate::entry::engine::Engine;
+use crate::keyspace::admission::{AdmissionDecision, ChargedLimits};
+
+/// A dry run's admission state.
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    baseline: Baseline,
+    /// A full limit rejected a command or script before it started.
+    refused: Option<Shortage>,
+    /// A write ran out of memory. Before engine version 4, any write can.
+    failed: Option<Shortage>,
+    /// Writes to the hidden database store functions, which must persist or fail. A script that
+    /// does not fit is merely not stored.
+    writes_functions: bool,
+    /// An error for all growing writes, regardless of the limits.
+    barred: Option<WireError>,
+    /// The entry can be marked as already admitted.
+    pub(super) is_logged: bool,
+}
+
+fn script_fatal(source: StoreError) -> Fatal {
+    Fatal { command: "script", source }
+}
+
+impl Admission {
+    /// Returns the admission decision for the next write.
+    pub(super) fn before_write(
+        &mut self,
+        engine: &Engine,
+        op: &OpRef<'_>,
+    ) -> Result<AdmissionDecision, Fatal> {
+        self.is_logged = engine.store.has_engine_v4();
+        let db = Db(op.db);
+        if db == Db::STAGE && !self.writes_functions {
+            return Ok(AdmissionDecision::Open);
+        }
+        let adds = ChargedLimits::of(op.command.spec(), db, op.argv());
+        self.baseline.capture(engine, db, adds).map_err(script_fatal)?;
+        Ok(AdmissionDecision::Admitted)
+    }
+
+    pub(super) fn after_write(&mut self, engine: &Engine, reply: &[u8]) {
+        if self.failed.is_none() {
+            self.failed = Shortage::in_reply(engine, reply);
+        }
+    }
+}
+
+impl DryRun {
+    /// Rejects growing writes with `refusal`, as if a limit were full.
+    pub fn deny_growth(&mut self, refusal: WireError) {
+        self.admission.barred = Some(refusal);
+    }
+
+    /// Returns an error if a limit that applies to the command was full when the dry run began.
+    ///
+    /// # Errors
+    /// As [`ScriptEnv::request_eviction`].
+    pub fn admit(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        (spec, db, argv): (&'static Spec, Db, Argv<'_>),
+    ) -> Result<Option<WireError>, Fatal> {
+        let adds = ChargedLimits::of(spec, db, argv);
+        if adds == ChargedLimits::default() {
+            return Ok(None);
+        }
+        self.admission.baseline.capture(stage.engine()?, db, adds).map_err(script_fatal)?;
+        self.refusal(stage, adds)
+    }
+
+    /// Checks admission of a script that declares writes without `allow-oom`.
+    pub(super) fn admit_script(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        db: Db,
+    ) -> Result<Option<WireError>, Fatal> {
+        self.admission
+            .baseline
+            .capture(stage.engine()?, db, ChargedLimits::default())
+            .map_err(script_fatal)?;
+        self.refusal(stage, ChargedLimits::under(db))
+    }
+
+    /// Checks admission of functions to be stored in the hidden database `db`.
+    pub(super) fn admit_functions(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        db: Db,
+    ) -> Result<Option<WireError>, Fatal> {
+        let adds =
+            ChargedLimits { to_shard: true, to_family: Some(db).filter(|db| *db != Db::STAGE) };
+        self.admission.writes_functions = true;
+        self.admission.baseline.capture(stage.engine()?, db, adds).map_err(script_fatal)?;
+        self.refusal(stage, adds)
+    }
+
+    fn refusal(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        adds: ChargedLimits,
+    ) -> Result<Option<WireError>, Fatal> {
+        let barred = self.admission.barred.clone().map(|refusal| Shortage {
+            refusal,
+            yields_to_eviction: false,
+            spoils_trial: false,
+        });
+        let Some(shortage) = barred.or_else(|| self.admission.baseline.full(adds)) else {
+            return Ok(None);
+        };
+        if shortage.yields_to_eviction {
+            stage.request_eviction()?;
+        }
+        Ok(Some(self.admission.refused.insert(shortage).refusal.clone()))
+    }
+
+    /// Returns the shortage that rejects the whole dry run, if any. As in Redis, a script may
+    /// continue after a rejected write. A transaction cannot react and would be applied partially.
+    ///
+    /// # Errors
+    /// The store is corrupt.
+    pub fn shortage(&self, store: &Store, is_transaction: bool) -> Result<Option<Shortage>, Fatal> {
+        let Admission { baseline, refused, failed, .. } = &self.admission;
+        match refused.as_ref().filter(|_| is_transaction).or(failed.as_ref()) {
+            Some(shortage) => Ok(Some(Shortage { spoils_trial: true, ..shortage.clone() })),
+            None => baseline.overshot(store).map_err(script_fatal),
+        }
+    }
+}

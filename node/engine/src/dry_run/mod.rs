@@ -1,0 +1,361 @@
+//! Script dry runs and effects replication.
+//!
+//! Only the shard's leader runs a script, speculatively. The operations that changed something are
+//! recorded and proposed as one transaction. Applied to the same state with the same timestamp and
+//! seed, they produce the same effects and replies. So replicas never run scripts and need not have
+//! the same interpreter.
+//!
+//! A leader that needs no other votes may keep the speculative writes instead of applying them
+//! again.
+
+mod calls;
+mod environment;
+mod interpreters;
+mod limits;
+mod names;
+mod polls;
+pub(crate) mod scripts;
+
+pub use calls::ScriptPermissions;
+pub use environment::ScriptEnv;
+pub use interpreters::Scripts;
+pub use polls::may_be_poll;
+pub use scripts::ScriptRequest;
+pub use scripts::cached_scripts;
+pub(crate) use scripts::library_codes;
+
+use calls::CallDispatcher;
+use limits::Admission;
+
+use cairn_protocol::command::Spec;
+use cairn_protocol::command::spec::{AnsweredBy, ChangedKeys, Effort, Space};
+use cairn_protocol::op::{OpRef, encode_op};
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::{database, fuel};
+use cairn_store::{Db, StoreError};
+
+use crate::base::effects::Effects;
+use crate::base::failure::Fatal;
+use crate::base::seed::{OpEnv, SeededRng, mix};
+use crate::base::version::ENGINE_VERSION_LARGE_OPS;
+use crate::capacity::margin::forks;
+use crate::entry::engine::Engine;
+use crate::entry::transaction::encode_script_writes;
+use crate::keyspace::Touch;
+use crate::keyspace::admission::AdmissionDecision;
+use crate::keyspace::dedup::SavedOutcome;
+
+/// Maximum size of a script's operations.
+const OPERATIONS_BYTES_MAX: usize = 1 << 30;
+/// The maximum while some member supports only entries that fit in one message.
+const LEGACY_OPERATIONS_BYTES_MAX: usize = 8 << 20;
+
+/// Records the operations of a script, or of a transaction that contains scripts.
+#[derive(Debug)]
+pub struct DryRun {
+    at: OpEnv,
+    /// The time that scripts see.
+    now_us: u64,
+    /// Generates the seeds that the operations will get as a transaction.
+    draws: SeededRng,
+    /// Number of reads so far. They are seeded separately, since they are not replayed.
+    reads: u64,
+    ops: Vec<u8>,
+    /// Size limit for `ops`.
+    max_bytes: usize,
+    /// The version of the engine that all replicas have.
+    engine_version: u16,
+    effects: Effects,
+    /// Applying the operations would have no effect beyond the speculative writes.
+    is_final: bool,
+    admission: Admission,
+}
+
+impl DryRun {
+    /// Starts a dry run for a transaction with the timestamp and seed of `at`. All replicas must
+    /// support `engine_version`.
+    pub fn new(at: OpEnv, engine_version: u16) -> DryRun {
+        DryRun {
+            at,
+            now_us: at.now_ms * 1000,
+            draws: SeededRng::new(at.seed),
+            reads: 0,
+            ops: Vec::new(),
+            max_bytes: match engine_version < ENGINE_VERSION_LARGE_OPS {
+                true => LEGACY_OPERATIONS_BYTES_MAX,
+                false => OPERATIONS_BYTES_MAX,
+            },
+            engine_version,
+            effects: Effects::default(),
+            is_final: true,
+            admission: Admission::default(),
+        }
+    }
+
+    /// Reuses an earlier dry run's buffer.
+    #[must_use]
+    pub fn with_buffer(self, mut ops: Vec<u8>) -> DryRun {
+        ops.clear();
+        DryRun { ops, ..self }
+    }
+
+    /// Returns the buffer for reuse.
+    pub fn into_buffer(self) -> Vec<u8> {
+        self.ops
+    }
+
+    /// Whether speculative execution had the operations' full effect. Only then may it be
+    /// [kept](Engine::keep_speculation).
+    pub fn is_final(&self) -> bool {
+        self.is_final
+    }
+
+    /// Sets the Unix time in microseconds that `TIME` returns to scripts.
+    #[must_use]
+    pub fn with_clock(self, now_us: u64) -> DryRun {
+        DryRun { now_us, ..self }
+    }
+
+    /// The operations that changed something, back to back.
+    pub fn operations(&self) -> &[u8] {
+        &self.ops
+    }
+
+    /// Appends the transaction of all recorded operations, with the outcome for the dedup record.
+    pub fn encode_all(&self, out: &mut Vec<u8>, told: Option<SavedOutcome<'_>>) {
+        encode_script_writes(out, &self.ops, self.admission.is_logged, told);
+    }
+
+    /// Appends an empty transaction that only records the outcome, for speculative state that
+    /// already has the writes.
+    pub fn encode_outcome(out: &mut Vec<u8>, told: SavedOutcome<'_>) {
+        encode_script_writes(out, &[], true, Some(told));
+    }
+
+    /// Returns the combined effects of all commands.
+    pub fn effects(&self) -> Effects {
+        self.effects
+    }
+
+    /// Counts a script that was not run because another shard owns its keys.
+    pub fn count_misrouted(&mut self) {
+        self.effects.elsewhere += 1;
+    }
+
+    /// Returns the time set by [`DryRun::with_clock`], or else the dry run's timestamp.
+    pub fn now_us(&self) -> u64 {
+        self.now_us
+    }
+
+    /// Executes an engine command, whose arity has been checked, after [`Engine::begin_speculation`].
+    ///
+    /// # Errors
+    /// As [`Engine::apply`], including [`StoreError::Full`]. The speculative writes must then be
+    /// discarded.
+    pub fn execute(
+        &mut self,
+        engine: &mut Engine,
+        spec: &'static Spec,
+        db: Db,
+        argv: Argv<'_>,
+        w: &mut Writer<'_>,
+    ) -> Result<(), Fatal> {
+        if spec.answered_by == AnsweredBy::Read {
+            let at = self.next_read_env();
+            // Another shard's key is an error within the script and must not reroute it.
+            self.effects += Effects { elsewhere: 0, ..engine.read(spec, db, argv, &at, w)? };
+            return Ok(());
+        }
+        let start = self.encode(spec, db, argv)?;
+        self.record(engine, start, w)
+    }
+
+    /// Records a message that each replica publishes to its clients on apply.
+    ///
+    /// # Errors
+    /// The operations exceed the size limit.
+    pub(crate) fn publish(
+        &mut self,
+        spec: &'static Spec,
+        db: Db,
+        argv: Argv<'_>,
+    ) -> Result<(), Fatal> {
+        self.encode(spec, Db(database::tenant(db.0).unwrap_or(0)), argv)?;
+        self.is_final = false;
+        // It needs no randomness, but still consumes a seed.
+        self.draws.bits();
+        Ok(())
+    }
+
+    /// Appends an operation; returns where it begins.
+    fn encode(&mut self, spec: &'static Spec, db: Db, argv: Argv<'_>) -> Result<usize, Fatal> {
+        let start = self.ops.len();
+        let len_bytes = start + argv.total_bytes();
+        fuel::check_size(len_bytes);
+        if len_bytes > self.max_bytes {
+            let (len_bytes, max_bytes) = (len_bytes as u64, self.max_bytes as u64);
+            let source = StoreError::TooLong { what: "what a script writes", len_bytes, max_bytes };
+            return Err(Fatal { command: spec.name, source });
+        }
+        encode_op(&mut self.ops, spec.id, db.0, argv);
+        Ok(start)
+    }
+
+    /// Executes a read-only command. Returns false, without a reply, if it would be slow.
+    ///
+    /// # Errors
+    /// As [`Engine::read`].
+    pub fn read_or_defer(
+        &mut self,
+        engine: &Engine,
+        spec: &'static Spec,
+        db: Db,
+        argv: Argv<'_>,
+        w: &mut Writer<'_>,
+    ) -> Result<bool, Fatal> {
+        if spec.effort == Effort::Long {
+            return Ok(false);
+        }
+        let at = self.next_read_env();
+        let effects = engine.read_or_defer(spec, db, argv, None, Touch::Use, &at, w)?;
+        self.effects += Effects { deferred: false, ..effects };
+        Ok(!effects.deferred)
+    }
+
+    fn next_read_env(&mut self) -> OpEnv {
+        self.reads += 1;
+        OpEnv { seed: mix(!self.at.seed.wrapping_add(self.reads)), ..self.at }
+    }
+
+    /// Executes the operation encoded at `start`, and keeps it if it changes anything.
+    fn record(
+        &mut self,
+        engine: &mut Engine,
+        start: usize,
+        w: &mut Writer<'_>,
+    ) -> Result<(), Fatal> {
+        let op = OpRef::decode(&self.ops[start..]).map_err(|error| Fatal {
+            command: "script",
+            source: StoreError::Stopped(error.to_string()),
+        })?;
+        let verdict = self.admission.before_write(engine, &op)?;
+        let spec = op.command.spec();
+        // Consumer group commands do not count all their changes, such as a consumer's last-seen
+        // time.
+        let may_hide_change =
+            spec.space == Space::Groups && !engine.record_consumer_seen(&op, self.at.now_ms);
+        let mut draws = self.draws.clone();
+        let at = OpEnv { seed: draws.bits(), ..self.at };
+        // The entry will require this version if an operation depends on it.
+        let version = std::mem::replace(&mut engine.version, self.engine_version);
+        let progress = engine.store.speculation_progress();
+        let reply_start = w.position();
+        engine.room.verdict = verdict;
+        let applied = engine.apply(&op, &at, w);
+        engine.room.verdict = AdmissionDecision::Open;
+        engine.version = version;
+        let effects = applied?;
+        self.admission.after_write(engine, w.since(reply_start));
+        let expired = effects.expired > 0 || effects.expired_fields > 0;
+        let changed = effects.changed > 0 || expired || effects.evicted > 0;
+        // Speculative writes do not trigger eviction under a database's own limit.
+        let may_have_rules = engine.store.view().may_have_block(Db(op.db));
+        self.is_final &= spec.changes == ChangedKeys::Named && !may_have_rules;
+        // A command that changes more than its named keys may not count its changes.
+        let may_change = spec.changes != ChangedKeys::Named || may_hide_change;
+        // Forks are rejected during speculative execution, so they must not be logged.
+        if changed || may_change && !forks(op.command) {
+            self.draws = draws;
+        } else {
+            self.ops.truncate(start);
+            // Replay will not see this operation, though it may have re-encoded a value.
+            self.is_final &= engine.store.speculation_progress() == progress;
+        }
+        self.effects += effects;
+        Ok(())
+    }
+}
+
+impl Engine {
+    /// Begins speculative execution, which [`end_speculation`](Self::end_speculation) rolls back. With
+    /// `may_pause`, it can be temporarily hidden from readers.
+    pub fn begin_speculation(&mut self, may_pause: bool) {
+        self.store.begin_speculation(may_pause);
+        self.enter_speculation();
+    }
+
+    /// Whether speculative execution is in progress.
+    pub fn is_speculating(&self) -> bool {
+        self.store.is_speculating()
+    }
+
+    /// Hides the speculative writes from readers.
+    pub fn pause_speculation(&mut self) {
+        self.store.pause_speculation();
+        self.derived.indexes.invalidate_speculative();
+        self.leave_speculation();
+    }
+
+    /// Resumes speculative execution.
+    pub fn resume_speculation(&mut self) {
+        self.store.resume_speculation();
+        self.derived.indexes.invalidate_speculative();
+        self.enter_speculation();
+    }
+
+    /// Whether the speculative writes may be kept, provided their dry runs [are
+    /// final](DryRun::is_final). They send no notifications, so there must be no observers.
+    pub fn may_keep_speculation(&self) -> bool {
+        // The two are swapped during speculative execution.
+        let watches = &self.no_watches;
+        self.store.may_keep_speculation()
+            && !watches.has_observers()
+            && !self.derived.indexes.has_speculative_changes()
+    }
+
+    /// Keeps the speculative writes as those of an entry, which
+    /// [`finish_entry`](Self::finish_entry) ends.
+    ///
+    /// # Panics
+    /// Unless they [may be kept](Self::may_keep_speculation).
+    pub fn keep_speculation(&mut self) {
+        self.store.keep_speculation();
+        self.set_evicts_after(false);
+        self.leave_speculation();
+    }
+
+    /// Rolls back speculative execution, if any.
+    ///
+    /// # Errors
+    /// [`Fatal`] if the store is corrupt. The replica must stop applying.
+    pub fn end_speculation(&mut self) -> Result<(), Fatal> {
+        if self.store.is_speculating() {
+            // Execution may have been interrupted at any point.
+            self.abort_operation();
+            self.receipts.discard();
+        }
+        let undone = self.store.undo_speculation();
+        self.set_speculation_may_exceed(false);
+        self.set_evicts_after(false);
+        self.leave_speculation();
+        self.derived.indexes.end_speculation();
+        undone.map_err(|source| Fatal { command: "script", source })
+    }
+
+    /// Suppresses notifications for speculative changes.
+    fn enter_speculation(&mut self) {
+        self.set_muted(true);
+        self.room.reset_headroom();
+    }
+
+    fn leave_speculation(&mut self) {
+        self.set_muted(false);
+        // The next entry numbers its operations from zero.
+        self.number = 0;
+        self.room.reset_headroom();
+        self.room.verdict = AdmissionDecision::Open;
+    }
+}
+
+#[cfg(test)]
+mod tests;

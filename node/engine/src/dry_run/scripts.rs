@@ -1,0 +1,263 @@
+//! EVAL, EVALSHA and the SCRIPT commands.
+//!
+//! Like all dry runs, they execute only on the leader. Script bodies are replicated by ordinary
+//! writes, as strings in a hidden database, under names that cannot collide with staged arguments.
+
+mod functions;
+mod payload;
+pub(crate) mod registry;
+
+use std::sync::Arc;
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::number::parse_i64;
+use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_store::Db;
+
+use super::environment::ScriptHost;
+use super::{DryRun, ScriptEnv, ScriptPermissions};
+use crate::base::failure::Fatal;
+use crate::dry_run::scripts::registry::Registry;
+pub use crate::dry_run::scripts::registry::count as cached_scripts;
+use crate::script::{Flags, LuaVm, Script, Sha};
+use functions::Functions;
+pub(crate) use functions::library_codes;
+
+/// A client's scripting command.
+#[derive(Clone, Copy)]
+pub struct ScriptRequest<'a> {
+    /// The command table entry.
+    pub spec: &'static Spec,
+    /// The database of its client.
+    pub db: Db,
+    /// Its arguments, whose number has been checked.
+    pub argv: Argv<'a>,
+    /// The reply's protocol version.
+    pub proto: Proto,
+    /// Number of databases.
+    pub databases: u64,
+    /// The newest engine version that all members support.
+    pub engine_version: u16,
+    /// The user, if restricted by ACLs.
+    pub user: Option<&'a [u8]>,
+    /// Called before each read by the script.
+    pub note_read: Option<ReadHook<'a>>,
+}
+
+/// A callback for a command that is about to read keys.
+pub type ReadHook<'a> = &'a (dyn Fn(&'static Spec, Argv<'_>) + 'a);
+
+impl std::fmt::Debug for ScriptRequest<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Asks").field("spec", &self.spec.name).finish_non_exhaustive()
+    }
+}
+
+/// A scripting command's error: a reply, or fatal.
+#[derive(Debug)]
+enum ScriptCommandError {
+    Reply(WireError),
+    Fatal(Fatal),
+}
+
+impl From<WireError> for ScriptCommandError {
+    fn from(error: WireError) -> ScriptCommandError {
+        ScriptCommandError::Reply(error)
+    }
+}
+
+impl From<Fatal> for ScriptCommandError {
+    fn from(fatal: Fatal) -> ScriptCommandError {
+        ScriptCommandError::Fatal(fatal)
+    }
+}
+
+impl From<String> for ScriptCommandError {
+    fn from(text: String) -> ScriptCommandError {
+        ScriptCommandError::Reply(WireError::Custom(text))
+    }
+}
+
+type Outcome<T = ()> = Result<T, ScriptCommandError>;
+
+/// A script that was never loaded, or is not there any more.
+const NO_SCRIPT: WireError = WireError::Static("NOSCRIPT No matching script. Please use EVAL.");
+
+/// A Lua state with the scripts and functions of one hidden database.
+pub(super) struct Interpreter {
+    pub(super) machine: LuaVm,
+    pub(super) kept: Registry,
+    functions: Functions,
+}
+
+impl Interpreter {
+    pub(super) fn new(machine: LuaVm, db: Db) -> Interpreter {
+        Interpreter { machine, kept: Registry::new(db), functions: Functions::default() }
+    }
+
+    /// Invalidates the script and function caches.
+    pub(super) fn invalidate(&mut self) {
+        self.kept.invalidate();
+        self.functions = Functions::default();
+    }
+
+    /// Returns the functions' approximate heap size, excluding the Lua state and sources.
+    pub(super) fn functions_bytes(&self) -> usize {
+        self.functions.heap_bytes
+    }
+
+    /// As [`Scripts::execute`](super::Scripts::execute).
+    pub(super) fn execute(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        rehearsal: &mut DryRun,
+        asks: &ScriptRequest<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Fatal> {
+        let start = out.len();
+        match self.answer(stage, rehearsal, asks, out) {
+            Ok(()) => Ok(()),
+            Err(ScriptCommandError::Reply(error)) => {
+                out.truncate(start);
+                Writer::new(out, asks.proto).error(&error);
+                Ok(())
+            }
+            Err(ScriptCommandError::Fatal(fatal)) => Err(fatal),
+        }
+    }
+
+    fn answer(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        rehearsal: &mut DryRun,
+        asks: &ScriptRequest<'_>,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        use CommandId as Id;
+        self.kept.ensure_loaded(stage);
+        let argv = asks.argv;
+        match asks.spec.id {
+            Id::Eval | Id::EvalRo => self.eval(stage, rehearsal, asks, out),
+            Id::EvalSha | Id::EvalShaRo => self.eval_sha(stage, rehearsal, asks, out),
+            Id::ScriptLoad => {
+                let script = Script::new(&argv[2]);
+                self.machine.compile(&script)?;
+                self.kept.load(stage, rehearsal, &script)?;
+                Writer::new(out, asks.proto).bulk(script.sha.as_bytes());
+                Ok(())
+            }
+            Id::ScriptExists => {
+                let mut w = Writer::new(out, asks.proto);
+                w.array(argv.len() - 2);
+                for name in argv.iter().skip(2) {
+                    let exists = Sha::parse(name).is_some_and(|sha| self.kept.has(&sha));
+                    w.int(exists.into());
+                }
+                Ok(())
+            }
+            Id::ScriptFlush => {
+                if !is_valid_flush(argv) {
+                    let text = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
+                    return Err(WireError::Static(text).into());
+                }
+                self.kept.flush(stage, rehearsal)?;
+                // Functions are compiled again when they are called.
+                self.machine.reset();
+                Writer::new(out, asks.proto).ok();
+                Ok(())
+            }
+            _ => self.function_command(stage, rehearsal, asks, out),
+        }
+    }
+
+    fn eval(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        rehearsal: &mut DryRun,
+        asks: &ScriptRequest<'_>,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        let (keys, args) = keys_and_args(asks.argv)?;
+        let script = Script::new(&asks.argv[1]);
+        if !self.kept.use_evaluated(&script.sha) {
+            self.machine.compile(&script)?;
+            self.kept.cache_eval_script(stage, rehearsal, &script)?;
+        }
+        self.run(stage, rehearsal, asks, (&script, keys, args), out)
+    }
+
+    fn eval_sha(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        rehearsal: &mut DryRun,
+        asks: &ScriptRequest<'_>,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        let sha = Sha::parse(&asks.argv[1]).ok_or(NO_SCRIPT)?;
+        let (keys, args) = keys_and_args(asks.argv)?;
+        let body: Arc<[u8]> = self.kept.body(stage, &sha).ok_or(NO_SCRIPT)?;
+        let script = Script { sha, body: &body };
+        self.run(stage, rehearsal, asks, (&script, keys, args), out)
+    }
+
+    fn run(
+        &mut self,
+        stage: &mut dyn ScriptEnv,
+        rehearsal: &mut DryRun,
+        asks: &ScriptRequest<'_>,
+        (script, keys, args): (&Script<'_>, Argv<'_>, Argv<'_>),
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        let is_read = matches!(asks.spec.id, CommandId::EvalRo | CommandId::EvalShaRo);
+        let rights = rights(stage, rehearsal, script.flags()?, is_read, asks)?;
+        let mut host = ScriptHost::new(stage, rehearsal, asks.db, rights, asks.user);
+        host.set_read_hook(asks.note_read);
+        self.machine.run(&mut host, script, keys, args, asks.proto, out);
+        host.fatal.map_or(Ok(()), |fatal| Err(fatal.into()))
+    }
+}
+
+/// Derives a script's or function's permissions from its flags.
+fn rights(
+    stage: &mut dyn ScriptEnv,
+    rehearsal: &mut DryRun,
+    flags: Flags,
+    is_read: bool,
+    asks: &ScriptRequest<'_>,
+) -> Outcome<ScriptPermissions> {
+    if is_read && flags.declared && !flags.no_writes {
+        let text = "ERR Can not execute a script with write flag using *_ro command.";
+        return Err(WireError::Static(text).into());
+    }
+    let writes = !is_read && !flags.no_writes;
+    if writes
+        && flags.declared
+        && !flags.allow_oom
+        && let Some(refusal) = rehearsal.admit_script(stage, asks.db)?
+    {
+        return Err(refusal.into());
+    }
+    let ScriptRequest { databases, engine_version, .. } = *asks;
+    Ok(ScriptPermissions { writes, is_admitted: flags.declared, databases, engine_version })
+}
+
+/// The keys that a script is given, and the other arguments.
+fn keys_and_args(argv: Argv<'_>) -> Outcome<(Argv<'_>, Argv<'_>)> {
+    let count = parse_i64(&argv[2]).ok_or(WireError::NotInteger)?;
+    let rest = argv.slice_from(3);
+    match usize::try_from(count) {
+        Ok(count) if count <= rest.len() => Ok((rest.up_to(count), rest.slice_from(count))),
+        Ok(_) => {
+            Err(WireError::Static("ERR Number of keys can't be greater than number of args").into())
+        }
+        Err(_) => Err(WireError::Static("ERR Number of keys can't be negative").into()),
+    }
+}
+
+/// Whether the arguments of SCRIPT FLUSH or FUNCTION FLUSH are valid.
+fn is_valid_flush(argv: Argv<'_>) -> bool {
+    let is_mode =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
+    argv.len() == 2 || argv.len() == 3 && is_mode(&argv[2])
+}

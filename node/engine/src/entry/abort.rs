@@ -1,0 +1,143 @@
+//! Aborted operations: committed, but no replica could apply them. A later log entry records the
+//! abort, and every replica skips them, also on replay.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::LogIndex;
+use cairn_protocol::op::{EntryHeader, EntryRef, OpRef, encode_entry_header, encode_op};
+use cairn_protocol::resp::Argv;
+
+use crate::base::version::ENGINE_V4;
+use crate::entry::engine::Engine;
+
+/// An operation's position in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OpPosition {
+    /// Its entry.
+    pub entry: LogIndex,
+    /// Index within the entry, including staged operations. A transaction counts as one.
+    pub op: u32,
+}
+
+impl OpPosition {
+    /// Twelve bytes, little-endian.
+    #[must_use]
+    pub fn encode(self) -> Vec<u8> {
+        [&self.entry.0.to_le_bytes()[..], &self.op.to_le_bytes()].concat()
+    }
+
+    /// Decodes the twelve-byte form.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<OpPosition> {
+        let (entry, op) = bytes.split_first_chunk()?;
+        let op = u32::from_le_bytes(op.try_into().ok()?);
+        Some(OpPosition { entry: LogIndex(u64::from_le_bytes(*entry)), op })
+    }
+}
+
+impl std::fmt::Display for OpPosition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "operation {} of log entry {}", self.op, self.entry)
+    }
+}
+
+/// Why an operation was aborted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AbortCause {
+    /// It panics.
+    Panic = 1,
+    /// It exceeds the pool's maximum capacity.
+    NoRoom = 2,
+    /// An operator aborted it.
+    Operator = 3,
+}
+
+impl AbortCause {
+    /// Returns the error for the operation's client.
+    #[must_use]
+    pub fn reply(self) -> WireError {
+        WireError::Static(match self {
+            AbortCause::Panic => crate::base::failure::PANICKED,
+            AbortCause::NoRoom => {
+                "OOM the command needs more room than the pool has, and nothing of it was done: write less at \
+                 a time, or raise maxmemory"
+            }
+            AbortCause::Operator => {
+                "ERR an operator has given the command up, and nothing of it was done"
+            }
+        })
+    }
+}
+
+/// An operation that no replica executes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AbortedOp {
+    /// The operation's position.
+    pub at: OpPosition,
+    /// The reason for the abort.
+    pub cause: AbortCause,
+    /// Also aborts the entry's later transactions, which may be scripts whose dry runs saw its
+    /// writes.
+    pub takes_transactions: bool,
+}
+
+impl AbortedOp {
+    /// Encodes an entry containing only this abort. It does not advance the shard's clock.
+    #[must_use]
+    pub fn entry(&self, seed: u64) -> Vec<u8> {
+        let mut entry = Vec::new();
+        let header =
+            EntryHeader { engine_version: ENGINE_V4, count: 1, seed, ..EntryHeader::default() };
+        encode_entry_header(&mut entry, &header);
+        let how = [self.cause as u8, self.takes_transactions.into()];
+        let words = [&b"_void"[..], &self.at.encode(), &how];
+        encode_op(&mut entry, CommandId::InternalVoid, 0, Argv::from(&words));
+        entry
+    }
+
+    /// Returns the abort that an entry records, if any.
+    #[must_use]
+    pub fn of_entry(payload: &[u8]) -> Option<AbortedOp> {
+        AbortedOp::of(&EntryRef::decode(payload).ok()?.ops().next()?.ok()?)
+    }
+
+    #[inline]
+    pub(crate) fn of(op: &OpRef<'_>) -> Option<AbortedOp> {
+        if op.command != CommandId::InternalVoid {
+            return None;
+        }
+        let &[cause, takes_transactions] = op.argv().get(2)? else { return None };
+        let cause = match cause {
+            1 => AbortCause::Panic,
+            2 => AbortCause::NoRoom,
+            _ => AbortCause::Operator,
+        };
+        let at = OpPosition::decode(op.argv().get(1)?)?;
+        Some(AbortedOp { at, cause, takes_transactions: takes_transactions != 0 })
+    }
+
+    /// Whether the transaction or script at `at` may have seen the aborted writes.
+    pub(crate) fn cascades_to(&self, at: OpPosition) -> bool {
+        self.takes_transactions && self.at.entry == at.entry && self.at.op < at.op
+    }
+}
+
+impl Engine {
+    /// Marks an upcoming operation as aborted by the entry `logged_at`. No epoch may end between
+    /// the two, because the pool does not record skipped operations.
+    pub fn register_abort(&mut self, void: AbortedOp, logged_at: LogIndex) {
+        self.voids.push((void, logged_at));
+    }
+
+    /// Whether the operation at `at` is known to be aborted.
+    #[must_use]
+    pub fn is_aborted(&self, at: OpPosition) -> bool {
+        self.voids.iter().any(|(void, _)| void.at == at)
+    }
+
+    /// Whether the entry recording a known abort has yet to be applied.
+    #[must_use]
+    pub fn has_pending_abort(&self) -> bool {
+        self.voids.iter().any(|(_, logged_at)| *logged_at > self.store.applied().1)
+    }
+}

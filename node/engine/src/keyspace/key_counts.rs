@@ -1,0 +1,95 @@
+//! Live key counts: stored keys minus expired keys not yet reclaimed, which are counted one by one.
+
+use cairn_store::{Db, View};
+
+/// Sample size for the average TTL.
+const SAMPLES: u64 = 256;
+/// Maximum expired keys visited by a quick count, about a millisecond.
+const DUE_MAX: u64 = 2000;
+
+/// A database's key counts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct KeyCounts {
+    /// Live keys.
+    pub keys: u64,
+    /// Live keys with a TTL.
+    pub expires: u64,
+    /// The scan limit was reached, so the counts include some expired keys.
+    pub(crate) is_rough: bool,
+}
+
+impl KeyCounts {
+    /// Counts the keys of `db` at `now_ms` in bounded time. Expired keys hidden by corruption count
+    /// as live.
+    pub fn of(view: &View<'_>, db: Db, now_ms: u64) -> KeyCounts {
+        KeyCounts::within(view, db, now_ms, DUE_MAX)
+    }
+
+    /// Counts keys, visiting at most the given number of expired ones.
+    pub(crate) fn within(view: &View<'_>, db: Db, now_ms: u64, due_max: u64) -> KeyCounts {
+        let mut due = 0;
+        let search = view.unlisted((db, 0), now_ms, &mut |found| {
+            due += u64::from(found.is_ok());
+            due < due_max
+        });
+        due += view.listed(db, now_ms).unwrap_or_default();
+        let [keys, expires] = [view.len(db), view.expires(db)].map(|all| all.saturating_sub(due));
+        KeyCounts { keys, expires, is_rough: search.is_break() }
+    }
+
+    /// Estimates the average remaining TTL by sampling keys that have one.
+    pub fn mean_ttl_ms(view: &View<'_>, db: Db, now_ms: u64) -> u64 {
+        let (all, listed) = (view.expires(db).max(1), view.listed(db, u64::MAX).unwrap_or(0));
+        let samples = (SAMPLES.saturating_mul(listed) / all).min(listed).min(SAMPLES);
+        let ranks =
+            (0..samples).map(|sample| listed.saturating_mul(2 * sample + 1) / (2 * samples));
+        let mut deadlines =
+            Vec::from_iter(ranks.filter_map(|rank| Some(view.expiry_entry(db, rank).ok()??.ms())));
+        // Hash order gives an unbiased sample.
+        let _ = view.unlisted((db, 0), u64::MAX, &mut |found| {
+            deadlines.extend(found.ok().and_then(|record| record.deadline_ms()));
+            deadlines.len() < SAMPLES as usize
+        });
+        deadlines.retain(|ms| *ms > now_ms);
+        let sum: u128 = deadlines.iter().map(|ms| u128::from(ms - now_ms)).sum();
+        (sum / deadlines.len().max(1) as u128) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::test::TestEngine;
+
+    fn census(bench: &TestEngine) -> (u64, u64, u64) {
+        let (view, now_ms) = (bench.engine.store().view(), bench.now_ms());
+        let census = KeyCounts::of(&view, Db(0), now_ms);
+        (census.keys, census.expires, KeyCounts::mean_ttl_ms(&view, Db(0), now_ms))
+    }
+
+    #[test]
+    fn expired_keys_are_not_counted() {
+        let mut bench = TestEngine::new();
+        assert_eq!(census(&bench), (0, 0, 0));
+        bench.check(&[("SET a 1", "+OK"), ("SET b 1 PX 10", "+OK"), ("SET c 1 PX 30", "+OK")]);
+        assert_eq!(census(&bench), (3, 2, 20));
+        bench.advance_ms(9);
+        assert_eq!(census(&bench), (3, 2, 11));
+        bench.advance_ms(1);
+        assert_eq!(census(&bench), (2, 1, 20));
+        bench.advance_ms(20);
+        assert_eq!(census(&bench), (1, 0, 0));
+    }
+
+    #[test]
+    fn sampled_mean_ttl_is_accurate() {
+        let mut bench = TestEngine::new();
+        for n in 1..=1000 {
+            bench.check(&[(&format!("SET key{n} x PX {}", n * 1000), "+OK")]);
+        }
+        let (_, expires, mean_ms) = census(&bench);
+        assert_eq!(expires, 1000);
+        // Three standard errors of the sample.
+        assert!((450_000..=550_000).contains(&mean_ms), "{mean_ms}");
+    }
+}

@@ -1,0 +1,337 @@
+//! The write primitives through which all changes to user keys pass.
+//!
+//! They capture a key's [derived](super::derived_updates) data before its first change, and notify
+//! observers (WATCH, events, blocked and tracking clients) afterwards.
+
+use std::ops::Deref;
+
+use cairn_protocol::slot::SlotId;
+use cairn_store::{Db, Edit, Encoding, Key, Meta, Record, Store, StoreError};
+
+use super::WriteContext;
+use super::derived_updates::PendingDerived;
+use crate::base::failure::Outcome;
+use crate::index::derived::AllDerived;
+use crate::observe::events::EventName;
+use crate::observe::recency::db_scoped_hash;
+
+/// Wraps the store so that handlers can read it directly but write only through the keyspace's
+/// methods.
+pub(crate) struct StoreWriter<'a> {
+    pub(super) inner: &'a mut Store,
+    pub(super) derived: &'a mut AllDerived,
+    pub(super) followed: PendingDerived,
+}
+
+/// The first engine version in which small hashes preserve field order in tree form too.
+const ORDERED_FIELDS_VERSION: u16 = 3;
+
+#[inline]
+fn ordered<'e, 's>(edit: &'e mut Edit<'s>, engine_version: u16) -> &'e mut Edit<'s> {
+    if engine_version >= ORDERED_FIELDS_VERSION {
+        edit.keep_order();
+    }
+    edit
+}
+
+impl<'a> StoreWriter<'a> {
+    pub(crate) fn new(store: &'a mut Store, derived: &'a mut AllDerived) -> StoreWriter<'a> {
+        StoreWriter { inner: store, derived, followed: PendingDerived::default() }
+    }
+}
+
+impl Deref for StoreWriter<'_> {
+    type Target = Store;
+
+    #[inline]
+    fn deref(&self) -> &Store {
+        self.inner
+    }
+}
+
+impl StoreWriter<'_> {
+    /// [`Store::unlist`], which no client can see.
+    pub(crate) fn unlist(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<bool> {
+        self.inner.unlist(db, key)
+    }
+
+    /// Deletes the keys of a slot that has migrated away, without notifying clients.
+    pub(crate) fn drop_slot(&mut self, db: Db, slot: SlotId) -> cairn_store::Result<()> {
+        self.unindex_slot(db, slot)?;
+        self.inner.drop_slot(db, slot)
+    }
+
+    /// Deletes a database's keys without notifying clients.
+    pub(crate) fn drop_db(&mut self, db: Db) -> cairn_store::Result<()> {
+        self.invalidate_indexes(db);
+        self.inner.drop_db(db)
+    }
+
+    /// Deletes a database with a root block without notifying clients. Database 0 keeps its keys,
+    /// which are dropped by slot.
+    pub(crate) fn forget_db(&mut self, db: Db) -> cairn_store::Result<()> {
+        match db {
+            Db(0) => self.inner.put_db_info(db, &cairn_store::DbInfo::default()),
+            _ => {
+                self.invalidate_indexes(db);
+                self.inner.delete_db(db)
+            }
+        }
+    }
+}
+
+impl WriteContext<'_> {
+    /// Sets the key's value, overwriting any existing one.
+    #[inline]
+    pub(crate) fn put(&mut self, key: &Key<'_>, meta: Meta, value: &[u8]) -> Outcome {
+        self.put_silently(key, meta, value)?;
+        self.record_change(self.db, key);
+        Ok(())
+    }
+
+    /// Stores a value without notifications, as when re-encoding it.
+    #[inline]
+    pub(crate) fn put_silently(&mut self, key: &Key<'_>, meta: Meta, value: &[u8]) -> Outcome {
+        self.track_derived(self.db, key)?;
+        Ok(self.store.inner.put(self.db, key, meta, value)?)
+    }
+
+    /// Replaces the key with a tree-backed collection built by `fill`. An empty result leaves no
+    /// key.
+    pub(crate) fn build<T, E: From<StoreError>>(
+        &mut self,
+        key: &Key<'_>,
+        meta: Meta,
+        fill: impl FnOnce(&mut Edit<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.track_derived(self.db, key)?;
+        let version = self.version;
+        let done =
+            self.store.inner.build(self.db, key, meta, |edit| fill(ordered(edit, version)))?;
+        self.record_change(self.db, key);
+        Ok(done)
+    }
+
+    /// Edits a tree-backed collection, deleting the key if it becomes empty. `change` returns its
+    /// result and whether to notify.
+    #[inline]
+    pub(crate) fn edit<T, E: From<StoreError>>(
+        &mut self,
+        key: &Key<'_>,
+        change: impl FnOnce(&mut Edit<'_>) -> Result<(T, bool), E>,
+    ) -> Result<T, E> {
+        self.track_derived(self.db, key)?;
+        let (now_ms, version) = (self.now_ms, self.version);
+        let change = |edit: &mut Edit<'_>| change(ordered(edit, version).at(now_ms));
+        let done = self.store.inner.edit(self.db, key, change)?;
+        let Some((done, has_changed)) = done else {
+            return Err(StoreError::corrupt("a collection that is in trees no more", 0).into());
+        };
+        if has_changed {
+            self.record_change(self.db, key);
+        }
+        Ok(done)
+    }
+
+    /// Writes one or more ranges of a string, creating the key if needed.
+    #[inline]
+    pub(crate) fn edit_string(
+        &mut self,
+        key: &Key<'_>,
+        write: impl FnOnce(&mut StringEdit<'_>) -> Outcome,
+    ) -> Outcome {
+        self.track_derived(self.db, key)?;
+        write(&mut StringEdit { store: self.store.inner, db: self.db, key })?;
+        self.record_change(self.db, key);
+        Ok(())
+    }
+
+    /// Sets an existing string's encoding to `raw`, as Redis does after an edit that changes no
+    /// bytes.
+    pub(crate) fn make_raw(&mut self, key: &Key<'_>) -> Outcome {
+        self.store.inner.write_at(self.db, key, Encoding::Raw, 0, &[])?;
+        // The stored value differs, so count a change; otherwise a script's write would not be
+        // replicated. Invalidate watches, but emit no event.
+        self.effects.changed += 1;
+        if self.watches.has_observers() {
+            self.watches.touch(self.db, key.hash);
+        }
+        Ok(())
+    }
+
+    /// Moves a system record's value to the key.
+    pub(crate) fn adopt(&mut self, record: &Key<'_>, key: &Key<'_>, meta: Meta) -> Outcome {
+        self.room.reset_headroom();
+        self.track_derived(self.db, key)?;
+        self.store.inner.adopt(Db::STAGE, record, self.db, key, meta)?;
+        self.record_change(self.db, key);
+        Ok(())
+    }
+
+    /// Copies an existing key, overwriting the destination.
+    pub(crate) fn copy(&mut self, (db, from): (Db, &Key<'_>), to_db: Db, to: &Key<'_>) -> Outcome {
+        self.track_derived(to_db, to)?;
+        if self.watches.has_observers() {
+            self.watches.events.count_keys(&self.store, to_db);
+        }
+        self.store.inner.copy(db, from, to_db, to)?;
+        self.record_change(to_db, to);
+        Ok(())
+    }
+
+    /// Moves an existing key, overwriting the destination.
+    pub(crate) fn rename(&mut self, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Outcome {
+        self.room.reset_headroom();
+        self.track_derived(self.db, from)?;
+        self.track_derived(to_db, to)?;
+        self.store.inner.rename(self.db, from, to_db, to)?;
+        self.effects.changed += 1;
+        self.recency.touch(db_scoped_hash(to_db, to.hash), self.now_ms);
+        if self.watches.has_observers() {
+            self.watches.touch(self.db, from.hash);
+            self.watches.touch(to_db, to.hash);
+            self.watches.events.record_moved(&self.store, (self.db, from), (to_db, to));
+        }
+        Ok(())
+    }
+
+    /// Deletes the key, which need not exist; returns whether it was stored.
+    pub(crate) fn remove(&mut self, key: &Key<'_>) -> Outcome<bool> {
+        let removed = self.remove_silently(key)?;
+        if removed {
+            self.effects.changed += 1;
+            if self.watches.has_observers() {
+                self.notify_change(self.db, key, true);
+            }
+        }
+        Ok(removed)
+    }
+
+    /// Deletes a key without notifications, because the same command recreates it.
+    pub(super) fn remove_silently(&mut self, key: &Key<'_>) -> Outcome<bool> {
+        self.track_derived(self.db, key)?;
+        Ok(self.store.inner.remove(self.db, key)?)
+    }
+
+    /// Deletes an expired key. `fields` is the field count if it is a hash whose fields have all
+    /// expired.
+    pub(crate) fn expire(&mut self, db: Db, key: &Key<'_>, fields: Option<u64>) -> Outcome {
+        self.track_derived(db, key)?;
+        self.store.inner.remove(db, key)?;
+        match fields {
+            Some(count) => self.record_expired_fields(db, key, count),
+            None => {
+                self.effects.expired += 1;
+                if self.watches.has_observers() {
+                    self.watches.touch_expired(db, key.hash);
+                    self.watches.events.record_expired(&self.store, db, key.bytes);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes up to `most` expired fields from a tree-backed hash and returns the count.
+    pub(crate) fn expire_fields(&mut self, key: &Key<'_>, most: u64) -> Outcome<u64> {
+        self.track_derived(self.db, key)?;
+        let now_ms = self.now_ms;
+        let removed =
+            self.store.inner.edit(self.db, key, |edit| edit.at(now_ms).remove_expired(most))?;
+        let removed = removed.unwrap_or(0);
+        if removed > 0 {
+            self.record_expired_fields(self.db, key, removed);
+        }
+        Ok(removed)
+    }
+
+    /// Sets or clears an existing key's expiry time. A past time deletes the key.
+    pub(crate) fn set_expiry(&mut self, key: &Key<'_>, deadline_ms: Option<u64>) -> Outcome {
+        if self.expires_immediately(deadline_ms) {
+            self.remove(key)?;
+            return Ok(());
+        }
+        self.room.reset_headroom();
+        self.track_derived(self.db, key)?;
+        self.store.inner.set_expiry(self.db, key, deadline_ms)?;
+        self.set_event(if deadline_ms.is_some() { EventName::EXPIRE } else { EventName::PERSIST });
+        self.record_change(self.db, key);
+        Ok(())
+    }
+
+    /// Deletes all keys of a database.
+    pub(crate) fn clear(&mut self, db: Db) -> Outcome {
+        if db.is_in_table() && self.store.view().role(db)?.is_none() {
+            return Ok(());
+        }
+        let keys = u32::try_from(self.store.len(db)).unwrap_or(u32::MAX);
+        self.watches.touch_all(self.store.view(), self.now_ms, db, None)?;
+        self.update_derived()?;
+        self.store.drop_db(db)?;
+        self.effects.changed = self.effects.changed.saturating_add(keys);
+        Ok(())
+    }
+
+    /// Exchanges two databases.
+    pub(crate) fn swap(&mut self, first: Db, second: Db) -> Outcome {
+        for (one, other) in [(first, second), (second, first)] {
+            self.watches.touch_all(self.store.view(), self.now_ms, one, Some(other))?;
+        }
+        self.update_derived()?;
+        self.room.reset_headroom();
+        self.store.invalidate_indexes(first);
+        self.store.invalidate_indexes(second);
+        self.store.inner.swap_db(first, second)?;
+        self.reschedule(first)?;
+        self.reschedule(second)
+    }
+
+    /// Counts a change, updates access metadata and notifies observers.
+    #[inline]
+    fn record_change(&mut self, db: Db, key: &Key<'_>) {
+        self.effects.changed += 1;
+        self.recency.touch(db_scoped_hash(db, key.hash), self.now_ms);
+        if self.watches.has_observers() {
+            self.notify_change(db, key, false);
+        }
+    }
+
+    #[cold]
+    fn notify_change(&self, db: Db, key: &Key<'_>, is_removed: bool) {
+        self.watches.touch(db, key.hash);
+        let named = (self.command, self.named);
+        self.watches.events.record_change(&self.store, named, db, key, is_removed);
+    }
+
+    /// Counts expired hash fields and notifies observers.
+    #[cold]
+    fn record_expired_fields(&mut self, db: Db, key: &Key<'_>, count: u64) {
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        self.effects.expired_fields = self.effects.expired_fields.saturating_add(count);
+        if self.watches.has_observers() {
+            self.watches.touch(db, key.hash);
+            let named = (self.command, Some(EventName::HEXPIRED));
+            self.watches.events.record_change(&self.store, named, db, key, false);
+        }
+    }
+}
+
+/// A handle for editing a string in place.
+pub(crate) struct StringEdit<'e> {
+    store: &'e mut Store,
+    db: Db,
+    key: &'e Key<'e>,
+}
+
+impl StringEdit<'_> {
+    /// Overwrites bytes starting at `offset`.
+    #[inline]
+    pub(crate) fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Outcome {
+        self.store.write_at(self.db, self.key, Encoding::Raw, offset, bytes)?;
+        Ok(())
+    }
+
+    /// The string as it is now.
+    pub(crate) fn record(&self) -> cairn_store::Result<Option<Record<'_>>> {
+        self.store.get(self.db, self.key)
+    }
+}

@@ -1,9 +1,0 @@
-//! The leader's checks before proposing: space and time estimates, and the choice of keys to evict.
-
-pub(crate) mod effort;
-pub(crate) mod estimate;
-pub(crate) mod eviction;
-pub(crate) mod margin;
-#[cfg(test)]
-mod tests;
-pub(crate) mod trial;

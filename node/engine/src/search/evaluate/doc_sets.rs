@@ -1,0 +1,138 @@
+//! Document sets: building them from postings, and rank lookup.
+
+use roaring::RoaringBitmap;
+
+use crate::index::postings::DocId;
+use crate::index::runs::{Block, Column, POSTINGS_MAX};
+
+/// Maximum blocks buffered before a flush.
+const WAITING_MAX: usize = 1 << 13;
+/// A bitmap beats sorting or searching if at least one in this many IDs is present.
+const SPREAD_MAX: usize = 256;
+
+/// Gathers documents that come in any order.
+#[derive(Default)]
+pub(crate) struct Union<'a> {
+    all: RoaringBitmap,
+    waiting: Vec<Block<'a>>,
+}
+
+impl<'a> Union<'a> {
+    #[inline]
+    pub(crate) fn add(&mut self, block: &Block<'a>) {
+        self.waiting.push(*block);
+        if self.waiting.len() >= WAITING_MAX {
+            self.flush();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn extend(&mut self, numbers: impl IntoIterator<Item = DocId>) {
+        numbers.into_iter().for_each(|number| self.add(&Block::of_one(number, &[])));
+    }
+
+    fn flush(&mut self) {
+        let (mut first, mut last, mut count) = (DocId::MAX, 0, 0);
+        for block in &self.waiting {
+            (first, last, count) =
+                (first.min(block.first) & !7, last.max(block.last), count + block.len());
+        }
+        let new = match last.checked_sub(first) {
+            None => return,
+            Some(span) if span as usize / SPREAD_MAX < count => {
+                let mut bits = vec![0u8; span as usize / 8 + 1];
+                for block in &self.waiting {
+                    block.for_each_doc_id(|number| {
+                        if let Some(byte) = bits.get_mut(number.wrapping_sub(first) as usize / 8) {
+                            *byte |= 1 << (number % 8);
+                        }
+                    });
+                }
+                RoaringBitmap::from_lsb0_bytes(first, &bits)
+            }
+            Some(_) => {
+                let mut numbers = Vec::with_capacity(count);
+                self.waiting.iter().for_each(|block| block.for_each_doc_id(|it| numbers.push(it)));
+                numbers.sort_unstable();
+                numbers.iter().collect()
+            }
+        };
+        self.all |= new;
+        self.waiting.clear();
+    }
+
+    pub(crate) fn finish(mut self) -> RoaringBitmap {
+        self.flush();
+        self.all
+    }
+}
+
+/// Sorted document IDs with fast rank lookup.
+pub(crate) struct Ranked {
+    pub(crate) numbers: Vec<DocId>,
+    /// For each eight IDs, the rank of the first and a presence bitmap. Empty for a sparse set.
+    eights: Vec<(u32, u8)>,
+}
+
+/// Population count per byte, since the CPU instruction may be unavailable.
+const ONES: [u8; 256] = {
+    let (mut ones, mut byte) = ([0; 256], 0);
+    while byte < ones.len() {
+        ones[byte] = byte.count_ones() as u8;
+        byte += 1;
+    }
+    ones
+};
+
+impl Ranked {
+    pub(crate) fn of(set: &RoaringBitmap) -> Ranked {
+        let mut numbers = vec![0; set.len() as usize];
+        let _ = set.iter().next_many(&mut numbers);
+        let mut eights = Vec::new();
+        if let [first, .., last] = numbers[..]
+            && (last - first) as usize / SPREAD_MAX < numbers.len()
+        {
+            eights.resize((last - first) as usize / 8 + 1, (0, 0));
+            for (place, number) in numbers.iter().enumerate().rev() {
+                let (before, bits) = &mut eights[(number - first) as usize / 8];
+                (*before, *bits) = (place as u32, *bits | 1 << ((number - first) % 8));
+            }
+        }
+        Ranked { numbers, eights }
+    }
+
+    /// Intersects a block with this set, returning each match's rank and frequency. Blocks without
+    /// overlap are not decoded.
+    #[inline]
+    pub(crate) fn intersect<'c>(
+        &self,
+        block: &Block<'_>,
+        [places, frequencies]: &'c mut [Column; 2],
+    ) -> (&'c [u32], &'c mut [u32]) {
+        let (mut len, from) = (0, self.numbers.partition_point(|number| *number < block.first));
+        if self.numbers.get(from).is_none_or(|number| *number > block.last) {
+            return (&[], &mut []);
+        }
+        block.doc_ids(places);
+        block.frequencies(frequencies);
+        let first = self.numbers[0];
+        for posting in 0..block.len().min(POSTINGS_MAX) {
+            let at = places[posting].wrapping_sub(first) as usize;
+            let (place, is_there) = match self.eights.get(at / 8) {
+                Some(&(before, bits)) => (
+                    before + u32::from(ONES[usize::from(bits) & !(0xff << (at % 8))]),
+                    bits >> (at % 8) & 1 == 1,
+                ),
+                None => self
+                    .numbers
+                    .binary_search(&places[posting])
+                    .map_or((0, false), |at| (at as u32, true)),
+            };
+            // Branchless, since a branch here would often be mispredicted.
+            (places[len % POSTINGS_MAX], frequencies[len % POSTINGS_MAX]) =
+                (place, frequencies[posting]);
+            len += usize::from(is_there);
+        }
+        (&places[..len], &mut frequencies[..len])
+    }
+}

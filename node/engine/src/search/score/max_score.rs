@@ -1,0 +1,273 @@
+//! Top-k pruning for BM25STD (MaxScore).
+//!
+//! Scores are estimated one window of documents at a time, highest-weight term first. A block is
+//! not decoded if its term and all later ones cannot lift any of its documents into the top k. The
+//! remaining candidates are scored exactly, so no reply depends on an estimate.
+
+use roaring::RoaringBitmap;
+
+use super::{CorpusStats, K1, Scorer, has_words, is_conjunction, is_in_one_field, term_weight};
+use crate::base::failure::Outcome;
+use crate::index::lengths::{self, DOCS_PER_ROW, LENGTH_CAP, Row};
+use crate::index::postings::DocId;
+use crate::index::runs::{Block, POSTINGS_MAX};
+use crate::query::syntax::ast::{Node, NodeKind};
+use crate::search::evaluate::Evaluation;
+use crate::search::evaluate::doc_sets::Union;
+use crate::search::evaluate::postings::{Blocks, work_of};
+
+/// Documents per window, sized to fit the L1 cache.
+const WINDOW: usize = if cfg!(test) { 256 } else { 4096 };
+/// Pruning pays off with at least this many matches per result, and one match per `SPREAD_MAX` IDs.
+const MATCHES_MIN: u64 = if cfg!(test) { 2 } else { 64 };
+const SPREAD_MAX: u64 = 64;
+/// Each term adds work to every window.
+const TERMS_MAX: usize = 64;
+/// An estimate is at least this fraction of the exact score.
+const ROUNDING: f32 = 0.9999;
+/// Estimates that are compared at once.
+const LANES: usize = 32;
+
+struct Term<'a> {
+    /// Upper bound on the term's score.
+    weight: f32,
+    blocks: Blocks<'a>,
+    lists: Vec<List>,
+}
+
+/// The postings of a term in one field.
+struct List {
+    /// Indexes of the remaining blocks.
+    left: std::ops::Range<usize>,
+    /// The weight of each occurrence.
+    count: f32,
+    is_meant: bool,
+}
+
+/// One window's estimates. A document whose length or frequency overflowed gets NaN and is always a
+/// candidate.
+struct Window<'a> {
+    first: DocId,
+    rows: [Row<'a>; WINDOW / DOCS_PER_ROW as usize],
+    /// BM25 length normalization per word.
+    damping: f32,
+    sums: [f32; WINDOW],
+    /// For a term in several fields: its frequency per document, and the documents that have it in
+    /// a searched field.
+    frequencies: Vec<f32>,
+    meant: Vec<usize>,
+}
+
+impl<'a> Evaluation<'a> {
+    /// Returns a superset of the best `most` matches, or `None` if all must be scored.
+    pub(super) fn top_k_candidates(
+        &mut self,
+        (root, found): (&Node, &RoaringBitmap),
+        most: usize,
+        shared: Option<&CorpusStats>,
+    ) -> Outcome<Option<RoaringBitmap>> {
+        let (Some(first), Some(last)) = (found.min(), found.max()) else { return Ok(None) };
+        let pays = self.lists.are_packed()
+            && (1..=found.len() / MATCHES_MIN).contains(&(most as u64))
+            && u64::from(last - first) / SPREAD_MAX < found.len();
+        let (average, mut terms) = (self.totals(shared)?.1, Vec::new());
+        if !pays || average <= 0.0 || !self.add_terms((root, root.weight), shared, &mut terms)? {
+            return Ok(None);
+        }
+        terms.sort_by(|one, other| other.weight.total_cmp(&one.weight));
+        let first = first - first % WINDOW as DocId;
+        self.charge(u64::from(last - first) / SPREAD_MAX)?;
+        let mut rows = vec![Row::default(); ((last - first) / DOCS_PER_ROW) as usize + 1];
+        lengths::walk(&self.tree, first, |row| {
+            rows.get_mut((row.first.wrapping_sub(first) / DOCS_PER_ROW) as usize)
+                .map(|it| *it = row)
+                .is_some()
+        })?;
+        let mut window = Window {
+            first,
+            rows: Default::default(),
+            damping: (0.75 * K1 / average) as f32,
+            sums: [0.0; WINDOW],
+            frequencies: Vec::new(),
+            meant: Vec::new(),
+        };
+        let mut best = TopK { most, ..TopK::default() };
+        for rows in rows.chunks(window.rows.len()) {
+            window.rows[..rows.len()].copy_from_slice(rows);
+            for at in 0..terms.len() {
+                let to_come: f32 = terms[at..].iter().map(|term| term.weight).sum();
+                self.charge(window.add(&mut terms[at], best.least - to_come))?;
+            }
+            best.take(&mut window, found);
+            window.first = window.first.wrapping_add(WINDOW as DocId);
+        }
+        best.prune();
+        let mut all = Union::default();
+        all.extend(best.known.into_iter().map(|(number, _)| number).chain(best.unknown));
+        Ok(Some(all.finish()))
+    }
+
+    /// Appends a node's terms and returns whether its score is simply their sum.
+    fn add_terms(
+        &mut self,
+        (node, weight): (&Node, f64),
+        shared: Option<&CorpusStats>,
+        terms: &mut Vec<Term<'a>>,
+    ) -> Outcome<bool> {
+        let parts = match &node.kind {
+            NodeKind::And(parts) | NodeKind::Or(parts) => &parts[..],
+            NodeKind::Optional(part) => std::slice::from_ref(&**part),
+            // An f32 loses the digits of extreme weights.
+            NodeKind::Word { .. } | NodeKind::Phrase(_) if (1e-9..1e9).contains(&weight) => {
+                for name in self.terms_in(node)? {
+                    terms.push(self.term(&name, (node, weight), shared)?);
+                }
+                return Ok(terms.len() <= TERMS_MAX);
+            }
+            _ => return Ok(false),
+        };
+        for part in parts.iter().filter(|part| has_words(part) || part.kind == NodeKind::All) {
+            let counts_only_whole = !is_conjunction(node) && is_conjunction(part);
+            if counts_only_whole || !self.add_terms((part, weight * part.weight), shared, terms)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn term(
+        &mut self,
+        name: &[u8],
+        (node, weight): (&Node, f64),
+        shared: Option<&CorpusStats>,
+    ) -> Outcome<Term<'a>> {
+        let (blocks, fields) = (self.blocks(name)?, self.fields_of(node));
+        let rarity = self.idf((name, &blocks), (Scorer::Bm25Std, shared))?;
+        let (mut lists, mut end) = (Vec::new(), 0);
+        for own in blocks.chunk_by(|one, other| one.0 == other.0) {
+            end += own.len();
+            lists.extend(self.definition.fields.get(usize::from(own[0].0)).map(|field| List {
+                left: end - own.len()..end,
+                count: term_weight(field.kind, name) as f32,
+                is_meant: fields.as_ref().is_none_or(|fields| fields.contains(&own[0].0)),
+            }));
+        }
+        if !lists.iter().any(|list| list.is_meant) {
+            lists.clear();
+        }
+        let weight = if lists.is_empty() { 0.0 } else { weight * rarity * (K1 + 1.0) } as f32;
+        Ok(Term { weight, blocks, lists })
+    }
+}
+
+impl Window<'_> {
+    /// Adds the scores of a term, at least for the documents that have `needed` so far. Returns the work.
+    fn add(&mut self, term: &mut Term<'_>, needed: f32) -> u64 {
+        let (first, last) = (self.first, self.first + (WINDOW as DocId - 1));
+        let (is_whole, mut work) = (is_in_one_field(&term.blocks), term.lists.len() as u64);
+        if !is_whole {
+            self.frequencies.clear();
+            self.frequencies.resize(WINDOW, 0.0);
+        }
+        for List { left, count, is_meant } in &mut term.lists {
+            left.start +=
+                term.blocks[left.clone()].iter().take_while(|it| it.1.last < first).count();
+            for (_, block) in term.blocks[left.clone()].iter().take_while(|it| it.1.first <= last) {
+                let [from, to] =
+                    [block.first, block.last].map(|it| (it.clamp(first, last) - first) as usize);
+                if self.sums[from..=to].chunks(LANES).all(|sums| are_below(sums, needed)) {
+                    continue;
+                }
+                work += work_of(block);
+                if is_whole {
+                    each_posting(block, first, |at, frequency| {
+                        self.score(at, term.weight, frequency * *count)
+                    });
+                } else {
+                    each_posting(block, first, |at, frequency| {
+                        self.frequencies[at] += frequency * *count;
+                        self.meant.extend(is_meant.then_some(at));
+                    });
+                }
+            }
+        }
+        while let Some(at) = self.meant.pop() {
+            let frequency = std::mem::take(&mut self.frequencies[at]);
+            self.score(at, term.weight, frequency);
+        }
+        work
+    }
+
+    #[inline]
+    fn score(&mut self, at: usize, weight: f32, frequency: f32) {
+        let len = match self.rows[at / DOCS_PER_ROW as usize].of(self.first + at as DocId) {
+            Some(len @ ..LENGTH_CAP) => len as f32,
+            _ => f32::NAN,
+        };
+        self.sums[at] += weight * frequency / (frequency + (0.25 * K1) as f32 + self.damping * len);
+    }
+}
+
+/// Visits a block's postings within a window, as offset and frequency.
+#[inline]
+fn each_posting(block: &Block<'_>, first: DocId, mut visit: impl FnMut(usize, f32)) {
+    let [numbers, frequencies] = &mut [[0; POSTINGS_MAX]; 2];
+    for (number, &frequency) in block.doc_ids(numbers).iter().zip(block.frequencies(frequencies)) {
+        let at = number.wrapping_sub(first) as usize;
+        if at < WINDOW {
+            visit(at, if frequency == 0 { f32::NAN } else { frequency as f32 });
+        }
+    }
+}
+
+/// No early exit, so that the loop vectorizes.
+#[inline]
+fn are_below(sums: &[f32], bound: f32) -> bool {
+    sums.iter().fold(true, |are, sum| are & (*sum < bound))
+}
+
+/// The top-k candidates so far.
+#[derive(Default)]
+struct TopK {
+    most: usize,
+    /// The pruning threshold.
+    least: f32,
+    known: Vec<(DocId, f32)>,
+    /// Candidates left after the last pruning; more than `most` on ties.
+    kept: usize,
+    unknown: Vec<DocId>,
+}
+
+impl TopK {
+    /// Collects a window's candidates and resets it.
+    fn take(&mut self, window: &mut Window<'_>, found: &RoaringBitmap) {
+        let firsts = (window.first..=DocId::MAX).step_by(LANES);
+        for (sums, first) in window.sums.as_chunks::<LANES>().0.iter().zip(firsts) {
+            if are_below(sums, self.least) {
+                continue;
+            }
+            for (&sum, number) in sums.iter().zip(first..=DocId::MAX) {
+                match sum.is_nan() {
+                    _ if sum < self.least || !found.contains(number) => {}
+                    true => self.unknown.push(number),
+                    false => self.known.push((number, sum)),
+                }
+            }
+            if self.known.len() > 2 * self.kept {
+                self.prune();
+            }
+        }
+        window.sums.fill(0.0);
+    }
+
+    fn prune(&mut self) {
+        if self.known.len() >= self.most {
+            let (_, last, _) = self
+                .known
+                .select_nth_unstable_by(self.most - 1, |one, other| other.1.total_cmp(&one.1));
+            self.least = last.1 * ROUNDING;
+            self.known.retain(|(_, sum)| *sum >= self.least);
+        }
+        self.kept = self.known.len();
+    }
+}

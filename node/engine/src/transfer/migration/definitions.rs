@@ -1,0 +1,76 @@
+//! Migrates index definitions. They are sent before the keys, which are indexed on arrival.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
+use cairn_store::{Db, View};
+
+use super::MigrationSink;
+use crate::index::catalogue;
+
+/// The indexes and aliases of a database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Definitions {
+    /// Name, encoded definition, and identity, which distinguishes a recreated index.
+    indexes: Vec<(Vec<u8>, Vec<u8>, u64)>,
+    /// Each alias with its index.
+    aliases: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Definitions {
+    /// Reads a database's definitions. Corruption is left for commands to report.
+    pub fn of(view: &View<'_>, db: Db) -> Definitions {
+        let read = |name: Vec<u8>| {
+            let kept = catalogue::definition(view, db, &name).ok()?;
+            let state = catalogue::state(view, db, &name).ok()??;
+            Some((name, kept, state.identity))
+        };
+        let names = catalogue::indexes(view, db).unwrap_or_default();
+        Definitions {
+            indexes: names.into_iter().filter_map(read).collect(),
+            aliases: catalogue::all_aliases(view, db).unwrap_or_default().into_iter().collect(),
+        }
+    }
+
+    /// Sends operations that drop the indexes `leftovers` in the target's database `to` and create
+    /// these.
+    ///
+    /// # Errors
+    /// An error from `bodies`.
+    pub fn encode(
+        &self,
+        to: Db,
+        leftovers: &[Vec<u8>],
+        bodies: &mut dyn MigrationSink,
+    ) -> Result<(), String> {
+        let mut push = |command, words: &[&[u8]]| {
+            bodies.push(&mut |out| {
+                encode_op(out, command, to.0, Argv::from(words));
+                Ok(())
+            })
+        };
+        for name in leftovers {
+            push(CommandId::FtDropIndex, &[b"FT.DROPINDEX", name])?;
+        }
+        for (name, kept, _) in &self.indexes {
+            push(CommandId::FtCreate, &catalogue::recreate_args(name, kept))?;
+        }
+        for (alias, name) in &self.aliases {
+            push(CommandId::FtAliasAdd, &[b"FT.ALIASADD", alias, name])?;
+        }
+        Ok(())
+    }
+
+    /// Flushes the target's copy of a single-shard database, then sends the definitions.
+    pub(super) fn encode_after_flush(
+        &self,
+        to: Db,
+        bodies: &mut dyn MigrationSink,
+    ) -> Result<(), String> {
+        bodies.push(&mut |out| {
+            encode_op(out, CommandId::FlushDb, to.0, Argv::from(&[&b"FLUSHDB"[..]]));
+            Ok(())
+        })?;
+        self.encode(to, &[], bodies)
+    }
+}

@@ -1,0 +1,223 @@
+//! Migrates database families.
+//!
+//! Each member is sent as a fork of an already migrated member plus a diff. This preserves nearly
+//! all block sharing; only a block shared by two members but not by the one between them is sent
+//! twice.
+
+use std::collections::BTreeSet;
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::database;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
+use cairn_protocol::slot::SlotId;
+use cairn_protocol::slot_map::UnitRange;
+use cairn_store::{Db, Role, StoreError, View};
+
+use super::{Definitions, encode_key};
+use crate::commands::databases::internal::DatabaseChange;
+use crate::commands::databases::names::NamesChange;
+use crate::keyspace::member_numbers::MemberNumbers;
+use crate::keyspace::names::Directory;
+use crate::keyspace::units::databases_in;
+
+/// A sink that forwards operations in order.
+pub trait MigrationSink {
+    /// Queues the output of `encode`: one key or another step.
+    ///
+    /// # Errors
+    /// A message explaining why the migration must stop.
+    fn push(
+        &mut self,
+        encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
+    ) -> Result<(), String>;
+}
+
+/// Sends the changes in these units' families since `before`, or everything. The keys of databases
+/// 0 to 15 themselves must already have been sent.
+///
+/// # Errors
+/// A message naming unreadable data, or an error from `bodies`.
+pub fn encode_families(
+    view: &View<'_>,
+    before: Option<&View<'_>>,
+    run: UnitRange,
+    bodies: &mut dyn MigrationSink,
+) -> Result<(), String> {
+    let mut sender =
+        Sender { view: *view, before: before.copied(), bodies, pushed: 0, failed: None };
+    let sent = sender.all(run);
+    sender.failed.map_or_else(|| sent.map_err(|error| error.to_string()), Err)
+}
+
+struct Sender<'a, 'b> {
+    view: View<'a>,
+    before: Option<View<'a>>,
+    bodies: &'b mut dyn MigrationSink,
+    /// Number of steps sent.
+    pushed: u64,
+    /// The error from `bodies` that stopped the scan.
+    failed: Option<String>,
+}
+
+impl<'a> Sender<'a, '_> {
+    fn all(&mut self, run: UnitRange) -> Result<(), StoreError> {
+        self.numbers(run)?;
+        self.names(run)?;
+        let now = databases_in(&self.view, run)?;
+        let known = self.before.map_or(Ok(Vec::new()), |before| databases_in(&before, run))?;
+        let mut arrived = BTreeSet::new();
+        for &db in known.iter().rev() {
+            match self.is_the_same(db)? {
+                true => drop(arrived.insert(db)),
+                false if db.is_in_table() => self.change(db, &DatabaseChange::Forget)?,
+                // Only reset its metadata; its keys migrate separately.
+                false => self.change(db, &DatabaseChange::Put(Default::default()))?,
+            }
+        }
+        for family in now.chunk_by(|a, b| a.family() == b.family()) {
+            self.family(family, &arrived)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the member number counters, including those of deleted families.
+    fn numbers(&mut self, run: UnitRange) -> Result<(), StoreError> {
+        let known = self.before.map_or(Ok(Vec::new()), |it| MemberNumbers::within(&it, run))?;
+        for (at, rows) in MemberNumbers::within(&self.view, run)?.iter().enumerate() {
+            if rows.name().is_some() && known.get(at) != Some(rows) {
+                self.change(Db(0), &DatabaseChange::Numbers(rows.encode()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the directories of names that have changed.
+    fn names(&mut self, run: UnitRange) -> Result<(), StoreError> {
+        for slot in run.units().filter_map(|unit| SlotId::new(unit.get())) {
+            let now = Directory::of(&self.view, slot)?;
+            let known = self.before.map(|before| Directory::of(&before, slot)).transpose()?;
+            if !now.bytes.is_empty() && known.as_ref() != Some(&now) {
+                self.push(&mut |out| {
+                    NamesChange::Put(&now.bytes).encode(out, database::placeholder(slot));
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a previously sent database has not been replaced.
+    fn is_the_same(&self, db: Db) -> Result<bool, StoreError> {
+        let identity = |view: &View<'_>| {
+            Ok::<_, StoreError>(view.db_info(db)?.map(|it| (it.role, it.name, it.made_ms)))
+        };
+        Ok(self.before.as_ref().map(identity).transpose()?.flatten() == identity(&self.view)?)
+    }
+
+    /// Sends the family's first database, then the others from newest to oldest, which keeps the
+    /// diffs small.
+    fn family(&mut self, members: &[Db], arrived: &BTreeSet<Db>) -> Result<(), StoreError> {
+        let (first, relatives) = members.split_at(1);
+        let (mut sent, pushed_before) = (Vec::<Db>::new(), self.pushed);
+        for &db in first.iter().chain(relatives.iter().rev()) {
+            let facts = self.view.db_info(db)?.unwrap_or_default();
+            // The nearest is its base, its origin's last snapshot that was sent, or else the origin itself.
+            let is_near = |other: &&Db| match self.view.db_info(**other) {
+                Ok(Some(it)) if it.role == Role::Snapshot => it.origin == facts.origin,
+                Ok(Some(it)) if it.role == Role::Base => other.member() == db.member() + 1,
+                _ => other.member() == facts.origin,
+            };
+            let near = sent.iter().rev().find(is_near).or(sent.last()).copied();
+            let old = match self.before.filter(|_| arrived.contains(&db)) {
+                Some(before) => Some((before, db)),
+                None => near.filter(|_| facts.role != Role::Plain).map(|near| (self.view, near)),
+            };
+            if db.is_in_table() {
+                self.keys(db, old, &DatabaseChange::Put(facts))?;
+            }
+            // The target has only part of database 0.
+            sent.extend((db != Db(0)).then_some(db));
+        }
+        // An empty database and its metadata vanish with its last key or family member, so send
+        // metadata last.
+        for &db in members {
+            let facts = self.view.db_info(db)?;
+            let is_known = arrived.contains(&db)
+                && members.len() == 1
+                && self.pushed == pushed_before
+                && !self.view.is_empty(db)
+                && self.before.map(|before| before.db_info(db)).transpose()?.flatten() == facts;
+            if !is_known {
+                self.change(db, &DatabaseChange::Put(facts.unwrap_or_default()))?;
+            }
+        }
+        match self.view.history(first[0])?.weighed_bytes {
+            0 => Ok(()),
+            bytes => self.change(first[0], &DatabaseChange::Weighed { bytes, at: 0 }),
+        }
+    }
+
+    /// Syncs the keys of `db`. The target already has `old`: its earlier state, or another family
+    /// member.
+    fn keys(
+        &mut self,
+        db: Db,
+        old: Option<(View<'a>, Db)>,
+        facts: &DatabaseChange,
+    ) -> Result<(), StoreError> {
+        let view = self.view;
+        let definitions = Definitions::of(&view, db);
+        let is_new = old.is_none_or(|(_, of)| of != db);
+        if is_new && db.member() >= Db::CLASSIC {
+            self.change(db, facts)?;
+        }
+        let old = old.filter(|(view, of)| Definitions::of(view, *of) == definitions);
+        match old {
+            Some((_, of)) if of != db => self.change(db, &DatabaseChange::Fork(of.member()))?,
+            Some(_) => {}
+            None if is_new => self.send(|bodies| definitions.encode(db, &[], bodies))?,
+            None => self.send(|bodies| definitions.encode_after_flush(db, bodies))?,
+        }
+        let old = old.unwrap_or((view.emptied(), db));
+        let walked = view.differences(db, old, 0, u64::MAX, &mut |new, old| {
+            self.push(&mut |out| match (new, old) {
+                (Some(record), _) => encode_key(out, &view, db, record),
+                (None, gone) => {
+                    let name =
+                        gone.map(|gone| gone.key()).transpose().map_err(|e| e.to_string())?;
+                    let words = [&b"DEL"[..], name.as_deref().unwrap_or_default()];
+                    encode_op(out, CommandId::Del, db.0, Argv::from(&words));
+                    Ok(())
+                }
+            })?;
+            Ok(true)
+        });
+        walked.map(drop)
+    }
+
+    fn change(&mut self, db: Db, change: &DatabaseChange) -> Result<(), StoreError> {
+        self.push(&mut |out| {
+            change.encode(out, db);
+            Ok(())
+        })
+    }
+
+    fn push(
+        &mut self,
+        encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
+    ) -> Result<(), StoreError> {
+        self.send(|bodies| bodies.push(encode))
+    }
+
+    fn send(
+        &mut self,
+        steps: impl FnOnce(&mut dyn MigrationSink) -> Result<(), String>,
+    ) -> Result<(), StoreError> {
+        self.pushed += 1;
+        steps(self.bodies).map_err(|why| {
+            self.failed = Some(why);
+            StoreError::Stopped("moving".into())
+        })
+    }
+}

@@ -1,0 +1,209 @@
+//! Migration: encodes keys and database families as operations that recreate them on another shard.
+
+mod definitions;
+mod families;
+
+pub use definitions::Definitions;
+pub use families::{MigrationSink, encode_families};
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::number::IntText;
+use cairn_protocol::once::SenderKind;
+use cairn_protocol::op::encode_op;
+use cairn_protocol::resp::Argv;
+use cairn_protocol::slot_map::{Unit, UnitRange};
+use cairn_store::{Change, Db, Record, StoreError, Type, View};
+
+use crate::base::failure::Failure;
+use crate::commands::artifacts::ArtifactStep;
+use crate::values::dumped::RdbValue;
+use crate::values::rdb::{Crc64, payload};
+use crate::values::typed::RdbChunk;
+
+/// Sends the changes in these units since `before`, or everything. Databases that migrate whole
+/// include their indexes; the caller handles those of database 0.
+///
+/// # Errors
+/// A message naming unreadable data, or an error from `bodies`.
+pub fn encode_changes(
+    view: &View<'_>,
+    before: Option<&View<'_>>,
+    run: UnitRange,
+    bodies: &mut dyn MigrationSink,
+) -> Result<(), String> {
+    for unit in run.units() {
+        let (db, mut before) = (Db(unit.db()), before);
+        if db != Db(0) {
+            let definitions = Definitions::of(view, db);
+            if definitions != before.map(|before| Definitions::of(before, db)).unwrap_or_default() {
+                definitions.encode_after_flush(db, bodies)?;
+                before = None;
+            }
+        }
+        encode_unit(view, before, unit, bodies)?;
+    }
+    encode_families(view, before, run, bodies)
+}
+
+/// Sends the client dedup records changed since `before`. Every migration includes all of them,
+/// because a record also blocks its sender's earlier requests, whose keys are no longer known.
+///
+/// # Errors
+/// As [`encode_changes`].
+pub fn encode_dedup_records(
+    view: &View<'_>,
+    before: Option<&View<'_>>,
+    bodies: &mut dyn MigrationSink,
+) -> Result<(), String> {
+    let kind = SenderKind::Client;
+    let read = view.changes_in_slot(before, Db::STAGE, kind.slot(), &mut |change| {
+        let Change::Put(record) = change else { return Ok(()) };
+        let name = record.key()?;
+        if !name.starts_with(kind.tag()) {
+            return Ok(());
+        }
+        let words = [&b"_receipts"[..], b"merge", &name, &record.value().to_vec()?];
+        let pushed = bodies.push(&mut |out| {
+            encode_op(out, CommandId::InternalReceipts, Db::STAGE.0, Argv::from(&words));
+            Ok(())
+        });
+        pushed.map_err(StoreError::Stopped)
+    });
+    read.map_err(|error| error.to_string())
+}
+
+/// Sends a unit's changed keys in one of databases 0 to 15.
+fn encode_unit(
+    view: &View<'_>,
+    before: Option<&View<'_>>,
+    unit: Unit,
+    bodies: &mut dyn MigrationSink,
+) -> Result<(), String> {
+    let (db, mut failed) = (Db(unit.db()), None);
+    let read = unit.slots().try_for_each(|slot| {
+        view.changes_in_slot(before, db, slot, &mut |change| {
+            let pushed = bodies.push(&mut |out| match &change {
+                Change::Put(record) => encode_key(out, view, db, record),
+                Change::Gone(name) => {
+                    encode_op(out, CommandId::Del, db.0, Argv::from(&[&b"DEL"[..], name]));
+                    Ok(())
+                }
+            });
+            pushed.map_err(|why| {
+                failed = Some(why);
+                StoreError::Stopped("moving".into())
+            })
+        })
+    });
+    failed.map_or_else(|| read.map_err(|error| error.to_string()), Err)
+}
+
+/// Appends an operation that recreates a key with its expiry time, overwriting any existing value.
+///
+/// # Errors
+/// A message explaining why the value is unreadable.
+pub fn encode_key(
+    out: &mut Vec<u8>,
+    view: &View<'_>,
+    db: Db,
+    record: &Record<'_>,
+) -> Result<(), String> {
+    let key = record.key().map_err(|error| error.to_string())?;
+    let deadline_ms = record.deadline_ms();
+    if let Some(artifact) = record.artifact() {
+        ArtifactStep::Arrive(deadline_ms).encode(out, db, &key, &artifact);
+        return Ok(());
+    }
+    if record.ty() == Type::String {
+        let value = record.value().to_vec().map_err(|error| error.to_string())?;
+        let until = deadline_ms.map(IntText::unsigned);
+        let words: [&[u8]; 5] =
+            [b"SET", &key, &value, b"PXAT", until.as_ref().map_or(b"", IntText::as_bytes)];
+        let count = if until.is_some() { 5 } else { 3 };
+        encode_op(out, CommandId::Set, db.0, Argv::from(&words[..count]));
+        return Ok(());
+    }
+    let payload = serialised(view, record).map_err(|failure| match failure {
+        Failure::Reply(error) => error.text().into_owned(),
+        Failure::Store(error) => error.to_string(),
+        Failure::Deferred => "it cannot be read at once".to_owned(),
+    })?;
+    let until = IntText::unsigned(deadline_ms.unwrap_or(0));
+    let words: [&[u8]; 6] = [b"RESTORE", &key, until.as_bytes(), &payload, b"REPLACE", b"ABSTTL"];
+    encode_op(out, CommandId::Restore, db.0, Argv::from(&words));
+    Ok(())
+}
+
+/// Returns the value's DUMP payload.
+fn serialised(view: &View<'_>, record: &Record<'_>) -> Result<Vec<u8>, Failure> {
+    let value = RdbValue::of(view, record)?.materialize()?;
+    let mut bytes = vec![value.kind()];
+    value.for_each_chunk(&mut |piece| match piece {
+        RdbChunk::Short(short) => {
+            bytes.extend_from_slice(short);
+            Ok(())
+        }
+        RdbChunk::Long(value) => value.read(0..value.len(), |part| bytes.extend_from_slice(part)),
+    })?;
+    let mut sum = Crc64::default();
+    sum.add(&bytes);
+    let footer = payload::footer(sum, value.version());
+    bytes.extend_from_slice(&footer);
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_protocol::op::OpRef;
+
+    use super::*;
+    use crate::commands::test::TestEngine;
+    use crate::value_hash;
+
+    #[test]
+    fn keys_of_every_type_migrate_intact() {
+        let (mut here, mut there) = (TestEngine::new(), TestEngine::new());
+        here.check(&[
+            ("SET s text", "+OK"),
+            ("SET n 12 PX 5000", "+OK"),
+            ("RPUSH l a b 3", ":3"),
+            ("SADD set a b", ":2"),
+            ("HSET h f 1 g 2", ":2"),
+            ("HPEXPIRE h 9000 FIELDS 1 f", "*1|:1"),
+            ("ZADD z 1.5 a inf b", ":2"),
+            ("XADD x 5-1 f v", "$3|5-1"),
+            ("XGROUP CREATE x g 0", "+OK"),
+            ("PEXPIRE l 7000", ":1"),
+        ]);
+        let mut ops = Vec::new();
+        let store = here.engine.store();
+        store
+            .scan(Db(0), 0, &mut |record| {
+                let mut op = Vec::new();
+                encode_key(&mut op, &store.view(), Db(0), record).unwrap();
+                ops.push(op);
+                Ok(true)
+            })
+            .unwrap();
+        assert_eq!(ops.len(), 7);
+        for op in &ops {
+            assert!(OpRef::decode(op).is_ok());
+            assert_eq!(there.internal(|out| out.extend_from_slice(op)), b"+OK\r\n");
+        }
+        for name in ["s", "n", "l", "set", "h", "z", "x"] {
+            let hash = |bench: &TestEngine| {
+                let store = bench.engine.store();
+                let record = store.get(Db(0), &store.key(name.as_bytes())).unwrap().expect(name);
+                (record.deadline_ms(), record.ty())
+            };
+            assert_eq!(hash(&here), hash(&there), "{name}");
+        }
+        there.check(&[("HPTTL h FIELDS 1 f", "*1|:9000"), ("LRANGE l 0 -1", "*3|$1|a|$1|b|$1|3")]);
+        let of = |bench: &TestEngine, name: &[u8]| {
+            let store = bench.engine.store();
+            let record = store.get(Db(0), &store.key(name)).unwrap().unwrap();
+            value_hash(&store.view(), &record).unwrap()
+        };
+        assert_eq!(of(&here, b"s"), of(&there, b"s"));
+    }
+}

@@ -1,0 +1,48 @@
+//! A growable list of byte strings in a single buffer.
+
+use cairn_protocol::fuel;
+use cairn_protocol::resp::Writer;
+use cairn_store::Value;
+
+/// Byte strings, in insertion order.
+#[derive(Debug, Default)]
+pub(crate) struct StringList {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl StringList {
+    pub(crate) fn push(&mut self, text: &[u8]) {
+        fuel::burn_bytes(text.len());
+        self.bytes.extend_from_slice(text);
+        self.ends.push(self.bytes.len());
+    }
+
+    /// Appends a value that may be stored in chunks.
+    pub(crate) fn push_value(&mut self, value: Value<'_>) -> cairn_store::Result<()> {
+        value.read(0..value.len(), |piece| self.bytes.extend_from_slice(piece))?;
+        self.ends.push(self.bytes.len());
+        Ok(())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(crate) fn get(&self, index: usize) -> &[u8] {
+        let start = if index == 0 { 0 } else { self.ends[index - 1] };
+        fuel::burn_bytes(self.ends[index] - start);
+        &self.bytes[start..self.ends[index]]
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        (0..self.len()).map(|index| self.get(index))
+    }
+
+    /// Replies with the texts, a bulk string each, without a header.
+    pub(crate) fn reply(&self, w: &mut Writer<'_>) {
+        for text in self.iter() {
+            w.bulk(text);
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Expires old dedup records, and keeps those of clients within their budget.
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::once::SenderKind;
+
+use crate::routing::client::ShardClient;
+
+/// Ticks between the starts of two sweeps.
+const SWEEP_TICKS: u64 = 50;
+
+/// The sweep cursor of each sender kind.
+#[derive(Debug, Default)]
+pub struct Sweep([Option<u64>; 2]);
+
+impl Sweep {
+    /// Advances the sweep by one step.
+    pub async fn step(&mut self, way: &mut ShardClient<'_>, tick: u64) {
+        for (kind, cursor) in SenderKind::ALL.into_iter().zip(&mut self.0) {
+            *cursor = cursor.or(tick.is_multiple_of(SWEEP_TICKS).then_some(0));
+            let replica = way.replica();
+            // The scrubber reports corruption.
+            let Ok(Some(op)) = replica.read().sweep_dedup_records(kind, cursor, replica.wall_ms())
+            else {
+                continue;
+            };
+            let spec = CommandId::InternalReceipts.spec();
+            way.batch().push_encoded(spec, |out| out.extend_from_slice(&op));
+            way.run().await;
+            // After a failure the next sweep finds them again.
+            way.batch().take_replies(&mut Vec::new());
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The leader measures the space used by the snapshots and branches of tenants that have written,
+//! and logs the results.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_engine::DatabaseChange;
+use cairn_protocol::command::CommandId;
+use cairn_store::{Db, StoreError, View};
+
+use crate::ops::clock;
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::routing::client::ShardClient;
+use crate::routing::router::Router;
+
+/// The pause between two rounds, and the time that a round may take.
+const PAUSE: Duration = Duration::from_millis(100);
+const TIME_BUDGET: Duration = Duration::from_millis(10);
+/// A history with more blocks is measured on another thread, without the lock.
+const MAX_INLINE_BLOCKS: u64 = 2000;
+/// Delay before a tenant is measured again, as a multiple of the last measurement's duration.
+/// Ignored if its writes are about to be rejected.
+const BACKOFF_FACTOR: u32 = 50;
+/// A measurement is urgent once the tenant has overwritten its limit divided by this.
+const URGENT_DIVISOR: u64 = 8;
+
+/// Runs the measurements forever.
+pub async fn run(router: Arc<Router>, stats: Arc<Stats>) {
+    let (replica, mut submission) = (router.replica(), Arc::default());
+    let (mut waiting, mut resting, mut last) = (BTreeSet::new(), BTreeMap::new(), Db(0));
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        replica.wait_for_engine().await;
+        waiting.append(&mut replica.read().take_unmeasured());
+        if waiting.is_empty() || !replica.leads() {
+            waiting.clear();
+            continue;
+        }
+        let (mut way, start) =
+            (ShardClient::new(&router, 0, &stats, &mut submission), clock::now());
+        resting.retain(|_, until| *until > start);
+        let (mut turns, others): (Vec<Db>, Vec<Db>) = {
+            let engine = replica.read();
+            waiting.retain(|db| engine.owns(*db, b""));
+            let in_turn = waiting.range(Db(last.0 + 1)..).chain(waiting.range(..=last));
+            in_turn.partition(|db| is_urgent(&engine.store().view(), **db).unwrap_or(false))
+        };
+        let urgent = turns.len();
+        turns.extend(others.into_iter().filter(|db| !resting.contains_key(db)));
+        for (number, db) in turns.into_iter().enumerate() {
+            let begun = clock::now();
+            if let Some(change) = measure(&router, &stats, db).await {
+                way.batch()
+                    .push_encoded(CommandId::InternalDatabase.spec(), |out| change.encode(out, db));
+            }
+            waiting.remove(&db);
+            resting.insert(db, begun + begun.elapsed() * BACKOFF_FACTOR);
+            // Always measure at least one non-urgent tenant.
+            if number >= urgent {
+                last = db;
+                if start.elapsed() > TIME_BUDGET {
+                    break;
+                }
+            }
+        }
+        if !way.batch().is_empty() {
+            way.run().await;
+            // After a failure they are due again within a second.
+            way.batch().take_replies(&mut Vec::new());
+        }
+    }
+}
+
+fn is_urgent(view: &View<'_>, db: Db) -> Result<bool, StoreError> {
+    let view = view.with_cached_db(db);
+    let limit_bytes = view.db_info(db)?.unwrap_or_default().rules.limit_bytes;
+    Ok(limit_bytes > 0 && view.history(db)?.unmeasured_bytes() > limit_bytes / URGENT_DIVISOR)
+}
+
+/// Returns `None` on corruption, which the scrubber reports.
+async fn measure(router: &Router, stats: &Stats, db: Db) -> Option<DatabaseChange> {
+    let replica = router.replica();
+    replica.wait_for_engine().await;
+    let short = measure_within(&replica.read().store().view(), db, MAX_INLINE_BLOCKS);
+    if short.is_some() {
+        return short;
+    }
+    let root = replica.pin(stats);
+    tokio::task::spawn_blocking(move || measure_within(&root.view(), db, u64::MAX)).await.ok()?
+}
+
+fn measure_within(view: &View<'_>, db: Db, blocks_max: u64) -> Option<DatabaseChange> {
+    let (history, weight) = (view.history(db).ok()?, view.measure_history(db, blocks_max).ok()??);
+    // Leave one byte unmeasured while blocks are being freed, so that the family is measured again.
+    let at = history.replaced_bytes.saturating_sub((!weight.is_settled).into());
+    Some(DatabaseChange::Weighed { bytes: weight.bytes, at })
+}

@@ -1,0 +1,98 @@
+//! Periodic maintenance of a replica. The leader expires and evicts keys, backfills indexes, drops
+//! abandoned stages and backup snapshots, and delivers claimable pending stream entries to blocked
+//! consumers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cairn_store::Db;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::abandoned_snapshots::drop_backup_snapshots;
+use super::abandoned_stages::{self, AbandonedStages, drop_abandoned};
+use super::homes::Homes;
+use super::{databases, eviction, expiry, indexing, names};
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::routing::client::ShardClient;
+use crate::routing::router::Router;
+use crate::shard::batch::Submission;
+
+/// Ticks between checks for abandoned stages.
+const CLEANUP_TICKS: u64 =
+    (abandoned_stages::INTERVAL.as_millis() / expiry::INTERVAL.as_millis()) as u64;
+/// Ticks after startup at which a partly received snapshot is no longer expected to resume.
+const PARTIAL_SNAPSHOT_TICKS: u64 = 60 * CLEANUP_TICKS;
+
+/// Maintenance state of one replica.
+#[derive(Default)]
+struct Maintenance {
+    submission: Arc<Submission>,
+    reclaimer: expiry::Reclaimer,
+    indexer: indexing::Indexer,
+    abandoned: AbandonedStages,
+    receipts: super::dedup::Sweep,
+    /// Databases whose reads are not in the log yet.
+    read: BTreeSet<Db>,
+}
+
+impl Maintenance {
+    /// Runs the work due at `tick`; ticks are [`expiry::INTERVAL`] apart. `expires` enables active
+    /// expiry.
+    async fn tick(
+        &mut self,
+        router: &Arc<Router>,
+        stats: &Stats,
+        homes: &mut Homes,
+        expires: bool,
+        tick: u64,
+    ) {
+        let replica = router.replica();
+        let mut way = ShardClient::new(router, 0, stats, &mut self.submission);
+        self.read.append(&mut replica.read().recency().take_databases());
+        if replica.leads() {
+            databases::log_accesses(&mut way, &mut self.read).await;
+            // A database must not expire because a read could not be logged.
+            if self.read.is_empty() {
+                databases::maintain(&mut way, stats, homes, &mut self.indexer, expires).await;
+            }
+            if expires {
+                self.reclaimer.reclaim(&mut way, stats).await;
+            }
+            if tick.is_multiple_of(10) {
+                expiry::correct_clock(&mut way).await;
+            }
+            eviction::evict_excess(&mut way).await;
+            self.indexer.backfill(&mut way).await;
+            names::sweep(&mut way, tick).await;
+            self.receipts.step(&mut way, tick).await;
+            if replica.has_due_claims() {
+                expiry::propose_noop(&mut way).await;
+            }
+        } else {
+            self.read.clear();
+        }
+        if tick.is_multiple_of(CLEANUP_TICKS) {
+            drop_abandoned(&mut way, &mut self.abandoned).await;
+            drop_backup_snapshots(&mut way).await;
+            replica.discard_stale_snapshot(tick > PARTIAL_SNAPSHOT_TICKS);
+            replica.abort_idle_backup();
+        }
+    }
+}
+
+/// Runs maintenance forever.
+pub async fn run(
+    router: Arc<Router>,
+    stats: Arc<Stats>,
+    mut homes: Homes,
+    expires: Arc<AtomicBool>,
+) {
+    let (mut chores, mut ticks) = (Maintenance::default(), interval(expiry::INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for tick in 1u64.. {
+        ticks.tick().await;
+        router.replica().wait_for_engine().await;
+        chores.tick(&router, &stats, &mut homes, expires.load(Ordering::Relaxed), tick).await;
+    }
+}

@@ -1,0 +1,699 @@
+//! Live migration of keys between shards.
+//!
+//! The source shard's leader migrates a few slots at a time. It copies their keys, then repeatedly
+//! copies the changes since the last pass until few remain. It then releases ownership, copies the
+//! rest, and has the target take ownership. In between, no shard owns the slots and clients wait. A
+//! new leader finds released but unfinished units in the shard's state and resumes;
+//! [`cairn_engine::UnitsChange`] has the safety argument.
+//!
+//! The indexes of database 0 span shards. A shard receives their definitions once, with the first
+//! slot that the map assigns to it, and accepts no other slot before that. Client commands then
+//! keep them current ([`cairn_engine::Redefinition`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_engine::system::{SystemRecord, scan_skipping_large_slots};
+use cairn_engine::{
+    Definitions, IndexSurvey, MigrationSink, Touch, UnitState, Units, UnitsChange, databases_in,
+    encode_changes, encode_dedup_records, encode_put, encode_units,
+};
+use cairn_protocol::command::CommandId;
+use cairn_protocol::ids::{ShardId, Term};
+use cairn_protocol::op::{encode_op, op_chunks, operations};
+use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::resp::{Argv, Proto};
+use cairn_protocol::slot_map::{ShardMap, Unit, UnitRange};
+use cairn_protocol::{Cause, WireError};
+use cairn_store::{Db, View};
+use futures_util::future::join;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::{Receiver, channel};
+
+use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
+use crate::raft::runtime::Executor;
+use crate::routing::client::ShardClient;
+use crate::routing::multi_shard::{Fanout, integer_in};
+use crate::routing::router::Router;
+use crate::routing::{ShardRoute, Shards, staging};
+use crate::shard::batch::{Submission, error_code};
+use crate::shard::pinned_read::PinnedRoot;
+use crate::shard::replica::Replica;
+
+/// Interval between checks for pending migrations.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Delay after an error.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum size of a chunk. Databases other than 0 always migrate whole.
+const CHUNK_BYTES: u64 = 8 << 20;
+/// Minimum chunk size. Chunks shrink when space is low, because a chunk occupies both shards until
+/// it has migrated.
+const MIN_CHUNK_BYTES: u64 = 64 << 10;
+const CHUNK_UNITS: u16 = 1024;
+/// Fixed cost per database, which limits a chunk to a few thousand databases.
+const DATABASE_BYTES: u64 = 2 << 10;
+/// Target size of one batch of operations.
+const BATCH_BYTES: usize = 256 << 10;
+/// Cost of writing or deleting an index byte, relative to a key byte.
+const INDEX_COST_FACTOR: u64 = 8;
+const WEIGHT_MAX: u64 = 32;
+/// Cutover, which blocks clients, starts once a pass copies at most this many changes.
+const CUTOVER_CHANGES: usize = 64;
+/// Sleep this multiple of each batch's duration, to leave time for clients. Applies from `BUSY_OPS`
+/// commands per second, and never during cutover.
+const THROTTLE_FACTOR: u32 = 2;
+const BUSY_OPS: u64 = 1000;
+/// Maximum copy passes before cutover is forced.
+const MAX_PASSES: usize = 12;
+
+/// A batch of operations that creates keys in the target shard.
+struct MigrationBatch {
+    ops: Vec<u8>,
+    count: usize,
+}
+
+impl MigrationBatch {
+    fn begin(attempt: u64, run: UnitRange) -> MigrationBatch {
+        let mut ops = Vec::new();
+        encode_put(&mut ops, attempt, run);
+        MigrationBatch { ops, count: 0 }
+    }
+}
+
+/// A run's position among the slots of database 0 assigned to the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RunOrder {
+    /// The run contains the first slot, and carries the index definitions.
+    First,
+    /// The run must wait for the first slot.
+    Early,
+    /// The target already has slots, or the run has none.
+    Later,
+}
+
+/// Migrates a shard's keys to the shards that the map assigns them to.
+pub struct Migrator {
+    shard: Arc<Router>,
+    shards: Shards,
+    stats: Arc<Stats>,
+    metrics: Arc<Metrics>,
+    /// Targets that already have the shared scripts and settings.
+    told: Vec<ShardId>,
+    /// The map revision and unit states for which there was nothing to migrate.
+    settled: Option<(u64, Arc<Units>)>,
+    /// Current chunk size.
+    chunk_bytes: u64,
+}
+
+impl Migrator {
+    /// Creates the migrator for the source `shard`.
+    pub fn new(shard: Arc<Router>, shards: Shards, metrics: Arc<Metrics>) -> Migrator {
+        let (stats, told, chunk_bytes) = (metrics.register_thread(), Vec::new(), CHUNK_BYTES);
+        Migrator { shard, shards, stats, metrics, told, settled: None, chunk_bytes }
+    }
+
+    /// Runs migrations for as long as the node has a replica of the shard.
+    pub async fn run(mut self) {
+        let mut last_error = String::new();
+        loop {
+            // A replica removed from the routing table may be put back, and gets no new migrator
+            // then.
+            if self.replica().stop_reason().is_some() {
+                return;
+            }
+            let pause = match self.migrate_chunk().await {
+                Ok(true) => continue,
+                Ok(false) => POLL_INTERVAL,
+                Err(why) => {
+                    if why != last_error {
+                        let shard = self.replica().shard();
+                        tracing::warn!("key migration from shard {shard} is delayed: {why}");
+                        last_error = why;
+                    }
+                    RETRY_DELAY
+                }
+            };
+            self.executor().sleep(pause).await;
+        }
+    }
+
+    fn replica(&self) -> &Arc<Replica> {
+        self.shard.replica()
+    }
+
+    fn executor(&self) -> &Executor {
+        self.replica().executor()
+    }
+
+    /// Migrates one chunk. Returns false if there is nothing to migrate.
+    async fn migrate_chunk(&mut self) -> Result<bool, String> {
+        if !self.shards.is_sharded() || !self.replica().leads() || !self.replica().is_in_term() {
+            self.told.clear();
+            return Ok(false);
+        }
+        let units = Arc::clone(self.replica().read().units());
+        let given = units.runs().find_map(|(run, holding)| match holding {
+            UnitState::Given(shard) => Some((run, shard)),
+            _ => None,
+        });
+        if let Some((run, to)) = given {
+            // A previous leader released the run, or the target was unreachable.
+            self.transfer_released(run, to, None).await?;
+            return Ok(true);
+        }
+        let table = self.shards.table();
+        let revision = table.map.revision;
+        let is_same =
+            |(at, known): &(u64, Arc<Units>)| *at == revision && Arc::ptr_eq(known, &units);
+        if self.settled.as_ref().is_some_and(is_same) {
+            return Ok(false);
+        }
+        let is_own = |unit| units.of(unit) == UnitState::Own;
+        let Some((run, to)) = self.next_chunk(&table.map, is_own) else {
+            self.settled = Some((revision, units));
+            return Ok(false);
+        };
+        if !self.replica().read().store().snapshots().is_ok_and(|all| all.is_empty()) {
+            return Err("snapshots block the migration: drop them".to_owned());
+        }
+        let arrival = self.run_order(&self.route(to)?, run).await?;
+        if arrival == RunOrder::Early {
+            return Ok(false);
+        }
+        let moved = self.migrate_live(run, to, arrival).await;
+        self.chunk_bytes = next_chunk_bytes(self.chunk_bytes, moved.as_ref().err());
+        moved.map(|()| true)
+    }
+
+    /// Returns the next run to migrate, and its target.
+    fn next_chunk(
+        &self,
+        map: &ShardMap,
+        is_own: impl Fn(Unit) -> bool,
+    ) -> Option<(UnitRange, ShardId)> {
+        let own = self.replica().shard();
+        // Units only go to newer shards, which have higher numbers. A map that names an older one is out of date: this
+        // node's replica of the first shard may lag.
+        let owned = map.owned().iter().filter(|owned| owned.shard > own);
+        let mut units = owned.flat_map(|owned| owned.run.units().map(|unit| (unit, owned.shard)));
+        let (first, to) = units.find(|(unit, _)| is_own(*unit))?;
+        let weight = self.weight();
+        let engine = self.replica().read();
+        let (view, mut bytes, mut last) = (engine.store().view(), 0, first);
+        let behind = units.take(usize::from(CHUNK_UNITS));
+        for (unit, shard) in behind {
+            let load = unit.slots().map(|slot| view.slot_load(Db(unit.db()), slot));
+            bytes += load.map(|load| load.map_or(0, |(_, bytes)| bytes * weight)).sum::<u64>();
+            let families =
+                databases_in(&view, UnitRange { first: unit, last: unit }).unwrap_or_default();
+            bytes += families
+                .iter()
+                .map(|db| view.bytes_with_derived(*db) + DATABASE_BYTES)
+                .sum::<u64>();
+            let follows = unit.get() == last.get() + 1 && unit.db() == 0 && first.db() == 0;
+            if !follows || shard != to || !is_own(unit) || bytes > self.chunk_bytes {
+                break;
+            }
+            last = unit;
+        }
+        Some((UnitRange { first, last }, to))
+    }
+
+    /// Returns the cost factor of this shard's key bytes. Clients wait while a batch is indexed and
+    /// while a chunk is unindexed.
+    fn weight(&self) -> u64 {
+        let engine = self.replica().read();
+        let index_bytes = engine.index_bytes();
+        let key_bytes = engine.store().content_bytes().saturating_sub(index_bytes).max(1);
+        (1 + INDEX_COST_FACTOR * index_bytes / key_bytes).min(WEIGHT_MAX)
+    }
+
+    fn route(&self, to: ShardId) -> Result<ShardRoute, String> {
+        let way = self.shards.table().route(to).cloned();
+        way.ok_or_else(|| format!("shard {to} is not known here yet"))
+    }
+
+    /// Migrates a run while clients keep using it.
+    async fn migrate_live(
+        &mut self,
+        run: UnitRange,
+        to: ShardId,
+        arrival: RunOrder,
+    ) -> Result<(), String> {
+        let (way, term) = (self.route(to)?, self.replica().term());
+        if !self.told.contains(&to) {
+            self.send_settings(&way).await?;
+            self.told.push(to);
+        }
+        let attempt = self.executor().seeds().next_seed();
+        if self.change_ownership(&way, UnitsChange::Await(attempt), run, 0).await? == 0 {
+            let told = match arrival {
+                RunOrder::First => Some(self.send_definitions(&way, attempt, run).await?),
+                _ => None,
+            };
+            let mut before = None;
+            for _ in 0..MAX_PASSES {
+                let now = Arc::new(self.replica().pin(&self.stats));
+                let sent = self.copy(&way, attempt, run, &now, before.as_ref(), true).await?;
+                before = Some(now);
+                if sent <= CUTOVER_CHANGES {
+                    break;
+                }
+            }
+            let start = self.executor().now();
+            self.release(run, to).await?;
+            // If the definitions changed meanwhile, resend them and copy everything again.
+            let before = before.filter(|_| told.is_none_or(|told| told == self.definitions()));
+            self.transfer_released(run, to, before.map(|before| (attempt, before, term))).await?;
+            let gap = self.executor().now() - start;
+            tracing::debug!("{run} migrated to shard {to}; unavailable for {gap:?}");
+            return Ok(());
+        }
+        // The target already owns the run; this shard's state was stale.
+        self.release(run, to).await?;
+        self.transfer_released(run, to, None).await
+    }
+
+    async fn release(&self, run: UnitRange, to: ShardId) -> Result<(), String> {
+        let own = ShardRoute::Here(Arc::clone(&self.shard));
+        self.change_ownership(&own, UnitsChange::Give(to), run, 0).await.map(drop)
+    }
+
+    /// Transfers a released run: all of it, or only the changes since the root that the `known`
+    /// attempt copied.
+    async fn transfer_released(
+        &self,
+        run: UnitRange,
+        to: ShardId,
+        known: Option<(u64, Arc<PinnedRoot>, Term)>,
+    ) -> Result<(), String> {
+        let way = self.route(to)?;
+        if let Some((attempt, before, term)) = known {
+            if self.replica().term() != term {
+                // Other nodes have led since, so this replica may lack writes they acknowledged, or
+                // have a different pool. The current leader finds the released run and transfers
+                // all of it.
+                return Err("the leader changed in the meantime".to_owned());
+            }
+            return self.cut_over(&way, run, attempt, Some(&before)).await;
+        }
+        let attempt = self.executor().seeds().next_seed();
+        match self.change_ownership(&way, UnitsChange::Await(attempt), run, 0).await? {
+            0 => {
+                match self.run_order(&way, run).await? {
+                    RunOrder::First => drop(self.send_definitions(&way, attempt, run).await?),
+                    RunOrder::Early => return Err(format!("shard {to} waits for its first slot")),
+                    RunOrder::Later => {}
+                }
+                self.cut_over(&way, run, attempt, None).await
+            }
+            // The target already took ownership, but its reply was lost.
+            _ => self.clear(run).await,
+        }
+    }
+
+    /// Copies the rest of a released run and has the target take ownership.
+    async fn cut_over(
+        &self,
+        way: &ShardRoute,
+        run: UnitRange,
+        attempt: u64,
+        before: Option<&Arc<PinnedRoot>>,
+    ) -> Result<(), String> {
+        let units = Arc::clone(self.replica().read().units());
+        let is_given = run.units().all(|unit| units.of(unit) == UnitState::Given(way.shard()));
+        if !is_given || !self.replica().leads() || !self.replica().is_in_term() {
+            return Err("this node is no longer the leader".to_owned());
+        }
+        // The run can no longer change here.
+        let last = Arc::new(self.replica().pin(&self.stats));
+        self.copy(way, attempt, run, &last, before, false).await?;
+        self.change_ownership(way, UnitsChange::Take(attempt), run, 0).await?;
+        drop(last);
+        self.clear(run).await
+    }
+
+    /// Deletes the local copy of migrated units.
+    async fn clear(&self, run: UnitRange) -> Result<(), String> {
+        let own = ShardRoute::Here(Arc::clone(&self.shard));
+        let deadlines = {
+            let engine = self.replica().read();
+            let view = engine.store().view();
+            let slots = run.units().filter(|unit| unit.db() == 0).flat_map(Unit::slots);
+            slots.map(|slot| view.slot_load(Db(0), slot).map_or(0, |(count, _)| count)).sum()
+        };
+        self.change_ownership(&own, UnitsChange::Clear, run, deadlines).await.map(drop)
+    }
+
+    /// Commits a change of unit ownership in a shard and returns its reply.
+    async fn change_ownership(
+        &self,
+        way: &ShardRoute,
+        change: UnitsChange,
+        run: UnitRange,
+        deadlines: u64,
+    ) -> Result<i64, String> {
+        let reply = self
+            .ask(way, |client| {
+                let spec = CommandId::InternalUnits.spec();
+                let mut batch = client.batch();
+                batch.push_encoded(spec, |out| encode_units(out, change, run, deadlines));
+            })
+            .await?;
+        integer_in(&reply).map_err(|error| error.text().into_owned())
+    }
+
+    /// Executes the batch built by `fill` on a shard and returns the replies.
+    async fn ask(
+        &self,
+        way: &ShardRoute,
+        fill: impl FnOnce(&mut ShardClient<'_>),
+    ) -> Result<Vec<u8>, String> {
+        let mut submission = Submission::new();
+        let mut client = ShardClient::to(way, 0, &self.stats, &mut submission);
+        fill(&mut client);
+        client.run().await;
+        if client.is_lost() {
+            return Err(format!("shard {} does not answer", way.shard()));
+        }
+        let mut reply = Vec::new();
+        client.batch().take_replies(&mut reply);
+        Ok(reply)
+    }
+
+    /// Copies the changes to a run since `before`, or all of it. Returns the number of keys copied.
+    async fn copy(
+        &self,
+        way: &ShardRoute,
+        attempt: u64,
+        run: UnitRange,
+        now: &Arc<PinnedRoot>,
+        before: Option<&Arc<PinnedRoot>>,
+        may_rest: bool,
+    ) -> Result<usize, String> {
+        let read =
+            |encode: fn(&View<'_>, Option<&View<'_>>, UnitRange, &mut dyn MigrationSink) -> _| {
+                let (now, before) = (Arc::clone(now), before.cloned());
+                move |bodies: &mut dyn MigrationSink| {
+                    let before = before.as_ref().map(|before| before.view());
+                    encode(&now.view(), before.as_ref(), run, bodies)
+                }
+            };
+        // Dedup records are sent separately: a batch that contains them cannot be executed
+        // speculatively.
+        let receipts = read(|now, before, _, bodies| encode_dedup_records(now, before, bodies));
+        let receipts = self.stream_operations(way, attempt, run, may_rest, receipts);
+        let (told, copied) = join(
+            receipts,
+            self.stream_operations(way, attempt, run, may_rest, read(encode_changes)),
+        )
+        .await;
+        told.and(copied)
+    }
+
+    /// Executes the operations produced by `read` on the target, in transactions tagged with
+    /// `attempt`. Returns their number.
+    async fn stream_operations(
+        &self,
+        way: &ShardRoute,
+        attempt: u64,
+        run: UnitRange,
+        may_rest: bool,
+        read: impl FnOnce(&mut dyn MigrationSink) -> Result<(), String> + Send + 'static,
+    ) -> Result<usize, String> {
+        let (send, bodies) = channel(4);
+        let body_bytes = BATCH_BYTES / self.weight() as usize;
+        let cut = move || {
+            let put = &mut |body| send.blocking_send(body).map_err(|_| "it was aborted".to_owned());
+            let mut cutter = Batcher {
+                body: MigrationBatch::begin(attempt, run),
+                body_bytes,
+                attempt,
+                run,
+                put,
+            };
+            read(&mut cutter)?;
+            if cutter.body.count > 0 { (cutter.put)(cutter.body) } else { Ok(()) }
+        };
+        let reading = async {
+            match Handle::try_current() {
+                Ok(runtime) => {
+                    runtime.spawn_blocking(cut).await.map_err(|error| error.to_string())?
+                }
+                // The simulation is single-threaded. Its few batches fit in the channel.
+                Err(_) => self.executor().offload(cut).await.ok_or("reading has panicked")?,
+            }
+        };
+        let (read, copied) = join(reading, self.send(way, bodies, may_rest)).await;
+        copied.and_then(|copied| read.map(|()| copied))
+    }
+
+    async fn send(
+        &self,
+        way: &ShardRoute,
+        mut bodies: Receiver<MigrationBatch>,
+        may_rest: bool,
+    ) -> Result<usize, String> {
+        let mut copied = 0;
+        while let Some(MigrationBatch { ops, count }) = bodies.recv().await {
+            let start = self.executor().now();
+            let mut left = vec![ops];
+            while let Some(ops) = left.pop() {
+                match self.put(way, &ops).await {
+                    // A batch with family operations is not executed speculatively, and the
+                    // estimate for its indexes may be too high.
+                    Err(why) if Cause::of(&why).is_some_and(Cause::is_out_of_space) => {
+                        let (first, second) = halves(&ops).ok_or(why)?;
+                        left.extend([second, first]);
+                    }
+                    put => put?,
+                }
+            }
+            copied += count;
+            if may_rest && self.metrics.instantaneous().ops >= BUSY_OPS {
+                self.executor().sleep((self.executor().now() - start) * THROTTLE_FACTOR).await;
+            }
+        }
+        Ok(copied)
+    }
+
+    /// Executes one batch on the target.
+    async fn put(&self, way: &ShardRoute, ops: &[u8]) -> Result<(), String> {
+        let mut submission = Submission::new();
+        let mut client = ShardClient::to(way, 0, &self.stats, &mut submission);
+        let text = |error: WireError| error.text().into_owned();
+        // Large values are staged in chunks, like a client's.
+        let is_long = ops.len() > staging::OPERATION_BYTES;
+        let shorter = match is_long {
+            true => staging::stage_transaction(&mut client, ops).await.map_err(text)?,
+            false => None,
+        };
+        let ops = shorter.as_ref().map_or(ops, |(shorter, _)| shorter);
+        let commands: Vec<_> = operations(ops).flatten().map(|op| op.command.spec()).collect();
+        client.batch().push_exec(ops, &commands, false);
+        match is_long && shorter.is_none() {
+            true => staging::run_staged(&mut client).await.map_err(text)?,
+            false => client.run().await,
+        }
+        if client.is_lost() {
+            return Err(format!("shard {} does not answer", way.shard()));
+        }
+        let mut reply = Vec::new();
+        client.batch().take_replies(&mut reply);
+        first_error(&reply).map_or(Ok(()), Err)
+    }
+
+    /// Finds out whether a run brings a shard its first slot of database 0.
+    async fn run_order(&self, way: &ShardRoute, run: UnitRange) -> Result<RunOrder, String> {
+        let to = way.shard();
+        let first = self.shards.table().map.owned().iter().copied().find(|it| it.shard == to);
+        let first = first.filter(|first| first.before != to && run.first.db() == 0);
+        // Builds without search have no definitions, and cannot be asked for them.
+        let has_search = self.replica().accepts_version(CommandId::FtCreate.spec().engine_version);
+        let Some(first) = first.filter(|_| has_search) else { return Ok(RunOrder::Later) };
+        let question = IndexSurvey::request_args(b"");
+        let words: Vec<&[u8]> = question.iter().map(Vec::as_slice).collect();
+        let reply = self.read(way, CommandId::InternalSearch, &words).await?;
+        let survey =
+            IndexSurvey::read(&reply).ok_or_else(|| first_error(&reply).unwrap_or_default())?;
+        Ok(match survey.has_keys() {
+            true => RunOrder::Later,
+            false if run.contains(first.run.first) => RunOrder::First,
+            false => RunOrder::Early,
+        })
+    }
+
+    /// A shard's reply to a read of database 0.
+    async fn read(
+        &self,
+        way: &ShardRoute,
+        command: CommandId,
+        words: &[&[u8]],
+    ) -> Result<Vec<u8>, String> {
+        let asker = Fanout {
+            shards: &self.shards,
+            stats: &self.stats,
+            session: 0,
+            db: 0,
+            proto: Proto::Resp2,
+            touch: Touch::Peek,
+            takes_stale: false,
+            means_led_here: false,
+            once: None,
+        };
+        let asked =
+            asker.ask(way, |batch| batch.push_read(command.spec(), 0, Argv::from(words), false));
+        Ok(asked.await.map_err(|_| format!("shard {} does not answer", way.shard()))?.reply)
+    }
+
+    fn definitions(&self) -> Definitions {
+        Definitions::of(&self.replica().read().store().view(), Db(0))
+    }
+
+    /// Sends the index definitions of database 0 to a shard without slots, replacing any leftovers.
+    /// Returns them.
+    async fn send_definitions(
+        &self,
+        way: &ShardRoute,
+        attempt: u64,
+        run: UnitRange,
+    ) -> Result<Definitions, String> {
+        let listed = self.read(way, CommandId::FtList, &[b"FT._LIST"]).await?;
+        let leftovers =
+            bulks_in(&listed).ok_or_else(|| first_error(&listed).unwrap_or_default())?;
+        let definitions = self.definitions();
+        let sent = definitions.clone();
+        self.stream_operations(way, attempt, run, false, move |bodies| {
+            sent.encode(Db(0), &leftovers, bodies)
+        })
+        .await?;
+        Ok(definitions)
+    }
+
+    /// Sends the target the scripts, functions and settings that all shards share.
+    async fn send_settings(&self, way: &ShardRoute) -> Result<(), String> {
+        let mut ops = Vec::new();
+        let mut settings = Vec::new();
+        {
+            let engine = self.replica().read();
+            let view = engine.store().view();
+            let read = scan_skipping_large_slots(&view, &mut |record| {
+                let name = record.key()?;
+                if SystemRecord::named(&name).is_shared() {
+                    let value = record.value().to_vec()?;
+                    let words = [&b"SET"[..], &name, &value];
+                    encode_op(&mut ops, CommandId::Set, Db::STAGE.0, Argv::from(&words));
+                }
+                Ok(true)
+            });
+            read.map_err(|error| error.to_string())?;
+            for number in 0..cairn_engine::LIMITS.len() {
+                if let Some(value) = view.setting(number) {
+                    settings.push((number, value as i64));
+                }
+            }
+        }
+        for op in operations(&ops).flatten() {
+            let reply = self.ask(way, |client| {
+                client.batch().push_write(op.command.spec(), op.db, op.argv(), false);
+            });
+            if let Some(error) = first_error(&reply.await?) {
+                return Err(error);
+            }
+        }
+        if !settings.is_empty() {
+            let spec = CommandId::InternalLimits.spec();
+            let fill = |client: &mut ShardClient<'_>| {
+                client
+                    .batch()
+                    .push_encoded(spec, |out| cairn_engine::encode_limits(out, &settings));
+            };
+            self.ask(way, fill).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the next chunk size after a chunk of `bytes` succeeded or failed.
+fn next_chunk_bytes(bytes: u64, failed: Option<&String>) -> u64 {
+    match failed {
+        None => (bytes * 2).min(CHUNK_BYTES),
+        Some(why) if Cause::of(why).is_some_and(Cause::is_out_of_space) => {
+            (bytes / 4).max(MIN_CHUNK_BYTES)
+        }
+        Some(_) => bytes,
+    }
+}
+
+/// Splits a batch in two. Returns `None` if it has a single operation.
+fn halves(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let ops: Vec<&[u8]> = op_chunks(body, 1).collect();
+    let (head, steps) = ops.split_first().filter(|(_, steps)| steps.len() > 1)?;
+    let (first, second) = steps.split_at(steps.len() / 2);
+    Some(([*head, &first.concat()].concat(), [*head, &second.concat()].concat()))
+}
+
+/// Groups operations into batches.
+struct Batcher<'p> {
+    body: MigrationBatch,
+    body_bytes: usize,
+    attempt: u64,
+    run: UnitRange,
+    put: &'p mut dyn FnMut(MigrationBatch) -> Result<(), String>,
+}
+
+impl MigrationSink for Batcher<'_> {
+    fn push(
+        &mut self,
+        encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
+    ) -> Result<(), String> {
+        encode(&mut self.body.ops)?;
+        self.body.count += 1;
+        if self.body.ops.len() < self.body_bytes {
+            return Ok(());
+        }
+        (self.put)(std::mem::replace(&mut self.body, MigrationBatch::begin(self.attempt, self.run)))
+    }
+}
+
+/// Parses a reply that is an array of bulk strings.
+fn bulks_in(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let behind_line = |bytes: &[u8]| Some(bytes.iter().position(|byte| *byte == b'\n')? + 1);
+    let (mut bulks, (_, mut rest)) = (Vec::new(), elements(reply)?);
+    while let Some(end) = reply_end(rest) {
+        bulks.push(rest.get(behind_line(rest)?..end - 2)?.to_vec());
+        rest = &rest[end..];
+    }
+    Some(bulks)
+}
+
+/// The first error among replies, or among the elements of those that are arrays.
+fn first_error(mut replies: &[u8]) -> Option<String> {
+    while let Some(end) = reply_end(replies) {
+        let (reply, rest) = replies.split_at(end);
+        let lines = reply.split(|byte| *byte == b'\n');
+        if let Some(error) = lines.into_iter().find(|line| error_code(line).is_some()) {
+            return Some(String::from_utf8_lossy(&error[1..]).trim_end().to_owned());
+        }
+        replies = rest;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_shrink_when_space_is_low() {
+        let full = "OOM command not allowed when used memory > 'maxmemory'.".to_owned();
+        let mut bytes = CHUNK_BYTES;
+        for wanted in [2 << 20, 512 << 10, 128 << 10, 64 << 10, 64 << 10] {
+            bytes = next_chunk_bytes(bytes, Some(&full));
+            assert_eq!(bytes, wanted);
+        }
+        assert_eq!(next_chunk_bytes(bytes, Some(&"shard 3 does not answer".to_owned())), bytes);
+        assert_eq!(next_chunk_bytes(bytes, None), 2 * bytes);
+        assert_eq!(next_chunk_bytes(CHUNK_BYTES, None), CHUNK_BYTES);
+    }
+}

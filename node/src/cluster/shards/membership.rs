@@ -1,0 +1,142 @@
+//! Reconciles the membership of each shard that this node leads with the map.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::slot_map::ShardPlacement;
+
+use super::ShardManager;
+use super::node_status::is_joint_consensus;
+use crate::raft::runtime::Instant;
+use crate::shard::replica::{GroupMember, Replica};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between attempts to transfer leadership to the preferred node.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The next membership action of a shard's leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum MembershipStep {
+    /// Promote these nodes together. Unreachable members of `leaving` are removed in the same
+    /// change.
+    Admit { nodes: Vec<NodeId>, leaving: BTreeSet<NodeId> },
+    /// Remove this member.
+    Remove(NodeId),
+    /// Transfer leadership to this voter, or to any.
+    HandOver(Option<NodeId>),
+}
+
+/// The step by which the leader `own` brings its group nearer to `placed`. `is_known` says whether a node is a member
+/// of the cluster.
+pub(super) fn next_step(
+    own: NodeId,
+    placed: &ShardPlacement,
+    members: &[GroupMember],
+    is_known: impl Fn(NodeId) -> bool,
+) -> Option<MembershipStep> {
+    let votes = |node: &NodeId| members.iter().any(|m| m.node == *node && m.is_voter);
+    let missing: Vec<NodeId> = placed.nodes.iter().copied().filter(|node| !votes(node)).collect();
+    let surplus = members.iter().filter(|m| m.node != own && !placed.nodes.contains(&m.node));
+    if !missing.is_empty() {
+        // A node that has left the cluster is about to be removed from the map.
+        let are_known = missing.iter().all(|node| is_known(*node));
+        let leaving = surplus.map(|member| member.node).collect();
+        return are_known.then_some(MembershipStep::Admit { nodes: missing, leaving });
+    }
+    // Remove an unreachable member first: the others may be needed for the quorum.
+    if let Some(member) = surplus.min_by_key(|member| member.is_reachable()) {
+        return Some(MembershipStep::Remove(member.node));
+    }
+    // The first node is the preferred leader. A departing leader transfers leadership, and its
+    // successor removes it.
+    let is_there = |node: &NodeId| members.iter().any(|m| m.node == *node && m.is_reachable());
+    let first = placed.nodes.first().copied().filter(|node| is_there(node) && is_known(*node));
+    let leads_on = placed.nodes.contains(&own) && first.is_none_or(|first| first == own);
+    (!leads_on).then_some(MembershipStep::HandOver(first))
+}
+
+impl ShardManager {
+    /// Reconciles all groups that this node leads, forever.
+    pub(super) async fn reconcile_groups(&self) {
+        if self.peers.is_none() {
+            return;
+        }
+        let mut handed_over = BTreeMap::new();
+        loop {
+            self.shards.wait_until_sharded().await;
+            self.sleep(POLL_INTERVAL).await;
+            let table = self.shards.table();
+            for router in self.shards.local() {
+                let replica = router.replica();
+                if let Some(placed) = table.map.shards.get(&replica.shard())
+                    && replica.leads()
+                {
+                    let last = handed_over.entry(replica.shard()).or_insert_with(|| self.now());
+                    self.reconcile_group(replica, placed, last).await;
+                }
+            }
+        }
+    }
+
+    async fn reconcile_group(
+        &self,
+        replica: &Arc<Replica>,
+        placed: &ShardPlacement,
+        handed_over: &mut Instant,
+    ) {
+        let first = self.shards.first().replica();
+        let (members, known) = (replica.members(), first.members());
+        let address = |node: NodeId| known.iter().find(|m| m.node == node).map(|m| &m.address);
+        // One change at a time, with no leadership transfer during it. Also, a stale map from
+        // before the restart would undo newer changes.
+        if is_joint_consensus(replica, &members) || !first.has_caught_up() {
+            return;
+        }
+        let step = if first.is_removed() {
+            // A removed node gets no map updates, and is no longer polled for its shards' status.
+            Some(MembershipStep::HandOver(None))
+        } else {
+            self.readdress(replica, &members, &known).await;
+            next_step(self.shards.node(), placed, &members, |node| address(node).is_some())
+        };
+        let shard = replica.shard();
+        match step {
+            Some(MembershipStep::Admit { nodes, leaving }) => {
+                let nodes = nodes.iter().filter_map(|node| Some((*node, address(*node)?.as_str())));
+                replica.admit_all(&nodes.collect::<Vec<_>>(), leaving);
+            }
+            Some(MembershipStep::Remove(node)) => match replica.remove(node).await {
+                Ok(()) => tracing::info!("node {node} has no replica of shard {shard} any more"),
+                Err(why) => tracing::debug!("node {node} stays a member of shard {shard}: {why}"),
+            },
+            Some(MembershipStep::HandOver(to))
+                if self.now() - *handed_over >= TRANSFER_INTERVAL =>
+            {
+                *handed_over = self.now();
+                replica.transfer_leadership(to).await;
+            }
+            Some(MembershipStep::HandOver(_)) | None => {}
+        }
+    }
+
+    /// Copies changed member addresses from the first shard's group.
+    async fn readdress(
+        &self,
+        replica: &Arc<Replica>,
+        members: &[GroupMember],
+        known: &[GroupMember],
+    ) {
+        let moved = known.iter().filter(|new| {
+            members.iter().any(|member| member.node == new.node && member.address != new.address)
+        });
+        let moved: Vec<_> = moved.map(|member| (member.node, member.address.clone())).collect();
+        if !moved.is_empty()
+            && replica.shard() != ShardId::FIRST
+            && let Err(why) = replica.readdress(moved).await
+        {
+            tracing::debug!("shard {}: {why}", replica.shard());
+        }
+    }
+}

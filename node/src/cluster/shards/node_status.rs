@@ -1,0 +1,432 @@
+//! Node status reports: capacity, usage and the shards led. Nodes poll each other, so reports are a
+//! few hundred milliseconds old.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_engine::{KeyCounts, UnitState};
+use cairn_protocol::cluster::forward::{PeerRequest, STANDING};
+use cairn_protocol::cluster::message::Forwarded;
+use cairn_protocol::cluster::{Reply, Request};
+use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::slot::SLOTS;
+use cairn_protocol::slot_map::{ShardMap, UnitRange};
+use cairn_store::Db;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::Settings;
+use crate::raft::runtime::Instant;
+use crate::routing::Shards;
+use crate::shard::replica::{GroupMember, Replica};
+use crate::transport::{Call, Class, SharedTransport};
+
+/// How long a node may take to answer.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A shard's status, as reported by its leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardStatus {
+    /// The voting members.
+    pub voters: Vec<NodeId>,
+    /// All members, including learners.
+    pub members: Vec<NodeId>,
+    /// A membership change is not yet committed, and may still need a departing member.
+    pub is_changing: bool,
+    /// No majority answers the leader.
+    pub is_missed: bool,
+    /// Data size counted against the limit.
+    pub bytes: u64,
+    /// The memory limit.
+    pub limit_bytes: u64,
+    /// Key count and count of keys with a TTL: for each of databases 0 to 15, then for all others
+    /// together.
+    pub keys: Vec<(u64, u64)>,
+    /// Units still to migrate out, according to the map at `revision`.
+    pub leaving: u64,
+    /// The hash slots that it serves now; None from an older build.
+    pub slots: Option<u64>,
+    /// The revision of the map.
+    pub revision: u64,
+    /// Number of snapshots.
+    pub snapshots: u64,
+    /// Its clients are blocked for an atomic operation on all shards.
+    pub is_held: bool,
+}
+
+/// A node's status report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeStatus {
+    /// Its capacity (`--memory`).
+    pub capacity_bytes: u64,
+    /// Total size of its replicas.
+    pub used_bytes: u64,
+    /// Number of replicas.
+    pub replicas: u64,
+    /// Its failure domain (`--zone`).
+    pub zone: String,
+    /// HOST:PORT for clients of Redis Cluster; without a host, that of its other clients; empty if there is
+    /// none.
+    pub direct: String,
+    /// The same for clients of Redis Sentinel.
+    pub sentinel: String,
+    /// The shards that it leads.
+    pub leads: BTreeMap<ShardId, ShardStatus>,
+    /// The shards in which its replica votes, is current and takes writes; None from an older build.
+    pub healthy: Option<Vec<ShardId>>,
+    /// It has a `requirepass`.
+    pub has_password: bool,
+}
+
+impl NodeStatus {
+    /// Returns this node's status.
+    pub fn of(shards: &Shards, settings: &Settings, healthy: Vec<ShardId>) -> NodeStatus {
+        let (here, map) = (shards.local(), shards.is_sharded().then(|| shards.table()));
+        let map = map.as_ref().map(|table| &table.map);
+        let bytes = |replica: &Arc<Replica>| replica.read().store().content_bytes();
+        let leads = here.iter().map(|router| router.replica()).filter(|replica| replica.leads());
+        NodeStatus {
+            capacity_bytes: settings.capacity_bytes,
+            used_bytes: here.iter().map(|router| bytes(router.replica())).sum(),
+            replicas: here.len() as u64,
+            zone: settings.zone.clone(),
+            direct: settings.direct.clone(),
+            sentinel: settings.sentinel.clone(),
+            leads: leads.map(|replica| (replica.shard(), led(replica, map))).collect(),
+            healthy: Some(healthy),
+            has_password: settings.has_password.load(Ordering::Relaxed),
+        }
+    }
+
+    fn encode(&self) -> Bytes {
+        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+        let leads = self.leads.iter().map(|(shard, led)| {
+            json!({
+                "shard": shard.0,
+                "voters": ids(&led.voters),
+                "members": ids(&led.members),
+                "is_changing": led.is_changing,
+                "is_missed": led.is_missed,
+                "bytes": led.bytes,
+                "limit_bytes": led.limit_bytes,
+                "keys": led.keys,
+                "leaving": led.leaving,
+                "slots": led.slots,
+                "revision": led.revision,
+                "snapshots": led.snapshots,
+                "is_held": led.is_held,
+            })
+        });
+        let numbers = |shards: &Vec<ShardId>| shards.iter().map(|it| it.0).collect::<Vec<_>>();
+        let told = json!({
+            "capacity_bytes": self.capacity_bytes,
+            "used_bytes": self.used_bytes,
+            "replicas": self.replicas,
+            "zone": self.zone,
+            "direct": self.direct,
+            "sentinel": self.sentinel,
+            "leads": leads.collect::<Vec<_>>(),
+            "healthy": self.healthy.as_ref().map(numbers),
+            "has_password": self.has_password,
+        });
+        told.to_string().into()
+    }
+
+    /// Decodes a report. Fields that an older build omits get their defaults.
+    fn decode(bytes: &[u8]) -> Option<NodeStatus> {
+        let told: Value = serde_json::from_slice(bytes).ok()?;
+        let number = |of: &Value, name: &str| of[name].as_u64().unwrap_or_default();
+        let text = |name: &str| told[name].as_str().unwrap_or_default().to_owned();
+        let ids = |of: &Value| -> Vec<NodeId> {
+            let ids = of.as_array().into_iter().flatten();
+            ids.filter_map(Value::as_u64).map(NodeId).collect()
+        };
+        let shard = |of: &Value| u32::try_from(of.as_u64()?).ok().map(ShardId);
+        let led = |of: &Value| {
+            let keys = of["keys"].as_array().into_iter().flatten();
+            let pair = |pair: &Value| Some((pair[0].as_u64()?, pair[1].as_u64()?));
+            let led = ShardStatus {
+                voters: ids(&of["voters"]),
+                members: ids(&of["members"]),
+                is_changing: of["is_changing"] == true,
+                is_missed: of["is_missed"] == true,
+                bytes: number(of, "bytes"),
+                limit_bytes: number(of, "limit_bytes"),
+                keys: keys.filter_map(pair).collect(),
+                leaving: number(of, "leaving"),
+                slots: of["slots"].as_u64(),
+                revision: number(of, "revision"),
+                snapshots: number(of, "snapshots"),
+                is_held: of["is_held"] == true,
+            };
+            Some((shard(&of["shard"])?, led))
+        };
+        Some(NodeStatus {
+            capacity_bytes: number(&told, "capacity_bytes"),
+            used_bytes: number(&told, "used_bytes"),
+            replicas: number(&told, "replicas"),
+            zone: text("zone"),
+            direct: text("direct"),
+            sentinel: text("sentinel"),
+            leads: told["leads"].as_array().into_iter().flatten().filter_map(led).collect(),
+            healthy: told["healthy"].as_array().map(|all| all.iter().filter_map(shard).collect()),
+            has_password: told["has_password"] == true,
+        })
+    }
+}
+
+impl ShardStatus {
+    /// Whether the group has committed the removal of `node` and has seen the map at `revision`,
+    /// which excludes it.
+    pub fn has_removed(&self, node: NodeId, revision: u64) -> bool {
+        self.revision >= revision && !self.is_changing && !self.members.contains(&node)
+    }
+}
+
+/// Whether the group is in joint consensus.
+pub(super) fn is_joint_consensus(replica: &Replica, members: &[GroupMember]) -> bool {
+    let agreed = replica.committed_voters();
+    members.iter().any(|member| member.is_voter != agreed.contains(&member.node))
+}
+
+fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
+    let members = replica.members();
+    // Checked after reading `members`, so that a committed membership covers them too.
+    let is_changing = !replica.is_membership_committed() || is_joint_consensus(replica, &members);
+    let voters = members.iter().filter(|member| member.is_voter).map(|member| member.node);
+    let engine = replica.read();
+    let (store, units) = (engine.store(), engine.units());
+    let (view, now_ms) = (store.view(), replica.wall_ms().max(store.clock_ms()));
+    let census = |db| {
+        let KeyCounts { keys, expires, .. } = KeyCounts::of(&view, Db(db), now_ms);
+        (keys, expires)
+    };
+    let leaving = |map: &ShardMap| {
+        let others = map.owned().iter().filter(|owned| owned.shard != replica.shard());
+        let here = others.flat_map(|owned| {
+            let held = units.runs().filter(|(_, holding)| *holding != UnitState::Nothing);
+            held.map(|(run, _)| u64::from(run.overlap(owned.run)))
+        });
+        here.sum::<u64>()
+    };
+    let served =
+        units.runs().filter(|(_, holding)| matches!(holding, UnitState::Own | UnitState::Still));
+    let slots = served.map(|(run, _)| slots_in(run)).sum();
+    let others = view.totals();
+    ShardStatus {
+        voters: voters.collect(),
+        members: members.iter().map(|member| member.node).collect(),
+        is_changing,
+        is_missed: replica.has_lost_quorum(),
+        bytes: store.content_bytes(),
+        limit_bytes: store.limit_bytes(),
+        keys: (0..Db::CLASSIC).map(census).chain([(others.keys, others.expires)]).collect(),
+        leaving: map.map_or(0, leaving),
+        slots: Some(slots),
+        revision: map.map_or(0, |map| map.revision),
+        snapshots: store.snapshots().map_or(0, |snapshots| snapshots.len() as u64),
+        is_held: engine.is_held(),
+    }
+}
+
+/// The hash slots among the units of a run. They come before the databases.
+pub(super) fn slots_in(run: UnitRange) -> u64 {
+    u64::from(SLOTS.saturating_sub(run.first.get())).min(run.count().into())
+}
+
+/// The latest status of each node, including this one, with the time of the request.
+#[derive(Debug, Default)]
+pub struct NodeStatuses {
+    nodes: Mutex<BTreeMap<NodeId, (Instant, NodeStatus)>>,
+    /// The last report on each shard by a leader that had a majority. It outlasts that leader.
+    last_led: Mutex<BTreeMap<ShardId, (Instant, ShardStatus)>>,
+}
+
+impl NodeStatuses {
+    /// Returns all reports with their request times.
+    pub fn all(&self) -> BTreeMap<NodeId, (Instant, NodeStatus)> {
+        self.nodes.lock().clone()
+    }
+
+    /// Applies `part` to a node's latest report and its request time.
+    pub fn with_report<T>(
+        &self,
+        node: NodeId,
+        part: impl FnOnce(Instant, &NodeStatus) -> T,
+    ) -> Option<T> {
+        self.nodes.lock().get(&node).map(|(asked, standing)| part(*asked, standing))
+    }
+
+    /// Returns a shard's most recently reported leader and status.
+    pub fn shard_status(&self, shard: ShardId) -> Option<(NodeId, ShardStatus)> {
+        let known = self.nodes.lock();
+        let newest = known.iter().filter(|(_, (_, standing))| standing.leads.contains_key(&shard));
+        let (node, (_, standing)) = newest.max_by_key(|(_, (heard, _))| *heard)?;
+        Some((*node, standing.leads[&shard].clone()))
+    }
+
+    /// Returns each shard's best report: from a leader with a quorum if any, else the newest. A
+    /// report older than `old` counts as having no quorum.
+    pub fn shard_statuses(&self, now: Instant, old: Duration) -> BTreeMap<ShardId, ShardStatus> {
+        let known = self.nodes.lock();
+        let mut words = Vec::new();
+        for (heard, standing) in known.values() {
+            let is_old = now - *heard >= old;
+            for (shard, led) in &standing.leads {
+                let is_missed = led.is_missed || is_old;
+                words.push((
+                    (!is_missed, *heard),
+                    *shard,
+                    ShardStatus { is_missed, ..led.clone() },
+                ));
+            }
+        }
+        words.sort_by_key(|(rank, ..)| *rank);
+        let mut best = BTreeMap::new();
+        best.extend(words.into_iter().map(|(_, shard, led)| (shard, led)));
+        best
+    }
+
+    /// Whether all leaders of `shard`, in reports requested at `since` or later, have removed
+    /// `node` as the map at `revision` requires.
+    pub fn have_removed(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        revision: u64,
+        since: Instant,
+    ) -> bool {
+        let known = self.nodes.lock();
+        let newer = known.iter().filter(|(_, (asked, _))| *asked >= since);
+        let mut leaders = newer.filter_map(|(by, (_, said))| Some((*by, said.leads.get(&shard)?)));
+        let lets_go =
+            |(by, led): (NodeId, &ShardStatus)| by != node && led.has_removed(node, revision);
+        leaders.next().is_some_and(lets_go) && leaders.all(lets_go)
+    }
+
+    /// Records a status that was requested at `asked`.
+    pub fn record(&self, node: NodeId, standing: NodeStatus, asked: Instant) {
+        let mut nodes = self.nodes.lock();
+        // Surveys can overlap.
+        if nodes.get(&node).is_some_and(|(newest, _)| *newest > asked) {
+            return;
+        }
+        let mut last_led = self.last_led.lock();
+        for (shard, led) in standing.leads.iter().filter(|(_, led)| !led.is_missed) {
+            if last_led.get(shard).is_none_or(|(newest, _)| *newest <= asked) {
+                last_led.insert(*shard, (asked, led.clone()));
+            }
+        }
+        nodes.insert(node, (asked, standing));
+    }
+
+    /// When a shard last had a leader with a majority, and that leader's report.
+    pub fn last_quorum_status(&self, shard: ShardId) -> Option<(Instant, ShardStatus)> {
+        self.last_led.lock().get(&shard).cloned()
+    }
+
+    /// Polls `nodes`, and forgets former members.
+    pub async fn ask(&self, transport: &SharedTransport, nodes: &[NodeId], now: Instant) {
+        self.nodes.lock().retain(|node, _| nodes.contains(node) || *node == transport.node());
+        let others = nodes.iter().filter(|node| **node != transport.node());
+        let told = others.map(|node| async move { (*node, ask(transport, *node).await) });
+        for (node, standing) in join_all(told).await {
+            if let Some(standing) = standing {
+                self.record(node, standing, now);
+            }
+        }
+    }
+}
+
+async fn ask(transport: &SharedTransport, node: NodeId) -> Option<NodeStatus> {
+    let request = Request::Forward(PeerRequest::Standing.into());
+    let (class, shard, deadline) = (Class::Replication, ShardId::FIRST, REQUEST_TIMEOUT);
+    match transport.call(Call { to: node, class, shard, request, deadline }).await {
+        Ok(Reply::Forward(Forwarded::Done { flags, payload, .. })) if flags & STANDING != 0 => {
+            NodeStatus::decode(&payload)
+        }
+        _ => None,
+    }
+}
+
+/// Encodes a status as a reply.
+pub fn answer(standing: &NodeStatus) -> Reply {
+    Reply::Forward(Forwarded::Done { count: 0, flags: STANDING, payload: standing.encode() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_a_member_until_its_removal_commits() {
+        let led = |members: &[u64], is_changing, revision| {
+            let members = members.iter().copied().map(NodeId).collect();
+            ShardStatus { members, is_changing, revision, ..ShardStatus::default() }
+                .has_removed(NodeId(1), 5)
+        };
+        assert!(led(&[2], false, 5));
+        assert!(!led(&[2], true, 5), "its vote may be needed to agree that it goes");
+        assert!(!led(&[1, 2], false, 5));
+        assert!(!led(&[2], false, 4), "it may have been taken in since");
+    }
+
+    #[test]
+    fn only_a_fresh_report_allows_replica_removal() {
+        let (own, shard) = (NodeId(1), ShardId(2));
+        let (standings, asked) = (NodeStatuses::default(), Instant::from_nanos(0));
+        let later = asked + Duration::from_millis(1);
+        let leads = |members: &[u64]| {
+            let members = members.iter().copied().map(NodeId).collect();
+            let led = ShardStatus { members, revision: 5, ..ShardStatus::default() };
+            NodeStatus { leads: [(shard, led)].into(), ..NodeStatus::default() }
+        };
+        let lets_go = |since| standings.have_removed(own, shard, 5, since);
+        assert!(!lets_go(asked), "nobody has said anything");
+        standings.record(NodeId(2), leads(&[2]), asked);
+        assert!(lets_go(asked));
+        assert!(!lets_go(later), "it may have been taken in since");
+        standings.record(NodeId(3), leads(&[1, 3]), later);
+        assert!(!lets_go(asked), "another leads, and has taken it in");
+        standings.record(NodeId(3), NodeStatus::default(), later);
+        assert!(lets_go(asked));
+        standings.record(own, leads(&[2]), later);
+        assert!(!lets_go(asked), "it leads itself");
+    }
+
+    #[test]
+    fn a_status_round_trips() {
+        let led = ShardStatus {
+            voters: vec![NodeId(1), NodeId(u64::MAX >> 1)],
+            members: vec![NodeId(1)],
+            is_changing: true,
+            is_missed: true,
+            bytes: 5,
+            limit_bytes: 10,
+            keys: vec![(3, 1), (0, 0)],
+            leaving: 7,
+            slots: Some(9),
+            revision: 4,
+            snapshots: 2,
+            is_held: true,
+        };
+        let standing = NodeStatus {
+            capacity_bytes: 100,
+            used_bytes: 50,
+            replicas: 3,
+            zone: "a \"quoted\" one".to_owned(),
+            direct: "db.example:7379".to_owned(),
+            sentinel: ":26379".to_owned(),
+            leads: [(ShardId(2), led)].into(),
+            healthy: Some(vec![ShardId(0), ShardId(2)]),
+            has_password: true,
+        };
+        assert_eq!(NodeStatus::decode(&standing.encode()), Some(standing));
+        assert_eq!(NodeStatus::decode(b"{}"), Some(NodeStatus::default()));
+        assert_eq!(NodeStatus::decode(b"no json"), None);
+    }
+}

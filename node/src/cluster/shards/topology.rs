@@ -1,0 +1,88 @@
+//! Shard leaders and node addresses, for topology-aware clients.
+
+use std::time::Duration;
+
+use cairn_protocol::ids::NodeId;
+
+use super::ShardManager;
+use super::node_status::NodeStatus;
+use crate::routing::ShardRoute;
+
+/// A node that is silent for this long counts as unresponsive.
+pub(super) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl ShardManager {
+    /// The leader of a shard; None while none is known.
+    pub fn leader(&self, way: &ShardRoute) -> Option<NodeId> {
+        match way {
+            ShardRoute::Here(router) => {
+                let replica = router.replica();
+                let is_led = match replica.leads() {
+                    true => !replica.has_lost_quorum(),
+                    false => replica.status().hears_leader(),
+                };
+                way.leader().filter(|_| is_led)
+            }
+            ShardRoute::There(_) => {
+                let led = self.standings.shard_status(way.shard());
+                let leader = led.map(|(leader, _)| leader).or_else(|| way.leader());
+                leader.filter(|leader| self.is_responsive(*leader))
+            }
+        }
+    }
+
+    /// The leader of the first shard, which ROLE calls the master.
+    pub fn first_leader(&self) -> Option<NodeId> {
+        self.leader(&ShardRoute::Here(self.shards.first().clone()))
+    }
+
+    /// Whether a node has answered lately.
+    pub fn is_responsive(&self, node: NodeId) -> bool {
+        self.silence(node).is_some_and(|silence| silence < LIVENESS_TIMEOUT)
+    }
+
+    /// The time since a node has answered; None if it never has.
+    pub fn silence(&self, node: NodeId) -> Option<Duration> {
+        match node == self.shards.node() {
+            true => Some(Duration::ZERO),
+            false => self.standings.with_report(node, |at, _| at).map(|at| self.now() - at),
+        }
+    }
+
+    /// A node's `--zone`; empty if it has named none.
+    pub fn zone(&self, node: NodeId) -> String {
+        self.reported(node, &self.settings.zone, |said| &said.zone)
+    }
+
+    /// Returns a node's address for Redis Cluster clients, if it reported one. An empty host means
+    /// the node's usual client host.
+    pub fn direct_address(&self, node: NodeId) -> Option<(String, u16)> {
+        self.address(node, &self.reported(node, &self.settings.direct, |said| &said.direct))
+    }
+
+    /// Returns a node's address for Redis Sentinel clients, if it reported one.
+    pub fn sentinel_address(&self, node: NodeId) -> Option<(String, u16)> {
+        self.address(node, &self.reported(node, &self.settings.sentinel, |said| &said.sentinel))
+    }
+
+    /// Returns a field of another node's status, or `own` for this node.
+    fn reported(&self, node: NodeId, own: &str, text: fn(&NodeStatus) -> &String) -> String {
+        match node == self.shards.node() {
+            true => own.to_owned(),
+            false => {
+                self.standings.with_report(node, |_, said| text(said).clone()).unwrap_or_default()
+            }
+        }
+    }
+
+    fn address(&self, node: NodeId, said: &str) -> Option<(String, u16)> {
+        let (host, port) = said.rsplit_once(':')?;
+        let port = port.parse().ok()?;
+        if !host.is_empty() || self.peers.is_none() {
+            return Some((host.to_owned(), port));
+        }
+        let members = self.shards.first().replica().members();
+        let member = members.iter().find(|member| member.node == node)?;
+        Some((member.client_host_port().0, port))
+    }
+}

@@ -1,0 +1,134 @@
+//! Node-wide periodic tasks: sampling metrics, closing idle connections and loading the committed
+//! users.
+
+use std::sync::Arc;
+
+use cairn_store::media::Medium;
+
+use super::Node;
+use crate::background::{eviction, expiry};
+use crate::ops::{clock, host as machine};
+use crate::routing::client::ShardClient;
+use crate::server::tasks::cron;
+use crate::server::{acl, rdb};
+use crate::shard::batch::Submission;
+use crate::shard::paging;
+
+/// Ticks between refreshes of the run markers: about ten seconds.
+const RUN_MARKER_TICKS: u64 = 100;
+
+impl Node {
+    /// Loads a cluster member's users. Never returns.
+    pub(super) async fn load_users(&self) {
+        if let Some(peers) = &self.peers {
+            peers.set_user_sync(acl::catch_up_handler(&self.shared));
+        }
+        if !self.shared.first_replica().is_standalone() {
+            acl::initial_sync::sync_users(&self.shared, &self.stats).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Runs the node-wide periodic tasks. Never returns.
+    pub(super) async fn run_housekeeping(&self) {
+        let mut ticks = tokio::time::interval(expiry::INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut submission = Submission::new();
+        let shared = &self.shared;
+        let mut last = clock::now();
+        let mut limit_compared = !self.memory_given || shared.first_replica().is_standalone();
+        for tick in 1u64.. {
+            ticks.tick().await;
+            let now = clock::now();
+            shared.metrics.sample(clock::millis(now.duration_since(last)));
+            shared.io_threads.autoscale(shared);
+            last = now;
+            if tick % 10 == 1 {
+                self.review_paging().await;
+            }
+            // This thread also handles signals, so it must not drive the replica for other tasks.
+            shared.first_replica().wait_for_engine().await;
+            acl::refresh_users(shared);
+            if shared.first_replica().leads() {
+                let mut way =
+                    ShardClient::new(shared.shards.first(), 0, &self.stats, &mut submission);
+                self.maintain_users(&mut way).await;
+                if shared.first_replica().read().store().limit_bytes() == 0 {
+                    // A new group's first leader sets the memory limit for all replicas.
+                    eviction::set_limit(&mut way, self.capacity_bytes).await;
+                    way.batch().take_replies(&mut Vec::new());
+                }
+            }
+            limit_compared = limit_compared || self.compare_limit();
+            if tick % RUN_MARKER_TICKS == 0
+                && let Some(kept) = &self.kept
+            {
+                kept.refresh();
+            }
+            cron::enforce_client_memory(shared, &self.stats);
+            if tick % 10 == 0 {
+                cron::sweep(shared, &self.stats, now);
+                rdb::save_if_due(shared);
+            }
+        }
+    }
+
+    /// Tells the replicas whether their pools fit in memory. Pools grow, and a container's limit may be changed.
+    async fn review_paging(&self) {
+        if self.shared.identity.medium != Medium::File.name() {
+            return;
+        }
+        let given = self.shared.config.get().page_cache_bytes;
+        let Some(memory_bytes) = given.or_else(machine::memory_bytes) else { return };
+        let mut replicas = Vec::new();
+        for router in self.shared.shards.local() {
+            router.replica().wait_for_engine().await;
+            replicas.push(Arc::clone(router.replica()));
+        }
+        paging::review(&replicas, memory_bytes);
+    }
+
+    /// Restores the current users after a data rollback, and seeds them from this node's file if
+    /// there are none yet.
+    async fn maintain_users(&self, way: &mut ShardClient<'_>) {
+        let shared = &self.shared;
+        let is_due = {
+            let engine = way.replica().read();
+            shared.acl.restore_after_rollback(engine.store().view(), &mut way.batch())
+        };
+        let settings = shared.config.get();
+        let is_first = settings.defines_users()
+            && shared.acl.changes() == 0
+            && way.replica().accepts_version(2);
+        if is_first && let Ok(users) = acl::file::configured(&settings) {
+            acl::records::push(&mut way.batch(), &acl::replace_users(shared, users));
+        } else if !is_due {
+            return;
+        }
+        way.run().await;
+        way.batch().take_replies(&mut Vec::new());
+        acl::refresh_users(shared);
+    }
+
+    /// Warns if `--memory` differs from the cluster's committed limit, which takes precedence.
+    /// Returns false while that limit is unknown.
+    fn compare_limit(&self) -> bool {
+        if self.shared.shards.is_sharded() {
+            // Per-shard limits are recomputed continuously.
+            return true;
+        }
+        let replica = self.shared.first_replica();
+        let limit = replica.read().store().limit_bytes();
+        if limit == 0 || !(replica.leads() || replica.status().hears_leader()) {
+            return false;
+        }
+        if limit != self.capacity_bytes {
+            tracing::warn!(
+                "--memory {} is overridden by the cluster's limit of {limit} bytes; CONFIG SET \
+                 maxmemory on any node changes it for all nodes",
+                self.capacity_bytes
+            );
+        }
+        true
+    }
+}

@@ -1,0 +1,227 @@
+//! Coalesces the batches that a thread's clients forward to one leader in one event loop turn,
+//! because a message costs more than the commands in it. (`shard::group_commit` does the same for entries.)
+//! Only cheap commands qualify, since all are answered together.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_protocol::cluster::forward::{ForwardedCommands, PeerRequest, SEVERAL};
+use cairn_protocol::cluster::message::{Forwarded, Refused, RefusedCode};
+use cairn_protocol::cluster::multi_batch::{self, Outcome};
+use cairn_protocol::cluster::{Reply, Request};
+use cairn_protocol::ids::{NodeId, ShardId};
+use futures_util::FutureExt;
+use futures_util::future::{Shared, join_all};
+use parking_lot::Mutex;
+
+use super::forwarder::Forwarder;
+use crate::raft::runtime::Instant;
+use crate::shard::group_commit::yield_to_ready_tasks;
+use crate::transport::{BoxFuture, Call, CallError, Class};
+
+/// Clients per message. The first chunks of all their replies must fit in 16 MiB.
+const CLIENTS_MAX: usize = 14;
+/// How long coalescing stays off for a node that does not support it.
+const FALLBACK_DURATION: Duration = Duration::from_secs(10);
+
+type ForwardResult = Result<Forwarded, CallError>;
+
+/// Source node, target node and shard. (In a simulation, one thread runs many nodes.)
+type RouteKey = (NodeId, NodeId, ShardId);
+
+/// The commands of several clients and, once sent, their replies.
+#[derive(Default)]
+struct CoalescedRequest {
+    commands: Vec<ForwardedCommands>,
+    sent: Option<Shared<BoxFuture<Arc<[ForwardResult]>>>>,
+}
+
+#[derive(Default)]
+struct ThreadState {
+    gathering: Vec<(RouteKey, Arc<Mutex<CoalescedRequest>>)>,
+    /// Nodes of an older build, with the time of detection.
+    old: Vec<(NodeId, Instant)>,
+}
+
+thread_local! {
+    static THREAD: RefCell<ThreadState> = RefCell::default();
+}
+
+impl ThreadState {
+    /// Adds commands to this turn's open request. Returns it and their position in it.
+    fn add(
+        &mut self,
+        way: RouteKey,
+        commands: ForwardedCommands,
+    ) -> (Arc<Mutex<CoalescedRequest>>, usize) {
+        let open = self.gathering.iter().position(|(other, _)| *other == way);
+        let open = open.unwrap_or_else(|| {
+            self.gathering.push((way, Arc::default()));
+            self.gathering.len() - 1
+        });
+        let gathering = Arc::clone(&self.gathering[open].1);
+        let mut gathered = gathering.lock();
+        let at = gathered.commands.len();
+        gathered.commands.push(commands);
+        drop(gathered);
+        if at + 1 == CLIENTS_MAX {
+            self.gathering.swap_remove(open);
+        }
+        (gathering, at)
+    }
+
+    fn close(&mut self, gathering: &Arc<Mutex<CoalescedRequest>>) {
+        self.gathering.retain(|(_, open)| !Arc::ptr_eq(open, gathering));
+    }
+}
+
+impl Forwarder<'_> {
+    /// Forwards cheap commands to `to`, coalesced with those of this thread's other clients.
+    pub async fn send_coalesced(&self, to: NodeId, commands: ForwardedCommands) -> ForwardResult {
+        let Some(transport) = self.near.transport() else {
+            return Err(CallError::Unreachable { to, why: "a group of one".into() });
+        };
+        let (way, now) = ((transport.node(), to, self.shard), self.now());
+        let (gathering, at) = THREAD.with_borrow_mut(|thread| {
+            thread.old.retain(|(_, since)| now - *since < FALLBACK_DURATION);
+            thread.add(way, commands)
+        });
+        yield_to_ready_tasks().await;
+        let sent = {
+            let mut gathered = gathering.lock();
+            if gathered.sent.is_none() {
+                THREAD.with_borrow_mut(|thread| thread.close(&gathering));
+                let all = std::mem::take(&mut gathered.commands);
+                let (transport, shard, deadline) =
+                    (transport.clone(), self.shard, self.request_timeout());
+                let ask = move |ask: PeerRequest| {
+                    let request = Request::Forward(ask.into());
+                    let class = Class::Replication;
+                    let asked = transport.call(Call { to, class, shard, request, deadline });
+                    Box::pin(asked.map(move |reply| forwarded(to, reply?)))
+                        as BoxFuture<ForwardResult>
+                };
+                let sending = send(ask, to, all, now);
+                gathered.sent = Some((Box::pin(sending) as BoxFuture<_>).shared());
+            }
+            gathered.sent.clone()
+        };
+        let nothing = || Err(CallError::BadReply { to, why: "an answer is missing".into() });
+        let Some(sent) = sent else { return nothing() };
+        sent.await.get(at).cloned().unwrap_or_else(nothing)
+    }
+}
+
+fn forwarded(to: NodeId, reply: Reply) -> ForwardResult {
+    match reply {
+        Reply::Forward(forwarded) => Ok(forwarded),
+        other => Err(CallError::BadReply { to, why: format!("{:?} came back", other.kind()) }),
+    }
+}
+
+/// Sends all commands to `to` through `ask`, and returns each client's result.
+async fn send(
+    ask: impl Fn(PeerRequest) -> BoxFuture<ForwardResult>,
+    to: NodeId,
+    all: Vec<ForwardedCommands>,
+    now: Instant,
+) -> Arc<[ForwardResult]> {
+    let is_old = THREAD.with_borrow(|thread| thread.old.iter().any(|(node, _)| *node == to));
+    if all.len() > 1 && !is_old {
+        match ask(PeerRequest::Several(all.clone())).await {
+            Ok(Forwarded::Done { flags, payload, .. }) if flags & SEVERAL != 0 => {
+                let outcomes = multi_batch::decode_outcomes(&payload).unwrap_or_default();
+                return outcomes
+                    .into_iter()
+                    .map(|outcome| outcome_to_result(to, outcome))
+                    .collect();
+            }
+            // Nothing was executed: older builds reject the request or see it as empty.
+            Ok(Forwarded::Done { .. })
+            | Err(CallError::Refused {
+                refused: Refused { code: RefusedCode::Malformed, .. },
+                ..
+            }) => THREAD.with_borrow_mut(|thread| thread.old.push((to, now))),
+            said => return vec![said; all.len()].into(),
+        }
+    }
+    join_all(all.into_iter().map(|commands| ask(PeerRequest::Commands(commands)))).await.into()
+}
+
+fn outcome_to_result(to: NodeId, outcome: Outcome) -> ForwardResult {
+    outcome.map_err(|refused| CallError::Refused { to, refused })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use bytes::Bytes;
+    use cairn_protocol::cluster::message::ForwardKind;
+
+    use super::*;
+
+    fn commands(session: u64) -> ForwardedCommands {
+        let (is_alone, is_guarded, touches) = (false, false, true);
+        let (kind, steps) = (ForwardKind::Write, Bytes::from_static(b"steps"));
+        ForwardedCommands { kind, session, resp: 2, is_alone, is_guarded, touches, count: 1, steps }
+    }
+
+    fn done(session: u64) -> Forwarded {
+        Forwarded::Done { count: 1, flags: 0, payload: session.to_string().into() }
+    }
+
+    /// Sends three clients' commands to a mock node. Returns their results and the number of
+    /// requests.
+    fn asked(
+        to: u64,
+        answer: fn(Vec<ForwardedCommands>) -> ForwardResult,
+    ) -> (Vec<ForwardResult>, usize) {
+        let questions = Arc::<Mutex<usize>>::default();
+        let counted = Arc::clone(&questions);
+        let ask = move |ask: PeerRequest| {
+            *counted.lock() += 1;
+            Box::pin(ready(match ask {
+                PeerRequest::Several(all) => answer(all),
+                PeerRequest::Commands(one) => Ok(done(one.session)),
+                other => panic!("{other:?}"),
+            })) as BoxFuture<ForwardResult>
+        };
+        let all = (7..10).map(commands).collect();
+        let sent = send(ask, NodeId(to), all, Instant::from_nanos(0)).now_or_never();
+        let questions = *questions.lock();
+        (sent.expect("all is answered").to_vec(), questions)
+    }
+
+    #[test]
+    fn each_client_gets_its_own_answer_from_nodes_of_any_build() {
+        let each: Vec<ForwardResult> = (7..10).map(|session| Ok(done(session))).collect();
+        let knows = |all: Vec<ForwardedCommands>| {
+            let outcomes: Vec<Outcome> = all.iter().map(|one| Ok(done(one.session))).collect();
+            let payload = multi_batch::encode_outcomes(&outcomes);
+            Ok(Forwarded::Done { count: 0, flags: SEVERAL, payload })
+        };
+        assert_eq!(asked(1, knows), (each.clone(), 1));
+        let sees_none = |_| Ok(Forwarded::Done { count: 0, flags: 0, payload: Bytes::new() });
+        assert_eq!(asked(2, sees_none), (each.clone(), 4));
+        let cannot_read = |_| {
+            let refused = Refused { code: RefusedCode::Malformed, text: "step 7".to_owned() };
+            Err(CallError::Refused { to: NodeId(3), refused })
+        };
+        assert_eq!(asked(3, cannot_read), (each.clone(), 4));
+        assert_eq!(asked(3, cannot_read), (each, 3), "it is not asked that again for a while");
+    }
+
+    #[test]
+    fn every_client_gets_the_calls_error() {
+        let late = |_| Err(CallError::Timeout { to: NodeId(4), after: Duration::from_secs(1) });
+        let (told, questions) = asked(4, late);
+        assert!(told.iter().all(|said| matches!(said, Err(CallError::Timeout { .. }))));
+        assert_eq!(
+            (told.len(), questions),
+            (3, 1),
+            "what may have been executed is not sent again"
+        );
+    }
+}

@@ -1,0 +1,297 @@
+//! Sends requests about a shard to other nodes, with or without a local replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_protocol::cluster::forward::{MORE, PeerRequest, TIMED};
+use cairn_protocol::cluster::message::{ForwardKind, Forwarded, RefusedCode};
+use cairn_protocol::cluster::{Reply, Request};
+use cairn_protocol::ids::{NodeId, ShardId};
+
+use super::reply_parts::split_ticket;
+use super::router::NODE_REMOVED;
+use crate::raft::runtime::Instant;
+use crate::shard::batch::{Submission, Ticket};
+use crate::shard::replica::Replica;
+use crate::transport::{Call, CallError, Class};
+
+/// How long a batch searches for a leader, and waits once a leader has accepted it. After this long
+/// without a leader, batches fail immediately.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node tries to resolve an unknown outcome. Dedup records are kept much longer.
+const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(30);
+const GRACE: Duration = Duration::from_secs(3);
+/// Timeout of a client's command. The caller stops waiting sooner if the leader is gone.
+const CLIENT_COMMAND_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Timeout of a liveness probe to a former leader.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Interval between keepalives for the unread rest of a reply.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(8);
+/// Bytes of a large reply that are fetched before any is sent to the client.
+const PREFETCH_BYTES: usize = 64 << 20;
+
+/// The error for a batch that timed out because its leader was overloaded.
+pub(super) const LEADER_BUSY: &str =
+    "TRYAGAIN this shard's leader is overloaded: retry the command";
+
+/// Why an attempt ended without replies.
+pub(super) enum AttemptError {
+    /// Not executed, and a retry would fail too.
+    Never(String),
+    /// Safe to retry.
+    Soon,
+    /// Safe to retry after a backoff: too much is in flight to the leader.
+    Full,
+    /// It may have been executed.
+    Unknown,
+}
+
+/// The deadline for retrying a batch.
+pub(super) struct RetryDeadline {
+    until: Instant,
+    looked: Instant,
+    has_grace: bool,
+}
+
+impl RetryDeadline {
+    fn new(now: Instant, lasts: Duration) -> RetryDeadline {
+        RetryDeadline { until: now + lasts, looked: now, has_grace: true }
+    }
+
+    /// Whether the deadline has passed. A node that was paused gets one grace period to find the
+    /// leader.
+    pub fn has_expired(&mut self, now: Instant) -> bool {
+        let has_stood = now - std::mem::replace(&mut self.looked, now) > GRACE;
+        if has_stood && now + GRACE > self.until && std::mem::take(&mut self.has_grace) {
+            self.until = now + GRACE;
+        }
+        now > self.until
+    }
+}
+
+/// Sends one shard's requests to other nodes.
+#[derive(Clone, Copy)]
+pub(super) struct Forwarder<'a> {
+    /// Any local replica, which provides the transport and the clock.
+    pub near: &'a Arc<Replica>,
+    /// The target shard.
+    pub shard: ShardId,
+}
+
+impl Forwarder<'_> {
+    pub fn now(&self) -> Instant {
+        self.near.executor().now()
+    }
+
+    pub async fn sleep(&self, duration: Duration) {
+        self.near.executor().sleep(duration).await;
+    }
+
+    /// Returns the request timeout, scaled to the round-trip time.
+    pub fn request_timeout(&self) -> Duration {
+        self.near.timeouts().scale(REQUEST_TIMEOUT, 6)
+    }
+
+    /// Starts the deadline for finding the leader.
+    pub fn search_deadline(&self) -> RetryDeadline {
+        RetryDeadline::new(self.now(), self.request_timeout())
+    }
+
+    /// Starts the deadline for resolving an unknown outcome.
+    pub fn in_doubt_deadline(&self) -> RetryDeadline {
+        RetryDeadline::new(self.now(), IN_DOUBT_TIMEOUT.max(self.request_timeout()))
+    }
+
+    pub fn probe_timeout(&self) -> Duration {
+        self.near.timeouts().scale(PROBE_TIMEOUT, 2)
+    }
+
+    /// Whether a node has advertised a feature.
+    pub fn has_feature(&self, node: NodeId, feature: u64) -> bool {
+        self.near.transport().is_some_and(|transport| transport.has_feature(node, feature))
+    }
+
+    pub async fn send(
+        &self,
+        to: NodeId,
+        class: Class,
+        ask: PeerRequest,
+    ) -> Result<Forwarded, CallError> {
+        if let PeerRequest::Several(mut own) = ask {
+            // A client has one batch at a time.
+            let own = own.pop().expect("what is packed is there");
+            return self.send_coalesced(to, own).await;
+        }
+        let Some(transport) = self.near.transport() else {
+            return Err(CallError::Unreachable { to, why: "a group of one".into() });
+        };
+        let is_clients = matches!(&ask, PeerRequest::Commands(commands) if commands.session != 0);
+        let deadline = if is_clients { CLIENT_COMMAND_TIMEOUT } else { self.request_timeout() };
+        let request = Request::Forward(ask.into());
+        let call = Call { to, class, shard: self.shard, request, deadline };
+        match transport.call(call).await? {
+            Reply::Forward(forwarded) => Ok(forwarded),
+            other => {
+                let why = format!("{:?} came back", other.kind());
+                Err(CallError::BadReply { to, why })
+            }
+        }
+    }
+
+    /// Whether a node answers at all.
+    pub async fn is_alive(&self, node: NodeId) -> bool {
+        // A no-op, since no client has session 0. Any reply counts.
+        let asked = self.send(node, Class::Heartbeat, PeerRequest::Forget { session: 0 });
+        tokio::select! {
+            biased;
+            said = asked => matches!(said, Ok(_) | Err(CallError::Refused { .. })),
+            () = self.sleep(self.probe_timeout()) => false,
+        }
+    }
+
+    /// Stores `node`'s reply to a forwarded batch in that batch.
+    pub async fn store_reply(
+        &self,
+        node: NodeId,
+        submission: &Arc<Submission>,
+        (is_read, is_alone): (bool, bool),
+        forwarded: Forwarded,
+    ) -> Result<(), AttemptError> {
+        let Forwarded::Done { count, flags, payload } = forwarded else {
+            return Err(AttemptError::Soon);
+        };
+        // A transaction's replies must be split before any is sent.
+        let most = if is_alone { usize::MAX } else { PREFETCH_BYTES };
+        let (payload, rest) = match flags & MORE {
+            0 => (payload, None),
+            _ => {
+                let fetched = self.fetch(node, payload, most).await;
+                fetched.map_err(|error| classify_fetch_error(&error, is_read))?
+            }
+        };
+        let mut batch = submission.batch();
+        batch.take_answer(flags, &payload).map_err(|_| AttemptError::Unknown)?;
+        batch.set_rest(rest);
+        if flags & TIMED != 0 {
+            batch.set_apply_nanos(u64::from(count) * 1000);
+        }
+        Ok(())
+    }
+
+    /// Returns the complete reply that starts with the chunk `first`.
+    pub async fn fetch_whole(
+        &self,
+        node: NodeId,
+        flags: u32,
+        first: Bytes,
+    ) -> Result<Bytes, CallError> {
+        match flags & MORE {
+            0 => Ok(first),
+            _ => self.fetch(node, first, usize::MAX).await.map(|(whole, _)| whole),
+        }
+    }
+
+    /// Fetches a large reply after its first chunk. Stops at about `most` bytes and returns a
+    /// ticket for the rest.
+    async fn fetch(
+        &self,
+        node: NodeId,
+        first: Bytes,
+        most: usize,
+    ) -> Result<(Bytes, Option<Ticket>), CallError> {
+        let (mut bytes, mut rest) = split_chunk(node, first, MORE)?;
+        let mut whole = Vec::new();
+        while let Some(ticket) = rest
+            && whole.len() + bytes.len() < most
+        {
+            whole.extend_from_slice(&bytes);
+            (bytes, rest) = self.fetch_rest(ticket).await?;
+        }
+        whole.extend_from_slice(&bytes);
+        Ok((whole.into(), rest))
+    }
+
+    /// Fetches a reply's next chunk, and the ticket for the rest.
+    pub async fn fetch_rest(&self, from: Ticket) -> Result<(Bytes, Option<Ticket>), CallError> {
+        let Ticket { node, number } = from;
+        let next =
+            self.send(node, Class::Snapshot, PeerRequest::NextPiece { ticket: number }).await?;
+        let Forwarded::Done { flags, payload, .. } = next else {
+            return Err(CallError::BadReply { to: node, why: "no piece".into() });
+        };
+        split_chunk(node, payload, flags)
+    }
+
+    /// Sleeps, then sends a keepalive for the rest of a reply.
+    pub async fn keep_reply_alive(&self, rest: Ticket) {
+        self.sleep(KEEPALIVE_INTERVAL).await;
+        let Ticket { node, number } = rest;
+        // A failure surfaces at the next fetch.
+        let _ = self.send(node, Class::Snapshot, PeerRequest::KeepPiece { ticket: number }).await;
+    }
+
+    /// Builds the request for a batch. Also returns whether it is read-only, and whether it is a
+    /// single transaction. A small batch may be coalesced with others.
+    pub fn pack(&self, submission: &Submission, session: u64) -> (PeerRequest, (bool, bool)) {
+        let mut batch = submission.batch();
+        self.near.assign_dedup_ids(&mut batch, false);
+        let commands = batch.pack(session);
+        let kind = (commands.kind == ForwardKind::Read, commands.is_alone);
+        let ask = match batch.is_short() {
+            true => PeerRequest::Several(vec![commands]),
+            false => PeerRequest::Commands(commands),
+        };
+        (ask, kind)
+    }
+}
+
+/// Classifies a failed call by whether it can be retried.
+pub(super) fn classify_error(error: &CallError, is_read: bool) -> AttemptError {
+    match error {
+        CallError::TooLong { .. } => AttemptError::Never(
+            "ERR a command is too large to forward to the leader: split it".to_owned(),
+        ),
+        CallError::Refused { refused, .. } if refused.text == NODE_REMOVED => {
+            AttemptError::Never(format!("CLUSTERDOWN {NODE_REMOVED}"))
+        }
+        CallError::Refused { refused, .. } if refused.code == RefusedCode::Malformed => {
+            AttemptError::Never(format!(
+                "ERR the leader cannot decode this request, perhaps because it runs an older \
+                 build: {}",
+                refused.text
+            ))
+        }
+        CallError::Refused { refused, .. } if is_read && refused.code == RefusedCode::Failed => {
+            AttemptError::Never(format!("ERR {}", refused.text))
+        }
+        error if error.may_be_executed() && !is_read => {
+            tracing::debug!("a write may have been executed: {error}");
+            AttemptError::Unknown
+        }
+        CallError::Full { .. } => AttemptError::Full,
+        CallError::Refused { refused, .. } if refused.code == RefusedCode::Busy => {
+            AttemptError::Full
+        }
+        _ => AttemptError::Soon,
+    }
+}
+
+/// Classifies a failure to fetch the rest of a reply. The batch itself has been executed.
+fn classify_fetch_error(error: &CallError, is_read: bool) -> AttemptError {
+    if is_read { classify_error(error, true) } else { AttemptError::Unknown }
+}
+
+/// Splits a chunk into its bytes and the ticket for the rest.
+fn split_chunk(
+    node: NodeId,
+    piece: Bytes,
+    flags: u32,
+) -> Result<(Bytes, Option<Ticket>), CallError> {
+    if flags & MORE == 0 {
+        return Ok((piece, None));
+    }
+    let no_ticket = || CallError::BadReply { to: node, why: "no ticket".into() };
+    let (number, bytes) = split_ticket(&piece).ok_or_else(no_ticket)?;
+    Ok((piece.slice_ref(bytes), Some(Ticket { node, number })))
+}

@@ -1,0 +1,227 @@
+//! Commands on one or all databases, which are broadcast to every shard with keys there.
+
+use cairn_protocol::WireError;
+use cairn_protocol::command::spec::Merge;
+use cairn_protocol::command::{CommandId, Flags, Spec};
+use cairn_protocol::number::{parse_i64, parse_u64};
+use cairn_protocol::resp::Argv;
+use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::slot::SLOTS;
+use cairn_protocol::slot_map::Unit;
+use cairn_store::cursor_at;
+use cairn_store::databases::unit_at;
+
+use super::super::router::UnknownOutcome;
+use super::super::{RoutingTable, ShardRoute};
+use super::{
+    CommandPart, Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, MergedReply, ShardReply,
+};
+use crate::ops::{clock, entropy};
+use crate::shard::batch::error_code;
+
+/// Returns the slot of a cursor in database 0.
+fn slot_at(cursor: u64) -> Option<Unit> {
+    unit_at(cursor).filter(|unit| unit.db() == 0)
+}
+
+impl Fanout<'_> {
+    /// Asks the shards that have keys of the database.
+    pub(super) async fn ask_database(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        merge: Merge,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        match merge {
+            Merge::Cursor => self.scan(spec, argv).await,
+            Merge::Any => self.random_key(spec, argv).await,
+            Merge::Definitions => self.define(spec, argv).await,
+            _ if self.needs_census(spec) => self.take_census(spec, argv, merge).await,
+            Merge::Catalogue => self.look_up(spec, argv).await,
+            _ => {
+                let ways = self.shards.table().routes_of(self.db).cloned().collect();
+                self.broadcast(spec, argv, self.select_shards(spec, ways), merge).await
+            }
+        }
+    }
+
+    /// Executes the same command on several shards.
+    pub(super) async fn broadcast(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        ways: Vec<ShardRoute>,
+        merge: Merge,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
+        let mut parts: Vec<CommandPart> =
+            ways.iter().map(|way| CommandPart::of(way, &words)).collect();
+        let mut replies = self.ask_all(spec, &parts).await?;
+        // A shard in a migration cutover is retried afterwards. Keys that moved meanwhile may be
+        // missed, so a flush goes to all shards twice.
+        let start = clock::now();
+        let is_flush = merge == Merge::Ok && self.shards.table().is_moving;
+        let mut is_due = is_flush;
+        while start.elapsed() < MIGRATION_TIMEOUT {
+            let is_late =
+                |(answered, _): &(ShardReply, CommandPart)| answered.is_elsewhere || is_due;
+            let (again, over): (Vec<_>, Vec<_>) = replies.into_iter().zip(parts).partition(is_late);
+            (replies, parts) = over.into_iter().unzip();
+            if again.is_empty() {
+                break;
+            }
+            is_due = is_flush && again.iter().any(|(answered, _)| answered.is_elsewhere);
+            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            let again: Vec<CommandPart> = again.into_iter().map(|(_, part)| part).collect();
+            replies.extend(self.ask_all(spec, &again).await?);
+            parts.extend(again);
+        }
+        let replies: Vec<Vec<u8>> = replies.into_iter().map(|answered| answered.reply).collect();
+        Ok(match not_executed(&replies).filter(|_| spec.flags.contains(Flags::WRITE)) {
+            Some(error) => MergedReply::One(error.clone()),
+            None => merged(merge, replies),
+        })
+    }
+
+    /// SCAN on database 0: visits the shards in slot order. The cursor encodes the slot, and thus
+    /// the shard. Also scans the list of databases.
+    async fn scan(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        let mut words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
+        let is_list = spec.id == CommandId::DbList;
+        let cursor = parse_u64(&argv[1 + usize::from(is_list)]);
+        let means_led_here = self.means_led_here && !is_list;
+        let Some((mut unit, cursor)) =
+            cursor.and_then(if is_list { unit_at } else { slot_at }).zip(cursor)
+        else {
+            return Ok(MergedReply::Refused(WireError::InvalidCursor));
+        };
+        if means_led_here {
+            let from = self.next_selected_cursor(&self.shards.table(), cursor);
+            let Some((next, from)) = from.and_then(|from| slot_at(from).zip(Some(from))) else {
+                return Ok(MergedReply::Page(0, b"*0\r\n".to_vec()));
+            };
+            (unit, words[1]) = (next, from.to_string().into_bytes());
+        }
+        let start = clock::now();
+        loop {
+            let table = self.shards.table();
+            let way = table.route(table.holder(unit)).ok_or(UnknownOutcome)?;
+            let answered =
+                self.ask_all(spec, &[CommandPart::of(way, &words)]).await?.into_iter().next();
+            let ShardReply { reply, is_elsewhere } = answered.unwrap_or_default();
+            // A shard stops at the end of its slots, and returns the cursor of the next one.
+            if !is_elsewhere {
+                return Ok(match means_led_here {
+                    true => self.with_selected_cursor(&table, reply),
+                    false => MergedReply::One(reply),
+                });
+            }
+            table.record_misroute(unit, way.shard());
+            if start.elapsed() > MIGRATION_TIMEOUT {
+                return Ok(MergedReply::Refused(WireError::TryAgain));
+            }
+            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+        }
+    }
+
+    /// Advances `cursor` to the next slot of a selected shard. Returns `None` at the end.
+    fn next_selected_cursor(&self, table: &RoutingTable, cursor: u64) -> Option<u64> {
+        let at = slot_at(cursor)?;
+        let ways =
+            self.select_shards(CommandId::Scan.spec(), table.routes_of(0).cloned().collect());
+        let is_meant = |unit: &Unit| ways.iter().any(|way| way.shard() == table.holder(*unit));
+        let unit = (at.get()..SLOTS).filter_map(Unit::new).find(is_meant)?;
+        Some(if unit == at { cursor } else { cursor_at(u64::from(unit.get()), 0) })
+    }
+
+    /// Rewrites a SCAN reply's cursor to skip unselected shards.
+    fn with_selected_cursor(&self, table: &RoutingTable, reply: Vec<u8>) -> MergedReply {
+        let page = elements(&reply).filter(|(count, _)| *count == 2);
+        let Some((page, end)) = page.and_then(|(_, page)| Some((page, reply_end(page)?))) else {
+            return MergedReply::One(reply);
+        };
+        let cursor = page[..end].split(|byte| *byte == b'\n').nth(1);
+        let cursor = cursor.and_then(|text| parse_u64(text.trim_ascii_end())).filter(|at| *at > 0);
+        let next = cursor.and_then(|cursor| self.next_selected_cursor(table, cursor)).unwrap_or(0);
+        MergedReply::Page(next, page[end..].to_vec())
+    }
+
+    /// RANDOMKEY on database 0: picks a shard weighted by its key count.
+    async fn random_key(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        let ways = self.select_shards(spec, self.shards.table().routes_of(0).cloned().collect());
+        let sized = ways.iter().map(|way| CommandPart::of(way, &[b"DBSIZE".to_vec()])).collect();
+        let sizes = match self.ask_until_unblocked(CommandId::DbSize.spec(), sized).await? {
+            Some(replies) => replies,
+            None => return Ok(MergedReply::Refused(WireError::TryAgain)),
+        };
+        let sizes: Vec<u64> =
+            sizes.iter().map(|reply| parse_u64(reply[1..].trim_ascii_end()).unwrap_or(0)).collect();
+        let mut rank = entropy::random_u64() % sizes.iter().sum::<u64>().max(1);
+        let drawn = sizes.iter().position(|size| match rank.checked_sub(*size) {
+            Some(left) => {
+                rank = left;
+                false
+            }
+            None => true,
+        });
+        let Some(way) = ways.get(drawn.unwrap_or(0)) else { return Err(UnknownOutcome) };
+        let drawn =
+            self.ask_until_unblocked(spec, vec![CommandPart::of(way, &[argv[0].to_vec()])]).await?;
+        let reply = drawn.and_then(|replies| replies.into_iter().next());
+        Ok(reply.map_or(MergedReply::Refused(WireError::TryAgain), MergedReply::One))
+    }
+
+    /// Retries while any shard is blocked. Returns `None` on timeout.
+    async fn ask_until_unblocked(
+        &self,
+        spec: &'static Spec,
+        parts: Vec<CommandPart>,
+    ) -> Result<Option<Vec<Vec<u8>>>, UnknownOutcome> {
+        let start = clock::now();
+        while start.elapsed() < MIGRATION_TIMEOUT {
+            let replies = self.ask_all(spec, &parts).await?;
+            if !replies.iter().any(|answered| answered.is_elsewhere) {
+                return Ok(Some(replies.into_iter().map(|answered| answered.reply).collect()));
+            }
+            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the reply of a shard that could not execute a write, which fails the whole command.
+/// `ERR` does not count: it means that a shard already has, or lacks, a library.
+fn not_executed(replies: &[Vec<u8>]) -> Option<&Vec<u8>> {
+    replies.iter().find(|reply| error_code(reply).is_some_and(|code| code != "ERR"))
+}
+
+/// Merges the shards' replies to one command.
+pub(super) fn merged(merge: Merge, replies: Vec<Vec<u8>>) -> MergedReply {
+    let is_error = |reply: &&Vec<u8>| reply.starts_with(b"-");
+    if merge == Merge::First {
+        let first = replies.iter().find(|reply| !is_error(reply)).or(replies.first());
+        return MergedReply::One(first.cloned().unwrap_or_default());
+    }
+    if let Some(error) = replies.iter().find(is_error) {
+        return MergedReply::One(error.clone());
+    }
+    match merge {
+        Merge::Sum => {
+            let number = |reply: &Vec<u8>| parse_i64(reply[1..].trim_ascii_end());
+            MergedReply::Sum(replies.iter().filter_map(number).sum())
+        }
+        Merge::Concat => {
+            let all = replies.iter().filter_map(|reply| elements(reply));
+            MergedReply::Elements(all.map(|(count, elements)| (count, elements.to_vec())).collect())
+        }
+        _ => MergedReply::One(replies.into_iter().next().unwrap_or_default()),
+    }
+}

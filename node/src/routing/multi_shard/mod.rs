@@ -1,0 +1,181 @@
+//! Multi-shard commands: scatters the parts to their shards concurrently and gathers the replies
+//! into one [`MergedReply`].
+//!
+//! The entry point is [`Fanout`], used by connections and by the node itself. [`multi_key`] handles
+//! multi-key commands, [`broadcast`] whole-database commands, [`census`] KEYS and DBSIZE,
+//! [`search`] and [`definitions`] indexes, [`snapshots`] snapshot listings, and [`names`] database
+//! names.
+
+mod broadcast;
+mod census;
+mod definitions;
+mod multi_key;
+mod names;
+mod outcome;
+mod reply;
+mod search;
+mod snapshots;
+
+use std::time::Duration;
+
+use cairn_engine::Touch;
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::once::DedupId;
+use cairn_protocol::resp::{Argv, Proto};
+use futures_util::future::join_all;
+
+pub use multi_key::DEDUP_ARGS_MAX;
+pub use names::{NameLookup, integer_in};
+pub use outcome::MergedReply;
+pub use reply::{LaneReplies, ShardReply, take_lane};
+pub use search::SearchOutcome;
+
+use super::router::UnknownOutcome;
+use super::target::Target;
+use super::{ShardRoute, Shards};
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::shard::batch::{Batch, Submission};
+
+/// Retry delay while a migrating key has no owner.
+pub const MIGRATION_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// Longer than any migration cutover.
+pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The context of a multi-shard request.
+#[derive(Clone, Copy, Debug)]
+pub struct Fanout<'a> {
+    /// The shards.
+    pub shards: &'a Shards,
+    /// The calling thread's counters.
+    pub stats: &'a Stats,
+    /// The client's session id.
+    pub session: u64,
+    /// The selected database.
+    pub db: u64,
+    /// The client's RESP version.
+    pub proto: Proto,
+    /// Whether its reads count as uses of their keys.
+    pub touch: Touch,
+    /// Stale reads from local replicas are allowed.
+    pub takes_stale: bool,
+    /// Restricts the command to shards led here, since Redis Cluster clients query each master
+    /// separately.
+    pub means_led_here: bool,
+    /// The client's dedup id.
+    pub once: Option<DedupId>,
+}
+
+/// One shard's part of a command.
+struct CommandPart {
+    way: ShardRoute,
+    words: Vec<Vec<u8>>,
+    /// The positions of its keys in the original command.
+    keys: Vec<usize>,
+}
+
+impl CommandPart {
+    /// Creates a part with these arguments and no keys.
+    fn of(way: &ShardRoute, words: &[Vec<u8>]) -> CommandPart {
+        CommandPart { way: way.clone(), words: words.to_vec(), keys: Vec::new() }
+    }
+}
+
+impl Fanout<'_> {
+    /// Executes a command on all shards that it involves.
+    ///
+    /// # Errors
+    /// [`UnknownOutcome`] if the outcome is unknown.
+    pub async fn execute(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        target: Target,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        match target {
+            Target::Keys(merge) => self.divide(spec, argv, merge).await,
+            Target::Database(merge) => self.ask_database(spec, argv, merge).await,
+            Target::All(merge) => {
+                let ways = self.shards.table().routes().cloned().collect();
+                self.broadcast(spec, argv, self.select_shards(spec, ways), merge).await
+            }
+            Target::Together => self.describe_snapshots(spec, argv).await,
+            Target::Node | Target::Unit(_) => Err(UnknownOutcome),
+        }
+    }
+
+    /// Executes the batch built by `fill` on one shard.
+    ///
+    /// # Errors
+    /// As [`Fanout::execute`].
+    pub async fn ask(
+        &self,
+        way: &ShardRoute,
+        fill: impl FnOnce(&mut Batch),
+    ) -> Result<ShardReply, UnknownOutcome> {
+        let answer = self.ask_for_each(way, fill).await?;
+        let is_elsewhere = answer.again.iter().any(Option::is_some);
+        Ok(ShardReply { reply: answer.replies, is_elsewhere })
+    }
+
+    /// Like [`Self::ask`], but keeps the replies separate.
+    async fn ask_for_each(
+        &self,
+        way: &ShardRoute,
+        fill: impl FnOnce(&mut Batch),
+    ) -> Result<LaneReplies, UnknownOutcome> {
+        let mut submission = Submission::new();
+        {
+            let mut batch = submission.batch();
+            batch.set_proto(self.proto);
+            batch.set_touch(self.touch);
+            batch.set_origin(self.session);
+            fill(&mut batch);
+        }
+        if !self.takes_stale || !way.read_stale(&submission, self.stats).await {
+            way.run(&mut submission, self.session, self.stats).await?;
+        }
+        let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
+            self.stats.count_effects(&batch.take_replies(replies));
+        };
+        take_lane(way, &submission, take).await
+    }
+
+    /// Executes all parts concurrently and returns the replies in order.
+    async fn ask_all(
+        &self,
+        spec: &'static Spec,
+        parts: &[CommandPart],
+    ) -> Result<Vec<ShardReply>, UnknownOutcome> {
+        let asked = parts.iter().map(|part| {
+            let words: Vec<&[u8]> = part.words.iter().map(Vec::as_slice).collect();
+            async move {
+                let fill = |batch: &mut Batch| {
+                    let argv = Argv::from(&words[..]);
+                    match spec.answered_by {
+                        AnsweredBy::Read => batch.push_read(spec, self.db, argv, false),
+                        _ => batch.push_write(spec, self.db, argv, false),
+                    }
+                };
+                self.ask(&part.way, fill).await
+            }
+        });
+        join_all(asked).await.into_iter().collect()
+    }
+
+    /// Selects the shards that the command applies to. A flush always applies to all, or a shard
+    /// whose leader changed between two masters' flushes would be missed.
+    fn select_shards(&self, spec: &'static Spec, ways: Vec<ShardRoute>) -> Vec<ShardRoute> {
+        // Clients of Redis Cluster ask any one master for all documents.
+        let is_whole = spec.shards.spans_indexes();
+        let is_flush = matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb);
+        if !self.means_led_here || is_whole || is_flush {
+            return ways;
+        }
+        let leads = |way: &ShardRoute| way.replica().is_some_and(|replica| replica.leads());
+        let is_here = |way: &ShardRoute| way.replica().is_some();
+        match ways.iter().any(leads) {
+            true => ways.into_iter().filter(leads).collect(),
+            false => ways.into_iter().filter(is_here).collect(),
+        }
+    }
+}

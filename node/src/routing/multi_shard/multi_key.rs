@@ -1,0 +1,177 @@
+//! Multi-key commands across shards: each key goes to its shard together with its arguments.
+
+use std::collections::BTreeMap;
+
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::spec::Merge;
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::ids::ShardId;
+use cairn_protocol::number::parse_i64;
+use cairn_protocol::once::DedupId;
+use cairn_protocol::resp::Argv;
+use cairn_protocol::resp::frame::{elements, reply_end};
+use cairn_protocol::slot_map::Unit;
+use cairn_protocol::{Cause, WireError};
+use futures_util::future::join_all;
+
+use super::super::RoutingTable;
+use super::super::router::UnknownOutcome;
+use super::{
+    CommandPart, Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, MergedReply, ShardReply,
+};
+use crate::ops::clock;
+
+/// Maximum keys per part.
+const KEYS_PER_PART: usize = 4096;
+/// Maximum arguments of a command whose parts get dedup ids.
+pub const DEDUP_ARGS_MAX: usize = 2048;
+
+/// Returns the number of arguments per key, including the key.
+fn args_per_key(spec: &Spec) -> usize {
+    match spec.id {
+        CommandId::MSet => 2,
+        CommandId::JsonMSet => 3,
+        _ => 1,
+    }
+}
+
+impl Fanout<'_> {
+    /// Splits the command by shard and merges the replies.
+    pub(super) async fn divide(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        merge: Merge,
+    ) -> Result<MergedReply, UnknownOutcome> {
+        let start = clock::now();
+        if !(argv.len() - 1).is_multiple_of(args_per_key(spec)) {
+            return Ok(MergedReply::Refused(WireError::WrongArity(spec.name)));
+        }
+        let mut left: Vec<usize> = keys_of(spec, argv).collect();
+        let (mut sum, mut found, mut is_first) = (0, BTreeMap::new(), self.once.is_none());
+        let mut has_begun = false;
+        while !left.is_empty() {
+            let table = self.shards.table();
+            // After the first round, split by unit, since only some units may have moved. A
+            // deduplicated command always does, so that a retry has the same parts wherever the
+            // units are.
+            let mut parts = self.parts_of(&table, spec, argv, &left, !is_first);
+            is_first = false;
+            let replies = match self.once {
+                None => self.ask_all(spec, &parts).await?,
+                Some(once) => self.ask_deduplicated(spec, &mut parts, once).await?,
+            };
+            has_begun |= replies.iter().any(|it| !it.reply.starts_with(b"-"));
+            let is_barred = |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::NoReceipt);
+            if has_begun && replies.iter().any(is_barred) {
+                // That error would tell the client that it may resend all parts without a dedup id.
+                let why =
+                    "a shard has no space for its deduplication record: retry the same command";
+                return Ok(MergedReply::Refused(Cause::TryAgain.error(why)));
+            }
+            left.clear();
+            for (part, ShardReply { reply, is_elsewhere }) in parts.into_iter().zip(replies) {
+                if is_elsewhere {
+                    self.record_misroute(&table, argv, &part);
+                    left.extend(part.keys);
+                    continue;
+                }
+                match (merge, elements(&reply)) {
+                    (Merge::Sum, _) => match parse_i64(reply[1..].trim_ascii_end()) {
+                        Some(number) if reply[0] == b':' => sum += number,
+                        _ => return Ok(MergedReply::One(reply)),
+                    },
+                    (Merge::ByKey, Some((_, mut values))) => {
+                        for key in part.keys {
+                            let end = reply_end(values).ok_or(UnknownOutcome)?;
+                            found.insert(key, values[..end].to_vec());
+                            values = &values[end..];
+                        }
+                    }
+                    _ if reply.starts_with(b"-") => return Ok(MergedReply::One(reply)),
+                    _ => {}
+                }
+            }
+            if !left.is_empty() {
+                if start.elapsed() > MIGRATION_TIMEOUT {
+                    return Ok(MergedReply::Refused(WireError::TryAgain));
+                }
+                tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            }
+        }
+        Ok(match merge {
+            Merge::Sum => MergedReply::Sum(sum),
+            Merge::ByKey => MergedReply::Each(found.into_values().collect()),
+            _ => MergedReply::Done,
+        })
+    }
+
+    /// Executes each shard's parts in one batch. A part's dedup id includes the position of its
+    /// first key.
+    async fn ask_deduplicated(
+        &self,
+        spec: &'static Spec,
+        parts: &mut [CommandPart],
+        once: DedupId,
+    ) -> Result<Vec<ShardReply>, UnknownOutcome> {
+        parts.sort_by_key(|part| part.way.shard());
+        let mut asked = Vec::new();
+        for parts in parts.chunk_by(|one, next| one.way.shard() == next.way.shard()) {
+            asked.push(self.ask_for_each(&parts[0].way, move |batch| {
+                for part in parts {
+                    let words: Vec<&[u8]> = part.words.iter().map(Vec::as_slice).collect();
+                    batch.push_write(spec, self.db, Argv::from(&words[..]), false);
+                    batch.set_last_dedup_id(Some(DedupId { part: part.keys[0] as u16, ..once }));
+                }
+            }));
+        }
+        let mut each = Vec::new();
+        for answer in join_all(asked).await {
+            for (reply, is_elsewhere) in answer?.each() {
+                each.push(ShardReply { reply: reply.to_vec(), is_elsewhere });
+            }
+        }
+        Ok(each)
+    }
+
+    /// Groups keys and their arguments by shard, or by unit.
+    fn parts_of(
+        &self,
+        table: &RoutingTable,
+        spec: &Spec,
+        argv: Argv<'_>,
+        keys: &[usize],
+        by_unit: bool,
+    ) -> Vec<CommandPart> {
+        let (mut parts, mut open) = (Vec::<CommandPart>::new(), BTreeMap::<_, usize>::new());
+        for &key in keys {
+            let unit = Unit::of(self.db, &argv[key]);
+            let shard = table.holder(unit);
+            let Some(way) = table.route(shard) else { continue };
+            // The holder may change meanwhile, and a unit stays in one part.
+            let group: Result<Unit, ShardId> = if by_unit { Ok(unit) } else { Err(shard) };
+            let at = open.get(&group).copied().filter(|at| parts[*at].keys.len() < KEYS_PER_PART);
+            let at = at.unwrap_or_else(|| {
+                parts.push(CommandPart::of(way, &[argv[0].to_vec()]));
+                parts.len() - 1
+            });
+            open.insert(group, at);
+            parts[at].words.extend((key..key + args_per_key(spec)).map(|at| argv[at].to_vec()));
+            parts[at].keys.push(key);
+        }
+        if spec.id == CommandId::JsonMGet {
+            // The trailing path applies to all keys.
+            parts.iter_mut().for_each(|part| part.words.push(argv[argv.len() - 1].to_vec()));
+        }
+        parts
+    }
+
+    fn record_misroute(&self, table: &RoutingTable, argv: Argv<'_>, part: &CommandPart) {
+        let mut units = part.keys.iter().map(|key| Unit::of(self.db, &argv[*key]));
+        let Some(unit) = units.next() else { return };
+        // With several units, it is unknown which one moved.
+        if units.all(|other| other == unit) && table.holder(unit) == part.way.shard() {
+            table.record_misroute(unit, part.way.shard());
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Materializes one shard's reply to a batch: runs deferred reads and fetches remaining chunks.
+
+use super::super::ShardRoute;
+use super::super::router::UnknownOutcome;
+use crate::shard::batch::replies::{SentCommand, ends};
+use crate::shard::batch::{Batch, Submission};
+
+/// A shard's answer to one command.
+#[derive(Clone, Debug, Default)]
+pub struct ShardReply {
+    /// The whole reply.
+    pub reply: Vec<u8>,
+    /// Another shard owns some or all of the keys.
+    pub is_elsewhere: bool,
+}
+
+/// The replies to a batch.
+#[derive(Debug)]
+pub struct LaneReplies {
+    /// All replies, concatenated.
+    pub replies: Vec<u8>,
+    /// The end offset of each reply.
+    pub ends: Vec<usize>,
+    /// The commands that another shard has yet to execute; empty if there are none.
+    pub again: Vec<Option<SentCommand>>,
+}
+
+impl LaneReplies {
+    /// Each command's reply, and whether another shard has yet to execute it.
+    pub(super) fn each(&self) -> impl Iterator<Item = (&[u8], bool)> {
+        let starts = std::iter::once(&0).chain(&self.ends);
+        starts.zip(&self.ends).enumerate().map(|(at, (&from, &end))| {
+            (&self.replies[from..end], self.again.get(at).is_some_and(Option::is_some))
+        })
+    }
+}
+
+/// Collects the replies of a batch executed through `way`. `take` moves out and counts those
+/// already available.
+///
+/// # Errors
+/// [`UnknownOutcome`] if part of them is unavailable.
+pub async fn take_lane(
+    way: &ShardRoute,
+    submission: &Submission,
+    take: impl FnOnce(&mut Batch, &mut Vec<u8>),
+) -> Result<LaneReplies, UnknownOutcome> {
+    let (silent, elsewhere, sent, deferred, rest, known) = {
+        let mut batch = submission.batch();
+        let elsewhere = batch.take_misrouted();
+        let sent = if elsewhere.is_some() { batch.sent() } else { Vec::new() };
+        let (deferred, rest) = (batch.take_deferred(), batch.take_rest());
+        let (silent, mut known) = (batch.silent_steps(), Vec::new());
+        take(&mut batch, &mut known);
+        (silent, elsewhere, sent, deferred, rest, known)
+    };
+    let (mut replies, mut from) = (Vec::new(), 0);
+    for (at, read) in deferred {
+        replies.extend_from_slice(&known[from..at]);
+        from = at;
+        let (is_silent, _turn) = (read.silent, read.turn().await);
+        let reply = tokio::task::spawn_blocking(move || read.run_whole()).await;
+        if !is_silent {
+            replies.extend_from_slice(&reply.map_err(|_| UnknownOutcome)?);
+        }
+    }
+    match replies.is_empty() {
+        true => replies = known,
+        false => replies.extend_from_slice(&known[from..]),
+    }
+    way.fetch_all(rest, &mut replies).await.map_err(|_| UnknownOutcome)?;
+    // Each command must have exactly one reply, or later replies would be misattributed.
+    let ends = ends(&replies, &silent).ok_or(UnknownOutcome)?;
+    let refused = elsewhere.map_or(Vec::new(), |elsewhere| elsewhere.marks(&replies, &ends));
+    let again = sent.into_iter().zip(refused).map(|(sent, no)| sent.filter(|_| no)).collect();
+    Ok(LaneReplies { replies, ends, again })
+}

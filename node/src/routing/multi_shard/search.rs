@@ -1,0 +1,85 @@
+//! Search in an index that may span shards. Each shard searches its own documents.
+
+use cairn_engine::{DistributedSearch, Pages, SearchProgress};
+use cairn_protocol::command::{CommandId, Spec};
+use cairn_protocol::resp::Argv;
+
+use super::super::ShardRoute;
+use super::super::router::UnknownOutcome;
+use super::{CommandPart, Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT, MergedReply};
+use crate::ops::{clock, entropy};
+
+/// Partial results above this size are merged on a blocking thread.
+const OFFLOAD_MERGE_BYTES: usize = 32 << 10;
+
+/// The result of a search.
+#[derive(Debug)]
+pub enum SearchOutcome {
+    /// Its reply.
+    Answered(MergedReply),
+    /// The rows of an aggregation with a cursor.
+    Pages(Pages),
+    /// The index covers keys that the client may not read.
+    Denied,
+}
+
+impl Fanout<'_> {
+    /// The shards that may have keys of the database, in the same order on all nodes.
+    pub(super) fn database_routes(&self) -> Vec<ShardRoute> {
+        match self.shards.is_sharded() {
+            true => self.shards.table().routes_of(self.db).cloned().collect(),
+            false => vec![ShardRoute::Here(self.shards.first().clone())],
+        }
+    }
+
+    /// Queries an index. `readable` holds the key patterns that the client may read; `None` allows
+    /// all.
+    ///
+    /// # Errors
+    /// As [`Fanout::execute`].
+    pub async fn search(
+        &self,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        readable: Option<Vec<Vec<u8>>>,
+    ) -> Result<SearchOutcome, UnknownOutcome> {
+        let (mut inquiry, start) =
+            (DistributedSearch::new(spec, self.db, argv, readable), clock::now());
+        loop {
+            let ways = self.database_routes();
+            let words = inquiry.shard_args(ways.len());
+            let parts: Vec<CommandPart> =
+                ways.iter().map(|way| CommandPart::of(way, &words)).collect();
+            let replies = self.ask_all(CommandId::InternalSearch.spec(), &parts).await?;
+            let replies: Vec<Vec<u8>> =
+                replies.into_iter().map(|answered| answered.reply).collect();
+            let is_long = replies.iter().map(Vec::len).sum::<usize>() > OFFLOAD_MERGE_BYTES;
+            let (proto, elapsed_ms) = (self.proto, clock::nanos_since(start) as f64 / 1e6);
+            let take = move || {
+                let progress =
+                    inquiry.process_replies(&replies, proto, entropy::random_u64(), elapsed_ms);
+                (inquiry, progress)
+            };
+            let progress;
+            // Aggregation steps can be expensive even for few rows.
+            (inquiry, progress) = match is_long || spec.id != CommandId::FtSearch {
+                true => tokio::task::spawn_blocking(take).await.map_err(|_| UnknownOutcome)?,
+                false => take(),
+            };
+            match progress {
+                SearchProgress::Again => {}
+                SearchProgress::Unsettled(_) if start.elapsed() < MIGRATION_TIMEOUT => {
+                    tokio::time::sleep(MIGRATION_RETRY_DELAY).await
+                }
+                SearchProgress::Unsettled(error) => {
+                    return Ok(SearchOutcome::Answered(MergedReply::Refused(error)));
+                }
+                SearchProgress::Reply(reply) => {
+                    return Ok(SearchOutcome::Answered(MergedReply::One(reply)));
+                }
+                SearchProgress::Pages(pages) => return Ok(SearchOutcome::Pages(pages)),
+                SearchProgress::Denied => return Ok(SearchOutcome::Denied),
+            }
+        }
+    }
+}

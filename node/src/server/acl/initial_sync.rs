@@ -1,0 +1,186 @@
+//! Initial synchronization of users on a cluster member.
+//!
+//! The member's pool has the users as of its last shutdown, or none if it is joining, so it asks
+//! the leader before admitting clients. Without a leader it uses its local copy, and closes the
+//! affected clients if that turns out to be stale.
+//!
+//! Clients also wait for the leader's shard map, or KEYS and FLUSHDB could miss shards. In a new
+//! cluster they also wait for the switch to the newest engine, whose commands would be rejected
+//! until then.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_protocol::command::CommandId;
+use cairn_protocol::number::parse_u64;
+use cairn_protocol::resp::Value;
+use tokio::time::{sleep, timeout};
+
+use super::records::{CHANGES, USER, Users};
+use super::{apply_users, refresh_users, warn_if_open};
+use crate::ops::clock;
+use crate::ops::metrics::ThreadMetrics as Stats;
+use crate::routing::client::ShardClient;
+use crate::server::Shared;
+use crate::shard::batch::Submission;
+
+/// How current a node's view of the users is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum UserSyncState {
+    /// Not loaded: no client is admitted.
+    #[default]
+    Nothing,
+    /// As of the node's last shutdown.
+    Former,
+    /// Synchronized with the cluster.
+    Current,
+}
+
+/// Timeout for a query to the leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between queries.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval between queries once clients are admitted.
+const POLL_INTERVAL_SERVING: Duration = Duration::from_millis(100);
+/// Interval between checks while a missing password locks clients out.
+const POLL_INTERVAL_LOCKED_OUT: Duration = Duration::from_secs(5);
+/// How long to wait for the users of `--aclfile` to be committed.
+const ACL_FILE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the engine switch, which a member that is down delays indefinitely.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The COUNT argument for scanning the leader's users.
+const SCAN_COUNT: &[u8] = b"500";
+
+/// Loads a member's users and then admits clients. Returns once the local replica is current.
+pub async fn sync_users(shared: &Shared, stats: &Stats) {
+    let (replica, start) = (shared.first_replica(), clock::now());
+    let has_file = shared.config.get().defines_users();
+    let awaits_file =
+        || has_file && shared.acl.changes() == 0 && clock::now() - start < ACL_FILE_TIMEOUT;
+    let mut switch_deadline = None;
+    loop {
+        let is_in_touch = replica.is_caught_up_member();
+        let is_told = !is_in_touch
+            && match timeout(LEADER_TIMEOUT, fetch_users(shared, stats)).await {
+                Ok(FetchOutcome::Users(found)) => {
+                    apply_users(shared, found);
+                    true
+                }
+                Ok(FetchOutcome::NothingNew) => true,
+                Ok(FetchOutcome::Nothing) | Err(_) => false,
+            }
+            && timeout(LEADER_TIMEOUT, shared.keeper.refresh_map(stats)).await == Ok(true);
+        refresh_users(shared);
+        let before = shared.acl.sync_state();
+        let knows = match is_in_touch || is_told {
+            _ if awaits_file() => before,
+            true => UserSyncState::Current,
+            false if before == UserSyncState::Nothing && replica.is_populated() => {
+                UserSyncState::Former
+            }
+            false => before,
+        };
+        if before == UserSyncState::Nothing && knows != before {
+            let now = clock::now();
+            if replica.expects_switch()
+                && now < *switch_deadline.get_or_insert(now + SWITCH_TIMEOUT)
+            {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            if !may_serve(shared).await {
+                continue;
+            }
+            warn_if_open(shared);
+        }
+        if knows == UserSyncState::Former && knows != before {
+            tracing::warn!(
+                "no leader is available to confirm the ACLs: using the rules from when this node \
+                 stopped"
+            );
+        }
+        shared.keeper.follow_map();
+        shared.acl.set_sync_state(knows);
+        if is_in_touch && knows == UserSyncState::Current {
+            return;
+        }
+        sleep(if knows == UserSyncState::Nothing { POLL_INTERVAL } else { POLL_INTERVAL_SERVING })
+            .await;
+    }
+}
+
+/// Whether the password setup allows this member to serve; sleeps before returning false. With a
+/// new disk, only the peers can reveal that an empty password is a mistake.
+async fn may_serve(shared: &Shared) -> bool {
+    let settings = shared.config.get();
+    if settings.allows_unauthenticated || !shared.acl.default_user(&settings).is_open_to_keys() {
+        return true;
+    }
+    let Some(hint) = &settings.password_hint else { return true };
+    if shared.first_replica().members().is_empty() {
+        sleep(POLL_INTERVAL).await;
+        return false;
+    }
+    let Some(node) = shared.keeper.node_with_password().await else { return true };
+    tracing::error!(
+        "{}, and node {node} has a password, so this node refuses all clients. Start it with the \
+         password, or with --allow-unauthenticated yes (CAIRN_ALLOW_UNAUTHENTICATED=yes)",
+        hint.text
+    );
+    sleep(POLL_INTERVAL_LOCKED_OUT).await;
+    false
+}
+
+/// The result of fetching the users from the leader.
+enum FetchOutcome {
+    /// A newer set of users.
+    Users(Users),
+    /// This node's users are current.
+    NothingNew,
+    /// No reply, or the users changed during the read.
+    Nothing,
+}
+
+async fn fetch_users(shared: &Shared, stats: &Stats) -> FetchOutcome {
+    let mut submission = Submission::new();
+    let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
+    match changes(&mut way).await {
+        Some(changes) if changes <= shared.acl.changes() => FetchOutcome::NothingNew,
+        Some(changes) => {
+            read_users(&mut way, changes).await.map_or(FetchOutcome::Nothing, FetchOutcome::Users)
+        }
+        None => FetchOutcome::Nothing,
+    }
+}
+
+/// Reads the leader's change count.
+async fn changes(way: &mut ShardClient<'_>) -> Option<u64> {
+    let told = way.read_hidden(CommandId::Get, &[&[CHANGES]]).await?.pop()?;
+    Some(told.as_bytes().and_then(parse_u64).unwrap_or(0))
+}
+
+/// Reads all users. Returns `None` if the change count is no longer `before`.
+async fn read_users(way: &mut ShardClient<'_>, before: u64) -> Option<Users> {
+    let pattern = [USER, b"*"].concat();
+    let (mut users, mut cursor) = (BTreeMap::new(), b"0".to_vec());
+    loop {
+        let words: [&[u8]; 5] = [&cursor, b"MATCH", &pattern, b"COUNT", SCAN_COUNT];
+        let Value::Array(page) = way.read_hidden(CommandId::Scan, &[&words]).await?.pop()? else {
+            return None;
+        };
+        let [Value::Bulk(next), Value::Array(keys)] = &page[..] else { return None };
+        let keys = keys.iter().map(Value::as_bytes).collect::<Option<Vec<&[u8]>>>()?;
+        let asked: Vec<&[&[u8]]> = keys.iter().map(std::slice::from_ref).collect();
+        let rules = way.read_hidden(CommandId::Get, &asked).await?;
+        for (key, rules) in keys.iter().zip(&rules) {
+            let name = key.strip_prefix(USER)?;
+            users.insert(name.to_vec(), rules.as_bytes()?.to_vec());
+        }
+        cursor.clone_from(next);
+        if cursor == b"0" {
+            break;
+        }
+    }
+    let changes = changes(way).await?;
+    (changes == before).then_some(Users { rules: Some(users), changes })
+}

@@ -1,0 +1,137 @@
+//! CAIRN.BACKUP: a point-in-time backup that the client pulls chunk by chunk.
+
+use std::sync::Arc;
+
+use cairn_protocol::resp::Writer;
+use cairn_store::BackupHeader;
+
+use crate::artifacts::ArtifactsBackup;
+use crate::ops::entropy;
+use crate::server::Shared;
+use crate::server::commands::BackupStep;
+use crate::server::commands::session::{BackupPools, SessionBackup};
+use crate::server::connection::Connection;
+use crate::shard::backup::BackupPoint;
+
+/// While the node is busy, sleep this multiple of each chunk's duration, to leave CPU time for
+/// clients.
+const SLEEP_FACTOR: u32 = 8;
+/// Commands per second from which the node counts as busy.
+const BUSY_OPS: u64 = 1000;
+
+impl Connection {
+    /// Starts a backup, or returns the next chunk of this connection's backup.
+    pub(super) async fn back_up(&mut self, step: BackupStep, out: &mut Vec<u8>) {
+        let answered = match step {
+            BackupStep::Begin => self.begin_backup(out).await,
+            BackupStep::Next => self.next_backup_chunk(out).await,
+        };
+        if let Err(why) = answered {
+            // The backup cannot continue, so release the space that it pins.
+            self.session.backup = None;
+            Writer::new(out, self.session.proto).error_text(&format!("ERR {why}"));
+        }
+    }
+
+    async fn begin_backup(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
+        self.session.backup = None;
+        let (shards, keeper) = (&self.thread.shared.shards, &self.thread.shared.keeper);
+        let mut backup = None;
+        if !shards.is_sharded() {
+            let router = shards.first();
+            router.replica().check_no_backup()?;
+            let upto = router.find_acknowledged().await?;
+            let one = router
+                .replica()
+                .begin_backup(entropy::random_16(), BackupPoint::Upto(upto))
+                .await?;
+            // The data may have been sharded meanwhile, leaving this backup incomplete.
+            backup = Some(one).filter(|one| !one.is_sharded()).map(BackupPools::One);
+        }
+        let backup = match backup {
+            Some(backup) => backup,
+            None => BackupPools::Spread(Box::new(keeper.begin_backup().await?)),
+        };
+        let (about, pieces, holders) = match &backup {
+            // Plus the header and the trailer.
+            BackupPools::One(backup) => {
+                (backup.metadata(), backup.metadata().chunks + 2, Vec::new())
+            }
+            BackupPools::Spread(backup) => {
+                (backup.metadata(), backup.chunk_count(), backup.holders())
+            }
+        };
+        let artifacts = self.thread.shared.artifacts.begin_backup(about, &holders).await?;
+        self.describe(
+            about,
+            pieces + artifacts.as_ref().map_or(0, ArtifactsBackup::chunk_count),
+            out,
+        );
+        self.session.backup = Some(Box::new(SessionBackup { pools: Some(backup), artifacts }));
+        Ok(())
+    }
+
+    fn describe(&self, about: &BackupHeader, pieces: u64, out: &mut Vec<u8>) {
+        let id: String = about.id.iter().map(|byte| format!("{byte:02x}")).collect();
+        let numbers = [
+            (&b"begun_ms"[..], about.begun_ms),
+            (b"term", about.applied.0.0),
+            (b"index", about.applied.1.0),
+            (b"keys", about.keys),
+            (b"live_bytes", about.live_bytes),
+            (b"pieces", pieces),
+        ];
+        let mut w = Writer::new(out, self.session.proto);
+        w.map(numbers.len() + 1);
+        w.bulk(b"id");
+        w.bulk(id.as_bytes());
+        for (name, number) in numbers {
+            w.bulk(name);
+            w.int(i64::try_from(number).unwrap_or(i64::MAX));
+        }
+    }
+
+    async fn next_backup_chunk(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
+        let none = "no backup is being taken on this connection: CAIRN.BACKUP BEGIN begins one";
+        let SessionBackup { pools, artifacts } = &mut **self.session.backup.as_mut().ok_or(none)?;
+        let mut piece = artifacts.as_mut().and_then(ArtifactsBackup::take_header);
+        if let (None, Some(taken)) = (&piece, pools.as_mut()) {
+            piece = next_pool_chunk(&self.thread.shared, taken).await?;
+            match &piece {
+                Some(piece) => {
+                    artifacts.iter_mut().for_each(|frame| frame.record_pool_chunk(piece))
+                }
+                None => *pools = None,
+            }
+        }
+        if let (None, Some(artifacts)) = (&piece, artifacts) {
+            piece = artifacts.next().await?;
+        }
+        let mut w = Writer::new(out, self.session.proto);
+        match piece {
+            Some(piece) => w.bulk(&piece),
+            None => w.null(),
+        }
+        Ok(())
+    }
+}
+
+/// Returns the next chunk of a backup's pools; `None` at the end.
+async fn next_pool_chunk(
+    shared: &Shared,
+    pools: &mut BackupPools,
+) -> Result<Option<Vec<u8>>, String> {
+    let rests = if shared.metrics.instantaneous().ops >= BUSY_OPS { SLEEP_FACTOR } else { 0 };
+    match pools {
+        BackupPools::One(backup) => {
+            tokio::time::sleep(backup.last_chunk_duration() * rests).await;
+            let (backup, replica) = (Arc::clone(backup), Arc::clone(shared.first_replica()));
+            let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
+            piece.map_err(|_| "internal error; see the server's log")?
+        }
+        BackupPools::Spread(backup) => {
+            tokio::time::sleep(backup.last_chunk_duration() * rests).await;
+            backup.next().await
+        }
+    }
+}

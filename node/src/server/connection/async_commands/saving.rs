@@ -1,0 +1,79 @@
+//! SAVE, BGSAVE and SYNC: the parts that wait for a disk.
+
+use std::io::Read;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_protocol::resp::Writer;
+
+use crate::server::commands::Save;
+use crate::server::connection::{Connection, Disconnected};
+use crate::server::rdb::{self, PANICKED, RunningSave};
+
+const NOT_SYNCED: &str = "the data could not be written to storage: see the log";
+/// Redis sends empty lines while it prepares a snapshot, so that neither the client nor a proxy times out.
+const KEEPALIVE: Duration = Duration::from_secs(1);
+const CHUNK_BYTES: u64 = 256 << 10;
+
+impl Connection {
+    /// Syncs the log, writes the RDB file if the node keeps one, and answers.
+    pub(in crate::server::connection) async fn save(&self, save: Save, out: &mut Vec<u8>) {
+        let outcome = self.try_save(save).await;
+        let mut w = Writer::new(out, self.session.proto);
+        match outcome {
+            Ok(()) => w.simple(save.reply()),
+            Err(why) => w.error_text(&format!("ERR {why}")),
+        }
+    }
+
+    async fn try_save(&self, save: Save) -> Result<(), String> {
+        let shared = &self.thread.shared;
+        if !shared.first_replica().sync_log().await {
+            return Err(NOT_SYNCED.to_owned());
+        }
+        if matches!(save, Save::LogOnly(_)) || !shared.config.get().redis_files.writes_rdb {
+            return Ok(());
+        }
+        let RunningSave { captured, done } = rdb::begin_save(shared)?;
+        if save == Save::Background && captured.await.is_ok() {
+            return Ok(());
+        }
+        done.await.map_err(|_| PANICKED.to_owned())?
+    }
+
+    /// SYNC: sends an RDB file and closes the connection, since no stream of writes follows.
+    pub(super) async fn send_snapshot(&self, out: &mut Vec<u8>) -> Result<(), Disconnected> {
+        let shared = Arc::clone(&self.thread.shared);
+        let mut preparing = pin!(rdb::snapshot(&shared));
+        let prepared = loop {
+            match tokio::time::timeout(KEEPALIVE, preparing.as_mut()).await {
+                Ok(prepared) => break prepared,
+                Err(_) if self.client.is_killed() => return Err(Disconnected),
+                Err(_) => self.socket.flush(&mut b"\n".to_vec()).await?,
+            }
+        };
+        let snapshot = match prepared {
+            Ok(snapshot) => snapshot,
+            Err(why) => {
+                Writer::new(out, self.session.proto).error_text(&format!("ERR {why}"));
+                return Ok(());
+            }
+        };
+        let mut chunk = format!("${}\r\n", snapshot.len_bytes).into_bytes();
+        let snapshot = Arc::new(snapshot);
+        while !chunk.is_empty() {
+            self.socket.send(&chunk).await?;
+            self.socket.count_sent(chunk.len() as u64);
+            let snapshot = Arc::clone(&snapshot);
+            let read = tokio::task::spawn_blocking(move || {
+                chunk.clear();
+                (&snapshot.file).take(CHUNK_BYTES).read_to_end(&mut chunk).map(|_| chunk)
+            });
+            chunk = read.await.map_err(|_| Disconnected)?.map_err(|_| Disconnected)?;
+        }
+        // Deleting a large file takes a while.
+        tokio::task::spawn_blocking(move || drop(snapshot));
+        Err(Disconnected)
+    }
+}

@@ -1,0 +1,143 @@
+//! Per-command hooks for CLIENT TRACKING, MONITOR and CLIENT PAUSE. Usually none is active.
+
+use std::sync::Arc;
+
+use cairn_engine::script::declares_no_writes;
+use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
+use cairn_protocol::op::operations;
+use cairn_protocol::resp::Argv;
+
+use super::{Connection, Disconnected};
+use crate::ops::clock;
+use crate::routing::staging;
+use crate::server::messages::tracking::{Mode, Tracker};
+use crate::shard::batch::ReadHook;
+
+impl Connection {
+    /// Whether any hook is active.
+    pub(super) fn has_command_hooks(&self) -> bool {
+        let shared = &self.thread.shared;
+        self.session.tracked.is_some() || shared.monitors.is_active() || shared.pause.is_on()
+    }
+
+    /// Returns the client's tracker if the next command's reads are tracked.
+    fn read_tracker(&self) -> Option<&Arc<Tracker>> {
+        let tracker = &self.session.tracked.as_ref()?.tracker;
+        let said = self.session.has_caching_flag();
+        let keeps = match tracker.wishes.mode {
+            Mode::All => true,
+            Mode::OptIn => said,
+            Mode::OptOut => !said,
+            Mode::Broadcast(_) => false,
+        };
+        keeps.then_some(tracker)
+    }
+
+    /// Tracks the keys that a command is about to read. Must be called before the command is sent
+    /// to the leader, so that no later change is missed.
+    pub(super) fn track_read_keys(&self, spec: &'static Spec, argv: Argv<'_>) {
+        let Some(tracker) = self.read_tracker() else { return };
+        let reads = match spec.answered_by {
+            AnsweredBy::Read => true,
+            // A forwarded or staged script does not report its reads, so track its declared keys.
+            AnsweredBy::Script => {
+                !self.replica().is_some_and(|replica| replica.is_standalone())
+                    || staging::is_too_long(argv)
+            }
+            _ => matches!(
+                spec.id,
+                CommandId::Map | CommandId::ArtifactRead | CommandId::ArtifactStat
+            ),
+        };
+        if reads {
+            let (shared, settings) = (&self.thread.shared, self.thread.settings());
+            shared.tracking.track_keys(shared, &settings, tracker, (spec, argv));
+        }
+    }
+
+    /// Returns a callback that tracks the keys read by the next scripts, if tracking applies.
+    pub(super) fn script_read_hook(&self) -> Option<ReadHook> {
+        let (shared, tracker) = (Arc::clone(&self.thread.shared), Arc::clone(self.read_tracker()?));
+        Some(ReadHook(Arc::new(move |spec, argv| {
+            shared.tracking.track_keys(&shared, &shared.config.get(), &tracker, (spec, argv));
+        })))
+    }
+
+    /// Sends a tracking client the invalidations for all changes acknowledged before its current
+    /// request, since it may have learned of them out of band.
+    pub(super) async fn flush_invalidations(&self) -> Result<(), Disconnected> {
+        if let Some(tracked) = &self.session.tracked {
+            let shared = &self.thread.shared;
+            self.socket
+                .wait_sending_messages(
+                    shared.tracking.wait_for_invalidations(shared, &tracked.tracker),
+                )
+                .await?;
+            self.socket.send_messages().await?;
+        }
+        Ok(())
+    }
+
+    /// Feeds a command to MONITOR clients.
+    pub(super) fn feed_monitors(&self, spec: &'static Spec, argv: Argv<'_>) {
+        self.feed_monitors_in(self.session.db, spec, argv);
+    }
+
+    fn feed_monitors_in(&self, db: u64, spec: &'static Spec, argv: Argv<'_>) {
+        let monitors = &self.thread.shared.monitors;
+        if monitors.is_active() {
+            let limits = self.thread.settings().output_limits;
+            monitors.feed(&limits, (clock::wall_us(), db, self.client.address), (spec, argv));
+        }
+    }
+
+    /// Runs the tracking and MONITOR hooks for a transaction that is about to execute.
+    pub(super) fn run_transaction_hooks(&self) {
+        let queue = self.session.queue.as_deref().filter(|queue| !queue.has_failed());
+        let Some(queue) = queue.filter(|_| self.has_command_hooks()) else { return };
+        let (mut ops, mut requests) = (operations(queue.ops()).flatten(), queue.server_commands());
+        for &spec in queue.commands() {
+            if spec.answered_by == AnsweredBy::Server {
+                requests.next().into_iter().for_each(|argv| self.feed_monitors(spec, argv));
+            } else if let Some(op) = ops.next() {
+                // A restricted user's script is wrapped in another operation.
+                let within = op.argv().get(2).filter(|_| op.command == CommandId::InternalAs);
+                let op =
+                    within.and_then(|script| operations(script).flatten().next()).unwrap_or(op);
+                self.track_read_keys(spec, op.argv());
+                self.feed_monitors_in(op.db, spec, op.argv());
+            }
+        }
+    }
+
+    /// Whether a command may have replicated effects.
+    fn may_replicate(&self, spec: &Spec, argv: Argv<'_>) -> bool {
+        match spec.id {
+            CommandId::Exec => {
+                self.session.queue.as_ref().is_some_and(|queue| queue.may_replicate())
+            }
+            CommandId::Eval => !declares_no_writes(&argv[1]),
+            _ => spec.may_replicate(),
+        }
+    }
+
+    /// Whether CLIENT PAUSE applies to a command.
+    pub(super) fn is_paused(&self, spec: &Spec, argv: Argv<'_>) -> bool {
+        let pause = &self.thread.shared.pause;
+        pause.is_on() && pause.applies_to(self.may_replicate(spec, argv))
+    }
+
+    /// Waits until the pause no longer applies to a command.
+    pub(super) async fn wait_for_pause(
+        &self,
+        spec: &Spec,
+        argv: Argv<'_>,
+    ) -> Result<(), Disconnected> {
+        let writes = self.may_replicate(spec, argv);
+        self.client.set_paused(true);
+        let waited = self.socket.wait_sending_messages(self.thread.shared.pause.wait(writes)).await;
+        self.client.set_paused(false);
+        // A client that has hung up meanwhile may have sent the same write to another node.
+        if writes && self.socket.is_disconnected() { Err(Disconnected) } else { waited }
+    }
+}

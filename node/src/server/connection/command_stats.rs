@@ -1,0 +1,270 @@
+//! Command statistics for INFO, SLOWLOG and COMMANDLOG.
+
+use cairn_protocol::command::keys::keys_of;
+use cairn_protocol::command::{Flags, Spec, resolve};
+use cairn_protocol::slot::slot_of;
+
+use super::{Connection, Requests};
+use crate::ops::clock;
+use crate::ops::metrics::Counter;
+use crate::server::connection::thread::Thread;
+use crate::server::row;
+use crate::server::stats::command_log::{Entry, is_loggable, request_bytes, truncate_args};
+use crate::server::stats::hot_keys::CommandCost;
+use crate::server::stats::latency::Event;
+use crate::server::stats::slot_stats::SlotUsage;
+use crate::shard::batch::{Batch, ExecutedCommand, error_code};
+
+/// With a lower threshold than this the slow log times every command on its own.
+const EXACT_BELOW_US: i64 = 1000;
+
+impl Connection {
+    pub(super) fn times_each_command(&self) -> bool {
+        let threshold = self.thread.settings().slowlog_slower_than_us;
+        (0..EXACT_BELOW_US).contains(&threshold)
+    }
+
+    /// Charges and records commands that took `nanos` and produced `reply_bytes` in total.
+    /// `commands` is called only if a log or statistic needs the details.
+    pub(super) fn record_execution<'a, C>(
+        &self,
+        nanos: u64,
+        reply_bytes: usize,
+        commands: impl FnOnce() -> C,
+    ) where
+        C: IntoIterator<Item = ExecutedCommand<'a>>,
+    {
+        self.charge(nanos);
+        self.record_elapsed(nanos, reply_bytes, commands);
+    }
+
+    /// Like `record_execution`, but does not charge the time, which may be mostly waiting.
+    pub(super) fn record_elapsed<'a, C>(
+        &self,
+        nanos: u64,
+        reply_bytes: usize,
+        commands: impl FnOnce() -> C,
+    ) where
+        C: IntoIterator<Item = ExecutedCommand<'a>>,
+    {
+        let (is_used, is_told) = (
+            self.records_usage(reply_bytes),
+            self.is_slow(nanos) || self.exceeds_latency_threshold(nanos),
+        );
+        if !is_used && !is_told {
+            return;
+        }
+        let commands: Vec<ExecutedCommand<'a>> = commands().into_iter().collect();
+        if is_used {
+            self.record_usage(nanos, &commands);
+        }
+        if is_told {
+            self.note_slow(nanos, commands);
+        }
+    }
+
+    /// Charges and records a finished batch.
+    pub(super) fn record_batch(&self, batch: &Batch) {
+        self.record_limit_rejections(batch);
+        self.record_execution(batch.apply_nanos(), batch.reply_bytes(), || {
+            batch.executed_commands()
+        });
+    }
+
+    /// Whether the large reply log, slot statistics or hot key tracking need per-command details.
+    pub(super) fn records_usage(&self, reply_bytes: usize) -> bool {
+        let settings = self.thread.settings();
+        reply_bytes as u64 >= settings.reply_larger_than
+            || settings.slot_metrics.is_enabled()
+            || self.thread.shared.hot_keys.is_on()
+    }
+
+    /// Logs large replies for COMMANDLOG, and records usage for CLUSTER SLOT-STATS and HOTKEYS.
+    /// `nanos` is divided evenly among the commands.
+    #[cold]
+    pub(super) fn record_usage(&self, nanos: u64, commands: &[ExecutedCommand<'_>]) {
+        let (settings, shared) = (self.thread.settings(), &self.thread.shared);
+        for ran in commands {
+            let bytes = ran.reply_bytes as u64;
+            // A command without a reply never counts as one with a large reply.
+            if bytes > 0 && bytes >= settings.reply_larger_than && is_loggable(ran.spec) {
+                let entry = self.entry(bytes, truncate_args(ran.spec, ran.argv));
+                shared.command_logs.push(
+                    |it| &it.large_replies,
+                    self.client.tenant(),
+                    entry,
+                    settings.large_reply_max_len,
+                );
+            }
+        }
+        let each = nanos / commands.len().max(1) as u64;
+        let keys = |ran: &ExecutedCommand<'_>| keys_of(ran.spec, ran.argv).collect::<Vec<_>>();
+        if settings.slot_metrics.is_enabled() {
+            for ran in commands {
+                let mut slots = keys(ran).into_iter().map(|at| slot_of(&ran.argv[at]));
+                // As in Redis Cluster, a command counts for at most one slot.
+                if let Some(slot) = slots.next()
+                    && slots.all(|other| other == slot)
+                {
+                    let bytes_in = request_bytes(ran.argv);
+                    let used =
+                        SlotUsage { nanos: each, bytes_in, bytes_out: ran.reply_bytes as u64 };
+                    shared.slot_stats.add(slot, used);
+                }
+            }
+        }
+        if shared.hot_keys.is_on() {
+            shared.hot_keys.note(commands.iter().map(|ran| {
+                let bytes = request_bytes(ran.argv) + ran.reply_bytes as u64;
+                let keys = keys(ran).into_iter().map(|at| &ran.argv[at]);
+                (keys, CommandCost { nanos: each, bytes })
+            }));
+        }
+    }
+
+    /// Logs large requests for COMMANDLOG.
+    #[cold]
+    pub(super) fn note_large_requests(&self, requests: Requests<'_>) {
+        let settings = self.thread.settings();
+        if !self.session.authenticated {
+            return;
+        }
+        for argv in (0..requests.len()).map(|at| requests.argv(at)) {
+            let bytes = request_bytes(argv);
+            // A request that names no command has not been executed.
+            let spec = resolve(argv).ok().filter(|spec| is_loggable(spec));
+            if let Some(spec) = spec.filter(|_| bytes >= settings.request_larger_than) {
+                let entry = self.entry(bytes, truncate_args(spec, argv));
+                let logs = &self.thread.shared.command_logs;
+                logs.push(
+                    |it| &it.large_requests,
+                    self.client.tenant(),
+                    entry,
+                    settings.large_request_max_len,
+                );
+            }
+        }
+    }
+
+    /// The entry that the logs keep for a command of this client.
+    fn entry(&self, amount: u64, args: Vec<Vec<u8>>) -> Entry {
+        Entry {
+            id: 0,
+            at_seconds: clock::wall_ms() / 1000,
+            amount,
+            args,
+            address: self.client.address.to_string(),
+            name: self.client.names().name,
+        }
+    }
+
+    /// Records `commands`, which took `nanos` in total, for SLOWLOG and LATENCY. Logs each if their
+    /// average is slow, and otherwise only the first, annotated with the run's length.
+    #[cold]
+    fn note_slow(&self, nanos: u64, mut commands: Vec<ExecutedCommand<'_>>) {
+        commands.retain(|ran| is_loggable(ran.spec));
+        let count = commands.len();
+        let each = nanos.checked_div(count as u64).unwrap_or_default();
+        if let Some(first) = commands.first() {
+            let is_fast = first.spec.flags.contains(Flags::FAST);
+            let event = if is_fast { Event::FastCommand } else { Event::Command };
+            self.note_latency(
+                event,
+                if self.exceeds_latency_threshold(each) { each } else { nanos },
+            );
+        }
+        if !self.is_slow(nanos) {
+            return;
+        }
+        let (most, logs) =
+            (self.thread.settings().slowlog_max_len, &self.thread.shared.command_logs);
+        let push = |entry| logs.push(|it| &it.slow, self.client.tenant(), entry, most);
+        if self.is_slow(each) {
+            for ran in commands {
+                push(self.entry(each / 1000, truncate_args(ran.spec, ran.argv)));
+            }
+        } else if let Some(first) = commands.first() {
+            let mut args = truncate_args(first.spec, first.argv);
+            args.push(format!("... (first of a run of {count})").into_bytes());
+            push(self.entry(nanos / 1000, args));
+        }
+    }
+
+    /// Records a LATENCY sample if it reaches the threshold.
+    pub(super) fn note_latency(&self, event: Event, nanos: u64) {
+        let threshold_ms = self.thread.settings().latency_threshold_ms;
+        self.thread.shared.latency.note(event, nanos, threshold_ms);
+    }
+
+    /// Whether `nanos` reaches the latency monitor's threshold.
+    pub(super) fn exceeds_latency_threshold(&self, nanos: u64) -> bool {
+        let threshold_ms = self.thread.settings().latency_threshold_ms;
+        threshold_ms > 0 && nanos / 1_000_000 >= threshold_ms
+    }
+
+    /// Whether `nanos` reaches the slow log's threshold.
+    pub(super) fn is_slow(&self, nanos: u64) -> bool {
+        let threshold = u64::try_from(self.thread.settings().slowlog_slower_than_us);
+        threshold.is_ok_and(|threshold| nanos / 1000 >= threshold)
+    }
+}
+
+/// Moves a finished batch's replies to `out` and records its statistics. Returns its execution time
+/// in nanoseconds.
+pub(super) fn take_replies(thread: &Thread, batch: &mut Batch, out: &mut Vec<u8>) -> u64 {
+    let (count, nanos) = (batch.commands().len(), batch.apply_nanos());
+    let mut refused: Vec<&Spec> = batch.failed().iter().filter_map(was_refused).collect();
+    for spec in batch.commands() {
+        match refused.iter().position(|refused| refused.id == spec.id) {
+            Some(at) => drop(refused.swap_remove(at)),
+            None => note_call(thread, spec, nanos / count as u64),
+        }
+    }
+    for failure in batch.failed() {
+        match was_refused(failure) {
+            Some(spec) => {
+                thread.stats.count(Counter::total_error_replies, 1);
+                thread.stats.command_rejected(row(spec));
+                thread.shared.metrics.error(&failure.1);
+            }
+            None if batch.tenant().is_some() && may_be_script_defined(failure.0, &failure.1) => {
+                count_failure(thread, failure.0, "ERR");
+            }
+            None => count_failure(thread, failure.0, &failure.1),
+        }
+    }
+    thread.stats.count_effects(&batch.take_replies(out));
+    nanos
+}
+
+/// As in Redis, a command denied for lack of memory counts as rejected, not executed.
+fn was_refused((spec, code): &(&'static Spec, String)) -> Option<&'static Spec> {
+    let is_refused = code == "OOM" && spec.flags.contains(Flags::DENYOOM);
+    is_refused.then_some(*spec)
+}
+
+#[inline(always)]
+pub(super) fn note_call(thread: &Thread, spec: &'static Spec, nanos: u64) {
+    thread.stats.command(row(spec), nanos);
+    thread.stats.count(Counter::total_commands_processed, 1);
+}
+
+/// Counts a reply that is an error.
+#[inline(always)]
+pub(super) fn note_failure(thread: &Thread, spec: &'static Spec, reply: &[u8]) {
+    if let Some(code) = error_code(reply) {
+        count_failure(thread, spec, &code);
+    }
+}
+
+/// Whether a script may have chosen an error's code. A tenant's would fill the node's table of codes.
+fn may_be_script_defined(spec: &Spec, code: &str) -> bool {
+    spec.answered_by == cairn_protocol::command::AnsweredBy::Script
+        && !matches!(code, "NOSCRIPT" | "OOM" | "TIMELIMIT" | "WRONGTYPE")
+}
+
+pub(super) fn count_failure(thread: &Thread, spec: &'static Spec, code: &str) {
+    thread.stats.count(Counter::total_error_replies, 1);
+    thread.stats.command_failed(row(spec));
+    thread.shared.metrics.error(code);
+}

@@ -1,0 +1,329 @@
+//! Read runs: consecutive reads are served under one acquisition of the shard's lock, with their
+//! keys prefetched. The authority to read locally is checked before and after.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_engine::{OpEnv, Prefetch, Touch, fetch_members, member_of, prefetch_across_shards};
+use cairn_protocol::WireError;
+use cairn_protocol::command::{AnsweredBy, Spec, resolve};
+use cairn_protocol::resp::frame::reply_end;
+use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::slot_map::Unit;
+use cairn_store::{Db, Key};
+
+use super::command_stats::{note_call, note_failure};
+use super::{Connection, Requests};
+use crate::ops::clock;
+use crate::ops::metrics::{Counter, LockKind};
+use crate::raft::lease::Lease;
+use crate::routing::RoutingTable;
+use crate::routing::follower_reads::{is_confirmed, reported};
+use crate::server::commands::session::Session;
+use crate::server::connection::thread::{Scratch, Thread};
+use crate::shard::batch::{Batch, ExecutedCommand, first_key, is_long};
+use crate::shard::replica::{DataGuard, Replica};
+
+/// Reads that run under one hold of the shard's lock.
+pub(super) struct Reading<'g> {
+    pub(super) engine: DataGuard<'g>,
+    pub(super) at: OpEnv,
+    pub(super) start: Instant,
+    /// Where their replies begin.
+    pub(super) from: usize,
+    /// The authority for serving them locally.
+    pub(super) right: ReadAuthority,
+}
+
+/// The basis on which a node may serve reads locally.
+#[derive(Clone, Copy)]
+pub(super) enum ReadAuthority {
+    /// The node is the leader and holds a lease.
+    Lease(Lease),
+    /// The node is a follower and has reached the leader's read index, taken at this time.
+    Index { now_ms: u64 },
+    /// The client accepts stale reads.
+    Readonly,
+}
+
+impl ReadAuthority {
+    /// Returns the current authority; `None` if the leader must be consulted.
+    pub(super) fn of(replica: &Replica, session: &Session) -> Option<ReadAuthority> {
+        match session.allows_stale_reads() && replica.is_populated() {
+            true => Some(ReadAuthority::Readonly),
+            false => replica.lease().map(ReadAuthority::Lease),
+        }
+    }
+
+    /// Like `of`, but also uses read indexes fetched for the current requests.
+    pub(super) fn with_read_index(
+        replica: &Replica,
+        session: &Session,
+        scratch: &Scratch,
+    ) -> Option<ReadAuthority> {
+        let by_index =
+            || Some(ReadAuthority::Index { now_ms: scratch.read_indexes.now_ms(replica)? });
+        ReadAuthority::of(replica, session).or_else(by_index)
+    }
+
+    /// Returns the time against which TTLs are evaluated.
+    pub(super) fn now_ms(self, replica: &Replica) -> u64 {
+        if let ReadAuthority::Index { now_ms } = self { now_ms } else { replica.wall_ms() }
+    }
+
+    pub(super) fn is_index(self) -> bool {
+        matches!(self, ReadAuthority::Index { .. })
+    }
+
+    /// Returns how a read updates access metadata.
+    pub(super) fn touch(self, session: &Session) -> Touch {
+        if self.is_index() { reported(session.touch) } else { session.touch }
+    }
+
+    /// Whether the authority still holds, so that the results may be sent.
+    pub(super) fn holds(self, replica: &Replica) -> bool {
+        match self {
+            ReadAuthority::Lease(lease) => replica.still_holds(lease),
+            ReadAuthority::Index { .. } => is_confirmed(replica),
+            ReadAuthority::Readonly => true,
+        }
+    }
+}
+
+/// A read of a run that has been answered.
+#[derive(Debug)]
+pub(in crate::server) struct CompletedRead {
+    pub(super) spec: &'static Spec,
+    pub(super) db: u64,
+    /// The request's index.
+    pub(super) at: usize,
+    /// The reply's range in the output buffer.
+    pub(super) reply: Range<usize>,
+}
+
+/// Corruption at a follower counts as a failed follower read of this duration.
+const CORRUPTION_PENALTY: Duration = Duration::from_secs(1);
+
+/// Number of requests prefetched together, so that their cache misses overlap.
+const LOOKAHEAD_REQUESTS: usize = 16;
+
+/// Lookahead over consecutive reads: their specs, and their first keys, hashed and being
+/// prefetched.
+#[derive(Default)]
+pub(super) struct Lookahead<'a> {
+    pub(super) first: usize,
+    pub(super) reads: [Option<(&'static Spec, Option<Key<'a>>)>; LOOKAHEAD_REQUESTS],
+}
+
+impl<'a> Lookahead<'a> {
+    pub(super) fn get(&self, at: usize) -> Option<&(&'static Spec, Option<Key<'a>>)> {
+        self.reads.get(at.wrapping_sub(self.first))?.as_ref()
+    }
+
+    /// Invalidates the lookahead, whose keys were hashed for another shard.
+    pub(super) fn forget(&mut self) {
+        self.first = usize::MAX - LOOKAHEAD_REQUESTS;
+    }
+
+    pub(super) fn spec(&self, at: usize) -> Option<&'static Spec> {
+        self.get(at).map(|(spec, _)| *spec)
+    }
+
+    pub(super) fn key(&self, at: usize) -> Option<Key<'a>> {
+        self.get(at)?.1
+    }
+}
+
+/// Prefetches the keys of the reads from `first` on, across all local shards. Returns the index
+/// after the last request covered.
+#[inline(never)]
+pub(super) fn prefetch_from_shards(
+    table: &RoutingTable,
+    requests: Requests<'_>,
+    first: usize,
+) -> usize {
+    let held: [_; LOOKAHEAD_REQUESTS] = std::array::from_fn(|n| {
+        let argv = (first + n < requests.len()).then(|| requests.argv(first + n))?;
+        let spec = resolve(argv).ok().filter(|spec| spec.answered_by == AnsweredBy::Read)?;
+        let key = first_key(spec, argv)?;
+        // A thread that holds one engine must not wait for another.
+        Some((table.route(table.holder(Unit::of(0, key)))?.replica()?.try_read_data()?, key))
+    });
+    let keys = held.iter().flatten();
+    prefetch_across_shards(
+        keys.map(|(engine, key)| (engine.store().view(), &**engine.recency(), engine.hash(key))),
+    );
+    first + LOOKAHEAD_REQUESTS
+}
+
+/// The run of reads that is open, if any.
+pub(super) struct ReadRun<'g> {
+    pub(super) thread: &'g Thread,
+    /// This node's replica of the shard that is read, if it has one.
+    pub(super) replica: Option<&'g Arc<Replica>>,
+    pub(super) reading: Option<Reading<'g>>,
+}
+
+impl ReadRun<'_> {
+    /// Opens the run if necessary. Returns false if this node may not serve reads locally.
+    #[inline]
+    pub(super) fn open(&mut self, session: &Session, scratch: &Scratch) -> bool {
+        if self.reading.is_some() {
+            return true;
+        }
+        let Some(replica) = self.replica else { return false };
+        let Some(right) = ReadAuthority::with_read_index(replica, session, scratch) else {
+            return false;
+        };
+        let (engine, from) = (replica.read_data(), scratch.out.len());
+        // The shard's clock never goes back, even if the wall clock does.
+        let now_ms = right.now_ms(replica).max(engine.store().clock_ms());
+        let at = OpEnv { now_ms, seed: self.thread.next_seed() };
+        self.reading = Some(Reading { engine, at, start: clock::now(), from, right });
+        true
+    }
+
+    /// Prefetches for the reads from `first` on. `first` has been admitted, so the following reads
+    /// are too, since reads do not change the session.
+    pub(super) fn look_ahead<'a>(
+        &self,
+        session: &Session,
+        requests: Requests<'a>,
+        first: usize,
+    ) -> Lookahead<'a> {
+        let mut ahead = Lookahead { first, ..Lookahead::default() };
+        let Some(Reading { engine, .. }) = &self.reading else { return ahead };
+        let mut keys = Prefetch::default();
+        for (slot, at) in ahead.reads.iter_mut().zip(first..requests.len()) {
+            let argv = requests.argv(at);
+            let Ok(spec) = resolve(argv) else { break };
+            if spec.answered_by != AnsweredBy::Read || is_long(spec) || requests.has_prefix(at) {
+                break;
+            }
+            let key = first_key(spec, argv).map(|key| engine.hash(key));
+            keys.extend(key.map(|key| (Db(session.db), key)));
+            *slot = Some((spec, key));
+        }
+        keys.fetch(engine.store().view(), engine.recency());
+        let reads = ahead.reads.iter().zip(first..).map_while(|(read, at)| Some(((*read)?, at)));
+        let member = |((spec, key), at): ((&'static Spec, Option<Key<'a>>), usize)| {
+            member_of(spec, requests.argv(at), (Db(session.db), key?))
+        };
+        fetch_members(engine.store().view(), reads.filter_map(member));
+        ahead
+    }
+
+    /// Serves a read. Returns false, with no effect, if it needs the slow path.
+    #[inline(always)]
+    pub(super) fn read(
+        &self,
+        session: &Session,
+        spec: &'static Spec,
+        argv: Argv<'_>,
+        key: Option<Key<'_>>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let Some(reading) = &self.reading else { return false };
+        let from = out.len();
+        let db = Db(session.db);
+        let mut writer = Writer::new(out, session.proto);
+        let Reading { engine, at, right, .. } = reading;
+        match engine.read_or_defer(spec, db, argv, key, right.touch(session), at, &mut writer) {
+            Ok(effects) if effects.deferred => return false,
+            Ok(effects) if effects.elsewhere > 0 => {
+                // The slow path reroutes it to the right shard.
+                out.truncate(from);
+                return false;
+            }
+            Ok(effects) => self.thread.stats.count_effects(&effects),
+            // The leader's pool may be intact.
+            Err(_) if right.is_index() => {
+                out.truncate(from);
+                self.replica.inspect(|replica| replica.record_read_miss(CORRUPTION_PENALTY));
+                return false;
+            }
+            Err(fatal) => {
+                out.truncate(from);
+                let text = fatal.to_string();
+                Writer::new(out, session.proto).error(&WireError::Corrupt(text));
+            }
+        }
+        note_failure(self.thread, spec, &out[from..]);
+        if session.is_silent() {
+            out.truncate(from);
+        }
+        true
+    }
+}
+
+impl Connection {
+    /// Whether this node may serve reads locally.
+    pub(super) fn can_read_locally(&self) -> bool {
+        self.replica().is_some_and(|replica| ReadAuthority::of(replica, &self.session).is_some())
+    }
+
+    /// Ends a read run: releases the lock and records statistics.
+    pub(super) fn finish_read_run(
+        &self,
+        run: &mut ReadRun<'_>,
+        scratch: &mut Scratch,
+        requests: Requests<'_>,
+    ) {
+        let Some(reading) = run.reading.take() else { return };
+        let Reading { engine, start, from, right, .. } = reading;
+        drop(engine);
+        let nanos = clock::nanos_since(start);
+        self.thread.stats.record_lock_hold(LockKind::Read, nanos);
+        if !run.replica.is_some_and(|replica| right.holds(replica)) {
+            return self.retry_at_leader(scratch, requests, from);
+        }
+        self.record_execution(nanos, scratch.out.len() - from, || {
+            scratch.run.iter().map(move |read| ExecutedCommand {
+                spec: read.spec,
+                argv: requests.argv(read.at),
+                reply_bytes: read.reply.len(),
+            })
+        });
+        let count = scratch.run.len();
+        if right.is_index() {
+            self.thread.stats.count(Counter::follower_reads, count as u64);
+        }
+        for CompletedRead { spec, .. } in scratch.run.drain(..) {
+            note_call(&self.thread, spec, nanos / count as u64);
+        }
+    }
+
+    /// Requeues a run's reads for the leader, because this node lost its read authority and the
+    /// replies, which start at `from`, may be stale.
+    pub(super) fn retry_at_leader(
+        &self,
+        scratch: &mut Scratch,
+        requests: Requests<'_>,
+        mut from: usize,
+    ) {
+        let (begin, run) = (from, std::mem::take(&mut scratch.run));
+        let replies = scratch.out.split_off(begin);
+        let between = |from: usize, to: usize| &replies[from - begin..to - begin];
+        if run.is_empty() {
+            return scratch.out.extend_from_slice(&replies);
+        }
+        let mut batch = self.open_batch(scratch);
+        for CompletedRead { spec, db, at, reply } in run {
+            push_replies(&mut batch, between(from, reply.start));
+            // Only a suppressed reply is empty.
+            batch.push_read(spec, db, requests.argv(at), reply.is_empty());
+            from = reply.end;
+        }
+        push_replies(&mut batch, between(from, begin + replies.len()));
+    }
+}
+
+/// Adds ready replies one at a time, since a lane needs one step per reply.
+fn push_replies(batch: &mut Batch, mut replies: &[u8]) {
+    while !replies.is_empty() {
+        let (reply, rest) = replies.split_at(reply_end(replies).unwrap_or(replies.len()));
+        batch.push_reply(false, |out| out.extend_from_slice(reply));
+        replies = rest;
+    }
+}

@@ -1,0 +1,239 @@
+//! Zero-copy replies for large strings.
+//!
+//! The kernel copies straight from the pool's pages into the socket; with TLS they are encrypted
+//! from there. A pin protects those bytes, but also prevents reuse of every block freed since, so
+//! it is renewed once a second. If the key's value has changed by then, the remainder is copied out
+//! of the pool within the [`CopyBudget`] budget. If that is exhausted, the client is closed.
+
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use cairn_engine::ZeroCopyReply;
+use tokio::time::timeout_at;
+
+use super::Disconnected;
+use super::socket::Socket;
+use crate::ops::clock;
+use crate::ops::metrics::Counter;
+use crate::routing::router::Router;
+use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
+
+/// Bytes of a string that are handed to the kernel at once.
+const PART_BYTES: u64 = 1 << 20;
+/// Maximum number of I/O slices per write, including the prefix and terminator.
+const MAX_IO_SLICES: usize = 72;
+/// The end of the reply.
+pub(super) const END: &[u8] = b"\r\n";
+/// Budget for copied replies across all connections: one maximum-size string.
+const COPIED_OUT_BYTES_MAX: u64 = 512 << 20;
+
+/// How many bytes of replies have been copied out of the pool because their clients are slow.
+#[derive(Debug, Default)]
+pub struct CopyBudget(AtomicU64);
+
+impl CopyBudget {
+    /// Reserves `bytes` until the result is dropped. Returns `None` if the budget is exhausted.
+    fn reserve(&self, bytes: u64) -> Option<CopyReservation<'_>> {
+        let add = |held: u64| Some(held + bytes).filter(|held| *held <= COPIED_OUT_BYTES_MAX);
+        let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        taken.is_ok().then(|| CopyReservation { all: self, bytes })
+    }
+}
+
+pub(super) struct CopyReservation<'a> {
+    all: &'a CopyBudget,
+    bytes: u64,
+}
+
+impl Drop for CopyReservation<'_> {
+    fn drop(&mut self) {
+        self.all.0.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// A copied reply, waiting for the client to read the earlier ones.
+#[derive(Default)]
+pub(super) struct Copied<'a> {
+    pub(super) bytes: Vec<u8>,
+    _room: Option<CopyReservation<'a>>,
+}
+
+impl<'a> Copied<'a> {
+    pub(super) fn new(bytes: Vec<u8>, room: CopyReservation<'a>) -> Copied<'a> {
+        Copied { bytes, _room: Some(room) }
+    }
+}
+
+/// A reply being sent: `before`, the borrowed bytes, then [`END`].
+pub(super) struct SharedReply {
+    before: Vec<u8>,
+    lent: ZeroCopyReply,
+    /// Total bytes sent so far.
+    sent: u64,
+}
+
+impl SharedReply {
+    pub(super) fn new(before: Vec<u8>, lent: ZeroCopyReply) -> SharedReply {
+        SharedReply { before, lent, sent: 0 }
+    }
+
+    fn lent_end(&self) -> u64 {
+        self.before.len() as u64 + self.lent.range.end - self.lent.range.start
+    }
+
+    fn left(&self) -> u64 {
+        self.lent_end() + END.len() as u64 - self.sent
+    }
+
+    /// Passes the next slices to `sink`, up to about `most` bytes.
+    fn next<'b>(
+        &'b self,
+        read: &'b PinnedRead,
+        most: u64,
+        mut sink: impl FnMut(&'b [u8]),
+    ) -> cairn_store::Result<()> {
+        let (before, end) = (self.before.len() as u64, self.lent_end());
+        if self.sent < before {
+            sink(&self.before[self.sent as usize..]);
+        }
+        let at = self.lent.range.start + self.sent.clamp(before, end) - before;
+        let to = at.saturating_add(most).min(self.lent.range.end);
+        read.zero_copy_value(&self.lent).read(at..to, &mut sink)?;
+        if to == self.lent.range.end {
+            sink(&END[self.sent.saturating_sub(end) as usize..]);
+        }
+        Ok(())
+    }
+}
+
+impl Socket {
+    /// Sends `out`, the bytes borrowed from the pool, and the terminator.
+    pub(super) async fn send_zero_copy(
+        &self,
+        out: &mut Vec<u8>,
+        mut read: Arc<PinnedRead>,
+        lent: ZeroCopyReply,
+    ) -> Result<(), Disconnected> {
+        let mut parts = SharedReply::new(std::mem::take(out), lent);
+        self.check_output(parts.left())?;
+        self.count_sent(parts.left());
+        self.thread.stats.count(Counter::total_writes_processed, 1);
+        let mut until = clock::now() + MAX_PIN_TIME;
+        while parts.left() > 0 {
+            match self.send_part(&parts, &read) {
+                Ok(sent) => parts.sent += sent as u64,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    // Only progress resets the stall timer.
+                    if self.client.waiting_bytes() != parts.left() {
+                        self.client.note_output(clock::now(), parts.left() as usize);
+                    }
+                    // A timeout is handled below.
+                    if let Ok(closed) = timeout_at(until.into(), self.writable()).await {
+                        closed?;
+                    }
+                }
+                Err(_) => return Err(Disconnected),
+            }
+            let now: Instant = clock::now();
+            if now >= until && parts.left() > 0 {
+                let here = self.thread.shared.shards.local();
+                let renew = |shard: &Arc<Router>| {
+                    read.renewed(shard.replica().pin(&self.thread.stats), &parts.lent)
+                };
+                let Some(fresh) = here.iter().find_map(renew) else {
+                    self.send_copied(parts, read).await?;
+                    self.client.note_output(clock::now(), 0);
+                    return Ok(());
+                };
+                (read, until) = (Arc::new(fresh), now + MAX_PIN_TIME);
+            }
+        }
+        self.client.note_output(clock::now(), 0);
+        *out = parts.before;
+        out.clear();
+        Ok(())
+    }
+
+    fn send_part(&self, parts: &SharedReply, read: &PinnedRead) -> io::Result<usize> {
+        let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
+        let mut count = 0;
+        let most = PART_BYTES.min(self.stream.max_write_bytes());
+        let gathered = parts.next(read, most, |piece| {
+            slices[count] = IoSlice::new(piece);
+            count += 1;
+        });
+        gathered.map_err(|damage| self.report_corruption(&damage))?;
+        self.stream.try_write_vectored(&slices[..count])
+    }
+
+    /// Sends the rest from a copy, releasing the pin.
+    async fn send_copied(
+        &self,
+        parts: SharedReply,
+        read: Arc<PinnedRead>,
+    ) -> Result<(), Disconnected> {
+        let (rest, _room) = self.copy(parts, read).await?;
+        self.send(&rest).await
+    }
+
+    /// Copies the rest of a reply, releasing the pin.
+    pub(super) async fn copy(
+        &self,
+        parts: SharedReply,
+        read: Arc<PinnedRead>,
+    ) -> Result<(Vec<u8>, CopyReservation<'_>), Disconnected> {
+        let left = parts.left();
+        let room = self.reserve_copy(left)?;
+        // A large copy is slow, so run it on a blocking thread.
+        let copy = move || {
+            let mut rest = Vec::with_capacity(left as usize);
+            let all = parts.next(&read, u64::MAX, |piece| rest.extend_from_slice(piece));
+            all.map(|()| rest)
+        };
+        let copied = tokio::task::spawn_blocking(copy).await.map_err(|_| Disconnected)?;
+        let rest = copied.map_err(|damage| {
+            self.report_corruption(&damage);
+            Disconnected
+        })?;
+        Ok((rest, room))
+    }
+
+    /// Reserves budget for copying a slow client's reply. Closes the client if none is left.
+    pub(super) fn reserve_copy(&self, bytes: u64) -> Result<CopyReservation<'_>, Disconnected> {
+        self.thread.shared.copied_out.reserve(bytes).ok_or_else(|| {
+            self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
+            tracing::warn!(
+                "closing client {}: it is slow to read replies of {bytes} bytes that must be \
+                 copied for it, and {COPIED_OUT_BYTES_MAX} bytes are already buffered for other \
+                 slow clients",
+                self.client.address,
+            );
+            Disconnected
+        })
+    }
+
+    /// Reports corruption found in the middle of a reply, which cannot be completed.
+    fn report_corruption(&self, damage: &cairn_store::StoreError) -> io::Error {
+        tracing::error!("closing client {} inside a reply: {damage}", self.client.address);
+        io::ErrorKind::InvalidData.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_are_bounded_together_and_given_back() {
+        let all = CopyBudget::default();
+        let most = all.reserve(COPIED_OUT_BYTES_MAX - 10).expect("nothing is held yet");
+        let rest = all.reserve(10).expect("so much is left");
+        assert!(all.reserve(1).is_none());
+        drop(rest);
+        assert!(all.reserve(11).is_none());
+        drop(most);
+        assert!(all.reserve(COPIED_OUT_BYTES_MAX).is_some());
+    }
+}

@@ -1,0 +1,64 @@
+//! A short-lived cache of buffers for large requests. Faulting in fresh pages costs more than all
+//! copies of a large value together, and a growing buffer is copied repeatedly.
+
+use std::cell::RefCell;
+
+/// Maximum cached bytes per thread.
+const CACHED_BYTES_MAX: usize = 256 << 20;
+/// A request gets a cached buffer only after its announced size divided by this has arrived.
+const MIN_RECEIVED_DIVISOR: usize = 16;
+
+/// One thread's idle buffers, each flagged if it was returned since the last sweep.
+#[derive(Debug, Default)]
+pub(crate) struct LargeBufferCache(RefCell<Vec<(Vec<u8>, bool)>>);
+
+impl LargeBufferCache {
+    /// Caches a buffer unless the cache is full.
+    pub(crate) fn keep(&self, mut buffer: Vec<u8>) {
+        let mut all = self.0.borrow_mut();
+        let kept_bytes: usize = all.iter().map(|(buffer, _)| buffer.capacity()).sum();
+        if kept_bytes + buffer.capacity() <= CACHED_BYTES_MAX {
+            buffer.clear();
+            all.push((buffer, true));
+        }
+    }
+
+    /// Takes the smallest buffer with one to two times the request's size. Returns `None` until
+    /// enough of the request has arrived.
+    pub(crate) fn take(&self, arrived_bytes: usize, len_bytes: usize) -> Option<Vec<u8>> {
+        if arrived_bytes < len_bytes / MIN_RECEIVED_DIVISOR {
+            return None;
+        }
+        let mut all = self.0.borrow_mut();
+        let rooms = all.iter().map(|(buffer, _)| buffer.capacity()).zip(0..);
+        let (_, at) =
+            rooms.filter(|(room, _)| *room >= len_bytes && room / 2 <= len_bytes).min()?;
+        Some(all.swap_remove(at).0)
+    }
+
+    /// Frees the buffers that were unused since the last call.
+    pub(crate) fn drop_idle(&self) {
+        self.0.borrow_mut().retain_mut(|(_, is_recent)| std::mem::take(is_recent));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffers_are_reused_by_size_and_freed_when_idle() {
+        let buffers = LargeBufferCache::default();
+        [400, 150, 120, CACHED_BYTES_MAX]
+            .into_iter()
+            .for_each(|room| buffers.keep(Vec::with_capacity(room)));
+        assert_eq!(buffers.take(5, 100), None);
+        let take =
+            |len_bytes| buffers.take(len_bytes / 16, len_bytes).map(|buffer| buffer.capacity());
+        assert_eq!([take(100), take(160), take(CACHED_BYTES_MAX)], [Some(120), None, None]);
+        buffers.drop_idle();
+        assert_eq!(take(100), Some(150));
+        buffers.drop_idle();
+        assert_eq!(take(400), None);
+    }
+}

@@ -1,0 +1,792 @@
+//! Checkpoints the pools of a node's replicas in the background: seals an epoch under the lock,
+//! makes it durable outside the lock, purges the log, and frees data dropped by commands such as
+//! FLUSHALL. Between checkpoints it compacts sparse slabs and truncates the file's free tail.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use cairn_protocol::ids::ShardId;
+use cairn_store::{Checkpointer, Compaction, CompactionProgress, Demand, Leaked, StoreError};
+use parking_lot::{Condvar, Mutex};
+
+use crate::ops::clock;
+pub use crate::shard::checkpoints::CheckpointStats;
+use crate::shard::checkpoints::Checkpoints;
+use crate::shard::replica::{EpochSize, Replica};
+
+/// When to checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckpointPolicy {
+    /// Maximum interval while there are changes.
+    every: EpochInterval,
+    /// Operation count that triggers an earlier checkpoint. A restart replays at most two epochs.
+    ops: EpochOpsLimit,
+}
+
+/// Duration of an epoch that no size limit ends early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EpochInterval {
+    /// A configured interval.
+    Fixed(Duration),
+    /// Long enough for cheap writes, short enough for a fast restart.
+    OnMemory,
+    /// Long enough that checkpoints take a small share of the time.
+    ByCost,
+}
+
+/// How many operations an epoch may hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EpochOpsLimit {
+    /// A configured count.
+    Fixed(u64),
+    /// As many as a restart replays in a few hundred milliseconds.
+    OnFiles,
+    /// As many as fit the replay budget. If restarts need no replay, dead bytes are limited
+    /// instead.
+    ByReplay,
+}
+
+/// Bytes of operations that end an epoch early.
+const EPOCH_BYTES: u64 = 64 << 20;
+/// Operations per epoch on disk, where a checkpoint needs syncs.
+const OPS_ON_FILES: u64 = 200_000;
+/// Apply time per epoch on disk. A restart replays one epoch, or two if a checkpoint was in
+/// progress.
+const WORK_ON_FILES_NANOS: u64 = 250_000_000;
+/// An epoch on disk lasts this multiple of the previous checkpoint's duration, within the bounds
+/// below. (A fixed 100 ms cost 25% of SET throughput at pipeline 16. This rule costs nothing.)
+const EPOCH_TO_CHECKPOINT_RATIO: u32 = 8;
+const EPOCH_ON_FILES: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_millis(1000));
+/// Under write load an epoch is extended up to this multiple and the duration below. Each epoch
+/// rewrites most pages of the pool, which delays log writes.
+const BUSY_EPOCH_TO_CHECKPOINT_RATIO: u32 = 32;
+const BUSY_EPOCH_ON_FILES: Duration = Duration::from_secs(5);
+/// Writers count as busy if they apply this many operations between two polls.
+const BUSY_OPS: u64 = 100;
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const EPOCH_ON_MEMORY: Duration = Duration::from_millis(100);
+/// Epoch duration when a restart resumes without replay.
+const RESUMABLE_EPOCH: Duration = Duration::from_millis(500);
+/// Bytes of operations that end such an epoch early. The log, also in memory, holds two epochs.
+const RESUMABLE_BYTES: u64 = 16 << 20;
+/// Such an epoch may leave 1/N of the pool dead. Dead blocks last two epochs, so an eighth of the
+/// pool in total.
+const DEAD_DIVISOR: u64 = 16;
+/// Lower and upper bound of that limit.
+const DEAD_BYTES: (u64, u64) = (4 << 20, 48 << 20);
+/// An epoch's dead bytes are also limited to 1/N of the space not used by data and snapshots.
+const FREE_DIVISOR: u64 = 6;
+/// Lower bound of that limit.
+const MIN_DEAD_BYTES: u64 = 1 << 20;
+/// Budget for replaying two epochs, which keeps a restart under 50 ms.
+const REPLAY_US: u64 = 35_000;
+/// Cost of an operation on mapped pages, including the pages it allocates.
+const OPERATION_US: f64 = 3.0;
+/// Cost of a page fault, which maps sixteen pages, with two cores faulting in parallel.
+const FIRST_TOUCH_US: f64 = 3.0;
+const FIRST_TOUCH_BYTES: u64 = 64 << 10;
+/// Page faults per operation in a pool so large that operations share no pages.
+const TOUCHES: f64 = 2.5;
+
+impl CheckpointPolicy {
+    /// Returns the defaults for the storage type, with the operator's overrides.
+    pub fn new(is_memory: bool, every_ms: Option<u64>, ops: Option<u64>) -> CheckpointPolicy {
+        let (usual, usual_ops) = match is_memory {
+            true => (EpochInterval::OnMemory, EpochOpsLimit::ByReplay),
+            false => (EpochInterval::ByCost, EpochOpsLimit::OnFiles),
+        };
+        let every = every_ms.map_or(usual, |ms| EpochInterval::Fixed(Duration::from_millis(ms)));
+        CheckpointPolicy { every, ops: ops.map_or(usual_ops, EpochOpsLimit::Fixed) }
+    }
+
+    /// Returns the epoch duration, given that the previous checkpoint took `commit`.
+    fn interval(self, commit: Duration, is_resumable: bool) -> Duration {
+        match self.every {
+            EpochInterval::OnMemory if is_resumable => RESUMABLE_EPOCH,
+            EpochInterval::OnMemory => EPOCH_ON_MEMORY,
+            EpochInterval::Fixed(every) => every,
+            EpochInterval::ByCost => {
+                (commit * EPOCH_TO_CHECKPOINT_RATIO).clamp(EPOCH_ON_FILES.0, EPOCH_ON_FILES.1)
+            }
+        }
+    }
+
+    /// Returns whether to extend an epoch of age `lasted` in which writers have just applied `ops`.
+    fn should_extend(self, commit: Duration, lasted: Duration, ops: u64) -> bool {
+        let longest = (commit * BUSY_EPOCH_TO_CHECKPOINT_RATIO).min(BUSY_EPOCH_ON_FILES);
+        self.every == EpochInterval::ByCost && ops >= BUSY_OPS && lasted < longest
+    }
+
+    /// Returns the epoch limits for a pool of `pool_bytes`. Replay takes more page faults in a
+    /// larger pool, while longer epochs make writes cheaper.
+    fn epoch_size(self, pool_bytes: u64, is_resumable: bool) -> EpochSize {
+        let budget = REPLAY_US as f64;
+        let (ops, work_nanos) = match self.ops {
+            EpochOpsLimit::Fixed(ops) => (ops, u64::MAX),
+            EpochOpsLimit::OnFiles => (OPS_ON_FILES, WORK_ON_FILES_NANOS),
+            EpochOpsLimit::ByReplay if is_resumable => {
+                let (least, most) = DEAD_BYTES;
+                let dead_bytes = (pool_bytes / DEAD_DIVISOR).clamp(least, most);
+                let (ops, work_nanos) = (u64::MAX, u64::MAX);
+                return EpochSize { ops, bytes: RESUMABLE_BYTES, dead_bytes, work_nanos };
+            }
+            EpochOpsLimit::ByReplay => {
+                let all_touched = (pool_bytes / FIRST_TOUCH_BYTES) as f64 * FIRST_TOUCH_US;
+                let small_pool = (budget - all_touched) / (2.0 * OPERATION_US);
+                let large_pool = budget / (2.0 * (OPERATION_US + TOUCHES * FIRST_TOUCH_US));
+                (small_pool.max(large_pool) as u64, REPLAY_US * 1000 / 2)
+            }
+        };
+        EpochSize { ops, bytes: EPOCH_BYTES, dead_bytes: u64::MAX, work_nanos }
+    }
+}
+
+/// Pending requests to the thread.
+#[derive(Default)]
+struct Requests {
+    /// Workers of newly added replicas.
+    joining: Vec<Worker>,
+    /// Replicas to remove. Each sender is notified once the pool is released.
+    leaving: Vec<(ShardId, Sender<()>)>,
+    /// A replica has requested a checkpoint.
+    commit: bool,
+    stop: bool,
+}
+
+#[derive(Default)]
+struct Mailbox {
+    asked: Mutex<Requests>,
+    ring: Condvar,
+}
+
+impl Mailbox {
+    fn post(&self, ask: impl FnOnce(&mut Requests)) {
+        ask(&mut self.asked.lock());
+        self.ring.notify_one();
+    }
+}
+
+/// The thread that checkpoints the pools of all the node's replicas.
+pub struct CheckpointerThread {
+    bell: Arc<Mailbox>,
+    /// Statistics of the first replica.
+    stats: Arc<CheckpointStats>,
+    handle: JoinHandle<Result<(), StoreError>>,
+}
+
+/// Maximum sleep, which bounds the delay from a lost wakeup.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
+/// Pause between background compaction slices. Limits compaction to 20% of a core.
+const COMPACTION_PAUSE: Duration = Duration::from_micros(400);
+/// When free slabs run low, writers and compaction alternate. This is compaction's time slice with
+/// no free slabs left.
+const COMPACTION_TIME_SLICE: Duration = Duration::from_millis(20);
+const WRITER_TIME_SLICE: Duration = Duration::from_millis(4);
+/// Passes after which writers waiting for space retry, since keys may have to be evicted first.
+const MAX_COMPACTION_PASSES: u64 = 2;
+/// Minimum number of slices between checkpoints, regardless of write pressure.
+const MIN_COMPACTION_SLICES: u32 = 4;
+/// A pool counts as churning while more than 1/N of its file is dead, plus a cooldown.
+const CHURN_DIVISOR: u64 = 8;
+const CHURN_COOLDOWN: Duration = Duration::from_secs(1);
+/// Consecutive checkpoints after which a compaction that still lacks space is cancelled.
+const MAX_COMPACTION_WAITS: u32 = 4;
+
+/// Rounds of checkpointing, then reclaiming for as long, while writers wait for space. Freed space
+/// becomes usable two checkpoints later.
+const RECLAIM_ROUNDS: u32 = 4;
+/// Minimum reclaim time per round, for when checkpoints are nearly free.
+const MIN_RECLAIM_TIME: Duration = Duration::from_millis(5);
+
+/// Writes recycle dead blocks as they go. In an epoch with fewer allocations and frees than this,
+/// the checkpointer does it.
+const QUIET_EVENTS: usize = 1000;
+
+/// Interval between attempts to reserve disk space.
+const DISK_RESERVE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Extents swept per checkpoint for slab records left by an interrupted checkpoint.
+const SWEEP_EXTENTS: u64 = 16;
+
+impl CheckpointerThread {
+    /// Starts checkpointing `replica`'s pool.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub fn start(
+        replica: Arc<Replica>,
+        committer: Checkpointer,
+        pace: CheckpointPolicy,
+    ) -> std::io::Result<CheckpointerThread> {
+        let bell = Arc::<Mailbox>::default();
+        let first = Worker::new(replica, committer, pace, &bell);
+        let stats = Arc::clone(&first.commits.stats);
+        let asked = Arc::clone(&bell);
+        let thread = crate::ops::threads::named("cairn-epochs");
+        let handle = thread.spawn(move || run_all(vec![first], &asked))?;
+        Ok(CheckpointerThread { bell, stats, handle })
+    }
+
+    /// Adds another replica and returns its checkpoint statistics.
+    pub fn add(
+        &self,
+        replica: Arc<Replica>,
+        committer: Checkpointer,
+        pace: CheckpointPolicy,
+    ) -> Arc<CheckpointStats> {
+        let worker = Worker::new(replica, committer, pace, &self.bell);
+        let stats = Arc::clone(&worker.commits.stats);
+        self.bell.post(|asked| asked.joining.push(worker));
+        stats
+    }
+
+    /// Removes a stopped replica without a final checkpoint. Blocks until its pool is released.
+    pub fn remove(&self, shard: ShardId) {
+        let (tell, told) = channel();
+        self.bell.post(|asked| asked.leaving.push((shard, tell)));
+        // An error means that the thread has exited.
+        let _ = told.recv();
+    }
+
+    /// Returns the first replica's checkpoint statistics.
+    pub fn stats(&self) -> Arc<CheckpointStats> {
+        Arc::clone(&self.stats)
+    }
+
+    /// Takes a final checkpoint, marks the pools as cleanly shut down, and stops the thread.
+    /// Nothing more may be submitted to the replicas.
+    ///
+    /// # Errors
+    /// A final checkpoint failed. Its data is still in the log.
+    pub fn stop(self) -> Result<(), StoreError> {
+        self.bell.post(|asked| asked.stop = true);
+        match self.handle.join() {
+            Ok(outcome) => outcome,
+            Err(_) => Err(StoreError::Stopped("the checkpointer thread panicked".into())),
+        }
+    }
+}
+
+/// Records the first error. Returns false on any error, in which case the replica has stopped and
+/// is dropped.
+fn keep_first_error(first: &mut Result<(), StoreError>, outcome: Result<(), StoreError>) -> bool {
+    let goes_on = outcome.is_ok();
+    if first.is_ok() {
+        *first = outcome;
+    }
+    goes_on
+}
+
+/// Checkpoints each pool when it is due, until asked to stop.
+fn run_all(mut workers: Vec<Worker>, bell: &Mailbox) -> Result<(), StoreError> {
+    let mut failed = Ok(());
+    workers.retain_mut(|worker| keep_first_error(&mut failed, worker.begin()));
+    loop {
+        let (joining, leaving, is_last) = {
+            let mut asked = bell.asked.lock();
+            asked.commit = false;
+            let joining = std::mem::take(&mut asked.joining);
+            (joining, std::mem::take(&mut asked.leaving), asked.stop)
+        };
+        for mut worker in joining {
+            if keep_first_error(&mut failed, worker.begin()) {
+                workers.push(worker);
+            }
+        }
+        for (shard, tell) in leaving {
+            workers.retain(|worker| worker.replica.shard() != shard);
+            // The requester may be gone.
+            let _ = tell.send(());
+        }
+        // A stopped replica may hold a partially applied operation in memory. The log is
+        // authoritative.
+        workers.retain(|worker| worker.replica.stop_reason().is_none());
+        if is_last {
+            for worker in &mut workers {
+                keep_first_error(&mut failed, worker.end());
+            }
+            return failed;
+        }
+        let mut pause = MAX_SLEEP;
+        workers.retain_mut(|worker| match worker.step() {
+            Ok(rest) => {
+                pause = pause.min(rest);
+                true
+            }
+            Err(error) => keep_first_error(&mut failed, Err(error)),
+        });
+        if pause.is_zero() {
+            std::thread::yield_now();
+            continue;
+        }
+        let mut asked = bell.asked.lock();
+        let is_awaited = asked.commit || asked.stop;
+        if !is_awaited && asked.joining.is_empty() && asked.leaving.is_empty() {
+            bell.ring.wait_for(&mut asked, pause);
+        }
+    }
+}
+
+/// Checkpoints one replica's pool.
+struct Worker {
+    replica: Arc<Replica>,
+    commits: Checkpoints,
+    pace: CheckpointPolicy,
+    /// An early checkpoint was requested.
+    is_asked: Arc<AtomicBool>,
+    /// Scheduled end of the epoch.
+    until: Instant,
+    /// Start of the epoch, and the applied operation count at the last poll.
+    since: (Instant, u64),
+    /// Compaction slices since the last checkpoint.
+    slices: u32,
+    pass: Compaction,
+    /// No pass starts before this time, unless writers are waiting for space.
+    churns_until: Instant,
+    /// End of the writers' time slice.
+    presses_at: Instant,
+    /// Checkpoints still needed to free the slabs of a pass run under pressure.
+    commits_owed: u32,
+    told: LoggedErrors,
+    asked_medium: Instant,
+}
+
+/// Errors already logged, so that recurring corruption is logged only once.
+#[derive(Default)]
+struct LoggedErrors {
+    leak: bool,
+    evacuation: bool,
+    reclaiming: bool,
+    room: bool,
+    sweep: bool,
+}
+
+impl LoggedErrors {
+    fn log_leak(&mut self, leaked: Leaked) {
+        let Some(at) = leaked.first_at.filter(|_| !self.leak) else { return };
+        self.leak = true;
+        tracing::error!(
+            "byte {at} of the pool is damaged, and what was deleted there cannot be freed: no \
+             data is lost, but the space is leaked; `cairn check --deep` on the stopped node \
+             tells how much, and a pool restored from a backup or a peer recovers it"
+        );
+    }
+}
+
+/// Logs a maintenance failure once. It is not fatal: serving and checkpoints continue.
+fn log_once(told: &mut bool, what: &str, error: &StoreError) {
+    if !std::mem::replace(told, true) {
+        tracing::error!("{what}: {error}");
+    }
+}
+
+/// Returns the limits of the replica's next epoch.
+fn epoch_size(replica: &Replica, pace: CheckpointPolicy) -> EpochSize {
+    let engine = replica.read();
+    let store = engine.store();
+    let mut size = pace.epoch_size(store.usage().extents_bytes, store.is_resumable());
+    // Checkpoints on disk are too expensive to take early for this.
+    if store.is_in_memory() || store.usage().kept_bytes > 0 {
+        size.dead_bytes =
+            size.dead_bytes.min((store.free_bytes() / FREE_DIVISOR).max(MIN_DEAD_BYTES));
+    }
+    size
+}
+
+impl Worker {
+    fn new(
+        replica: Arc<Replica>,
+        committer: Checkpointer,
+        pace: CheckpointPolicy,
+        bell: &Arc<Mailbox>,
+    ) -> Worker {
+        let is_asked = Arc::<AtomicBool>::default();
+        let (bell, asks) = (Arc::clone(bell), Arc::clone(&is_asked));
+        let hurry = move || {
+            asks.store(true, Ordering::Release);
+            bell.post(|asked| asked.commit = true);
+        };
+        let size = epoch_size(&replica, pace);
+        replica.set_pace(size, Box::new(hurry));
+        let commits = Checkpoints::new(Arc::clone(&replica), committer);
+        // Reserve disk space before the first write.
+        replica.retry_disk_reservation();
+        Worker {
+            replica,
+            commits,
+            pace,
+            is_asked,
+            until: clock::now(),
+            since: (clock::now(), 0),
+            slices: 0,
+            pass: Compaction::default(),
+            churns_until: clock::now(),
+            presses_at: clock::now(),
+            commits_owed: 0,
+            told: LoggedErrors::default(),
+            asked_medium: clock::now(),
+        }
+    }
+
+    fn begin(&mut self) -> Result<(), StoreError> {
+        let begun = self.commits.begin();
+        self.until = clock::now() + self.interval();
+        self.or_stop(begun)
+    }
+
+    /// Takes the final checkpoint. Any later write would belong to an epoch number that is reused.
+    fn end(&mut self) -> Result<(), StoreError> {
+        let committed = self.commits.checkpoint();
+        self.or_stop(committed)?;
+        match self.replica.stop_reason() {
+            Some(_) => Ok(()),
+            None => self.close(),
+        }
+    }
+
+    /// Returns the duration of an epoch that is not ended early.
+    fn interval(&self) -> Duration {
+        let is_resumable = self.replica.read().store().is_resumable();
+        self.pace.interval(self.last_checkpoint_duration(), is_resumable)
+    }
+
+    fn last_checkpoint_duration(&self) -> Duration {
+        Duration::from_micros(self.commits.stats.last_us.load(Ordering::Relaxed))
+    }
+
+    /// Returns the epoch's remaining time, extending it while writers are busy.
+    fn remaining_time(&mut self) -> Duration {
+        let (now, applied) = (clock::now(), self.replica.applied_ops());
+        if now >= self.until {
+            let ops = applied - std::mem::replace(&mut self.since.1, applied);
+            if self.pace.should_extend(self.last_checkpoint_duration(), now - self.since.0, ops) {
+                self.until = now + BUSY_POLL_INTERVAL;
+            }
+        }
+        self.until.saturating_duration_since(now)
+    }
+
+    /// Runs a compaction slice, and checkpoints if due or requested. Returns how long to sleep.
+    fn step(&mut self) -> Result<Duration, StoreError> {
+        // Compact first: under constant writes a checkpoint is always pending and would starve
+        // compaction.
+        let has_more = self.compact_some();
+        let has_pressed = has_more && self.compact_under_pressure();
+        self.slices += 1;
+        if has_more && !has_pressed && self.slices < MIN_COMPACTION_SLICES {
+            return Ok(Duration::ZERO);
+        }
+        let rest = self.remaining_time();
+        if self.is_asked.swap(false, Ordering::AcqRel) || rest.is_zero() || self.commits_owed > 0 {
+            (self.slices, self.commits_owed) = (0, self.commits_owed.saturating_sub(1));
+            let worked = self.checkpoint_and_maintain();
+            self.or_stop(worked)?;
+            self.since = (clock::now(), self.replica.applied_ops());
+            self.until = clock::now() + self.interval();
+        } else if has_pressed {
+            self.replica.resume();
+        } else {
+            return Ok(if has_more { COMPACTION_PAUSE.min(rest) } else { rest });
+        }
+        self.presses_at = clock::now() + WRITER_TIME_SLICE;
+        Ok(if self.pass.is_running() { COMPACTION_PAUSE } else { self.remaining_time() })
+    }
+
+    /// Stalls writers for a compaction time slice that grows as free slabs run out. Returns false
+    /// if none is due. A pass frees slabs only at its end, so writers that used them all would wait
+    /// for the whole pass.
+    fn compact_under_pressure(&mut self) -> bool {
+        let (start, percent) = (clock::now(), self.replica.read().store().pressure_percent());
+        if percent == 0 || start < self.presses_at {
+            return false;
+        }
+        self.replica.pause();
+        let mut has_more = true;
+        while has_more && start.elapsed() < COMPACTION_TIME_SLICE * percent / 100 {
+            has_more = self.compact_some();
+        }
+        // Dead blocks left by compaction do not trigger a checkpoint on their own.
+        let dead_bytes = self.replica.read().store().epoch_dead_bytes();
+        self.commits_owed = if has_more { 0 } else { 2 };
+        if dead_bytes >= epoch_size(&self.replica, self.pace).dead_bytes {
+            self.is_asked.store(true, Ordering::Release);
+        }
+        true
+    }
+
+    /// Stops the replica on a storage error.
+    fn or_stop(&self, worked: Result<(), StoreError>) -> Result<(), StoreError> {
+        worked.inspect_err(|error| {
+            self.replica.stop(format!(
+                "the pool could not be checkpointed: {error}; acknowledged writes are in the log: \
+                 restart the node on a healthy device"
+            ));
+        })
+    }
+
+    /// Marks the pool as cleanly shut down, unless it has changed since the last checkpoint. The
+    /// next start then replays the log, as after a crash.
+    fn close(&mut self) -> Result<(), StoreError> {
+        let (events, _) = self.replica.read().store().epoch_load();
+        if events == 0 { self.commits.committer.close() } else { Ok(()) }
+    }
+
+    /// Runs a compaction slice if worthwhile. Returns whether more can be done immediately.
+    fn compact_some(&mut self) -> bool {
+        if !self.pass.is_running() && !self.should_compact() {
+            return false;
+        }
+        let progress = self.compact(false);
+        self.publish_compaction_stats();
+        if progress == CompactionProgress::Waits {
+            self.recycle();
+        }
+        progress != CompactionProgress::Waits
+    }
+
+    /// Returns whether to start a pass. While large values are being overwritten, much of the file
+    /// dies and is reused within two checkpoints. A pass would release those pages, and the next
+    /// writes would fault in new ones.
+    fn should_compact(&mut self) -> bool {
+        let (engine, now) = (self.replica.read(), clock::now());
+        let usage = engine.store().usage();
+        let is_roomy = usage.extents_bytes < usage.capacity_bytes / 2;
+        if is_roomy && usage.dead_bytes > usage.extents_bytes / CHURN_DIVISOR {
+            self.churns_until = now + CHURN_COOLDOWN;
+        }
+        (!is_roomy || now >= self.churns_until) && engine.store().should_compact(false)
+    }
+
+    fn compact(&mut self, last_resort: bool) -> CompactionProgress {
+        self.replica.compact(&mut self.pass, last_resort).unwrap_or_else(|error| {
+            log_once(&mut self.told.evacuation, "compaction was aborted", &error);
+            self.replica.abandon_compaction(&mut self.pass);
+            CompactionProgress::Done
+        })
+    }
+
+    /// Compacts while writers are stalled, until the `wanted` space or free slabs are available or
+    /// compaction cannot help. Writers that still have space wait for only one time slice.
+    fn compact_now(&mut self, wanted: Option<&Demand>) -> Result<(), StoreError> {
+        let (mut waits, start, passes) = (0, clock::now(), self.pass.stats().passes);
+        while !self.has_space(wanted)
+            && (wanted.is_some() || start.elapsed() < COMPACTION_TIME_SLICE)
+            && waits < MAX_COMPACTION_WAITS
+            && self.replica.stop_reason().is_none()
+        {
+            let can_help = self.pass.is_running()
+                || self.pass.stats().passes < passes + MAX_COMPACTION_PASSES
+                    && self.replica.read().store().should_compact(true);
+            if !can_help {
+                return Ok(());
+            }
+            match self.compact(true) {
+                CompactionProgress::Waits => {
+                    waits += 1;
+                    self.commits.checkpoint()?;
+                    self.recycle();
+                }
+                _ => waits = 0,
+            }
+        }
+        if waits == MAX_COMPACTION_WAITS {
+            self.replica.stop_compaction(&mut self.pass);
+        }
+        self.publish_compaction_stats();
+        Ok(())
+    }
+
+    fn has_space(&mut self, wanted: Option<&Demand>) -> bool {
+        let Some(wanted) = wanted else {
+            return !self.replica.read().store().is_nearly_out_of_slabs();
+        };
+        self.replica.find_space(wanted).unwrap_or_else(|error| {
+            log_once(&mut self.told.room, "some of the pool's free space cannot be found", &error);
+            // Do not leave writers waiting forever.
+            true
+        })
+    }
+
+    fn publish_compaction_stats(&self) {
+        *self.commits.stats.evacuated.lock() = self.pass.stats();
+        self.commits.stats.evacuating.store(self.pass.is_running(), Ordering::Relaxed);
+    }
+
+    fn recycle(&self) {
+        // No yielding here: writers may be waiting, and another process could take the CPU.
+        while self.replica.recycle() {}
+    }
+
+    fn checkpoint_and_maintain(&mut self) -> Result<(), StoreError> {
+        let (events, _) = self.replica.read().store().epoch_load();
+        self.commits.checkpoint()?;
+        if events < QUIET_EVENTS {
+            self.recycle();
+        }
+        self.relieve_space_pressure()?;
+        let log = self.replica.log();
+        if self.replica.is_disk_full() || log.disk_full_error().is_some() {
+            // Writers may be waiting for purged log space, which is free once the purge is flushed.
+            // The next append reports any log error.
+            let _ = log.flush();
+            self.replica.retry_disk_reservation();
+        }
+        self.replica.set_epoch_size(epoch_size(&self.replica, self.pace));
+        self.replica.resume();
+        while self.reclaim_some() {
+            std::thread::yield_now();
+            if self.is_asked.load(Ordering::Acquire) {
+                break;
+            }
+        }
+        self.told.log_leak(self.replica.read().store().leaked());
+        self.shrink_file();
+        if self.asked_medium.elapsed() >= DISK_RESERVE_INTERVAL {
+            self.asked_medium = clock::now();
+            self.replica.retry_disk_reservation();
+        }
+        if let Err(error) = self.commits.committer.sweep(SWEEP_EXTENTS) {
+            log_once(&mut self.told.sweep, "old slab records were not relocated", &error);
+        }
+        Ok(())
+    }
+
+    /// Truncates the file's free tail in steps.
+    fn shrink_file(&self) {
+        loop {
+            match self.replica.shrink() {
+                Ok(true) if !self.is_asked.load(Ordering::Acquire) => std::thread::yield_now(),
+                Ok(_) => return,
+                // Only space is lost. The store backs off before retrying.
+                Err(error) => {
+                    return tracing::warn!("{error}: its unused tail is not released for now");
+                }
+            }
+        }
+    }
+
+    /// When space is low, recovers dead blocks (which the fallback root pins for one more
+    /// checkpoint), then compacts.
+    fn relieve_space_pressure(&mut self) -> Result<(), StoreError> {
+        let wanted = self.replica.requested_space();
+        if wanted.is_some() || self.replica.read().store().needs_backpressure() {
+            self.commits.checkpoint()?;
+            self.recycle();
+            if self.replica.read().store().is_blocked_by_pin()
+                && self.replica.abort_backup_for_space()
+            {
+                self.commits.checkpoint()?;
+                self.recycle();
+            }
+            self.reclaim_now(wanted.as_ref())?;
+            self.compact_now(wanted.as_ref())?;
+        }
+        Ok(())
+    }
+
+    /// Frees dropped data while writers are stalled, until the `wanted` space is available or the
+    /// rounds run out. Once resumed, writers request the next checkpoint at once and leave little
+    /// time for this.
+    fn reclaim_now(&mut self, wanted: Option<&Demand>) -> Result<(), StoreError> {
+        for _ in 0..RECLAIM_ROUNDS {
+            if !self.can_reclaim() || self.replica.stop_reason().is_some() {
+                return Ok(());
+            }
+            let start = clock::now();
+            self.commits.checkpoint()?;
+            self.recycle();
+            let until = clock::now() + start.elapsed().max(MIN_RECLAIM_TIME);
+            while clock::now() < until && self.reclaim_some() {}
+            if self.has_space(wanted) {
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+
+    fn can_reclaim(&self) -> bool {
+        !self.told.reclaiming && self.replica.read().store().has_dropped()
+    }
+
+    /// Frees some dropped data. Returns whether more can be done immediately.
+    fn reclaim_some(&mut self) -> bool {
+        if !self.can_reclaim() {
+            return false;
+        }
+        self.replica.reclaim().unwrap_or_else(|error| {
+            if let StoreError::Corrupt(_) = error {
+                log_once(&mut self.told.reclaiming, "deleted data is not being reclaimed", &error);
+            }
+            // Freeing itself needs space, which later checkpoints may provide.
+            false
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_larger_the_pool_the_shorter_the_epochs() {
+        let pace = CheckpointPolicy::new(true, None, None);
+        let ops = [0, 160 << 20, 400 << 20, 2 << 30, 1 << 40]
+            .map(|bytes| pace.epoch_size(bytes, false).ops);
+        assert!(ops.is_sorted_by(|a, b| a >= b), "{ops:?}");
+        assert!(ops[0] < 9000 && ops[4] > 1000, "{ops:?}");
+        assert_eq!(ops[3], ops[4], "beyond some size every touch is a first one");
+    }
+
+    #[test]
+    fn resumable_epochs_are_limited_by_dead_bytes() {
+        let pace = CheckpointPolicy::new(true, None, None);
+        let sizes = [0, 160 << 20, 640 << 20, 1 << 40].map(|bytes| pace.epoch_size(bytes, true));
+        assert!(sizes.iter().all(|size| size.ops == u64::MAX), "{sizes:?}");
+        let dead = sizes.map(|size| size.dead_bytes);
+        assert_eq!(dead, [DEAD_BYTES.0, 10 << 20, 40 << 20, DEAD_BYTES.1]);
+    }
+
+    #[test]
+    fn epochs_on_disk_scale_with_checkpoint_cost() {
+        let [memory, file] =
+            [true, false].map(|is_memory| CheckpointPolicy::new(is_memory, None, None));
+        let every = |pace: CheckpointPolicy| {
+            [1, 20, 80, 900].map(|ms| pace.interval(Duration::from_millis(ms), false).as_millis())
+        };
+        assert_eq!(every(memory), [100; 4]);
+        assert_eq!(every(file), [100, 160, 640, 1000]);
+    }
+
+    #[test]
+    fn an_epoch_on_disk_is_extended_while_writers_are_busy() {
+        let ms = Duration::from_millis;
+        let file = CheckpointPolicy::new(false, None, None);
+        assert!(file.should_extend(ms(100), ms(3000), BUSY_OPS));
+        assert!(!file.should_extend(ms(100), ms(3000), BUSY_OPS - 1), "the writers have ceased");
+        assert!(!file.should_extend(ms(2), ms(100), BUSY_OPS), "commits are cheap");
+        assert!(!file.should_extend(ms(900), BUSY_EPOCH_ON_FILES, BUSY_OPS));
+        for other in
+            [CheckpointPolicy::new(true, None, None), CheckpointPolicy::new(false, Some(100), None)]
+        {
+            assert!(!other.should_extend(ms(100), ms(3000), BUSY_OPS));
+        }
+    }
+
+    #[test]
+    fn configured_values_override_the_defaults() {
+        let pace = CheckpointPolicy::new(true, Some(7), Some(9));
+        let second = Duration::from_secs(1);
+        assert_eq!(
+            (pace.interval(second, true), pace.epoch_size(1 << 40, true).ops),
+            (Duration::from_millis(7), 9)
+        );
+        assert_eq!(
+            CheckpointPolicy::new(false, None, None).epoch_size(1 << 40, false).ops,
+            OPS_ON_FILES
+        );
+    }
+}

@@ -1,0 +1,159 @@
+//! Key expiry while an import replicates from a running server.
+//!
+//! Only the source may expire a key. A write still in transit may extend a TTL, and a target that
+//! used its own clock could already have dropped the key. So all expiry times are postponed into
+//! the far future during replication, and restored at the end.
+
+use cairn_protocol::number::{IntText, parse_u64};
+use cairn_protocol::resp::encode::push_request;
+use cairn_protocol::resp::{Argv, Value};
+
+use super::REPLY_TIMEOUT;
+use super::target::databases_with_keys;
+use crate::ops::config::HealthArgs;
+use crate::tools::peer::Peer;
+
+/// Added to each expiry time. Larger than any realistic TTL.
+const OFFSET_MS: u64 = 100_000_000_000_000;
+/// Times that would reach this stay unchanged: they never pass, and Lua cannot represent them
+/// exactly.
+const EXPIRY_LIMIT_MS: u64 = 1 << 53;
+
+/// Restores one key's expiry time, unless a client has set a new one.
+const RESTORE_SCRIPT: &[u8] = b"local put_off, at = tonumber(ARGV[1]), redis.call('PEXPIRETIME', KEYS[1]) \
+    if at >= put_off then redis.call('PEXPIREAT', KEYS[1], string.format('%.0f', at - put_off)) end";
+
+/// Returns the postponed form of an expiry time.
+pub(super) fn postponed_ms(deadline_ms: u64) -> u64 {
+    let later = deadline_ms.saturating_add(OFFSET_MS);
+    if later < EXPIRY_LIMIT_MS { later } else { deadline_ms }
+}
+
+/// Returns the index of a write's expiry argument, and its postponed value.
+pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, IntText)> {
+    let is = |at: usize, words: &[&str]| {
+        let word = write.get(at).unwrap_or_default();
+        words.iter().any(|other| word.eq_ignore_ascii_case(other.as_bytes()))
+    };
+    let option_from = |from: usize| {
+        let at = (from..write.len()).find(|at| is(*at, &["PXAT", "EXAT", "PX", "EX"]))?;
+        Some((at + 1, is(at, &["PXAT", "PX"])))
+    };
+    let (at, is_ms) = match () {
+        () if is(0, &["SET"]) => option_from(3)?,
+        () if is(0, &["GETEX"]) => option_from(2)?,
+        // Skip the keys and values, which may look like options.
+        () if is(0, &["MSETEX"]) => {
+            let pairs = usize::try_from(parse_u64(write.get(1)?)?).ok()?;
+            option_from(pairs.checked_mul(2)?.checked_add(2)?)?
+        }
+        () if is(0, &["PEXPIREAT", "PEXPIRE", "PSETEX"]) => (2, true),
+        () if is(0, &["EXPIREAT", "EXPIRE", "SETEX"]) => (2, false),
+        // Zero means no TTL.
+        () if is(0, &["RESTORE"]) && !is(2, &["0"]) => (2, true),
+        () => return None,
+    };
+    let (deadline, unit) = (parse_u64(write.get(at)?)?, if is_ms { 1 } else { 1000 });
+    Some((at, IntText::unsigned(postponed_ms(deadline.checked_mul(unit)?) / unit)))
+}
+
+/// Restores the real expiry times of all keys in the target.
+///
+/// # Errors
+/// The target does not reply, or returns an error.
+pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
+    scan_keys(target, &[], restore_keys)
+}
+
+/// Calls `each` with batches of keys from all databases, with their database selected. `filter`
+/// holds extra SCAN arguments.
+pub(super) fn scan_keys(
+    target: &HealthArgs,
+    filter: &[&[u8]],
+    mut each: impl FnMut(&mut Peer, Vec<&[u8]>) -> Result<(), String>,
+) -> Result<(), String> {
+    let mut target = Peer::connect(target, REPLY_TIMEOUT)?;
+    for db in databases_with_keys(&mut target)? {
+        target.request(&[b"SELECT", IntText::unsigned(db).as_bytes()])?;
+        let mut cursor = b"0".to_vec();
+        loop {
+            let found =
+                target.request(&[&[b"SCAN", &cursor[..], b"COUNT", b"1000"], filter].concat())?;
+            let Value::Array(found) = found else { break };
+            let [Value::Bulk(next), Value::Array(keys)] = &found[..] else { break };
+            each(&mut target, keys.iter().filter_map(Value::as_bytes).collect())?;
+            if parse_u64(next) == Some(0) {
+                break;
+            }
+            cursor.clone_from(next);
+        }
+    }
+    Ok(())
+}
+
+fn restore_keys(target: &mut Peer, mut keys: Vec<&[u8]>) -> Result<(), String> {
+    let requests = keys.iter().map(|key| vec![&b"PEXPIRETIME"[..], key]);
+    let deadlines = request_all(target, requests)?;
+    let mut deadlines = deadlines.iter();
+    let is_put_off = OFFSET_MS.cast_signed()..EXPIRY_LIMIT_MS.cast_signed();
+    keys.retain(|_| matches!(deadlines.next(), Some(Value::Int(at)) if is_put_off.contains(at)));
+    let put_off = IntText::unsigned(OFFSET_MS);
+    let requests =
+        keys.iter().map(|key| vec![b"EVAL", RESTORE_SCRIPT, b"1", key, put_off.as_bytes()]);
+    request_all(target, requests).map(drop)
+}
+
+/// Pipelines the requests and returns the replies, or the first error.
+pub(super) fn request_all<'a>(
+    target: &mut Peer,
+    requests: impl Iterator<Item = Vec<&'a [u8]>>,
+) -> Result<Vec<Value>, String> {
+    let (mut sent, mut count) = (Vec::new(), 0);
+    for request in requests {
+        push_request(&mut sent, request.into_iter());
+        count += 1;
+    }
+    target.write(&sent)?;
+    let replies = (0..count).map(|_| match target.receive()? {
+        Value::Error(text) => Err(target.refused(&text)),
+        reply => Ok(reply),
+    });
+    replies.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_expiry_argument_is_postponed() {
+        for (write, wanted) in [
+            ("SET k v PXAT 5", Some("SET k v PXAT 100000000000005")),
+            ("set k EX NX ex 5", Some("set k EX NX ex 100000000005")),
+            ("SET k v KEEPTTL", None),
+            ("SETEX k 5 PX", Some("SETEX k 100000000005 PX")),
+            ("GETEX k PX 5", Some("GETEX k PX 100000000000005")),
+            ("GETEX k PERSIST", None),
+            ("MSETEX 2 a 1 EX 2 XX PXAT 5", Some("MSETEX 2 a 1 EX 2 XX PXAT 100000000000005")),
+            ("msetex 1 PXAT 5 KEEPTTL", None),
+            ("MSETEX 18446744073709551615 a 1 PXAT 5", None),
+            ("pexpireat k 5 GT", Some("pexpireat k 100000000000005 GT")),
+            ("EXPIRE k 5", Some("EXPIRE k 100000000005")),
+            ("RESTORE k 5 payload ABSTTL", Some("RESTORE k 100000000000005 payload ABSTTL")),
+            ("RESTORE k 0 payload", None),
+            ("PEXPIREAT k 9223372036854775807", Some("PEXPIREAT k 9223372036854775807")),
+            ("PEXPIREAT k -1", None),
+            ("PEXPIREAT k", None),
+            ("RPUSH k EX 5", None),
+        ] {
+            let words: Vec<&[u8]> = write.split(' ').map(str::as_bytes).collect();
+            let now = postpone(Argv::from(&words[..])).map(|(at, deadline)| {
+                let mut words: Vec<&str> = write.split(' ').collect();
+                let deadline = String::from_utf8(deadline.as_bytes().to_vec()).expect("digits");
+                words[at] = &deadline;
+                words.join(" ")
+            });
+            assert_eq!(now.as_deref(), wanted, "{write}");
+        }
+    }
+}

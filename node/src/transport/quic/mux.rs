@@ -1,0 +1,237 @@
+//! Multiplexes all small requests and replies to a peer on one stream, which lasts as long as the
+//! connection. Messages from one event loop iteration are sent in one write. A call thus needs no
+//! stream, task or timer of its own.
+//!
+//! The stream is unidirectional, and the peer has its own. Replies carry the request id, so none
+//! waits for a slower one. A large reply gets a separate stream. Older builds allow no
+//! unidirectional streams, and so get no multiplexing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_protocol::cluster::{Envelope, envelope};
+use futures_util::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
+use quinn::{Connection, SendStream};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{self, Instant};
+
+use super::link::{PROBE_INTERVAL, SilenceMonitor};
+use super::{
+    AbortOnDrop, CallError, EncodedRequest, MessageWriter, Net, NodeId, close_code, dial,
+    unreachable,
+};
+
+/// Maximum size of a multiplexed message. A larger one would delay the others.
+pub(super) const MAX_MESSAGE_BYTES: usize = 32 << 10;
+/// The connection is closed if the peer leaves this much unread.
+const UNSENT_BYTES_MAX: usize = 64 << 20;
+
+/// Returns whether a message is small enough to be multiplexed.
+pub(super) fn is_short(envelope: &Envelope) -> bool {
+    envelope::BYTES + envelope.body_len() <= MAX_MESSAGE_BYTES
+}
+
+/// The sending end, and the calls that wait for their replies.
+pub(super) struct MuxStream {
+    pub connection: Connection,
+    to: NodeId,
+    state: Mutex<State>,
+    has_unsent: Notify,
+    has_earlier_deadline: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    unsent: Vec<u8>,
+    /// By request id.
+    calls: BTreeMap<u64, PendingCall>,
+    /// When deadlines are checked next; None while no call waits.
+    next_check: Option<Instant>,
+    /// A call has timed out, and no reply has come since.
+    is_late: bool,
+    has_ended: bool,
+}
+
+struct PendingCall {
+    due: Instant,
+    /// Gets None when the call times out.
+    reply: oneshot::Sender<Option<(Envelope, Bytes)>>,
+}
+
+/// Owns an open multiplexed stream. Dropping it fails the pending calls, including at runtime
+/// shutdown.
+pub(super) struct MuxGuard {
+    pub trunk: Arc<MuxStream>,
+    net: Arc<Net>,
+    _tasks: [AbortOnDrop; 2],
+}
+
+impl MuxGuard {
+    /// Opens a connection's multiplexed stream on the current runtime, if the peer allows it.
+    pub fn new(net: &Arc<Net>, to: NodeId, connection: &Connection) -> Option<MuxGuard> {
+        let stream = connection.open_uni().now_or_never()?.ok()?;
+        let (state, has_unsent, has_earlier_deadline) = Default::default();
+        let connection = connection.clone();
+        let trunk = Arc::new(MuxStream { connection, to, state, has_unsent, has_earlier_deadline });
+        let tasks = [
+            tokio::spawn(Arc::clone(&trunk).write_loop(stream)),
+            tokio::spawn(Arc::clone(&trunk).deadline_loop(Arc::clone(net))),
+        ];
+        net.trunks.lock().insert(trunk.connection.stable_id(), Arc::clone(&trunk));
+        let _tasks = tasks.map(|task| AbortOnDrop(task.abort_handle()));
+        Some(MuxGuard { trunk, net: Arc::clone(net), _tasks })
+    }
+}
+
+impl Drop for MuxGuard {
+    fn drop(&mut self) {
+        self.net.trunks.lock().remove(&self.trunk.connection.stable_id());
+        let ended = State { has_ended: true, ..State::default() };
+        let before = std::mem::replace(&mut *self.trunk.state.lock(), ended);
+        // Callers are woken without the lock.
+        drop(before);
+    }
+}
+
+/// Removes a pending call when its caller is cancelled.
+struct CallGuard<'t>(&'t MuxStream, u64);
+
+impl Drop for CallGuard<'_> {
+    fn drop(&mut self) {
+        let _call = self.0.state.lock().calls.remove(&self.1);
+    }
+}
+
+impl MuxStream {
+    /// Whether a call has timed out, and no reply has come since.
+    pub fn is_late(&self) -> bool {
+        self.state.lock().is_late
+    }
+
+    /// Sends a small request and returns the undecoded reply. Any executor may poll it.
+    pub async fn call(
+        &self,
+        question: &EncodedRequest,
+        deadline: Duration,
+    ) -> Result<(Envelope, Bytes), CallError> {
+        let (to, id, due) = (self.to, question.stamp.request_id, Instant::now() + deadline);
+        let (reply, replied) = oneshot::channel();
+        {
+            let mut state = self.state.lock();
+            if state.has_ended {
+                return Err(unreachable(to, self.close_reason()));
+            }
+            state.calls.insert(id, PendingCall { due, reply });
+            if state.next_check.is_none_or(|next| due < next) {
+                state.next_check = Some(due);
+                self.has_earlier_deadline.notify_one();
+            }
+            self.queue(state, &question.pieces);
+        }
+        let _asked = CallGuard(self, id);
+        match replied.await {
+            Ok(reply) => reply.ok_or(CallError::Timeout { to, after: deadline }),
+            Err(_) => Err(CallError::Broken { to, why: self.close_reason() }),
+        }
+    }
+
+    fn close_reason(&self) -> String {
+        let reason = self.connection.close_reason();
+        reason.map_or_else(|| "this node is shutting down".to_owned(), |reason| dial::why(&reason))
+    }
+
+    /// Whether a call waits for that reply.
+    pub fn awaits(&self, reply: &Envelope) -> bool {
+        let mut state = self.state.lock();
+        state.is_late = false;
+        state.calls.contains_key(&reply.request_id)
+    }
+
+    /// Gives a reply to its call.
+    pub fn complete(&self, envelope: Envelope, body: Bytes) {
+        let mut state = self.state.lock();
+        state.is_late = false;
+        let call = state.calls.remove(&envelope.request_id);
+        drop(state);
+        if let Some(call) = call {
+            // The caller may just have been cancelled.
+            let _ = call.reply.send(Some((envelope, body)));
+        }
+    }
+
+    /// Sends a small reply.
+    pub fn send(&self, pieces: &[Bytes]) {
+        self.queue(self.state.lock(), pieces);
+    }
+
+    /// Sends a reply on a stream of its own; None if the peer has gone, or does not want it.
+    pub async fn send_on_new_stream(&self, pieces: Vec<Bytes>) -> Option<MessageWriter> {
+        let mut outbox = MessageWriter::new(self.connection.open_uni().await.ok()?);
+        outbox.send(pieces).await.ok().map(|()| outbox)
+    }
+
+    fn queue(&self, mut state: MutexGuard<'_, State>, pieces: &[Bytes]) {
+        let before_bytes = state.unsent.len();
+        if before_bytes > UNSENT_BYTES_MAX {
+            drop(state);
+            return self.connection.close(close_code::REFUSED, b"the peer does not read");
+        }
+        pieces.iter().for_each(|piece| state.unsent.extend_from_slice(piece));
+        drop(state);
+        if before_bytes == 0 {
+            self.has_unsent.notify_one();
+        }
+    }
+
+    async fn write_loop(self: Arc<Self>, mut stream: SendStream) {
+        loop {
+            self.has_unsent.notified().await;
+            // A reply wakes a task that wakes another. Yield so that their messages share one
+            // write.
+            tokio::task::yield_now().await;
+            let unsent = std::mem::take(&mut self.state.lock().unsent);
+            if stream.write_chunk(unsent.into()).await.is_err() {
+                break;
+            }
+        }
+        if self.connection.close_reason().is_none() {
+            self.connection.close(close_code::REFUSED, b"the peer does not read");
+        }
+    }
+
+    async fn deadline_loop(self: Arc<Self>, net: Arc<Net>) {
+        loop {
+            self.has_earlier_deadline.notified().await;
+            let (mut silence, mut next_look) =
+                (SilenceMonitor::default(), Instant::now() + PROBE_INTERVAL);
+            while let Some(next) = self.expire_calls(next_look) {
+                if Instant::now() >= next_look {
+                    next_look = Instant::now() + PROBE_INTERVAL;
+                    net.peer(self.to)
+                        .inspect(|peer| silence.check(&self.connection, &peer.answers));
+                }
+                // Both outcomes lead to another check.
+                let _ = time::timeout_at(next, self.has_earlier_deadline.notified()).await;
+            }
+        }
+    }
+
+    /// Fails the calls that have timed out. If others are pending, returns the next check time, at
+    /// most `latest`.
+    fn expire_calls(&self, latest: Instant) -> Option<Instant> {
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        let overdue: Vec<_> = state.calls.extract_if(.., |_, call| call.due <= now).collect();
+        let next = state.calls.values().map(|call| call.due.min(latest)).min();
+        state.next_check = next;
+        state.is_late |= !overdue.is_empty();
+        drop(state);
+        for (_, call) in overdue {
+            // The caller may just have been cancelled.
+            let _ = call.reply.send(None);
+        }
+        next
+    }
+}

@@ -1,0 +1,103 @@
+//! Preallocation on the underlying storage, whose free space other programs may take at any time.
+//!
+//! A committed operation that runs out of space midway can be neither undone nor skipped, so a few
+//! extents are always preallocated past the pool's end. If preallocation fails, the storage counts
+//! as full and the pool's current size acts as its limit. The proposer admits operations against
+//! that limit, and the preallocated space is reserved for those already committed. This ends when a
+//! retry restores the full preallocation.
+
+use super::{Alloc, ranges};
+use crate::error::StoreError;
+
+/// Extents to preallocate: more than any entry needs whose demand is not checked before it is
+/// applied.
+const PREALLOCATED_EXTENTS: u64 = 4;
+
+/// Preallocation state.
+#[derive(Debug, Default)]
+pub(super) struct Preallocation {
+    /// Extents below this number have space allocated.
+    aside_upto: u64,
+    refusal: Option<OutOfSpace>,
+}
+
+/// A saved out-of-space error, for reporting again.
+#[derive(Debug)]
+struct OutOfSpace {
+    doing: String,
+    code: Option<i32>,
+    kind: std::io::ErrorKind,
+}
+
+impl Preallocation {
+    /// Whether the last allocation failed for lack of space.
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.refusal.is_some()
+    }
+
+    /// Whether the extent after the first `extents` is preallocated.
+    pub(super) fn is_preallocated(&self, extents: u64) -> bool {
+        self.aside_upto > extents
+    }
+
+    /// Returns the saved error.
+    pub(super) fn error(&self) -> Option<StoreError> {
+        let OutOfSpace { doing, code, kind } = self.refusal.as_ref()?;
+        let source = code.map_or_else(|| (*kind).into(), std::io::Error::from_raw_os_error);
+        Some(StoreError::io(doing.clone(), source))
+    }
+
+    /// Saves an error if it means out of space.
+    pub(super) fn record_error(&mut self, error: &StoreError) {
+        if let StoreError::Io { doing, source } = error
+            && error.is_out_of_space()
+        {
+            let (code, kind) = (source.raw_os_error(), source.kind());
+            self.refusal = Some(OutOfSpace { doing: doing.clone(), code, kind });
+        }
+    }
+}
+
+impl Alloc {
+    /// Tops up the preallocation, if the storage has space.
+    pub(crate) fn preallocate(&mut self) {
+        let upto = self.preallocation_target();
+        let from = self.medium.aside_upto.max(self.extents());
+        if from >= upto {
+            self.medium.refusal = None;
+            return;
+        }
+        match self.mem.preallocate(&ranges(from..upto)) {
+            Ok(()) => self.medium = Preallocation { aside_upto: upto, refusal: None },
+            Err(error) => self.medium.record_error(&error),
+        }
+    }
+
+    /// Whether the preallocation is incomplete.
+    pub(crate) fn needs_preallocation(&self) -> bool {
+        self.medium.is_full() || self.medium.aside_upto < self.preallocation_target()
+    }
+
+    fn preallocation_target(&self) -> u64 {
+        let upto = (self.extents() + PREALLOCATED_EXTENTS).min(self.extents_in_limit());
+        // An entry may exceed the limit, until compaction shrinks the pool again.
+        upto.max(self.extents() + 1).min(self.extents_mapped_at_most)
+    }
+
+    /// Resets the preallocation after a truncation, which released it.
+    pub(crate) fn reset_preallocation(&mut self) {
+        self.medium.aside_upto = 0;
+    }
+
+    /// Whether the storage is full.
+    #[inline]
+    pub(crate) fn is_storage_full(&self) -> bool {
+        self.medium.is_full()
+    }
+
+    /// Returns the storage's out-of-space error, if it is full.
+    pub(crate) fn storage_full_error(&self) -> Option<StoreError> {
+        self.medium.error()
+    }
+}

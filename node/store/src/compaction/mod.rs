@@ -1,0 +1,462 @@
+//! Compaction: moves blocks out of nearly empty slabs to free them, and out of the last extents to
+//! shrink the file.
+//!
+//! A pass surveys the slabs, marks the emptiest as victims ([`crate::alloc::victims`]), walks the
+//! live data from the root, and copies each block in a victim slab, just as a write would. Like any
+//! dead block, the old copy is freed two checkpoints later. Victims that are not empty by then are
+//! reopened: a pass may miss blocks that move concurrently, and the next one finds them. When space
+//! is low, a pass tries [lookups](lookup) first, and walks only if most victims remain.
+//!
+//! A pass runs in small steps with arbitrary writes in between, so its position is a slot, hash or
+//! rank; block offsets are only hints. Compaction is not replicated and affects no replicated
+//! state. A crash at any point recovers the last checkpoint.
+
+mod lookup;
+mod table;
+mod walk;
+
+use crate::alloc::Alloc;
+use crate::alloc::victims::{Survey, Unmovable, VictimSelection};
+use crate::error::{Result, StoreError};
+use crate::heap::{Heap, Offset};
+use crate::layout::pool::SLAB;
+use crate::pool::Store;
+use walk::Cursor;
+
+/// A pass starts when slab usage exceeds this percentage of the live data.
+const TRIGGER_PERCENT: u64 = 120;
+/// Target slab usage, as a percentage of the live data.
+const TARGET_PERCENT: u64 = 108;
+/// Extents whose slabs are closed or opened in one step.
+const EXTENTS_PER_STEP: u64 = 32;
+/// With less free space than the limit divided by this, a pass starts sooner and compacts harder.
+const LOW_SPACE_DIVISOR: u64 = 8;
+const LOW_SPACE_TRIGGER_PERCENT: u64 = 106;
+const LOW_SPACE_TARGET_PERCENT: u64 = 102;
+/// The capacity divided by this is kept in free slabs, for writes during a pass.
+const HEADROOM_DIVISOR: u64 = 20;
+const PRESSURE_TRIGGER_PERCENT: u64 = 104;
+/// Epochs between retries for a pool over capacity. A single block at its end may have prevented
+/// truncation, and no counter shows when it is gone.
+const RETRY_EPOCHS: u64 = 32;
+
+/// The status of a pass after a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CompactionProgress {
+    /// There is more to do.
+    More,
+    /// Waiting for checkpoints to free dead blocks.
+    Waits,
+    /// The pass has finished.
+    Done,
+}
+
+/// Compaction statistics, for INFO.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CompactionStats {
+    /// Passes that moved something.
+    pub passes: u64,
+    /// Blocks moved.
+    pub blocks: u64,
+    /// Bytes of the blocks moved.
+    pub bytes: u64,
+    /// Victim slabs that were not emptied, because of concurrently moved or corrupt blocks.
+    pub missed_slabs: u64,
+    /// Corrupt blocks left in place.
+    pub damaged: u64,
+    /// Offset of the first corrupt block.
+    pub first_damaged_at: Option<u64>,
+}
+
+/// A pool's compaction state: the current pass, if any, and statistics.
+#[derive(Default)]
+pub struct Compaction {
+    stage: Phase,
+    done: CompactionStats,
+    everything: bool,
+    /// UUID of the pool being compacted.
+    pool: [u8; 16],
+    /// The pool's usage when the pass began.
+    began: UsageFingerprint,
+    /// The pass ended early to leave space for writers.
+    gave_way: bool,
+    /// The pass is usable as a last resort: moved blocks fit in the surviving slabs.
+    is_last_resort: bool,
+    /// Set during the lookup phase: the cursor for a full walk, which follows if more than this
+    /// many victims remain.
+    walk: Option<(Box<Cursor>, u64)>,
+}
+
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Idle,
+    Surveys(Survey),
+    Closes(VictimSelection, u64),
+    Walks(Box<Cursor>),
+    /// The epoch that must be checkpointed and no longer be the fallback.
+    Drains(u64),
+    Opens(u64),
+}
+
+impl Compaction {
+    /// For tests: every pass moves all movable blocks, regardless of gain.
+    pub fn exhaustive() -> Compaction {
+        Compaction { everything: true, ..Compaction::default() }
+    }
+
+    /// Whether a pass is under way.
+    pub fn is_running(&self) -> bool {
+        !matches!(self.stage, Phase::Idle)
+    }
+
+    /// Returns the cumulative statistics.
+    pub fn stats(&self) -> CompactionStats {
+        self.done
+    }
+}
+
+fn reopen(extents: u64) -> Phase {
+    // Start from the end, which may be truncated meanwhile.
+    Phase::Opens(extents)
+}
+
+impl Store {
+    /// Cheaply estimates whether a pass is worthwhile. With `last_resort`, considers a pass that
+    /// does not yield to writers.
+    pub fn should_compact(&self, last_resort: bool) -> bool {
+        let state = self.usage_fingerprint();
+        let is_due = |was: FutilePass| match last_resort {
+            true => was.gave_way,
+            false => state.excess_bytes > 0 && self.heap.epoch >= was.epoch + RETRY_EPOCHS,
+        };
+        let in_vain = |was: FutilePass| are_alike(was.standing, state) && !is_due(was);
+        !self.fruitless.is_some_and(in_vain) && self.is_fragmented()
+    }
+
+    /// Returns the usage figures that determine whether a pass can gain anything.
+    fn usage_fingerprint(&self) -> UsageFingerprint {
+        let usage = self.usage();
+        let extents_bytes = usage.extents_bytes.min(usage.capacity_bytes);
+        UsageFingerprint {
+            bytes: [usage.used_bytes, usage.live_bytes, usage.kept_bytes, extents_bytes],
+            stuck: self.unmovable(),
+            excess_bytes: self.excess_bytes(),
+        }
+    }
+
+    fn unmovable(&self) -> Unmovable {
+        Unmovable { upto: self.heap.keep_upto, any: self.has_snapshots_or_garbage() }
+    }
+
+    fn is_fragmented(&self) -> bool {
+        let alloc = &self.heap.alloc;
+        let usage = alloc.usage();
+        let used = usage.used_bytes.saturating_sub(usage.dead_bytes);
+        used > self.target_bytes(TRIGGER_PERCENT)
+            || alloc.is_oversized(Alloc::extents_for(used.div_ceil(SLAB)))
+            || alloc.extents() > alloc.extents_allowed()
+            || (self.is_low_on_space() && used > self.target_bytes(LOW_SPACE_TRIGGER_PERCENT))
+            || (self.pressure_percent() > 0 && used > self.target_bytes(PRESSURE_TRIGGER_PERCENT))
+    }
+
+    /// Whether slab usage, including dead blocks, far exceeds the live data. Dead blocks are freed
+    /// without a pass.
+    pub(crate) fn is_fragmented_with_dead(&self) -> bool {
+        self.usage().used_bytes > self.target_bytes(TRIGGER_PERCENT)
+    }
+
+    /// Returns `percent` of the live and retained bytes, plus each class's current slab.
+    fn target_bytes(&self, percent: u64) -> u64 {
+        let usage = self.usage();
+        (usage.live_bytes + usage.kept_bytes) / 100 * percent
+            + self.heap.alloc.slabs_being_filled() * SLAB
+    }
+
+    /// Whether little space is left for new slabs.
+    fn is_low_on_space(&self) -> bool {
+        let free_bytes = self.heap.alloc.free_slab_bytes().saturating_sub(self.excess_bytes());
+        free_bytes < self.usage().capacity_bytes / LOW_SPACE_DIVISOR
+    }
+
+    /// Percentage of the writers' free-slab headroom that is used up.
+    pub fn pressure_percent(&self) -> u32 {
+        let enough_bytes = (self.usage().capacity_bytes / HEADROOM_DIVISOR).max(1);
+        (enough_bytes.saturating_sub(self.heap.alloc.free_slab_bytes()) * 100 / enough_bytes) as u32
+    }
+
+    /// Runs one step, starting a pass if needed. A step examines `budget` blocks or a few slabs.
+    /// With `last_resort` it may use the writers' headroom, but not the delete reserve.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] if the pool cannot be traversed at all. Single corrupt blocks are
+    /// counted and skipped.
+    pub fn compact(
+        &mut self,
+        pass: &mut Compaction,
+        budget: usize,
+        last_resort: bool,
+    ) -> Result<CompactionProgress> {
+        if self.is_speculating() {
+            return Ok(CompactionProgress::Waits);
+        }
+        if pass.pool != self.uuid() {
+            // The pool has been replaced.
+            pass.stage = Phase::Idle;
+            pass.pool = self.uuid();
+        }
+        match std::mem::take(&mut pass.stage) {
+            Phase::Idle => self.begin_pass(pass, last_resort),
+            Phase::Surveys(survey) => self.survey_step(pass, survey),
+            Phase::Closes(choice, next) => self.mark_victims_step(pass, choice, next),
+            Phase::Walks(cursor) => return self.walk_step(pass, cursor, budget, last_resort),
+            Phase::Drains(epoch) => return Ok(self.drain(pass, epoch, budget)),
+            Phase::Opens(next) => self.reopen_step(pass, next),
+        }
+        Ok(if pass.is_running() { CompactionProgress::More } else { CompactionProgress::Done })
+    }
+
+    fn begin_pass(&mut self, pass: &mut Compaction, last_resort: bool) {
+        // Often the end of the file is free already, and nothing else is to be gained.
+        self.truncate_tail();
+        if pass.everything || self.is_fragmented() {
+            pass.began = self.usage_fingerprint();
+            (pass.gave_way, pass.is_last_resort, pass.walk) = (false, last_resort, None);
+            pass.stage = Phase::Surveys(Survey::default());
+        }
+    }
+
+    /// Cancels a pass and reopens its victim slabs.
+    pub fn stop_compaction(&mut self, pass: &mut Compaction) {
+        pass.stage = Phase::Idle;
+        self.draining = false;
+        if self.heap.alloc.has_victims() {
+            let missed = (0..self.heap.alloc.extents()).map(|at| self.heap.alloc.reopen(at));
+            pass.done.missed_slabs += missed.sum::<u64>();
+        }
+    }
+
+    /// Cancels a pass after a failure that would recur. No new pass starts until the pool's usage
+    /// changes.
+    pub fn abandon_compaction(&mut self, pass: &mut Compaction) {
+        self.stop_compaction(pass);
+        self.record_futile_pass(false);
+    }
+
+    fn record_futile_pass(&mut self, gave_way: bool) {
+        let (standing, epoch) = (self.usage_fingerprint(), self.heap.epoch);
+        self.fruitless = Some(FutilePass { standing, epoch, gave_way });
+    }
+
+    fn survey_step(&mut self, pass: &mut Compaction, mut survey: Survey) {
+        let stuck = self.unmovable();
+        match self.heap.alloc.survey(&mut survey, stuck) {
+            Ok(true) => pass.stage = Phase::Surveys(survey),
+            Ok(false) => self.choose(pass, &survey),
+            Err(error) => {
+                pass.record_error(&error);
+                pass.stage = Phase::Surveys(survey);
+            }
+        }
+    }
+
+    fn choose(&mut self, pass: &mut Compaction, survey: &Survey) {
+        let percent =
+            if self.is_low_on_space() { LOW_SPACE_TARGET_PERCENT } else { TARGET_PERCENT };
+        let chosen = match pass.everything {
+            true => Some(VictimSelection::everything()),
+            false => self.heap.alloc.choose_victims(survey, self.target_bytes(percent) / SLAB),
+        };
+        match chosen {
+            Some(choice) => {
+                pass.is_last_resort |=
+                    !pass.everything && !choice.needs_slabs(self.heap.alloc.extents());
+                pass.stage = Phase::Closes(choice, 0);
+            }
+            None => self.end_pass(pass),
+        }
+    }
+
+    fn mark_victims_step(&mut self, pass: &mut Compaction, mut choice: VictimSelection, next: u64) {
+        let end = (next + EXTENTS_PER_STEP).min(self.heap.alloc.extents());
+        (next..end).for_each(|extent| self.heap.alloc.mark_victims(&mut choice, extent));
+        pass.stage = if end < self.heap.alloc.extents() {
+            Phase::Closes(choice, end)
+        } else if self.heap.alloc.has_victims() {
+            let (alloc, keep_upto) = (&self.heap.alloc, self.heap.keep_upto);
+            let walk = Box::new(Cursor::new(keep_upto));
+            // The file shrinks only if every slab at its end is emptied.
+            if pass.everything || self.is_low_on_space() && !choice.needs_slabs(alloc.extents()) {
+                let tolerated = if pass.everything { 0 } else { alloc.victim_count() / 2 };
+                pass.walk = Some((walk, tolerated));
+                Phase::Walks(Box::new(Cursor::of_lookups(keep_upto)))
+            } else {
+                Phase::Walks(walk)
+            }
+        } else {
+            self.end_pass(pass);
+            Phase::Idle
+        };
+    }
+
+    /// The next pass comes at once only if the pool has changed since this one began.
+    fn end_pass(&mut self, pass: &Compaction) {
+        self.truncate_tail();
+        self.fruitless = None;
+        if are_alike(pass.began, self.usage_fingerprint()) {
+            self.record_futile_pass(pass.gave_way);
+        }
+    }
+
+    fn walk_step(
+        &mut self,
+        pass: &mut Compaction,
+        mut cursor: Box<Cursor>,
+        budget: usize,
+        last_resort: bool,
+    ) -> Result<CompactionProgress> {
+        if cursor.is_stale(self.heap.keep_upto) {
+            // A snapshot taken meanwhile sees all that is not moved yet.
+            pass.stage = reopen(self.heap.alloc.extents());
+            return Ok(CompactionProgress::More);
+        }
+        let mut left = budget;
+        while left > 0 {
+            let alloc = &mut self.heap.alloc;
+            let is_scarce = alloc.is_low_on_slabs();
+            let mut may_begin =
+                || last_resort && (alloc.has_slabs_for_deletes() || alloc.add_emergency_extent());
+            if is_scarce && last_resort && !pass.is_last_resort {
+                // The pass needed free slabs, which writers have since taken. Continuing would use
+                // the last ones, leaving none for a cheaper pass.
+                pass.gave_way = true;
+                self.end_walk(pass);
+                return Ok(CompactionProgress::More);
+            }
+            if is_scarce && !may_begin() {
+                pass.gave_way |= !last_resort;
+                return Ok(self.wait_for_space(pass, cursor));
+            }
+            match self.compact_next(&mut cursor, &mut pass.done, &mut left) {
+                Ok(true) => {}
+                Ok(false) => {
+                    self.end_walk(pass);
+                    return Ok(CompactionProgress::More);
+                }
+                // The file system may be full before the limit is reached.
+                Err(StoreError::Full | StoreError::Io { .. }) => {
+                    return Ok(self.wait_for_space(pass, cursor));
+                }
+                Err(error @ StoreError::Corrupt(_)) => {
+                    pass.record_error(&error);
+                    cursor.skip();
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        pass.stage = Phase::Walks(cursor);
+        Ok(CompactionProgress::More)
+    }
+
+    /// Waits for dead blocks to be freed, or ends the walk if there are none.
+    fn wait_for_space(&mut self, pass: &mut Compaction, cursor: Box<Cursor>) -> CompactionProgress {
+        if self.usage().dead_bytes == 0 {
+            self.end_walk(pass);
+            return CompactionProgress::More;
+        }
+        self.draining = true;
+        pass.stage = Phase::Walks(cursor);
+        CompactionProgress::Waits
+    }
+
+    fn end_walk(&mut self, pass: &mut Compaction) {
+        self.draining = true;
+        pass.stage = Phase::Drains(self.heap.epoch);
+    }
+
+    /// Waits until the old copies are freed.
+    fn drain(&mut self, pass: &mut Compaction, epoch: u64, budget: usize) -> CompactionProgress {
+        // Each checkpoint releases more blocks, so merely polling might never see them all freed.
+        self.recycle(budget);
+        // Without dead blocks there is nothing to wait for, and no checkpoint would come.
+        let is_over = self.is_released(epoch) || self.usage().dead_bytes == 0;
+        if is_over || !self.heap.alloc.has_victims() {
+            self.draining = false;
+            pass.stage = match pass.walk.take() {
+                Some((walk, tolerated)) if self.heap.alloc.victim_count() > tolerated => {
+                    Phase::Walks(walk)
+                }
+                _ => {
+                    pass.done.passes += 1;
+                    reopen(self.heap.alloc.extents())
+                }
+            };
+            return CompactionProgress::More;
+        }
+        pass.stage = Phase::Drains(epoch);
+        CompactionProgress::Waits
+    }
+
+    fn reopen_step(&mut self, pass: &mut Compaction, next: u64) {
+        let begin = next.saturating_sub(EXTENTS_PER_STEP);
+        let missed = (begin..next).map(|extent| self.heap.alloc.reopen(extent));
+        pass.done.missed_slabs += missed.sum::<u64>();
+        if begin > 0 && self.heap.alloc.has_victims() {
+            pass.stage = Phase::Opens(begin);
+            return;
+        }
+        self.end_pass(pass);
+    }
+}
+
+/// The usage figures that determine a pass's gain. While they are unchanged, an unproductive pass
+/// is not repeated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UsageFingerprint {
+    /// Used, live, retained and file bytes.
+    bytes: [u64; 4],
+    /// Blocks visible to snapshots and pins cannot move, however little those retain exclusively.
+    stuck: Unmovable,
+    /// Bytes above capacity.
+    excess_bytes: u64,
+}
+
+/// The state after a pass that gained nothing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FutilePass {
+    standing: UsageFingerprint,
+    epoch: u64,
+    /// The pass ended early to leave space for writers.
+    gave_way: bool,
+}
+
+fn are_alike(was: UsageFingerprint, is: UsageFingerprint) -> bool {
+    let alike = |(was, is): (u64, u64)| is.abs_diff(was) <= was / 32 + SLAB;
+    let is_same = was.stuck == is.stuck && was.excess_bytes == is.excess_bytes;
+    is_same && was.bytes.into_iter().zip(is.bytes).all(alike)
+}
+
+impl Compaction {
+    fn record_error(&mut self, error: &StoreError) {
+        self.done.record_error(error);
+    }
+}
+
+impl CompactionStats {
+    fn record_error(&mut self, error: &StoreError) {
+        if let StoreError::Corrupt(corrupt) = error {
+            self.damaged += 1;
+            self.first_damaged_at.get_or_insert(corrupt.offset);
+        }
+    }
+
+    fn record_move(&mut self, len: usize) {
+        self.blocks += 1;
+        self.bytes += Alloc::block_bytes(len) as u64;
+    }
+}
+
+/// Whether any of the blocks has to move.
+fn any_must_move(heap: &Heap, blocks: &[Offset]) -> bool {
+    blocks.iter().any(|&block| block != 0 && heap.must_move(block))
+}

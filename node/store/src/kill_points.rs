@@ -1,0 +1,37 @@
+//! Test hooks between two memory stores, to capture the state that a kill at that point would
+//! leave.
+//!
+//! Only in builds with debug assertions.
+
+use std::cell::RefCell;
+
+type Hook = Box<dyn FnOnce()>;
+
+thread_local! {
+    static NEXT: RefCell<Option<(u64, Hook)>> = const { RefCell::new(None) };
+}
+
+/// Calls `look` just before the store that follows `stores` more stores on this thread.
+pub fn set_hook(stores: u64, look: impl FnOnce() + 'static) {
+    NEXT.set(Some((stores, Box::new(look))));
+}
+
+/// Cancels the hook. Returns whether it was still pending.
+pub fn cancel_hook() -> bool {
+    NEXT.take().is_some()
+}
+
+/// Called before each store.
+pub(crate) fn before_store() {
+    let look = NEXT.with_borrow_mut(|next| match next {
+        Some((0, _)) => next.take().map(|(_, look)| look),
+        Some((stores, _)) => {
+            *stores -= 1;
+            None
+        }
+        None => None,
+    });
+    if let Some(look) = look {
+        look();
+    }
+}

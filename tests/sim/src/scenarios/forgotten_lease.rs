@@ -1,0 +1,26 @@
+//! One member is cut off from the leader and campaigns, in vain while the other still follows. That
+//! follower then crashes and restarts while the leader's lease is valid.
+
+use std::time::Duration;
+
+use super::ScenarioRunner;
+
+pub(super) async fn run(stage: &ScenarioRunner) -> Option<()> {
+    let (leader, others) = stage.roles()?;
+    let [campaigns, follows, ..] = &others[..] else { return None };
+    // Stop writes: a member with a longer log would refuse its vote.
+    stage.world.set_quiet(true);
+    stage.pause_us(50_000, 50_000).await?;
+    stage.cut(campaigns, &leader.machine);
+    // It has asked for votes by then, and asks again every 250 to 450 ms.
+    stage.pause_us(700_000, 1_100_000).await?;
+    stage.fail(follows);
+    stage.cut(follows, &leader.machine);
+    stage.pause_us(100, 5_000).await?;
+    stage.start(follows);
+    stage.world.set_quiet(false);
+    let leads = || stage.world.leads(campaigns);
+    stage.wait_for(Duration::from_secs(2), || leads().then_some(())).await?;
+    stage.done("scenes of forgotten leases");
+    stage.pause_us(10_000, 300_000).await
+}

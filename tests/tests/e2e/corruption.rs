@@ -1,0 +1,288 @@
+//! A pool with a corrupt block: accessing its data is an error, and everything else is served.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_tests::cluster::await_sharded;
+use cairn_tests::node::{Node, NodeOptions, is_healthy};
+use cairn_tests::node_log::Fault;
+use cairn_tests::resp::Conn;
+use cairn_tests::scratch::{Medium, Scratch};
+use cairn_tests::{http, pools, process};
+
+const KEYS: usize = 20_000;
+
+/// Flips a bit of `text` in the first shard's pool.
+fn corrupt(dir: &Path, text: &str) {
+    assert!(corrupt_pool(&pools::path_of(dir, 0), text), "the value is in the pool");
+}
+
+/// The same in any pool; false where the text is not there.
+fn corrupt_pool(path: &Path, text: &str) -> bool {
+    let mut bytes = fs::read(path).expect("a pool");
+    let at = bytes.windows(text.len()).position(|window| window == text.as_bytes());
+    let Some(at) = at else { return false };
+    bytes[at + 3] ^= 4;
+    fs::write(path, bytes).expect("the pool is writable");
+    true
+}
+
+fn load(node: &Node) {
+    let mut conn = node.connect();
+    for i in 0..KEYS {
+        conn.queue(&["SET", &format!("key:{i}"), &format!("value-of-{i}-{}", "x".repeat(50))]);
+    }
+    for i in 0..2000 {
+        conn.queue(&["HSET", "hash", &format!("field:{i}"), &format!("content-of-{i}-")]);
+    }
+    conn.settle(KEYS as u64 + 2000);
+}
+
+fn text(conn: &mut Conn, request: &[&str]) -> String {
+    conn.call(request).expect("a reply").text()
+}
+
+// Promise: failures.md#while-a-node-runs
+#[test]
+#[ignore = "slow"]
+fn a_corrupt_value_is_an_error_and_the_rest_is_served() {
+    // Until a scrub finds the pool intact, every read is verified. The scrubber also reports the
+    // corruption.
+    for rate in ["0", "1000"] {
+        let scratch = Scratch::new(Medium::Memory);
+        let options =
+            NodeOptions::new(scratch.path()).set("scrub-rate", rate).expecting(Fault::Corruption);
+        let node = options.start();
+        load(&node);
+        let (options, _) = node.stop();
+        corrupt(scratch.path(), "value-of-777-");
+        let node = options.start();
+        let mut conn = node.connect();
+        for write in [&["GET", "key:777"][..], &["SET", "key:777", "new"], &["DEL", "key:777"]] {
+            let reply = text(&mut conn, write);
+            assert!(reply.starts_with("CORRUPT"), "{write:?}: {reply}");
+            assert!(reply.contains("at byte") && reply.contains("cairn check --deep"), "{reply}");
+        }
+        assert_eq!(text(&mut conn, &["MULTI"]), "OK");
+        assert_eq!(text(&mut conn, &["SET", "key:776", "new"]), "QUEUED");
+        assert!(text(&mut conn, &["SET", "key:777", "new"]).starts_with("CORRUPT"));
+        assert!(text(&mut conn, &["EXEC"]).starts_with("EXECABORT"));
+        for i in (0..KEYS).filter(|i| *i != 777) {
+            conn.queue(&["GET", &format!("key:{i}")]);
+        }
+        conn.flush().expect("the node takes a pipeline");
+        for i in (0..KEYS).filter(|i| *i != 777) {
+            let reply = conn.receive().expect("a reply").text();
+            assert!(reply.starts_with(&format!("value-of-{i}-")), "{i}: {reply}");
+        }
+        assert_eq!(text(&mut conn, &["SET", "key:778", "new"]), "OK");
+        assert_eq!(text(&mut conn, &["GET", "key:778"]), "new");
+        if rate != "0" {
+            let found = || node.info("scrub_damaged_blocks") == "1";
+            assert!(process::eventually(Duration::from_secs(10), found), "{}", node.log());
+            assert_eq!(node.info("scrub_checks_reads"), "1");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_write_that_cannot_be_applied_ends_the_writes_and_not_the_reads() {
+    let scratch = Scratch::new(Medium::Memory);
+    let node = NodeOptions::new(scratch.path()).expecting(Fault::Corruption).start();
+    load(&node);
+    let (options, _) = node.stop();
+    corrupt(scratch.path(), "content-of-777-");
+    let check = |node: &Node| {
+        let mut conn = node.connect();
+        assert!(text(&mut conn, &["SET", "other", "x"]).starts_with("MISCONF"));
+        assert!(node.info("stopped").contains("checksum"), "{}", node.info("stopped"));
+        assert!(text(&mut conn, &["GET", "key:5"]).starts_with("value-of-5-"));
+        assert!(text(&mut conn, &["HGET", "hash", "field:777"]).starts_with("CORRUPT"));
+        assert_eq!(text(&mut conn, &["HGET", "hash", "field:778"]), "content-of-778-");
+    };
+    let node = options.start();
+    let mut conn = node.connect();
+    // The path to the key is intact, so this is logged; the field's block is corrupt.
+    let reply = text(&mut conn, &["HSET", "hash", "field:777", "new"]);
+    assert!(reply.starts_with("MISCONF") && reply.contains("checksum"), "{reply}");
+    check(&node);
+    // The entry is still in the log, so a restart halts in the same way.
+    let node = node.kill9().start();
+    check(&node);
+}
+
+#[test]
+#[ignore = "slow"]
+fn node_statistics_cover_all_shards() {
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    let scratch = Scratch::new(Medium::Memory);
+    let options = NodeOptions::new(scratch.path()).set("shards", "2").set("scrub-rate", "10000");
+    let node = options.set("http-port", "0").expecting(Fault::Corruption).start();
+    await_sharded(node.address(), 2, TIMEOUT);
+    let mut conn = node.connect();
+    // The key is in the first half of the slots, so an intact pool is scrubbed after its own.
+    (0..2000).for_each(|i| conn.queue(&["HSET", "b", &format!("f{i}"), &format!("content-{i}-")]));
+    conn.settle(2000);
+    assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "kept"]), "OK");
+    assert_eq!(node.info("snapshots"), "1");
+    assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "kept"]), "OK");
+    let (options, _) = node.stop();
+    assert!(corrupt_pool(&pools::path_of(scratch.path(), 1), "content-777-"));
+
+    let node = options.start();
+    let passes = || node.number("scrub_passes");
+    assert!(process::eventually(TIMEOUT, || passes() >= 3));
+    assert_eq!(node.info("scrub_damaged_blocks"), "1");
+    let reply = text(&mut node.connect(), &["HSET", "b", "f777", "new"]);
+    assert!(reply.starts_with("MISCONF"), "{reply}");
+    let check = |node: &Node| {
+        let metrics = http::get(node.console(), "/metrics", &[]).expect("answered").body;
+        for line in ["cairn_halted 1", "cairn_ready 0", "cairn_shard_halted{shard=\"1\"} 1"] {
+            assert!(metrics.lines().any(|told| told == line), "{line}: {metrics}");
+        }
+        assert!(node.info("stopped").starts_with("shard 1: "));
+        assert!(!is_healthy(node.address(), &["--ready"]));
+    };
+    check(&node);
+    check(&node.kill9().start());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pool_is_trusted_after_a_clean_scrub() {
+    let scratch = Scratch::new(Medium::File);
+    let node = NodeOptions::new(scratch.path()).set("scrub-rate", "1000").start();
+    load(&node);
+    let node = node.kill9().start();
+    let trusted = || node.info("scrub_checks_reads") == "0" && node.info("scrub_passes") == "1";
+    assert!(process::eventually(Duration::from_secs(20), trusted), "{}", node.log());
+    assert_eq!(node.info("scrub_damaged_blocks"), "0");
+    // The next pass may have begun by now.
+    let percent = node.number("scrub_progress_percent");
+    assert!((1..=100).contains(&percent), "{percent}");
+}
+
+fn is_over(node: &Node) -> bool {
+    node.info("lazyfree_pending_objects") == "0"
+}
+
+/// A long string whose parts can be told apart.
+fn long_text() -> String {
+    (0..2000).map(|part| format!("part-{part}-{}", "y".repeat(40))).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn deleting_corrupt_data_only_leaks_space() {
+    for clear in [&["FLUSHALL"][..], &["DEL", "long", "hash", "list"], &["UNLINK", "long", "hash"]]
+    {
+        let scratch = Scratch::new(Medium::Memory);
+        let options =
+            NodeOptions::new(scratch.path()).set("scrub-rate", "0").expecting(Fault::Corruption);
+        let node = options.start();
+        load(&node);
+        let mut conn = node.connect();
+        assert_eq!(text(&mut conn, &["SET", "long", &long_text()]), "OK");
+        for i in 0..500 {
+            conn.queue(&["RPUSH", "list", &format!("element-{i}-{}", "z".repeat(2000))]);
+        }
+        conn.settle(500);
+        let (options, _) = node.stop();
+        for lost in ["value-of-777-", "content-of-777-", "part-777-", "element-77-"] {
+            corrupt(scratch.path(), lost);
+        }
+        let node = options.start();
+        let mut conn = node.connect();
+        let reply = text(&mut conn, clear);
+        assert!(reply == "OK" || reply.parse::<u64>().is_ok(), "{clear:?}: {reply}");
+        let has_leaked = || node.info("pool_leaked_pieces") != "0" && is_over(&node);
+        let over = process::eventually(Duration::from_secs(20), has_leaked);
+        assert!(over, "{clear:?}: {}", node.log());
+        assert!(node.eventually_logs("cannot be freed"), "{}", node.log());
+        let live = node.number("pool_live_bytes");
+        assert!(clear.len() > 1 || live < 400_000, "{live} bytes stay");
+        assert_eq!(text(&mut conn, &["SET", "key:778", "new"]), "OK");
+        assert_eq!(node.info("stopped"), "");
+        // The blocks leak only once, and a restart works normally.
+        let node = node.kill9().start();
+        let mut conn = node.connect();
+        assert_eq!(text(&mut conn, &["GET", "key:778"]), "new");
+        assert_eq!(text(&mut conn, &["SET", "key:779", "new"]), "OK");
+        assert!(process::eventually(Duration::from_secs(20), || is_over(&node)), "{}", node.log());
+        node.stop();
+        let check = std::process::Command::new(cairn_tests::node::binary())
+            .args(["check", "--dir"])
+            .arg(scratch.path())
+            .output()
+            .expect("the cairn binary can be run");
+        let said = String::from_utf8_lossy(&check.stdout).into_owned();
+        assert!(said.contains("in use but unreachable: the data is correct"), "{said}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_expired_key_that_cannot_be_read_stops_neither_writes_nor_expiry() {
+    // The earliest, one in the middle, and the last.
+    for lost in [0, 500, 999] {
+        let scratch = Scratch::new(Medium::Memory);
+        let options =
+            NodeOptions::new(scratch.path()).set("scrub-rate", "0").expecting(Fault::Corruption);
+        let node = options.start();
+        let mut conn = node.connect();
+        assert_eq!(text(&mut conn, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]), "OK");
+        for i in 0..1000 {
+            let (key, value) = (format!("key:{i}"), format!("value-of-{i}-"));
+            conn.queue(&["SET", &key, &value, "PX", &(1000 + i).to_string()]);
+        }
+        conn.queue(&["SET", "stays", "x"]);
+        conn.settle(1001);
+        let (options, _) = node.stop();
+        corrupt(scratch.path(), &format!("value-of-{lost}-"));
+        let node = options.start();
+        let mut conn = node.connect();
+        let is_reclaimed = |keys: &str| node.info("expired_keys") == keys;
+        let reclaimed = process::eventually(Duration::from_secs(20), || is_reclaimed("999"));
+        assert!(reclaimed, "{}: {}\n{}", node.info("db0"), node.info("stopped"), node.log());
+        assert_eq!(text(&mut conn, &["SET", "another", "one"]), "OK");
+        assert_eq!(text(&mut conn, &["SET", "brief", "one", "PX", "1"]), "OK");
+        let reclaimed = process::eventually(Duration::from_secs(20), || is_reclaimed("1000"));
+        assert!(reclaimed, "{}", node.info("expired_keys"));
+        assert!(node.eventually_logs("unreadable expired key"), "{}", node.log());
+        // A replay does the same.
+        let node = node.kill9().start();
+        assert_eq!(text(&mut node.connect(), &["SET", "another", "two"]), "OK");
+        node.stop();
+    }
+}
+
+// Promise: failures.md#while-a-node-runs
+#[test]
+fn snapshots_that_cannot_be_read_leave_the_data_readable() {
+    let scratch = Scratch::new(Medium::Memory);
+    let options = NodeOptions::new(scratch.path()).expecting(Fault::Corruption);
+    let node = options.start();
+    load(&node);
+    let mut conn = node.connect();
+    assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "name-of-the-snapshot"]), "OK");
+    let (options, _) = node.stop();
+    let node = options.start();
+    assert_eq!(text(&mut node.connect(), &["SET", "key:5", "new"]), "OK");
+    let options = node.kill9();
+    corrupt(scratch.path(), "name-of-the-snapshot");
+    for _ in 0..2 {
+        let node = options.start();
+        let mut conn = node.connect();
+        assert!(text(&mut conn, &["GET", "key:777"]).starts_with("value-of-777-"));
+        assert_eq!(text(&mut conn, &["GET", "key:5"]), "new", "the log is read too");
+        let refusal = text(&mut conn, &["SET", "key:6", "new"]);
+        assert!(refusal.starts_with("MISCONF") && refusal.contains("snapshots"), "{refusal}");
+        assert!(refusal.contains("restore"), "{refusal}");
+        assert!(node.info("stopped").contains("snapshots"), "{}", node.info("stopped"));
+        let list = text(&mut conn, &["CAIRN.SNAPSHOT", "LIST"]);
+        assert!(list.contains("checksum"), "{list}");
+        node.kill9();
+    }
+}
