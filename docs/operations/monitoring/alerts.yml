@@ -1,4 +1,4 @@
-# Alerts worth having. `promtool check rules alerts.yml` checks them; docs/monitoring.md explains the metrics.
+# Recommended alerts. Validate with `promtool check rules alerts.yml`. See docs/reference/metrics.md.
 groups:
   - name: cairn
     rules:
@@ -7,110 +7,110 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Start it again with the data that it had: it catches up by itself. Three nodes go on without one, five without two."
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Restart it on its data directory and it will catch up. Three nodes tolerate one failure, and five tolerate two."
       - alert: CairnNoLeader
         expr: cairn_raft_leader_known == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} hears no leader: its clients are refused"
-          description: "More than half of the members must run and reach each other. CAIRN.RAFT STATUS tells who was heard when."
+          summary: "{{ $labels.instance }} has no leader and is rejecting commands"
+          description: "A majority of members must be up and connected. CAIRN.RAFT STATUS shows the last contact with each."
       - alert: CairnHalted
         expr: cairn_halted == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} takes no writes: its medium or its data failed"
-          description: "Its log names what failed. In a cluster, give the node another disk and start it with an empty --dir."
+          summary: "{{ $labels.instance }} rejects writes because of storage failure or corruption"
+          description: "See its log for the cause. In a cluster, replace the disk and start the node with an empty --dir."
       - alert: CairnWritesWait
         expr: cairn_write_wait_seconds > 12
         labels: { severity: critical }
         annotations:
-          summary: "Writes of {{ $labels.instance }} have waited for {{ $value | humanizeDuration }}"
-          description: "See whether its disk and the leader's answer, and whether a long command runs."
+          summary: "Writes on {{ $labels.instance }} have been pending for {{ $value | humanizeDuration }}"
+          description: "Check its disk and the leader's, and look for a slow command."
       - alert: CairnNotReady
         expr: cairn_ready == 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "cairn health --ready says why. Do not stop another node meanwhile."
+          description: "Run cairn health --ready for the reason. Do not stop other nodes meanwhile."
       - alert: CairnShardsDown
         expr: cairn_shards_down > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} knows of {{ $value }} shards that nobody leads: their keys are refused"
-          description: "Start the nodes that have their replicas. cairn cluster status names them."
+          summary: "{{ $labels.instance }} reports {{ $value }} unavailable shards"
+          description: "Start the nodes that hold their replicas, listed by cairn cluster status."
       - alert: CairnShardsShortOfReplicas
         expr: cairn_shards_short_of_replicas > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} knows of {{ $value }} shards with too few replicas"
-          description: "Start or replace the nodes that are down, or add one with room. Do not stop another meanwhile."
+          summary: "{{ $labels.instance }} reports {{ $value }} under-replicated shards"
+          description: "Restart or replace failed nodes, or add capacity. Do not stop other nodes meanwhile."
       - alert: CairnShardLags
         expr: cairn_shard_lag_entries > 100000
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A replica of shard {{ $labels.shard }} lacks {{ $value }} entries"
-          description: "It is slower than the others, or being filled. Until it has caught up, do not stop another node."
+          summary: "A replica of shard {{ $labels.shard }} is {{ $value }} entries behind"
+          description: "It is slow or still syncing. Do not stop other nodes until it catches up."
       - alert: CairnDamagedBlocks
         expr: cairn_damaged_blocks > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} blocks of the pool of {{ $labels.instance }} are damaged"
-          description: "Replace the disk and start the node with an empty --dir. A lone node: stop it and run cairn check --deep."
+          summary: "{{ $labels.instance }} has {{ $value }} corrupt blocks"
+          description: "In a cluster, replace the disk and start the node with an empty --dir. Stop a standalone node and run cairn check --deep."
       - alert: CairnMemoryFull
         expr: cairn_memory_live_bytes / cairn_memory_limit_bytes > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The memory of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          description: "Delete keys, drop snapshots, raise maxmemory, or let keys be evicted. (With an eviction policy this is as it should be: silence it.)"
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its memory limit"
+          description: "Delete keys, drop snapshots, raise maxmemory or enable eviction. Silence this alert for caches."
       - alert: CairnMemberSilent
         expr: cairn_raft_member_silence_seconds > 10
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The member at {{ $labels.address }} has not answered its leader for {{ $value | humanizeDuration }}"
-          description: "Start it, or mend the network between the two."
+          summary: "Member {{ $labels.address }} has not responded to the leader for {{ $value | humanizeDuration }}"
+          description: "Restart it or repair the network."
       - alert: CairnMemberLags
         expr: cairn_raft_member_lag_entries > 100000
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The member at {{ $labels.address }} lacks {{ $value }} entries"
-          description: "It is slower than the others, or being filled. Until it has caught up, do not stop another."
+          summary: "Member {{ $labels.address }} is {{ $value }} entries behind"
+          description: "It is slow or still syncing. Do not stop other nodes until it catches up."
       - alert: CairnSlowWrites
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(cairn_wait_duration_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One in a hundred writes of {{ $labels.instance }} takes longer than {{ $value | humanizeDuration }}"
-          description: "Compare cairn_pool_commit_last_duration_seconds (the disk) and cairn_peer_round_trip_seconds (the network)."
+          summary: "p99 write latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "Check cairn_pool_commit_last_duration_seconds (disk) and cairn_peer_round_trip_seconds (network)."
       - alert: CairnElections
         expr: changes(cairn_raft_term[15m]) > 3
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} saw {{ $value }} elections in 15 minutes"
-          description: "Nodes lose sight of each other: look at the network, at pauses of the machines, and at --peer-rtt-ms."
+          description: "Check the network, machine pauses and --peer-rtt-ms."
       - alert: CairnClientsRefused
         expr: increase(cairn_rejected_connections_total[5m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses clients"
-          description: "maxclients are connected, or protected mode keeps them out. CLIENT LIST tells who does not close."
+          summary: "{{ $labels.instance }} is rejecting connections"
+          description: "It has reached maxclients, or protected mode is blocking clients. Look for leaked connections with CLIENT LIST."
       - alert: CairnCertificateEnds
         expr: cairn_peer_certificate_expiry_seconds < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "Other nodes will believe the certificate of {{ $labels.instance }} for {{ $value | humanizeDuration }} more"
-          description: "Put a new one in the place of the file of --peer-cert."
+          summary: "The peer certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the file in --peer-cert."
       - alert: CairnClientCertificateEnds
         expr: cairn_tls_certificate_expiry_seconds < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "Clients under TLS will believe the certificate of {{ $labels.instance }} for {{ $value | humanizeDuration }} more"
-          description: "Put a new one in the place of the file of --tls-cert-file."
+          summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the file in --tls-cert-file."

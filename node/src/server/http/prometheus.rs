@@ -1,7 +1,7 @@
-//! `/metrics`: everything that this node counts, for Prometheus.
+//! `/metrics`: this node's metrics in the Prometheus text format.
 //!
-//! A family is one row of [`FAMILIES`], or a counter of [`ops::metrics`](crate::ops::metrics), which names
-//! and explains itself; the table in `docs/monitoring.md` is made of the same rows.
+//! Each metric is a row of [`FAMILIES`] or a counter in [`ops::metrics`](crate::ops::metrics).
+//! The table in `docs/reference/metrics.md` is generated from both.
 
 use std::fmt;
 
@@ -17,24 +17,24 @@ use crate::server::stats::info::{LocalShardInfo, Snapshot};
 use crate::shard::replica::{GroupMember, Role};
 use crate::transport::{Class, LinkState, LinkStatus, RefusedCounts};
 
-/// What the answer says that it is.
+/// The content type of the response.
 pub use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 
-/// The buckets of holds and waits that are told, by their power of two of nanoseconds: from a microsecond
-/// to 17 seconds by four.
-const TOLD_BUCKETS: std::ops::RangeInclusive<usize> = 10..=34;
+/// Exported buckets of the lock and wait histograms, as powers of two in nanoseconds. Every second
+/// one is used, from a microsecond to 17 seconds.
+const EXPORTED_BUCKETS: std::ops::RangeInclusive<usize> = 10..=34;
 
-/// The text for what `seen` holds, whose totals are those since the start.
+/// Renders the metrics. The snapshot's totals must be cumulative since startup.
 pub fn render(seen: Snapshot) -> String {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Scrape(seen)));
     let mut text = String::with_capacity(32 << 10);
-    // A String takes everything.
+    // Writing to a String cannot fail.
     let _ = prometheus_text::encode(&mut text, &registry);
     text
 }
 
-/// A value with what tells it from others of its family.
+/// One value of a metric, with its labels.
 struct Sample {
     labels: Vec<(&'static str, String)>,
     value: Value,
@@ -45,12 +45,12 @@ enum Value {
     Durations { seconds: f64, count: u64, buckets: Vec<(f64, u64)> },
 }
 
-/// A metric's name without the suffix that its kind gives it, and where its samples are read.
+/// A metric definition. The name excludes type suffixes such as `_total`.
 struct Family {
     name: &'static str,
     kind: MetricType,
     help: &'static str,
-    /// Read by the test that writes the documentation.
+    /// Used only to generate the documentation.
     #[cfg_attr(not(test), allow(dead_code))]
     labels: &'static str,
     read: fn(&Snapshot) -> Vec<Sample>,
@@ -97,7 +97,7 @@ fn labelled<const N: usize>(
     Sample { labels: labels.into(), value: Value::Number(value.into().0) }
 }
 
-/// Whatever can be told as a number.
+/// A sample value converted from an integer, float or boolean.
 struct Number(f64);
 
 impl From<u64> for Number {
@@ -130,9 +130,9 @@ fn microseconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
 
-/// In the order of the answer; the counters of `ops::metrics` come behind them.
+/// Metrics in output order. The counters in `ops::metrics` follow them.
 static FAMILIES: &[Family] = &[
-    gauge("cairn_build_info", "The running build and what its data lie on; always 1.", |s| {
+    gauge("cairn_build_info", "Build version and storage types; always 1.", |s| {
         let labels = [
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("medium", s.medium.to_owned()),
@@ -141,74 +141,64 @@ static FAMILIES: &[Family] = &[
         vec![labelled(labels, 1.0)]
     })
     .by("version, medium, log_medium"),
-    gauge("process_start_time_seconds", "When the process started, in Unix time.", |s| {
+    gauge("process_start_time_seconds", "Process start time, in Unix seconds.", |s| {
         one(microseconds(s.server_time_usec).floor() - s.uptime_seconds as f64)
     }),
-    counter(
-        "process_cpu_seconds",
-        "CPU time of the process, in user mode and in the kernel.",
-        |s| one(s.cpu.0 + s.cpu.1),
-    ),
-    gauge(
-        "process_resident_memory_bytes",
-        "Resident memory, the pool's mapped pages included.",
-        |s| one(s.used_memory_rss),
-    ),
-    gauge("cairn_anonymous_memory_bytes", "Resident memory beside the pool's file.", |s| {
+    counter("process_cpu_seconds", "User and system CPU time of the process.", |s| {
+        one(s.cpu.0 + s.cpu.1)
+    }),
+    gauge("process_resident_memory_bytes", "Resident memory, including mapped pool pages.", |s| {
+        one(s.used_memory_rss)
+    }),
+    gauge("cairn_anonymous_memory_bytes", "Resident memory outside the pool file.", |s| {
         one(s.anonymous_bytes)
     }),
     gauge(
         "cairn_halted",
-        "1 when this node's medium or data failed, in any shard: it takes no writes there.",
+        "1 if a local replica rejects writes because of storage failure or corruption.",
         |s| one(!s.stopped.is_empty()),
     ),
-    gauge("cairn_ready", "1 when the node knows of no reason not to be ready.", |s| {
-        one(s.unready.is_none())
-    }),
-    gauge("cairn_write_wait_seconds", "The longest wait of a write that is not over yet.", |s| {
+    gauge("cairn_ready", "1 if the node is ready for traffic.", |s| one(s.unready.is_none())),
+    gauge("cairn_write_wait_seconds", "Age of the oldest pending write.", |s| {
         one(milliseconds(s.write_wait_ms))
     }),
-    gauge(
-        "cairn_start_duration_seconds",
-        "From the start of the process until it was ready.",
-        |s| one(microseconds(s.ready_us)),
-    ),
-    gauge("cairn_start_replayed_entries", "Log entries that the start replayed.", |s| {
+    gauge("cairn_start_duration_seconds", "Time from process start to readiness.", |s| {
+        one(microseconds(s.ready_us))
+    }),
+    gauge("cairn_start_replayed_entries", "Log entries replayed at startup.", |s| {
         one(s.recovered_entries)
     }),
     // Clients and commands.
-    gauge("cairn_connected_clients", "Clients connected.", |s| one(s.connected_clients)),
-    gauge("cairn_connected_clients_limit", "Clients that may be connected at once.", |s| {
+    gauge("cairn_connected_clients", "Connected clients.", |s| one(s.connected_clients)),
+    gauge("cairn_connected_clients_limit", "Maximum number of connected clients.", |s| {
         one(s.maxclients)
     }),
-    gauge("cairn_watching_clients", "Clients of this node that watch keys.", |s| {
+    gauge("cairn_watching_clients", "Clients of this node with watched keys.", |s| {
         one(s.watching_clients)
     }),
-    gauge("cairn_watched_keys", "Keys watched.", |s| one(s.watched_keys)),
+    gauge("cairn_watched_keys", "Watched keys.", |s| one(s.watched_keys)),
     histogram(
         "cairn_command_duration_seconds",
-        "Time that commands took to execute, the log not included. Commands that ran together share \
-         their time evenly.",
+        "Command execution time, excluding the log. Batched commands share their time evenly.",
         |s| by_command(&s.totals, durations_of),
     )
     .by("command"),
-    counter("cairn_rejected_commands", "Commands refused before they ran.", |s| {
+    counter("cairn_rejected_commands", "Commands rejected before execution.", |s| {
         by_command(&s.totals, |totals| Value::Number(totals.rejected as f64))
     })
     .by("command"),
-    counter("cairn_failed_commands", "Commands that ran and answered an error.", |s| {
+    counter("cairn_failed_commands", "Commands that ran and returned an error.", |s| {
         by_command(&s.totals, |totals| Value::Number(totals.failed as f64))
     })
     .by("command"),
-    counter("cairn_errors", "Error replies by their first word, since CONFIG RESETSTAT.", |s| {
+    counter("cairn_errors", "Error replies by code, since CONFIG RESETSTAT.", |s| {
         let errors = s.totals.errors.iter();
         errors.map(|(code, count)| labelled([("code", code.clone())], *count)).collect()
     })
     .by("code"),
     histogram(
         "cairn_wait_duration_seconds",
-        "Time that batches of writes waited for the log, the other nodes and their execution; on a \
-         follower those of reads too, which the leader answers.",
+        "Latency of write batches and forwarded reads, including logging and replication.",
         |s| {
             let value = durations(&s.totals.waits, s.totals.wait_nanos);
             vec![Sample { labels: Vec::new(), value }]
@@ -216,7 +206,7 @@ static FAMILIES: &[Family] = &[
     ),
     histogram(
         "cairn_lock_hold_duration_seconds",
-        "Time that the shard's lock was held at once.",
+        "Time the shard lock was held per acquisition.",
         |s| {
             let Totals { read_holds, write_holds, hold_nanos, .. } = &s.totals;
             let holds =
@@ -235,99 +225,99 @@ static FAMILIES: &[Family] = &[
         keys.map(|(db, keys)| labelled([("db", db.to_string())], keys.keys)).collect()
     })
     .by("db"),
-    gauge("cairn_databases", "Databases from 16 on, and branches, on this node.", |s| {
+    gauge("cairn_databases", "Local databases above 15, including branches.", |s| {
         one(s.databases.databases)
     }),
-    gauge("cairn_databases_keys", "Keys of those databases.", |s| one(s.databases.keys)),
-    gauge("cairn_databases_bytes", "What their keys count as.", |s| one(s.databases.bytes)),
-    gauge("cairn_databases_snapshots", "Snapshots of single databases on this node.", |s| {
+    gauge("cairn_databases_keys", "Keys in databases above 15.", |s| one(s.databases.keys)),
+    gauge("cairn_databases_bytes", "Data size of databases above 15.", |s| one(s.databases.bytes)),
+    gauge("cairn_databases_snapshots", "Database snapshots on this node.", |s| {
         one(s.databases.snapshots)
     }),
-    gauge("cairn_expiring_keys", "Keys with a deadline by database.", |s| {
+    gauge("cairn_expiring_keys", "Keys with a TTL, by database.", |s| {
         let keys = s.keyspace.iter().enumerate().filter(|(_, keys)| keys.keys > 0);
         keys.map(|(db, keys)| labelled([("db", db.to_string())], keys.expires)).collect()
     })
     .by("db"),
-    gauge("cairn_memory_limit_bytes", "The limit that the cluster agreed on (maxmemory).", |s| {
-        one(s.maxmemory)
-    }),
-    gauge("cairn_memory_live_bytes", "Memory of the data and their indexes.", |s| {
-        one(s.used_memory)
-    }),
-    gauge("cairn_memory_mapped_bytes", "Memory of the copies that clients map.", |s| {
+    gauge("cairn_memory_limit_bytes", "Memory limit in effect (maxmemory).", |s| one(s.maxmemory)),
+    gauge("cairn_memory_live_bytes", "Memory used by data and indexes.", |s| one(s.used_memory)),
+    gauge("cairn_memory_mapped_bytes", "Memory used by copies that clients have mapped.", |s| {
         one(s.mapped_bytes)
     }),
-    gauge("cairn_artifacts", "Files of artifacts on this node, hot or cold.", |s| {
+    gauge("cairn_artifacts", "Artifact files on this node, by tier.", |s| {
         let tiers = [("hot", s.artifacts.hot), ("cold", s.artifacts.cold)];
         tiers.map(|(name, tier)| labelled([("tier", name.to_owned())], tier.files)).into()
     })
     .by("tier"),
-    gauge("cairn_artifacts_bytes", "Their size, beside the pool; `draft` is what is being written or fetched.", |s| {
-        let tiers = [("hot", s.artifacts.hot.bytes), ("cold", s.artifacts.cold.bytes), ("draft", s.artifacts.draft_bytes)];
-        tiers.map(|(name, bytes)| labelled([("tier", name.to_owned())], bytes)).into()
-    })
+    gauge(
+        "cairn_artifacts_bytes",
+        "Size of artifact files; the `draft` tier is uploads and fetches in progress.",
+        |s| {
+            let tiers = [
+                ("hot", s.artifacts.hot.bytes),
+                ("cold", s.artifacts.cold.bytes),
+                ("draft", s.artifacts.draft_bytes),
+            ];
+            tiers.map(|(name, bytes)| labelled([("tier", name.to_owned())], bytes)).into()
+        },
+    )
     .by("tier"),
-    gauge("cairn_artifacts_damaged", "Artifacts whose file here was found damaged, and has not been replaced.", |s| {
-        one(s.artifacts.damaged)
-    }),
-    gauge("cairn_artifacts_missing", "Artifacts that keys here name and that this node has yet to fetch.", |s| {
-        one(s.artifacts_missing)
-    }),
-    gauge("cairn_memory_snapshots_bytes", "Memory of what only snapshots still hold.", |s| {
+    gauge(
+        "cairn_artifacts_damaged",
+        "Corrupt local artifact files that have not been replaced.",
+        |s| one(s.artifacts.damaged),
+    ),
+    gauge(
+        "cairn_artifacts_missing",
+        "Referenced artifacts that this node has not fetched yet.",
+        |s| one(s.artifacts_missing),
+    ),
+    gauge("cairn_memory_snapshots_bytes", "Memory retained only by snapshots.", |s| {
         one(s.snapshots_kept_bytes)
     }),
-    gauge(
-        "cairn_memory_dead_bytes",
-        "Memory that is free once the next commits are through.",
-        |s| one(s.dead_bytes),
-    ),
+    gauge("cairn_memory_dead_bytes", "Memory that upcoming checkpoints will free.", |s| {
+        one(s.dead_bytes)
+    }),
     gauge(
         "cairn_memory_used_bytes",
-        "Memory of slabs that hold anything: all of the above but the mapped copies.",
+        "Size of all non-empty slabs, including live, snapshot and dead blocks.",
         |s| one(s.pool_used_bytes),
     ),
-    gauge("cairn_pool_file_bytes", "Size of the pool on its medium.", |s| one(s.pool_bytes)),
-    gauge(
-        "cairn_log_file_bytes",
-        "Size of the log on its medium, the files that lie ready for it included.",
-        |s| one(s.log.file_bytes),
-    ),
-    gauge(
-        "cairn_log_held_bytes",
-        "What of it a restart may need, or a node that was away.",
-        |s| one(s.log.held_bytes),
-    ),
-    gauge("cairn_snapshots", "Snapshots there are.", |s| one(s.snapshots)),
-    // What is done in the background.
-    counter("cairn_pool_commits", "Commits of the pools.", |s| one(s.commits)),
-    gauge("cairn_pool_commit_last_duration_seconds", "Duration of the last commit.", |s| {
+    gauge("cairn_pool_file_bytes", "Size of the pool files.", |s| one(s.pool_bytes)),
+    gauge("cairn_log_file_bytes", "Size of the log files, including preallocated segments.", |s| {
+        one(s.log.file_bytes)
+    }),
+    gauge("cairn_log_held_bytes", "Log bytes retained for recovery or for lagging members.", |s| {
+        one(s.log.held_bytes)
+    }),
+    gauge("cairn_snapshots", "Snapshots of all data.", |s| one(s.snapshots)),
+    // Background work.
+    counter("cairn_pool_commits", "Pool checkpoints.", |s| one(s.commits)),
+    gauge("cairn_pool_commit_last_duration_seconds", "Duration of the last checkpoint.", |s| {
         one(microseconds(s.commit_us_last))
     }),
-    gauge("cairn_pool_commit_max_duration_seconds", "Duration of the longest commit.", |s| {
+    gauge("cairn_pool_commit_max_duration_seconds", "Duration of the longest checkpoint.", |s| {
         one(microseconds(s.commit_us_max))
     }),
     gauge("cairn_pool_uncommitted_entries", "Entries that a restart would replay.", |s| {
         one(s.uncommitted_entries)
     }),
-    counter("cairn_evacuation_passes", "Passes that moved blocks out of half-empty slabs.", |s| {
-        one(s.evacuated.passes)
-    }),
-    counter("cairn_evacuated_bytes", "Bytes moved out of half-empty slabs.", |s| one(s.evacuated.bytes)),
-    counter("cairn_scrub_passes", "Times that all pools were read and checked.", |s| {
-        one(s.scrub_passes)
-    }),
-    gauge("cairn_scrub_progress_ratio", "How far the pass under way has come, 0 to 1.", |s| {
+    counter("cairn_evacuation_passes", "Compaction passes.", |s| one(s.evacuated.passes)),
+    counter("cairn_evacuated_bytes", "Bytes moved by compaction.", |s| one(s.evacuated.bytes)),
+    counter(
+        "cairn_scrub_passes",
+        "Completed scrub passes over all pools.",
+        |s| one(s.scrub_passes),
+    ),
+    gauge("cairn_scrub_progress_ratio", "Progress of the current scrub pass, from 0 to 1.", |s| {
         let [done, extents] = s.scrub_extents;
         one(if extents == 0 { 1.0 } else { done as f64 / extents as f64 })
     }),
-    gauge("cairn_damaged_blocks", "Damaged blocks that scrubbing has found.", |s| {
-        one(s.scrub_damaged)
-    }),
+    gauge("cairn_damaged_blocks", "Corrupt blocks found by scrubbing.", |s| one(s.scrub_damaged)),
     // Raft.
-    gauge("cairn_raft_leader", "1 on the node that leads.", |s| one(s.role == Role::Leader)),
+    gauge("cairn_raft_leader", "1 if this node is the leader.", |s| one(s.role == Role::Leader)),
     gauge(
         "cairn_raft_leader_known",
-        "1 when this node leads, or hears the one that does, in each shard that it votes in.",
+        "1 if this node is, or is in contact with, the leader of every shard it votes in.",
         |s| {
             let is_known = match s.role {
                 Role::Leader => true,
@@ -336,83 +326,83 @@ static FAMILIES: &[Family] = &[
             one(is_known && !s.misses_shard_leader)
         },
     ),
-    gauge("cairn_raft_voter", "1 when this node's vote counts.", |s| one(s.is_voter)),
-    gauge("cairn_raft_members", "Members of the cluster.", |s| one(s.members.len() as u64)),
-    gauge("cairn_raft_term", "The term this node is in: it rises with each election.", |s| {
+    gauge("cairn_raft_voter", "1 if this node is a voter.", |s| one(s.is_voter)),
+    gauge("cairn_raft_members", "Cluster members.", |s| one(s.members.len() as u64)),
+    gauge("cairn_raft_term", "Current Raft term, which increases with each election.", |s| {
         one(s.raft.term.0)
     }),
-    gauge("cairn_raft_last_index", "The last entry of this node's log.", |s| {
+    gauge("cairn_raft_last_index", "Index of the last entry in this node's log.", |s| {
         one(s.raft.last.map_or(0, |index| index.0))
     }),
-    gauge(
-        "cairn_raft_commit_index",
-        "The last entry that is agreed on, as far as it knows.",
-        |s| one(s.raft.committed.map_or(0, |index| index.0)),
-    ),
-    gauge("cairn_raft_applied_index", "The last entry that is executed here.", |s| {
+    gauge("cairn_raft_commit_index", "Highest log index known to be committed.", |s| {
+        one(s.raft.committed.map_or(0, |index| index.0))
+    }),
+    gauge("cairn_raft_applied_index", "Highest log index applied on this node.", |s| {
         one(s.applied_index)
     }),
     gauge(
         "cairn_raft_stale_seconds",
-        "How old READONLY reads may be here; 0 on the leader.",
+        "Staleness of READONLY reads on this node; 0 on the leader.",
         |s| s.raft.stale_ms.map_or_else(Vec::new, |ms| one(milliseconds(ms))),
     ),
     gauge(
         "cairn_raft_member_lag_entries",
-        "Entries that a member lacks; told by the leader.",
+        "Replication lag of a member, reported by the leader.",
         |s| by_member(s, |member| Some(s.raft.last?.0.saturating_sub(member.matched?.0) as f64)),
     )
     .by("member, address"),
     gauge(
         "cairn_raft_member_silence_seconds",
-        "Since a member last answered; told by the leader.",
+        "Time since a member last responded, reported by the leader.",
         |s| by_member(s, |member| member.seen_ms.map(milliseconds)),
     )
     .by("member, address"),
-    // Where the data are spread over several shards.
-    gauge("cairn_shard_leader", "1 where this node leads the shard, 0 where it follows.", |s| {
+    // Shards.
+    gauge("cairn_shard_leader", "1 if this node leads the shard, 0 if it follows.", |s| {
         by_shard(s, |shard| u64::from(shard.leads))
     })
     .by("shard"),
-    gauge("cairn_shard_keys", "Keys of the shard, as this node's replica has them.", |s| {
+    gauge("cairn_shard_keys", "Keys in the local replica of the shard.", |s| {
         by_shard(s, |shard| shard.keys)
     })
     .by("shard"),
-    gauge("cairn_shard_bytes", "What the shard's keys take.", |s| {
-        by_shard(s, |shard| shard.bytes)
-    })
-    .by("shard"),
-    gauge("cairn_shard_limit_bytes", "What they may take: its share of the memory.", |s| {
+    gauge("cairn_shard_bytes", "Data size of the shard.", |s| by_shard(s, |shard| shard.bytes))
+        .by("shard"),
+    gauge("cairn_shard_limit_bytes", "The shard's share of the memory limit.", |s| {
         by_shard(s, |shard| shard.limit_bytes)
     })
     .by("shard"),
-    gauge("cairn_shard_halted", "1 where this node's replica has stopped.", |s| {
+    gauge("cairn_shard_halted", "1 if the local replica has halted.", |s| {
         by_shard(s, |shard| u64::from(shard.is_halted))
     })
     .by("shard"),
-    gauge("cairn_shard_damaged_blocks", "Damaged blocks in the shard's pool.", |s| {
+    gauge("cairn_shard_damaged_blocks", "Corrupt blocks in the shard's pool.", |s| {
         by_shard(s, |shard| shard.damaged_blocks)
     })
     .by("shard"),
-    gauge("cairn_shard_lag_entries", "Entries that the slowest replica lacks; told by the leader.", |s| {
-        by_shard(s, |shard| shard.lag_entries)
-    })
+    gauge(
+        "cairn_shard_lag_entries",
+        "Replication lag of the slowest replica, reported by the leader.",
+        |s| by_shard(s, |shard| shard.lag_entries),
+    )
     .by("shard"),
-    gauge("cairn_shards_down", "Shards of the cluster that nobody leads with a majority.", |s| {
+    gauge("cairn_shards_down", "Shards in the cluster without a leader that has a quorum.", |s| {
         one(s.troubles.down.len() as u64)
     }),
-    gauge("cairn_shards_short_of_replicas", "Shards of the cluster that work with too few replicas.", |s| {
-        one(s.troubles.short.len() as u64)
-    }),
-    gauge("cairn_shards_moving", "1 while keys are on their way to another shard.", |s| {
+    gauge(
+        "cairn_shards_short_of_replicas",
+        "Available but under-replicated shards in the cluster.",
+        |s| one(s.troubles.short.len() as u64),
+    ),
+    gauge("cairn_shards_moving", "1 while keys are migrating between shards.", |s| {
         if s.shards.is_empty() { Vec::new() } else { one(s.is_moving) }
     }),
-    // From node to node.
-    gauge("cairn_peer_connected", "1 when there is a connection to the peer.", |s| {
+    // Peers.
+    gauge("cairn_peer_connected", "1 if the peer is connected.", |s| {
         by_link(s, |link| f64::from(link.state == LinkState::Connected))
     })
     .by("peer, class"),
-    gauge("cairn_peer_round_trip_seconds", "Round trip to the peer.", |s| {
+    gauge("cairn_peer_round_trip_seconds", "Round-trip time to the peer.", |s| {
         by_link(s, |link| microseconds(link.rtt_us))
     })
     .by("peer, class"),
@@ -432,11 +422,11 @@ static FAMILIES: &[Family] = &[
         by_link(s, |link| link.failed_calls as f64)
     })
     .by("peer, class"),
-    counter("cairn_peer_reconnects", "Connections to the peer after the first.", |s| {
+    counter("cairn_peer_reconnects", "Reconnections to the peer.", |s| {
         by_link(s, |link| link.reconnects as f64)
     })
     .by("peer, class"),
-    counter("cairn_peers_refused", "What was turned away at the peer port.", |s| {
+    counter("cairn_peers_refused", "Connections and requests rejected at the peer port.", |s| {
         let RefusedCounts { handshakes, certificates, versions, clusters, .. } = s.peers_refused;
         let RefusedCounts { identities, malformed, busy, .. } = s.peers_refused;
         let counts = [
@@ -453,49 +443,53 @@ static FAMILIES: &[Family] = &[
     .by("reason"),
     gauge(
         "cairn_peer_certificate_expiry_seconds",
-        "For how long other nodes will believe this one's certificate; absent with a secret.",
+        "Time until this node's peer certificate expires; absent with a cluster secret.",
         |s| s.peer_certificate_days.map_or_else(Vec::new, |days| one(days * 86_400)),
     ),
     gauge(
         "cairn_tls_certificate_expiry_seconds",
-        "For how long clients under TLS will believe this node's certificate; absent without TLS.",
+        "Time until this node's client-facing certificate expires; absent without TLS.",
         |s| s.tls_certificate_days.map_or_else(Vec::new, |days| one(days * 86_400)),
     ),
-    gauge("cairn_tenant_held_bytes", "Memory that a large tenant holds here.", |s| {
+    gauge("cairn_tenant_held_bytes", "Memory used by the tenant on this node.", |s| {
         by_tenant(s, Account::held_bytes)
     })
     .by("tenant"),
-    gauge("cairn_tenant_limit_bytes", "A large tenant's memory limit.", |s| {
+    gauge("cairn_tenant_limit_bytes", "Memory quota of the tenant.", |s| {
         by_tenant(s, |it| it.limits().memory_bytes)
     })
     .by("tenant"),
-    gauge("cairn_tenant_connections", "A large tenant's connections.", |s| {
+    gauge("cairn_tenant_connections", "Open connections of the tenant.", |s| {
         by_tenant(s, Account::connections)
     })
     .by("tenant"),
-    counter("cairn_tenant_operations", "A large tenant's commands.", |s| {
+    counter("cairn_tenant_operations", "Commands run by the tenant.", |s| {
         by_tenant(s, |it| it.get(UsageCounter::Operations))
     })
     .by("tenant"),
-    counter("cairn_tenant_cpu_seconds", "A large tenant's processor time.", |s| {
+    counter("cairn_tenant_cpu_seconds", "CPU time charged to the tenant.", |s| {
         by_tenant(s, |it| it.get(UsageCounter::CpuNs) as f64 / 1e9)
     })
     .by("tenant"),
-    counter("cairn_tenant_input_bytes", "Bytes of a large tenant's requests.", |s| {
+    counter("cairn_tenant_input_bytes", "Bytes received from the tenant.", |s| {
         by_tenant(s, |it| it.get(UsageCounter::BytesIn))
     })
     .by("tenant"),
-    counter("cairn_tenant_output_bytes", "Bytes of a large tenant's replies and messages.", |s| {
+    counter("cairn_tenant_output_bytes", "Bytes sent to the tenant.", |s| {
         by_tenant(s, |it| it.get(UsageCounter::BytesOut))
     })
     .by("tenant"),
-    counter("cairn_tenant_refusals", "Commands and connections that a large tenant's limits refused.", |s| {
-        by_tenant(s, |it| it.get(UsageCounter::Refusals))
-    })
+    counter(
+        "cairn_tenant_refusals",
+        "Commands and connections rejected by the tenant's quotas.",
+        |s| by_tenant(s, |it| it.get(UsageCounter::Refusals)),
+    )
     .by("tenant"),
-    counter("cairn_tenant_throttled_seconds", "Time for which a large tenant's rates held it back.", |s| {
-        by_tenant(s, |it| it.get(UsageCounter::ThrottledNs) as f64 / 1e9)
-    })
+    counter(
+        "cairn_tenant_throttled_seconds",
+        "Time the tenant was throttled by its rate quotas.",
+        |s| by_tenant(s, |it| it.get(UsageCounter::ThrottledNs) as f64 / 1e9),
+    )
     .by("tenant"),
 ];
 
@@ -510,14 +504,13 @@ fn by_command(totals: &Totals, value: impl Fn(&CommandTotals) -> Value) -> Vec<S
     called.map(sample).collect()
 }
 
-/// A sample for each of several shards that this node has a replica of.
+/// A sample for each local replica, if the data is sharded.
 fn by_shard(s: &Snapshot, value: impl Fn(&LocalShardInfo) -> u64) -> Vec<Sample> {
-    let sample =
-        |shard: &LocalShardInfo| labelled([("shard", shard.shard.to_string())], value(shard));
+    let sample = |shard: &LocalShardInfo| labelled([("shard", shard.shard.to_string())], value(shard));
     s.shards.iter().map(sample).collect()
 }
 
-/// A sample for each member of which there is something to tell.
+/// A sample for each member that has a value.
 fn by_member(s: &Snapshot, value: impl Fn(&GroupMember) -> Option<f64>) -> Vec<Sample> {
     let sample = |member: &GroupMember| {
         let labels = [("member", member.node.to_string()), ("address", member.address.clone())];
@@ -527,7 +520,7 @@ fn by_member(s: &Snapshot, value: impl Fn(&GroupMember) -> Option<f64>) -> Vec<S
 }
 
 fn by_link(s: &Snapshot, value: impl Fn(&LinkStatus) -> f64) -> Vec<Sample> {
-    // Who was taken out may still be known to the transport.
+    // The transport may still list removed members.
     let is_member = |node| s.members.iter().any(|member| member.node == node);
     let mut samples = Vec::new();
     for peer in s.peers.iter().filter(|peer| is_member(peer.node)) {
@@ -549,12 +542,12 @@ fn durations_of(totals: &CommandTotals) -> Value {
     }
 }
 
-/// Counts by power of two of nanoseconds as fewer buckets.
+/// Merges power-of-two nanosecond buckets into the exported buckets.
 fn durations(counts: &[u64], nanos: u64) -> Value {
     let (mut buckets, mut gathered) = (Vec::new(), 0);
     for (power, count) in counts.iter().enumerate() {
         gathered += count;
-        if TOLD_BUCKETS.contains(&power) && power % 2 == 0 {
+        if EXPORTED_BUCKETS.contains(&power) && power % 2 == 0 {
             buckets.push(((1u64 << power) as f64 / 1e9, std::mem::take(&mut gathered)));
         }
     }
@@ -579,12 +572,12 @@ impl Collector for Scrape {
     }
 }
 
-/// `total_reads_processed`, as INFO has it, is `cairn_reads_processed_total` to Prometheus.
+/// Maps an INFO name such as `total_reads_processed` to `cairn_reads_processed`.
 fn name_of(counter: Counter) -> String {
     format!("cairn_{}", in_base_unit(counter).0.trim_start_matches("total_"))
 }
 
-/// Prometheus has times in seconds: a counter's name there, and what its value is divided by.
+/// Returns a counter's name and divisor after converting time units to seconds.
 fn in_base_unit(counter: Counter) -> (String, f64) {
     match counter.name().rsplit_once('_') {
         Some((name, "ms")) => (format!("{name}_seconds"), 1e3),
@@ -605,7 +598,7 @@ fn encode(
         let mut metric = metric.encode_family(labels)?;
         match value {
             Value::Number(number) => {
-                // As whole as it is, for people who read it.
+                // Print whole numbers without a fraction, for readability.
                 let whole = Some(*number as u64).filter(|whole| *whole as f64 == *number);
                 match (kind, whole) {
                     (MetricType::Counter, Some(whole)) => {
@@ -637,7 +630,7 @@ mod tests {
     /// The rows of the table in the documentation.
     fn table() -> String {
         let mut rows =
-            String::from("| metric | kind | labels | what it tells |\n|---|---|---|---|\n");
+            String::from("| Metric | Type | Labels | Description |\n|---|---|---|---|\n");
         let mut row = |name: &str, kind: MetricType, labels: &str, help: &str| {
             let (kind, suffix) = match kind {
                 MetricType::Counter => ("counter", "_total"),
@@ -652,12 +645,12 @@ mod tests {
         rows
     }
 
-    /// `CAIRN_WRITE_DOCS=1 cargo test -p cairn-node --lib prometheus` writes it anew.
+    /// `CAIRN_WRITE_DOCS=1 cargo test -p cairn-node --lib prometheus` regenerates the table.
     #[test]
-    fn the_documentation_lists_every_metric_as_it_is() {
+    fn the_documentation_matches_the_metrics() {
         const MARKS: [&str; 2] =
-            ["<!-- metrics, made from the code -->\n", "<!-- end of metrics -->"];
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/monitoring.md");
+            ["<!-- metrics, generated from the code -->\n", "<!-- end of metrics -->"];
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
         let text = std::fs::read_to_string(&path).expect("the documentation");
         let (before, rest) = text.split_once(MARKS[0]).expect("where the table begins");
         let (there, after) = rest.split_once(MARKS[1]).expect("where it ends");
@@ -665,7 +658,7 @@ mod tests {
             let text = [before, MARKS[0], &table(), MARKS[1], after].concat();
             return std::fs::write(&path, text).expect("it can be written");
         }
-        assert_eq!(there, table(), "write it anew with CAIRN_WRITE_DOCS=1");
+        assert_eq!(there, table(), "regenerate it with CAIRN_WRITE_DOCS=1");
     }
 
     #[test]
@@ -679,22 +672,25 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_that_were_called_are_told_and_buckets_add_up() {
+    fn only_called_commands_are_exported_and_buckets_are_cumulative() {
         let metrics = Metrics::new(TABLE.len());
         let shard = metrics.register_thread();
         [100, 900, 2_000, 5_000_000_000].iter().for_each(|nanos| shard.command(0, *nanos));
         shard.record_wait(3_000);
         let seen = Snapshot { totals: metrics.totals_since_start(), ..Snapshot::default() };
         let text = render(seen);
-        let told: Vec<&str> = text
+        let lines: Vec<&str> = text
             .lines()
             .filter(|line| line.starts_with("cairn_command_duration_seconds"))
             .collect();
         let name = TABLE[0].name;
-        assert!(told.iter().all(|line| line.contains(&format!("command=\"{name}\""))), "{told:?}");
+        assert!(
+            lines.iter().all(|line| line.contains(&format!("command=\"{name}\""))),
+            "{lines:?}"
+        );
         let value = |le: &str| {
             let le = format!("le=\"{le}\"");
-            let line = told.iter().find(|line| line.contains(&le)).expect("a bucket");
+            let line = lines.iter().find(|line| line.contains(&le)).expect("a bucket");
             line.rsplit(' ').next().and_then(|value| value.parse::<u64>().ok())
         };
         assert_eq!([value("1.024e-06"), value("4.096e-06"), value("+Inf")], [2, 3, 4].map(Some));
@@ -708,7 +704,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_others_are_escaped() {
+    fn label_values_are_escaped() {
         let metrics = Metrics::new(0);
         metrics.error("A\"B\\C\nD");
         let seen = Snapshot { totals: metrics.totals_since_start(), ..Snapshot::default() };
