@@ -114,7 +114,7 @@ cluster up
 [ "$(cluster ps --quiet | wc -l)" = 3 ]
 say "a second up starts no more"
 
-# As the runbook says. Only its owner may read a backup.
+# Follows docs/operations/backup.md. Only its owner may read a backup.
 backups=$(mktemp -d)
 backup=$(cluster backup "$backups")
 [ "$(stat --format %a "$backup")" = 600 ]

@@ -21,8 +21,8 @@ def db(near_url: str) -> Tool:
 
 
 def test_the_manual_prints_what_it_says(db: Tool, near: Client) -> None:
-    page = (Path(__file__).parents[3] / "node/docs/databases.md").read_text()
-    block = page.split("## In a terminal")[1].split("```")[1]
+    page = (Path(__file__).parents[3] / "docs/guides/agent-memory.md").read_text()
+    block = page.split("## Branch, review and merge")[1].split("```")[1]
     steps = re.findall(r"\$ (redis-cli|cairn db) (.*)\n([^$]*)", block)
     assert len(steps) == 5
     for program, line, printed in steps:

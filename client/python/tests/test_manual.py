@@ -24,7 +24,7 @@ def _blocks(page: Path) -> list[str]:
 
 
 PAGES = [ROOT / "README.md", PACKAGE / "README.md", PACKAGE / "server/README.md"]
-PAGES += sorted(page for top in (ROOT / "node", PACKAGE) for page in top.glob("docs/*.md"))
+PAGES += sorted(page for top in (ROOT, PACKAGE) for page in top.glob("docs/**/*.md"))
 # tests/rigs/libraries has the frameworks, and runs this page.
 PAGES.remove(PACKAGE / "docs/frameworks.md")
 

@@ -109,7 +109,7 @@ async def use_all_tools(agent: Agent) -> None:
 @pytest.mark.parametrize("mode", ["auto", "legacy"])
 @pytest.mark.parametrize("transport", [over_stdio, over_http])
 async def test_all_tools(own: str, transport: Any, mode: str) -> None:
-    page = (Path(__file__).parents[3] / "node/docs/mcp.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/guides/mcp.md").read_text()
     async with transport(own, mode=mode) as agent:
         tools = (await agent.client.list_tools()).tools
         assert len(tools) == 13

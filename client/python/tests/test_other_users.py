@@ -39,8 +39,9 @@ def test_the_group_maps_in_place_and_others_are_warned(tmp_path: Path) -> None:
         (ROOT / "packaging" / name).read_text() for name in ("cairn.service", "cairn.env")
     )
     shipped = dict(re.findall(r"^#?(\w+)=(.*)$", text, re.MULTILINE))
+    page = (ROOT / "docs/guides/zero-copy-arrays.md").read_text()
     for name in ("CAIRN_UNIXSOCKET", "CAIRN_UNIXSOCKETPERM"):
-        assert f"{name}={shipped[name]}\n" in (ROOT / "node/docs/arrays.md").read_text()
+        assert f"{name}={shipped[name]}\n" in page
     with tempfile.TemporaryDirectory() as runtime:
         tmp_path.chmod(int(shipped["StateDirectoryMode"], 8))
         os.chmod(runtime, int(shipped["RuntimeDirectoryMode"], 8))

@@ -1,4 +1,4 @@
-"""Follows the steps of node/docs/sentinel.md as they are printed, with 127.0.0 for 10.0.0."""
+"""Runs the steps in docs/start/migrating-from-sentinel.md, with 127.0.0 for 10.0.0."""
 
 import os
 import re
@@ -13,7 +13,8 @@ from writers import Writer
 
 NEW_HOSTS = ["127.0.0.21", "127.0.0.22", "127.0.0.23"]
 
-page = Path("../../../node/docs/sentinel.md").read_text().replace("10.0.0.", "127.0.0.")
+GUIDE = Path("../../../docs/start/migrating-from-sentinel.md")
+page = GUIDE.read_text().replace("10.0.0.", "127.0.0.")
 start, check, copy, drill = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
 
 

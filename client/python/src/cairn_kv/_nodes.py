@@ -47,7 +47,7 @@ class Node:
             logging.getLogger("cairn_kv").warning(
                 "This process gets copies of arrays and artifacts, because %s. To "
                 "map them in place, share the node's socket and connect by a unix:// URL: see "
-                "'Other users and containers' in node/docs/arrays.md.",
+                "'Other users and containers' in docs/guides/zero-copy-arrays.md.",
                 self._obstacle,
             )
             self._obstacle = ""

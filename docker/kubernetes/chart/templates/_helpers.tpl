@@ -69,7 +69,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{ regexMatch "^[0-9]+[mg]b$" .Values.memory | ternary .Values.memory (print (include "cairn.memoryMi" .) "mb") }}
 {{- end }}
 
-{{/* Room for the pool and the log: node/docs/sizing.md. */}}
+{{/* Space for the pool and the log: docs/operations/sizing.md. */}}
 {{- define "cairn.roomMi" -}}
 {{ add (div (mul (include "cairn.memoryMi" .) 3) 2) 512 }}
 {{- end }}
