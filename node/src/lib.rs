@@ -11,7 +11,7 @@
 //! - [`server`]: listeners, connections, sessions, and the commands about them;
 //! - [`node`]: the composition root, with no logic of its own; [`tools`]: the other subcommands.
 //!
-//! `tests/tests/layering.rs` enforces the order. `node/docs/ARCHITECTURE.md` traces a write through
+//! `tests/tests/layering.rs` enforces the order. `docs/internals/ARCHITECTURE.md` traces a write through
 //! the layers.
 #![forbid(unsafe_code)]
 

@@ -353,7 +353,7 @@ fn expired_keys_are_reclaimed_unless_told_not_to() {
     node.stop();
 }
 
-// Promise: failures.md#at-a-start
+// Promise: reference/failure-modes.md#at-startup
 #[test]
 #[ignore = "slow"]
 fn a_log_without_its_pool_and_a_pool_without_its_log_are_refused() {
@@ -385,7 +385,7 @@ fn a_log_without_its_pool_and_a_pool_without_its_log_are_refused() {
     assert!(refusal.contains("the pool is missing"), "{refusal}");
 }
 
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 fn long_reads_see_exactly_the_writes_before_them_on_their_connection() {
     // More keys than a reader may fetch while holding the lock.

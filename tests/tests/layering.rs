@@ -66,7 +66,7 @@ fn crates_import_downwards() {
     }
 }
 
-/// Other features would have the short command of `tests/README.md` compile libraries again, for minutes.
+/// Other features would have the short command of `docs/internals/testing.md` compile libraries again, for minutes.
 #[test]
 fn tests_of_the_engine_alone_use_the_libraries_of_the_workspace() {
     let libraries = |packages: &str| {
@@ -204,8 +204,8 @@ fn assert_layers(src: &str, house: &str, floors: &str) {
 
 #[test]
 fn the_engine_imports_downwards() {
-    let floors = "recordings base script values observe query index keyspace search commands entry room chores \
-                  rehearsal transfer";
+    let floors = "recordings base script values observe query index keyspace search commands entry capacity maintenance \
+                  dry_run transfer";
     assert_layers("node/engine/src", "", floors);
 }
 

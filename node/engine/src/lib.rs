@@ -6,7 +6,7 @@
 //! order that could differ between replicas. Access metadata ([`Recency`]) is not replicated, so
 //! only reads consult it.
 //!
-//! Each folder is a layer and imports only lower ones; `node/docs/ARCHITECTURE.md` lists the order.
+//! Each folder is a layer and imports only lower ones; `docs/internals/ARCHITECTURE.md` lists the order.
 //! The engine knows nothing of sockets, threads, the log or clients.
 #![forbid(unsafe_code)]
 

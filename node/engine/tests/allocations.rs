@@ -135,7 +135,7 @@ fn a_get_allocates_nothing() {
     }
 }
 
-// Promise: search.md#limits
+// Promise: reference/search.md#limits
 #[test]
 fn a_query_is_refused_before_its_memory_is_taken() {
     let mut engine = engine();

@@ -244,7 +244,7 @@ mod tests {
         }
     }
 
-    // Promise: failures.md#a-member-that-has-lost-what-it-promised
+    // Promise: reference/failure-modes.md#lost-raft-state
     #[test]
     fn writes_survive_without_a_reboot_on_any_file_system() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -262,7 +262,7 @@ mod tests {
         assert!(!dir.path().join(UNTOUCHED).exists());
     }
 
-    // Promise: failures.md#a-member-that-has-lost-what-it-promised
+    // Promise: reference/failure-modes.md#lost-raft-state
     #[test]
     fn writes_survive_a_clean_shutdown_or_a_restart_without_reboot() {
         let dir = tempfile::tempdir().expect("a directory");

@@ -187,7 +187,7 @@ mod tests {
         }
     }
 
-    // Promise: failures.md#slow-disks-commands-and-networks
+    // Promise: reference/failure-modes.md#slow-disks-commands-and-networks
     #[test]
     fn a_stalled_reader_does_not_block_writers() {
         let (reader, writer) = UnixStream::pair().expect("a pair");

@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    // Promise: consistency.md#reads
+    // Promise: reference/guarantees.md#reads
     #[test]
     fn time_advances_across_a_vm_pause() {
         let machine = Machine::new();

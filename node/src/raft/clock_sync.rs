@@ -96,7 +96,7 @@ mod tests {
         Instant::from_nanos(ms * 1_000_000)
     }
 
-    // Promise: consistency.md#expiry-and-clocks
+    // Promise: reference/guarantees.md#expiry-and-clocks
     #[test]
     fn a_local_clock_jump_is_ignored_once_two_peers_are_known() {
         for own_ms in [WALL_MS + HOUR_MS, WALL_MS - HOUR_MS] {
@@ -113,7 +113,7 @@ mod tests {
         }
     }
 
-    // Promise: consistency.md#expiry-and-clocks
+    // Promise: reference/guarantees.md#expiry-and-clocks
     #[test]
     fn the_local_clock_wins_over_a_peers_jump_and_small_skew() {
         let clocks = ClockSync::default();
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(clocks.group_time_ms(WALL_MS + 5, || at(5)), WALL_MS + 5);
     }
 
-    // Promise: consistency.md#expiry-and-clocks
+    // Promise: reference/guarantees.md#expiry-and-clocks
     #[test]
     fn a_new_leader_with_a_bad_clock_keeps_the_previous_leaders_time() {
         let clocks = ClockSync::default();

@@ -261,7 +261,7 @@ mod tests {
         move || Instant::from_nanos(nanos)
     }
 
-    // Promise: consistency.md#reads
+    // Promise: reference/guarantees.md#reads
     #[test]
     fn a_lease_ends_by_time_term_and_handing_over() {
         let view = LeaderView::default();

@@ -416,7 +416,7 @@ impl Scenario {
     }
 }
 
-// Promise: consistency.md#expiry-and-clocks
+// Promise: reference/guarantees.md#expiry-and-clocks
 #[test]
 fn a_clock_that_was_ahead_is_set_back_with_the_next_write() {
     let scene = ahead();
@@ -428,7 +428,7 @@ fn a_clock_that_was_ahead_is_set_back_with_the_next_write() {
 }
 
 /// An older build would halt at that entry, and an unreachable member's build is unknown.
-// Promise: consistency.md#expiry-and-clocks
+// Promise: reference/guarantees.md#expiry-and-clocks
 #[test]
 #[ignore = "slow"]
 fn a_clock_is_not_set_back_before_every_member_knows_how() {
@@ -501,7 +501,7 @@ fn the_limit_is_filled_once_every_member_knows_how() {
     assert!(fills(), "it was upgraded");
 }
 
-// Promise: failures.md#builds-of-different-versions
+// Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
     let scene = Scenario::new();
@@ -572,7 +572,7 @@ fn a_joining_node_never_reports_itself_removed() {
 
 /// Until it learns the commit index, a restarted member's pool may be older than its earlier
 /// replies.
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 fn stale_reads_wait_until_a_restarted_member_has_caught_up() {
     let scene = Scenario::new();
@@ -591,7 +591,7 @@ fn stale_reads_wait_until_a_restarted_member_has_caught_up() {
 
 /// During an offloaded apply, any number of commits can queue up while heartbeats and appends are
 /// still answered.
-// Promise: failures.md#slow-disks-commands-and-networks
+// Promise: reference/failure-modes.md#slow-disks-commands-and-networks
 #[test]
 #[ignore = "slow"]
 fn a_member_keeps_answering_during_a_slow_apply() {
@@ -611,7 +611,7 @@ fn a_member_keeps_answering_during_a_slow_apply() {
 
 /// Heartbeats are answered while a slow disk writes earlier entries; otherwise the leader would be
 /// deposed.
-// Promise: failures.md#slow-disks-commands-and-networks
+// Promise: reference/failure-modes.md#slow-disks-commands-and-networks
 #[cairn_needs::needs(disk)]
 #[test]
 fn heartbeats_do_not_wait_for_the_disk() {
@@ -674,7 +674,7 @@ fn a_member_acknowledges_only_durable_entries() {
 }
 
 /// The member was restored from an old copy, and the leader knows that it had more.
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 fn a_member_that_was_put_back_to_an_earlier_state_stops() {
     let scene = Scenario::new();
@@ -742,7 +742,7 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
 
 /// openraft ignored a snapshot because the leader changed during verification. The next leader must
 /// not be told that it is installed.
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 fn an_ignored_snapshot_is_not_reported_installed() {
     let scene = Scenario::new();
@@ -772,7 +772,7 @@ fn an_ignored_snapshot_is_not_reported_installed() {
 }
 
 /// A founding member that crashed before its first vote has the initial entry, and can restart.
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 fn a_member_that_crashed_during_bootstrap_starts() {
     let dir = tempfile::tempdir().expect("a directory");

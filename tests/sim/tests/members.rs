@@ -259,7 +259,7 @@ fn eventually(what: &str, done: impl Fn() -> bool) {
 }
 
 /// Failing to persist a vote stops openraft, and the process must be notified.
-// Promise: failures.md#a-member-that-stops-by-itself
+// Promise: reference/failure-modes.md#halted-members
 #[test]
 #[ignore = "slow"]
 fn member_that_cannot_persist_its_vote_stops() {
@@ -279,7 +279,7 @@ fn member_that_cannot_persist_its_vote_stops() {
 
 /// A halted member steps down, reports the reason while there is no leader, and then forwards to
 /// the new one.
-// Promise: failures.md#a-member-that-stops-by-itself
+// Promise: reference/failure-modes.md#halted-members
 #[test]
 #[ignore = "slow"]
 fn a_member_that_was_halted_says_why_and_then_forwards() {
@@ -334,7 +334,7 @@ fn three_members_replicate_and_survive_failover() {
 
 /// The leader refuses the request for the rest of a large reply as not executed. The write itself
 /// was executed, and must not run again.
-// Promise: consistency.md#in-a-cluster
+// Promise: reference/guarantees.md#replication
 #[test]
 fn write_with_truncated_reply_is_not_executed_again() {
     let three = ThreeMembers::start();
@@ -408,7 +408,7 @@ fn reads_of_a_pipeline_do_not_go_backwards() {
 }
 
 /// An interrupted snapshot transfer resumes where it stopped, although clients keep writing.
-// Promise: failures.md#a-member-that-was-away
+// Promise: reference/failure-modes.md#catching-up
 #[test]
 #[ignore = "slow"]
 fn snapshot_transfer_resumes_under_write_load() {

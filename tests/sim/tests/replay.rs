@@ -61,7 +61,7 @@ fn write_a_history(node: &Node, seed: u64, has_panics: bool) -> Conn {
     conn
 }
 
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 fn standalone_state_equals_log_replay() {
     for seed in seeds(4) {

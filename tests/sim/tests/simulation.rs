@@ -119,7 +119,7 @@ fn run_all(
     total
 }
 
-// Promise: consistency.md#in-a-cluster
+// Promise: reference/guarantees.md#replication
 #[test]
 fn acknowledged_writes_survive_faults() {
     run_all(seeds, 2 * DEFAULT_RUNS, RunPlan::draw);
@@ -134,7 +134,7 @@ fn acknowledged_writes_survive_migration() {
     run_all(seeds, 2, |seed| RunPlan::draw(seed).sharded());
 }
 
-// Promise: consistency.md#in-a-cluster
+// Promise: reference/guarantees.md#replication
 #[test]
 #[ignore = "slow"]
 fn invariants_hold_in_scripted_scenarios() {
@@ -154,14 +154,14 @@ fn interrupt(kind: OperationKind) {
     assert!(counts.get("operations interrupted").copied().unwrap_or(0) >= least, "{counts:?}");
 }
 
-// Promise: shards.md#operations-on-all-shards
+// Promise: reference/sharding.md#cluster-wide-operations
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_rollback_is_executed_once_or_not_at_all() {
     interrupt(OperationKind::Rollback);
 }
 
-// Promise: shards.md#operations-on-all-shards
+// Promise: reference/sharding.md#cluster-wide-operations
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_flush_is_executed_once_or_not_at_all() {
@@ -169,7 +169,7 @@ fn an_interrupted_flush_is_executed_once_or_not_at_all() {
     interrupt(OperationKind::FlushDuringMigration);
 }
 
-// Promise: shards.md#operations-on-all-shards
+// Promise: reference/sharding.md#cluster-wide-operations
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_snapshot_is_in_all_shards_or_in_none() {
@@ -177,21 +177,21 @@ fn an_interrupted_snapshot_is_in_all_shards_or_in_none() {
     interrupt(OperationKind::Drop);
 }
 
-// Promise: search.md#the-index-is-part-of-the-data
+// Promise: reference/search.md#index-consistency
 #[test]
 #[ignore = "slow"]
 fn documents_and_indexes_converge_under_faults() {
     run_with(Workload::Documents, "documents and indexes changed");
 }
 
-// Promise: consistency.md#scripts
+// Promise: reference/guarantees.md#scripts
 #[test]
 #[ignore = "slow"]
 fn scripts_are_atomic_under_faults() {
     run_with(Workload::Scripts, "writes acknowledged");
 }
 
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn replicas_evict_the_same_keys_under_faults() {
@@ -204,7 +204,7 @@ fn each_job_goes_to_one_blocked_worker_under_faults() {
     run_with(Workload::Jobs, "waits in line");
 }
 
-// Promise: consistency.md#each-command-once
+// Promise: reference/guarantees.md#exactly-once-execution
 #[test]
 #[ignore = "slow"]
 fn execution_is_exactly_once_under_faults() {
@@ -254,7 +254,7 @@ fn contended(seed: u64) -> RunPlan {
     }
 }
 
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 #[ignore = "slow"]
 fn followers_answer_reads_as_their_leader_would() {
@@ -397,7 +397,7 @@ fn an_epoch_that_is_used_again_is_caught() {
     assert_caught(Bug::EpochReused, 30, "a pool is whole");
 }
 
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 #[ignore = "slow"]
 fn an_undetected_pause_is_caught() {

@@ -28,7 +28,7 @@ fn text(path: &Path) -> &str {
 }
 
 /// The restored node uses the source members' command line, including the secret.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
@@ -102,7 +102,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 #[ignore = "slow"]
 fn a_copy_of_a_running_member_is_refused() {

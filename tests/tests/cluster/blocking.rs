@@ -17,7 +17,7 @@ fn second(conn: &mut Conn) -> String {
     reply.items().get(1).unwrap_or_else(|| panic!("{reply:?}")).text()
 }
 
-// Promise: consistency.md#clients-that-wait-for-a-key
+// Promise: reference/guarantees.md#blocking-commands
 #[test]
 #[ignore = "slow"]
 fn blocked_clients_are_served_in_order_through_any_node() {
@@ -90,7 +90,7 @@ fn work(addresses: &[SocketAddr], first: usize, stop: &AtomicBool) -> WorkerLog 
     done
 }
 
-// Promise: consistency.md#clients-that-wait-for-a-key
+// Promise: reference/guarantees.md#blocking-commands
 #[test]
 #[ignore = "slow"]
 fn workers_at_all_nodes_lose_no_job_when_the_leader_dies() {

@@ -120,7 +120,7 @@ fn assert_known(cluster: &Cluster) {
 }
 
 /// As containers do, which keep their disks and get other addresses.
-// Promise: failures.md#births-and-addresses
+// Promise: reference/failure-modes.md#bootstrap-and-addresses
 #[test]
 #[ignore = "slow"]
 fn members_can_restart_at_new_addresses() {
@@ -151,7 +151,7 @@ fn members_can_restart_at_new_addresses() {
 }
 
 /// A standalone node grows to three nodes and keeps all its data.
-// Promise: failures.md#births-and-addresses
+// Promise: reference/failure-modes.md#bootstrap-and-addresses
 #[test]
 #[ignore = "slow"]
 fn a_standalone_node_grows_into_a_cluster() {
@@ -190,7 +190,7 @@ fn a_standalone_node_grows_into_a_cluster() {
 }
 
 /// After two disks are lost, the last member can be made standalone and found a new cluster.
-// Promise: failures.md#a-majority-that-is-gone
+// Promise: reference/failure-modes.md#loss-of-quorum
 #[test]
 #[ignore = "slow"]
 fn the_last_member_can_become_standalone() {

@@ -13,7 +13,7 @@ use cairn_tests::node::is_healthy;
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::scratch::{Medium, Scratch};
 
-// Promise: failures.md#a-full-disk
+// Promise: reference/failure-modes.md#disk-full
 #[needs(mount, ext4)]
 #[test]
 fn a_member_recovers_from_a_full_disk() {
@@ -47,7 +47,7 @@ fn a_member_recovers_from_a_full_disk() {
     fs::remove_file(&ballast).expect("the ballast goes");
     let is_back = eventually(Duration::from_secs(20), || is_ready(0));
     assert!(is_back, "{}", cluster.node(0).log());
-    // Its vote is needed now: each of the others is restarted as the runbook says.
+    // Its vote is needed now: each of the others is restarted as the manual says.
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -68,7 +68,7 @@ fn a_member_recovers_from_a_full_disk() {
 }
 
 /// The log retention limit applies across restarts.
-// Promise: failures.md#a-member-that-was-away
+// Promise: reference/failure-modes.md#catching-up
 #[test]
 #[ignore = "slow"]
 fn the_log_grows_no_further_however_often_a_member_is_started() {

@@ -70,7 +70,7 @@ fn every_slot_has_one_owner_while_keys_move_and_nodes_are_killed() {
     println!("{report:?}");
 }
 
-// Promise: consistency.md#in-a-cluster
+// Promise: reference/guarantees.md#replication
 #[needs(namespaces)]
 #[test]
 fn a_cluster_stays_linearizable_when_its_leader_is_killed_cut_off_and_paused() {
@@ -103,7 +103,7 @@ fn a_cluster_stays_linearizable_when_its_leader_is_killed_cut_off_and_paused() {
     assert!(*longest < Duration::from_secs(10), "seed {seed}: no writes for {longest:?}");
 }
 
-// Promise: failures.md#a-member-that-was-away
+// Promise: reference/failure-modes.md#catching-up
 #[needs(namespaces)]
 #[test]
 fn a_follower_that_is_always_too_slow_does_not_fill_its_leaders_log() {
@@ -122,7 +122,7 @@ fn a_follower_that_is_always_too_slow_does_not_fill_its_leaders_log() {
     scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
 }
 
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[needs(namespaces)]
 #[test]
 fn a_node_seals_artifacts_while_replicas_move_to_it() {

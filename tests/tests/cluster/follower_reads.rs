@@ -35,7 +35,7 @@ fn at_a_follower<T>(cluster: &Cluster, mut reads: impl FnMut(&Node) -> T) -> T {
     }
 }
 
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 fn a_follower_answers_each_kind_of_read_with_the_last_write() {
     let scratch = Scratch::new(Medium::Memory);
@@ -66,7 +66,7 @@ fn a_follower_answers_each_kind_of_read_with_the_last_write() {
     assert!(!reader.call(&["GET", "k"]).is_ok_and(|reply| !reply.is_error()));
 }
 
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 #[ignore = "slow"]
 fn pipelines_over_shards_never_read_less_than_any_client_has_seen() {
@@ -148,7 +148,7 @@ fn the_leader_learns_which_keys_and_databases_a_follower_has_read() {
     }
 }
 
-// Promise: consistency.md#expiry-and-clocks
+// Promise: reference/guarantees.md#expiry-and-clocks
 #[needs(faketime)]
 #[test]
 #[ignore = "slow"]

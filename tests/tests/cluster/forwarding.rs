@@ -219,7 +219,7 @@ fn wait_does_not_wait_for_later_writes() {
     });
 }
 
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 #[ignore = "slow"]
 fn a_follower_reports_its_staleness() {
@@ -286,7 +286,7 @@ fn chunks_of_an_interrupted_set_are_freed() {
 }
 
 /// The command is larger than one log record.
-// Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
+// Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 #[ignore = "slow"]
 fn a_delete_of_very_many_names_is_answered_through_any_node() {
@@ -546,7 +546,7 @@ fn pipelines(
 
 /// Restarts each node and then the leader repeatedly. Every pipeline is answered, for clients of
 /// the other nodes and for clients that fail over.
-// Promise: consistency.md#in-a-cluster
+// Promise: reference/guarantees.md#replication
 #[test]
 #[ignore = "slow"]
 fn a_rolling_restart_fails_no_pipeline() {
@@ -594,7 +594,7 @@ fn a_rolling_restart_fails_no_pipeline() {
 }
 
 /// Reads after WATCH are linearizable even with READONLY, since EXEC depends on them.
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 #[ignore = "slow"]
 fn reads_after_watch_are_never_stale() {

@@ -75,7 +75,7 @@ fn a_new_node_counts_all_keys_from_its_first_reply_on() {
 }
 
 /// Early in the log that it replays, the voters are nodes that are gone.
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[test]
 #[ignore = "slow"]
 fn a_new_node_replicates_an_artifact_to_the_current_voters() {
@@ -101,7 +101,7 @@ fn a_new_node_replicates_an_artifact_to_the_current_voters() {
     }
 }
 
-// Promise: failures.md#a-node-that-dies-in-a-change-of-shards
+// Promise: reference/failure-modes.md#node-failure-during-resharding
 #[test]
 #[ignore = "slow"]
 fn a_node_loses_its_disk_while_a_replica_moves_to_it() {
@@ -131,7 +131,7 @@ fn a_node_loses_its_disk_while_a_replica_moves_to_it() {
     assert_keys(cluster.node(victim).address());
 }
 
-// Promise: failures.md#a-node-that-dies-in-a-change-of-shards
+// Promise: reference/failure-modes.md#node-failure-during-resharding
 #[test]
 #[ignore = "slow"]
 fn a_node_dies_just_after_resharding_starts() {
@@ -165,7 +165,7 @@ fn a_node_dies_just_after_resharding_starts() {
     }
 }
 
-// Promise: failures.md#builds-of-different-versions
+// Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "slow"]
 fn after_a_restart_with_a_member_down_all_commands_are_taken() {
@@ -215,7 +215,7 @@ impl Drop for Frozen<'_> {
     }
 }
 
-// Promise: failures.md#slow-disks-commands-and-networks
+// Promise: reference/failure-modes.md#slow-disks-commands-and-networks
 #[needs(mount, ext4)]
 #[test]
 fn a_node_whose_writes_wait_for_long_is_not_ready() {

@@ -49,7 +49,7 @@ fn wait_until_it_votes(dir: &Path) {
     assert!(process::eventually(TIMEOUT, votes), "{} has not voted", dir.display());
 }
 
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 fn certificates_can_replace_the_secret() {
     let (scratch, keys) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
@@ -86,7 +86,7 @@ fn certificates_can_replace_the_secret() {
 
 /// LXC and systemd-nspawn show another boot id at each start of a container, though the machine runs on
 /// and has all that was written, synced or not.
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[needs(mount)]
 #[test]
 fn a_container_restart_is_not_a_reboot() {
@@ -129,7 +129,7 @@ fn a_container_restart_is_not_a_reboot() {
     assert!(refusal.text.contains("--durability always"), "{}", refusal.text);
 }
 
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 #[ignore = "slow"]
 fn a_voter_whose_pool_and_log_are_gone_does_not_come_back_under_its_id() {
@@ -228,7 +228,7 @@ fn a_member_is_removed_and_a_new_one_joins() {
 }
 
 /// A removed member refuses commands, even after a restart, until it rejoins.
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 #[ignore = "slow"]
 fn a_removed_member_reports_its_removal() {
@@ -292,7 +292,7 @@ fn a_leader_removes_itself() {
     cluster.assert_equal();
 }
 
-// Promise: failures.md#a-member-that-has-lost-what-it-promised
+// Promise: reference/failure-modes.md#lost-raft-state
 #[test]
 #[ignore = "slow"]
 fn a_removal_that_would_lose_quorum_is_refused() {
@@ -341,7 +341,7 @@ fn a_failed_join_does_not_block_later_joins() {
 }
 
 /// Going by `cairn health --ready`, as an operator's script does.
-// Promise: failures.md#births-and-addresses
+// Promise: reference/failure-modes.md#bootstrap-and-addresses
 #[test]
 #[ignore = "slow"]
 fn disks_are_replaced_one_after_the_other() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::scratch::{Medium, Scratch};
 
-// Promise: failures.md#slow-disks-commands-and-networks
+// Promise: reference/failure-modes.md#slow-disks-commands-and-networks
 #[test]
 #[ignore = "slow"]
 fn nodes_with_blocked_stderr_elect_a_leader_and_stop_gracefully() {

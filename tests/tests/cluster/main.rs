@@ -74,7 +74,7 @@ fn three_equal_command_lines_make_one_cluster_once() {
 
 /// With `--reads index` no clock is trusted: every read costs a round to the peers, and sees what
 /// was written before it through any node.
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 #[ignore = "slow"]
 fn reads_by_index_need_no_lease() {
@@ -141,7 +141,7 @@ fn a_wrong_secret_or_none_is_refused() {
 }
 
 /// Increments under WATCH through every node: as many as EXEC confirmed.
-// Promise: consistency.md#transactions-and-watch
+// Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 #[ignore = "slow"]
 fn transactions_under_watch_work_through_any_node() {
@@ -280,7 +280,7 @@ fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluste
 
 /// Kills of leader, follower, two and all: no older value is ever read than was acknowledged, and all three end with
 /// the same state hash. `CAIRN_ROUNDS=n` kills oftener.
-// Promise: consistency.md#in-a-cluster
+// Promise: reference/guarantees.md#replication
 #[test]
 #[ignore = "slow"]
 fn kills_lose_nothing_and_replicas_converge() {
@@ -316,7 +316,7 @@ fn kills_lose_nothing_and_replicas_converge() {
     cluster.assert_equal();
 }
 
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[test]
 #[ignore = "slow"]
 fn a_paused_leader_serves_no_stale_reads_and_a_minority_acknowledges_nothing() {
@@ -349,7 +349,7 @@ fn a_paused_leader_serves_no_stale_reads_and_a_minority_acknowledges_nothing() {
 
 /// A rolling upgrade stops the next node once this one is ready. A member behind the retained log
 /// needs a snapshot first.
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
 fn a_member_that_was_away_is_ready_once_it_has_caught_up() {
@@ -393,7 +393,7 @@ fn a_member_that_was_away_is_ready_once_it_has_caught_up() {
 }
 
 /// Readiness covers every shard that the member votes in: here the first and three data shards.
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
 fn a_member_that_was_away_is_ready_once_all_its_shards_have_caught_up() {
@@ -421,7 +421,7 @@ fn a_member_that_was_away_is_ready_once_all_its_shards_have_caught_up() {
 }
 
 /// All three are stopped and started in turn; a client of a node that stays sees no error.
-// Promise: consistency.md#in-a-cluster
+// Promise: reference/guarantees.md#replication
 #[test]
 #[ignore = "slow"]
 fn a_rolling_restart_fails_no_request() {
@@ -480,7 +480,7 @@ fn index(cluster: &Cluster, at: usize, name: &str) -> i64 {
 
 /// A member behind the retained log gets a snapshot. So does one with a new disk, which replaces
 /// the old member.
-// Promise: failures.md#a-member-that-was-away
+// Promise: reference/failure-modes.md#catching-up
 #[test]
 #[ignore = "slow"]
 fn a_member_behind_the_log_gets_a_snapshot() {
@@ -529,7 +529,7 @@ fn a_member_behind_the_log_gets_a_snapshot() {
 
 /// A command that applies for longer than the election timeout causes no election, and all nodes
 /// keep answering status requests.
-// Promise: failures.md#slow-disks-commands-and-networks
+// Promise: reference/failure-modes.md#slow-disks-commands-and-networks
 #[test]
 #[ignore = "slow"]
 fn a_slow_command_causes_no_election() {

@@ -29,7 +29,7 @@ fn interrupt_all(rounds: &[(Operation, CoordinatorFault, u64)]) {
     scene.check().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
 }
 
-// Promise: shards.md#operations-on-all-shards
+// Promise: reference/sharding.md#cluster-wide-operations
 #[needs(namespaces)]
 #[test]
 fn a_former_coordinator_does_not_roll_back_or_flush_again() {
@@ -42,7 +42,7 @@ fn a_former_coordinator_does_not_roll_back_or_flush_again() {
     ]);
 }
 
-// Promise: shards.md#operations-on-all-shards
+// Promise: reference/sharding.md#cluster-wide-operations
 #[needs(namespaces)]
 #[test]
 fn a_snapshot_whose_coordinator_dies_leaves_no_parts() {
@@ -53,7 +53,7 @@ fn a_snapshot_whose_coordinator_dies_leaves_no_parts() {
     ]);
 }
 
-// Promise: tenants.md#deleting-a-tenant
+// Promise: reference/tenants.md#deleting-a-tenant
 #[needs(namespaces)]
 #[test]
 fn the_deletion_of_a_tenant_is_completed_and_spares_its_successor() {
@@ -92,7 +92,7 @@ fn ask_after_a_pause(cluster: &Cluster, shards: usize, requests: &[&[&str]]) -> 
     conns.iter_mut().map(|conn| conn.receive().expect("answered").text()).collect()
 }
 
-// Promise: shards.md#operations-on-all-shards
+// Promise: reference/sharding.md#cluster-wide-operations
 #[test]
 #[ignore = "slow"]
 fn a_node_that_missed_new_shards_flushes_all_of_them() {
@@ -146,7 +146,7 @@ fn a_function_that_one_shard_has_no_memory_for_is_an_error() {
     assert!(reply.starts_with("OOM"), "{reply}");
 }
 
-// Promise: shards.md#operations-on-all-shards
+// Promise: reference/sharding.md#cluster-wide-operations
 #[test]
 #[ignore = "slow"]
 fn a_down_shard_aborts_a_flush_and_delays_a_drop() {
@@ -217,7 +217,7 @@ fn a_tenant_can_be_deleted_from_a_node_that_is_over_its_limit() {
 }
 
 /// Each key is written after the one before it, so the keys that outlive a flush must be the last ones.
-// Promise: shards.md#operations-on-all-shards
+// Promise: reference/sharding.md#cluster-wide-operations
 #[test]
 #[ignore = "slow"]
 fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {

@@ -4,9 +4,9 @@ use cairn_tests::rig::tenants::{RigOptions, run};
 use cairn_tests::rng::seeds;
 
 /// Keys move in the first round, and a replica in the second.
-// Promise: databases.md#in-a-cluster
-// Promise: search.md#the-index-is-part-of-the-data
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/databases.md#in-a-cluster
+// Promise: reference/search.md#index-consistency
+// Promise: reference/artifacts.md#guarantees
 #[test]
 #[ignore = "slow"]
 fn indexes_databases_and_artifacts_follow_their_model_while_data_move_and_nodes_fail() {

@@ -239,7 +239,7 @@ fn catches_up(cluster: &Cluster, at: usize) -> bool {
 
 /// Each build follows the other's leader and installs its snapshot. Rolling upgrade and downgrade
 /// both work.
-// Promise: failures.md#builds-of-different-versions
+// Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn a_build_with_a_feature_more_runs_beside_this_one() {
@@ -279,7 +279,7 @@ fn both_named(log: &str) -> bool {
 
 /// The mismatch is detected before anything else is read, counted, and logged on both sides. The
 /// cluster treats the node as down, and readmits it after a downgrade.
-// Promise: failures.md#builds-of-different-versions
+// Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn a_newer_wire_is_refused_with_both_versions_named() {
@@ -332,7 +332,7 @@ fn assert_refused(cluster: &Cluster, with: &str) {
 
 /// A build with a newer format interoperates as long as it sends no snapshot. This build refuses
 /// its files, names both formats, and leaves them intact.
-// Promise: failures.md#builds-of-different-versions
+// Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn a_newer_format_is_refused_with_both_formats_named() {
@@ -442,7 +442,7 @@ fn of_released(scratch: &Scratch) -> Cluster {
 }
 
 /// This build opens each node's directory in turn, and works beside the nodes that are left.
-// Promise: failures.md#builds-of-different-versions
+// Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn no_write_is_lost_while_the_released_build_is_replaced() {
@@ -557,7 +557,7 @@ fn no_shard_logs_what_a_released_member_does_not_know() {
 }
 
 /// A branch that is made beside the released build has no base on any replica.
-// Promise: databases.md#merges
+// Promise: reference/databases.md#merges
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn merges_wait_until_the_released_build_is_gone() {
@@ -605,7 +605,7 @@ fn upgrade(cluster: &mut Cluster, at: usize) {
     assert!(catches_up(cluster, at), "{}", cluster.node(at).log());
 }
 
-// Promise: failures.md#builds-of-different-versions
+// Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn snapshots_work_whichever_build_coordinates() {
@@ -697,7 +697,7 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
 }
 
 /// It would stop at the first entry that it is sent.
-// Promise: failures.md#builds-of-different-versions
+// Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn the_released_build_is_not_taken_in_after_the_switch() {

@@ -136,7 +136,7 @@ fn panic_in_every_way(address: SocketAddr) {
     assert_eq!(texts(&call_ok(address, &words("LRANGE l 0 -1"))), ["a", "b"]);
 }
 
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn a_panic_costs_one_error_on_a_standalone_node_and_is_skipped_after_a_restart() {
@@ -157,7 +157,7 @@ fn a_panic_costs_one_error_on_a_standalone_node_and_is_skipped_after_a_restart()
     }
 }
 
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn a_panic_costs_one_error_in_a_cluster() {
@@ -175,7 +175,7 @@ fn run(command: &[&str], dir: &Path) -> (bool, String) {
 
 /// Simulates a build that crashed on the panic: the entry is in the log, but is not marked as
 /// aborted.
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn a_node_starts_with_a_panicking_entry_in_its_log() {
@@ -193,7 +193,7 @@ fn a_node_starts_with_a_panicking_entry_in_its_log() {
 }
 
 /// An earlier run applied the operation, so it may have been acknowledged.
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn only_an_operator_aborts_a_previously_applied_operation() {
@@ -236,7 +236,7 @@ fn outgrow_the_pool(address: SocketAddr, (db, limit): (u32, &str), tags: Vec<Str
     );
 }
 
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn a_transaction_that_outgrows_the_pool_is_aborted_atomically() {
@@ -264,7 +264,7 @@ fn make_leader(cluster: &mut Cluster, at: usize) {
     }
 }
 
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn a_member_that_fails_alone_recovers_by_snapshot_transfer() {
@@ -309,7 +309,7 @@ fn stuck_behind_a_dead_leader(dir: &Path) -> Cluster {
     cluster
 }
 
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn a_write_acknowledged_by_a_dead_leader_is_not_aborted() {
@@ -323,7 +323,7 @@ fn a_write_acknowledged_by_a_dead_leader_is_not_aborted() {
     );
 }
 
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn an_operator_gets_a_cluster_past_an_operation() {
@@ -426,7 +426,7 @@ fn storm(addresses: &[SocketAddr], mut kill: impl FnMut(&mut Rng)) {
     );
 }
 
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn panics_and_kills_lose_nothing_on_a_standalone_node() {
@@ -444,7 +444,7 @@ fn panics_and_kills_lose_nothing_on_a_standalone_node() {
     }
 }
 
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn panics_and_kills_lose_nothing_over_shards() {
@@ -461,7 +461,7 @@ fn panics_and_kills_lose_nothing_over_shards() {
 
 /// The leader starts a snapshot transfer from a member that applied the operation, and that member
 /// dies.
-// Promise: failures.md#a-command-that-fails-inside
+// Promise: reference/failure-modes.md#aborted-operations
 #[test]
 #[ignore = "slow"]
 fn an_entry_is_completed_after_a_failed_snapshot_transfer() {

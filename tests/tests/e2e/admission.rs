@@ -79,7 +79,7 @@ fn exec(conn: &mut Conn, commands: &[&[&str]]) -> String {
 }
 
 /// Redis 8.8 answers the same, but for the script that overshoots.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_script_is_refused_at_its_first_write_or_not_at_all() {
@@ -128,7 +128,7 @@ fn a_script_is_refused_at_its_first_write_or_not_at_all() {
     });
 }
 
-// Promise: consistency.md#transactions-and-watch
+// Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 fn a_transaction_is_admitted_or_refused_atomically() {
     under_each_limit(|_, conn, _| {
@@ -206,7 +206,7 @@ fn an_element_stays_queued_when_its_delivery_gets_oom() {
     });
 }
 
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_cache_evicts_for_scripts_and_never_for_a_full_database() {

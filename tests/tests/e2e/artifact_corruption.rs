@@ -41,7 +41,7 @@ fn await_intact(node: &Node) {
     assert!(eventually(TIMEOUT, is_whole), "{:?}\n{}", files(node.dir()), node.log());
 }
 
-// Promise: artifacts.md#damage
+// Promise: reference/artifacts.md#corruption
 #[test]
 #[ignore = "slow"]
 fn a_flipped_byte_reaches_no_client_peer_or_backup_and_the_file_is_fetched_anew() {
@@ -75,7 +75,7 @@ fn a_flipped_byte_reaches_no_client_peer_or_backup_and_the_file_is_fetched_anew(
     assert_eq!(cluster.node(2).info("artifacts_damaged"), "0");
 }
 
-// Promise: artifacts.md#damage
+// Promise: reference/artifacts.md#corruption
 #[test]
 #[ignore = "slow"]
 fn a_standalone_node_refuses_and_reports_a_corrupt_artifact() {
@@ -111,7 +111,7 @@ input()
 ctypes.memmove(address, b'changed', 7)
 ";
 
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[needs(python, mount, overlayfs)]
 #[test]
 fn on_overlayfs_a_writable_mapping_does_not_reach_a_sealed_artifact() {

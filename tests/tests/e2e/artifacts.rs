@@ -45,7 +45,7 @@ fn check(dir: &Path) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-// Promise: artifacts.md#writing
+// Promise: reference/artifacts.md#writing
 #[test]
 fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
     let scratch = Scratch::new(Medium::Memory);
@@ -124,7 +124,7 @@ fn no_other_command_takes_an_artifact_for_its_own_type() {
     assert_eq!(check(node.stop().0.dir()).0, Some(0));
 }
 
-// Promise: artifacts.md#writing
+// Promise: reference/artifacts.md#writing
 #[test]
 fn a_file_is_adopted_without_a_copy_or_stays_as_it_was() {
     let (scratch, beside, disk) =
@@ -168,7 +168,7 @@ fn a_file_is_adopted_without_a_copy_or_stays_as_it_was() {
     );
 }
 
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[test]
 #[ignore = "slow"]
 fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
@@ -210,7 +210,7 @@ fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
     await_file_count(&node, 0);
 }
 
-// Promise: artifacts.md#tiers
+// Promise: reference/artifacts.md#tiers
 #[test]
 #[ignore = "slow"]
 fn files_move_between_the_tiers_by_use() {
@@ -244,7 +244,7 @@ fn files_move_between_the_tiers_by_use() {
     assert!(mapped(&mut Local::of(&options.start()), "21").1 == content(21));
 }
 
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[needs(mount)]
 #[test]
 fn a_full_device_refuses_the_artifact_and_loses_nothing() {
@@ -281,7 +281,7 @@ fn a_full_device_refuses_the_artifact_and_loses_nothing() {
     await_file_count(cluster.node(0), 2);
 }
 
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[test]
 #[ignore = "slow"]
 fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
@@ -325,7 +325,7 @@ fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
     }
 }
 
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[test]
 #[ignore = "slow"]
 fn a_majority_has_the_bytes_at_the_reply_and_corruption_does_not_spread() {
@@ -356,7 +356,7 @@ fn a_majority_has_the_bytes_at_the_reply_and_corruption_does_not_spread() {
     assert!(mapped(&mut Local::of(cluster.node(0)), "k").1 == content(7));
 }
 
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[test]
 #[ignore = "slow"]
 fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {

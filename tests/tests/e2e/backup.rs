@@ -59,7 +59,7 @@ pub(crate) fn ok(conn: &mut Conn, args: &[&str]) -> String {
     ask(conn, args).text()
 }
 
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn a_backup_under_load_is_point_in_time_consistent() {
@@ -119,7 +119,7 @@ fn a_backup_under_load_is_point_in_time_consistent() {
     assert_eq!(ok(&mut options.start().connect(), &["GET", "new"]), "life");
 }
 
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn corrupt_truncated_or_oversized_backups_are_not_restored() {
@@ -163,7 +163,7 @@ pub(crate) fn assert_no_node(bytes: &[u8], said: &str, dir: &Path) {
 }
 
 /// Simulates a machine failure during a restore.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn an_interrupted_restore_is_refused_and_can_be_retried() {

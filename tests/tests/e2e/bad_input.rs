@@ -122,7 +122,7 @@ fn unauthenticated_requests_are_limited_in_size() {
 
 /// A hundred clients each declare 512 MiB, and another hundred a million arguments, without sending
 /// them. Declared lengths allocate nothing.
-// Promise: failures.md#bad-input-and-strangers
+// Promise: reference/failure-modes.md#malformed-input-and-unauthenticated-peers
 #[test]
 #[ignore = "slow"]
 fn declared_lengths_allocate_no_memory() {
@@ -185,7 +185,7 @@ fn partial_commands_are_buffered_or_dropped() {
     assert_eq!(conn.call(&["EXISTS", "half"]).expect("a reply").int(), Some(0));
 }
 
-// Promise: failures.md#bad-input-and-strangers
+// Promise: reference/failure-modes.md#malformed-input-and-unauthenticated-peers
 #[test]
 fn binary_garbage_is_harmless() {
     for seed in seeds(1) {

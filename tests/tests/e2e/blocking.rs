@@ -207,7 +207,7 @@ const SCRIPTS: &[&str] = &[
 ];
 
 /// Several clients in a scripted order, with redis-server as the oracle.
-// Promise: consistency.md#clients-that-wait-for-a-key
+// Promise: reference/guarantees.md#blocking-commands
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -260,7 +260,7 @@ fn flat(reply: &Reply) -> String {
     }
 }
 
-// Promise: consistency.md#clients-that-wait-for-a-key
+// Promise: reference/guarantees.md#blocking-commands
 #[test]
 #[ignore = "slow"]
 fn the_first_key_in_the_clients_order_serves() {
@@ -333,7 +333,7 @@ fn any_line(rng: &mut Rng, play: &Play, tries_all_keys: bool) -> String {
 }
 
 /// The same in random orders.
-// Promise: consistency.md#clients-that-wait-for-a-key
+// Promise: reference/guarantees.md#blocking-commands
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -371,7 +371,7 @@ fn ask(node: &Node, request: &[&str]) -> Reply {
     node.connect().call(request).expect("the node answers")
 }
 
-// Promise: consistency.md#clients-that-wait-for-a-key
+// Promise: reference/guarantees.md#blocking-commands
 #[test]
 fn a_wait_ends_by_command() {
     let (_scratch, node) = standalone_node();
@@ -470,7 +470,7 @@ fn shutdown_closes_blocked_clients_without_popping() {
 }
 
 /// Concurrent blocked workers receive each job exactly once.
-// Promise: consistency.md#clients-that-wait-for-a-key
+// Promise: reference/guarantees.md#blocking-commands
 #[test]
 #[ignore = "slow"]
 fn no_element_is_lost_or_delivered_twice() {

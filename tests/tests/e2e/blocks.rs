@@ -222,7 +222,7 @@ fn images(usual: u64) -> u64 {
 }
 
 /// Images of the ext4 under a writing node; `tests/rigs/blocks/run` takes 200 of them.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[needs(mount, ext4, xfs)]
 #[test]
 fn no_image_of_the_disk_lacks_what_was_acknowledged() {
@@ -245,7 +245,7 @@ fn no_image_of_the_disk_lacks_what_was_acknowledged() {
 
 /// Negative control: images of a node that acknowledges from the page cache do lack writes. The
 /// node still starts on them.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[needs(mount, ext4, xfs)]
 #[test]
 fn images_of_a_node_that_syncs_each_second_lack_writes() {

@@ -42,7 +42,7 @@ fn assert_warm(address: SocketAddr) {
     assert_eq!(LOAD.read(address), 0, "hot keys were evicted");
 }
 
-// Promise: cache.md#what-a-cache-keeps
+// Promise: guides/cache.md#eviction-policies
 #[test]
 #[ignore = "slow"]
 fn a_cache_of_many_keys_misses_none_of_the_hot_ones() {
@@ -55,7 +55,7 @@ fn a_cache_of_many_keys_misses_none_of_the_hot_ones() {
     assert!((1..=1000 * (node.number("uptime_in_seconds") + 1)).contains(&idle_ms), "{idle_ms}");
 }
 
-// Promise: cache.md#after-a-restart-or-a-failover
+// Promise: guides/cache.md#restarts-and-failovers
 #[test]
 #[ignore = "slow"]
 fn a_cache_is_warm_after_a_kill() {
@@ -77,7 +77,7 @@ fn a_cache_is_warm_after_a_kill() {
     }
 }
 
-// Promise: cache.md#after-a-restart-or-a-failover
+// Promise: guides/cache.md#restarts-and-failovers
 #[test]
 #[ignore = "slow"]
 fn a_cache_is_warm_at_a_new_leader() {
@@ -118,7 +118,7 @@ fn documents(numbers: std::ops::Range<u64>, words: usize) -> Vec<Vec<Vec<u8>>> {
 }
 
 /// The estimated index size is several times the limit.
-// Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
+// Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 #[ignore = "slow"]
 fn no_estimate_refuses_a_transaction_or_evicts_for_it() {
@@ -141,7 +141,7 @@ fn no_estimate_refuses_a_transaction_or_evicts_for_it() {
     }
 }
 
-// Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
+// Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 #[ignore = "slow"]
 fn no_estimate_refuses_a_script() {
@@ -151,7 +151,7 @@ fn no_estimate_refuses_a_script() {
 }
 
 /// An index adds to what its document takes, and the next write of the entry begins above the limit.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_full_cache_with_an_index_takes_every_write_and_stays_full() {
@@ -188,7 +188,7 @@ fn indexed_documents_move_to_a_shard_that_has_room_for_them() {
     }
 }
 
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_full_cache_takes_all_types_through_snapshots_and_kills() {
@@ -221,7 +221,7 @@ fn a_full_cache_takes_writes_while_a_new_index_is_filled() {
 }
 
 /// Evicted keys leave gaps that are too small for the new ones.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_full_cache_stays_full_while_sizes_drift() {
@@ -240,7 +240,7 @@ fn a_full_cache_stays_full_while_sizes_drift() {
     }
 }
 
-// Promise: cache.md#lmcache
+// Promise: guides/cache.md#lmcache
 #[test]
 #[ignore = "slow"]
 fn chunks_of_several_writers_never_find_a_cache_full() {
@@ -281,7 +281,7 @@ fn fill(node: &Node, prefix: &str, count: usize, len: usize, more: &[&str]) {
     send_pipelined(node.address(), (0..count).map(set)).expect("a cache takes every write");
 }
 
-// Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
+// Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 #[ignore = "slow"]
 fn a_large_write_needs_few_dry_runs_and_evicts_little_if_refused() {
@@ -299,7 +299,7 @@ fn a_large_write_needs_few_dry_runs_and_evicts_little_if_refused() {
     assert!((1..8).contains(&node.log().matches("trial of 1000").count()), "{}", node.log());
 }
 
-// Promise: cache.md#what-a-cache-keeps
+// Promise: guides/cache.md#eviction-policies
 #[test]
 #[ignore = "slow"]
 fn cold_keys_are_found_in_one_slot_and_in_one_database_of_thousands() {
@@ -320,7 +320,7 @@ fn cold_keys_are_found_in_one_slot_and_in_one_database_of_thousands() {
         .expect("a cache takes every write");
 }
 
-// Promise: consistency.md#what-a-limit-admits
+// Promise: reference/guarantees.md#write-admission
 #[test]
 #[ignore = "slow"]
 fn a_snapshot_does_not_carry_a_transaction_past_its_limit() {

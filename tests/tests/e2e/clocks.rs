@@ -20,7 +20,7 @@ fn assert_expires_on_time(conn: &mut Conn) {
     assert!((90..=100).contains(&left), "{left} s are left of 100");
 }
 
-// Promise: consistency.md#expiry-and-clocks
+// Promise: reference/guarantees.md#expiry-and-clocks
 #[needs(faketime)]
 #[test]
 fn keys_expire_on_time_after_the_clock_was_ahead() {

@@ -48,7 +48,7 @@ fn login(words: &str) -> String {
     format!("Authorization: Basic {}", BASE64_STANDARD.encode(words))
 }
 
-// Promise: console.md#permissions
+// Promise: operations/console.md#permissions
 #[test]
 fn commands_come_only_from_the_own_page_and_within_bounds() {
     let (_scratch, node) = start(&["SET k é", "SETRANGE long 3000000 x"]);
@@ -80,7 +80,7 @@ fn commands_come_only_from_the_own_page_and_within_bounds() {
     assert_eq!(send(at, &[], "GET k").status, 403);
 }
 
-// Promise: console.md#permissions
+// Promise: operations/console.md#permissions
 #[test]
 #[ignore = "slow"]
 fn users_read_and_change_only_what_they_may() {
@@ -144,7 +144,7 @@ fn submit(browser: &mut Browser, selector: &str, value: &str) {
     browser.evaluate(&format!("{found}.value = {value:?}; {found}.form.requestSubmit()"));
 }
 
-// Promise: console.md#a-database
+// Promise: operations/console.md#browse-a-database
 #[needs(chromium)]
 #[test]
 #[ignore = "slow"]
@@ -203,7 +203,7 @@ fn a_browser_shows_values_indexes_and_models() {
     assert_eq!(browser.complaints, [""; 0]);
 }
 
-// Promise: console.md#a-database
+// Promise: operations/console.md#browse-a-database
 #[needs(chromium)]
 #[test]
 #[ignore = "slow"]
@@ -277,7 +277,7 @@ fn a_browser_branches_compares_merges_and_rolls_back_after_questions() {
     assert_eq!(browser.complaints, [""; 0]);
 }
 
-// Promise: console.md#tenants
+// Promise: operations/console.md#tenants
 #[needs(chromium)]
 #[test]
 #[ignore = "slow"]

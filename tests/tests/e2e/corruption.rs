@@ -43,7 +43,7 @@ fn text(conn: &mut Conn, request: &[&str]) -> String {
     conn.call(request).expect("a reply").text()
 }
 
-// Promise: failures.md#while-a-node-runs
+// Promise: reference/failure-modes.md#at-run-time
 #[test]
 #[ignore = "slow"]
 fn a_corrupt_value_is_an_error_and_the_rest_is_served() {
@@ -258,7 +258,7 @@ fn an_expired_key_that_cannot_be_read_stops_neither_writes_nor_expiry() {
     }
 }
 
-// Promise: failures.md#while-a-node-runs
+// Promise: reference/failure-modes.md#at-run-time
 #[test]
 fn snapshots_that_cannot_be_read_leave_the_data_readable() {
     let scratch = Scratch::new(Medium::Memory);

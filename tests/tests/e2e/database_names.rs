@@ -27,7 +27,7 @@ fn listed(conn: &mut Conn, prefix: &str, count: &str) -> Vec<String> {
     names
 }
 
-// Promise: databases.md#names
+// Promise: reference/databases.md#names
 #[test]
 #[ignore = "slow"]
 fn a_name_is_accepted_wherever_a_number_is() {
@@ -91,7 +91,7 @@ fn a_name_is_accepted_wherever_a_number_is() {
     check(conn, &[(&once, "OK"), (&once, "OK")]);
 }
 
-// Promise: databases.md#homes
+// Promise: reference/databases.md#homes
 #[test]
 fn rules_name_databases_and_keep_their_users_out_of_others() {
     let scratch = Scratch::new(Medium::Memory);
@@ -194,7 +194,7 @@ fn a_full_node_refuses_new_names_or_evicts_for_them() {
     assert_eq!(texts(&replies), ["OK"; 500]);
 }
 
-// Promise: databases.md#in-a-cluster
+// Promise: reference/databases.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
 fn all_nodes_agree_on_names_that_are_made_while_their_slots_move() {

@@ -62,7 +62,7 @@ fn listed(conn: &mut Conn) -> Vec<i64> {
     }
 }
 
-// Promise: databases.md#one-command-in-another-database
+// Promise: reference/databases.md#cairnin
 #[test]
 fn each_command_of_a_pipeline_has_its_own_database() {
     let scratch = Scratch::new(Medium::Memory);
@@ -122,7 +122,7 @@ fn watching_and_blocked_clients_notice_a_rollback() {
     assert!(tried[3].items()[1].text().starts_with("ERR a transaction with a script"));
 }
 
-// Promise: databases.md#homes
+// Promise: reference/databases.md#homes
 #[test]
 fn a_user_with_a_home_sees_nothing_else() {
     let scratch = Scratch::new(Medium::Memory);
@@ -211,7 +211,7 @@ fn acl_changes_apply_with_more_users_than_fit_in_memory() {
     assert_eq!(admin.call(&["ACL", "USERS"]).expect("answered").items().len(), 1100);
 }
 
-// Promise: databases.md#a-limit
+// Promise: reference/databases.md#memory-quota
 #[test]
 #[ignore = "slow"]
 fn a_database_that_evicts_stays_near_its_limit_under_a_flood() {
@@ -261,7 +261,7 @@ fn history_outlives_a_kill_a_backup_and_a_rollback_of_everything() {
     }
 }
 
-// Promise: databases.md#a-deadline
+// Promise: reference/databases.md#database-ttl
 #[test]
 #[ignore = "slow"]
 fn reads_through_a_follower_keep_a_database_alive_on_all_replicas() {
@@ -287,7 +287,7 @@ fn reads_through_a_follower_keep_a_database_alive_on_all_replicas() {
     cluster.assert_equal();
 }
 
-// Promise: databases.md#a-deadline
+// Promise: reference/databases.md#database-ttl
 #[test]
 #[ignore = "slow"]
 fn a_read_keeps_its_database_though_the_leader_ends_right_after_it() {
@@ -333,7 +333,7 @@ fn a_read_keeps_its_database_though_the_leader_ends_right_after_it() {
     }
 }
 
-// Promise: databases.md#in-a-cluster
+// Promise: reference/databases.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
 fn families_move_between_shards_with_their_history_while_they_are_used() {
@@ -417,7 +417,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
     assert!(listed(&mut conn).is_empty());
 }
 
-// Promise: databases.md#homes
+// Promise: reference/databases.md#homes
 #[needs(python)]
 #[test]
 fn a_client_of_redis_cluster_finds_all_slots_at_its_home() {

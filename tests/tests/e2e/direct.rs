@@ -59,7 +59,7 @@ pub(crate) fn await_stable_leaders(cluster: &Cluster, count: usize) {
     assert!(eventually(TIMEOUT, is_calm));
 }
 
-// Promise: consistency.md#over-several-shards
+// Promise: reference/guarantees.md#multiple-shards
 #[needs(python)]
 #[test]
 fn cluster_clients_count_correctly_through_resharding_and_failover() {

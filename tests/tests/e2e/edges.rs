@@ -57,7 +57,7 @@ fn ask(conn: &mut Conn, requests: &str, mark: char, value: &str) {
     assert_eq!(replies[all.len() - 1].text(), "OK", "{what}");
 }
 
-// Promise: differences.md#limits
+// Promise: reference/limits.md#data-and-commands
 #[test]
 fn no_length_or_number_harms_the_server() {
     let (_scratch, node) = standalone_node();

@@ -94,7 +94,7 @@ fn nothing_is_refused_before_the_limit_is_filled() {
     }
 }
 
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn every_evicting_policy_stays_writable_for_several_times_the_limit() {
@@ -357,7 +357,7 @@ fn volatile_lru_keeps_what_is_used() {
 
 /// Blocks retained by snapshots reduce a cache's capacity. Keys are evicted for them, and no write
 /// is refused.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_cache_with_snapshots_takes_every_write() {
@@ -390,7 +390,7 @@ fn a_cache_with_snapshots_takes_every_write() {
 
 /// Evictions free nothing at first, so the pool grows. Otherwise each new key would evict the
 /// latest ones.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
@@ -428,7 +428,7 @@ fn a_cache_of_large_values_stays_full_with_a_snapshot() {
 }
 
 /// When eviction cannot free space, the error and MEMORY DOCTOR advise dropping snapshots.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn oom_caused_by_snapshots_names_them() {
@@ -457,7 +457,7 @@ fn oom_caused_by_snapshots_names_them() {
 }
 
 /// With mixed block sizes, a snapshot leaves the free space fragmented.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_small_cache_reports_space_held_by_snapshots() {
@@ -575,7 +575,7 @@ fn noeviction_refuses_writes_and_nothing_else() {
 }
 
 /// Deletes never get OOM: in one command or many, with or without TTLs.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_full_node_takes_deletes() {
@@ -615,7 +615,7 @@ fn a_full_node_takes_deletes() {
     }
 }
 
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn the_limit_changes_while_running_and_outlives_a_kill() {
@@ -655,7 +655,7 @@ fn the_limit_changes_while_running_and_outlives_a_kill() {
 }
 
 /// Otherwise its delete would be applied without its replacement.
-// Promise: consistency.md#transactions-and-watch
+// Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 fn a_transaction_on_a_full_node_does_all_or_nothing() {
     let (_scratch, node) = node(Medium::Memory, "noeviction");

@@ -52,7 +52,7 @@ fn answers(conn: &mut Conn, db: &str) -> Vec<String> {
     all
 }
 
-// Promise: databases.md#snapshots
+// Promise: reference/databases.md#snapshots
 #[test]
 #[ignore = "slow"]
 fn a_snapshot_is_not_searched_by_fields_that_have_expired() {

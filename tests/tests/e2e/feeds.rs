@@ -181,7 +181,7 @@ fn is_settled(cluster: &Cluster) -> bool {
 }
 
 /// Through nodes that have no replica of some shards.
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
 fn caches_are_invalidated_across_replica_moves_and_restarts() {
@@ -201,7 +201,7 @@ fn caches_are_invalidated_across_replica_moves_and_restarts() {
     });
 }
 
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
 fn caches_are_invalidated_across_failovers() {
@@ -236,7 +236,7 @@ fn events(conn: &mut Conn, last: &str) -> Vec<String> {
     keys
 }
 
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
 fn every_node_sends_the_events_of_all_shards_once_and_in_order() {
@@ -295,7 +295,7 @@ fn every_node_sends_the_events_of_all_shards_once_and_in_order() {
     }
 }
 
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 fn every_node_hears_what_scripts_publish_in_any_shard() {
     let scratch = Scratch::new(Medium::Memory);
@@ -364,7 +364,7 @@ fn noloop_and_bcast_tracking_work_at_any_node() {
     }
 }
 
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
 fn a_missed_change_invalidates_everything() {

@@ -20,7 +20,7 @@ fn status(at: SocketAddr, path: &str, headers: &[&str]) -> u16 {
     get(at, path, headers).expect("an answer").status
 }
 
-// Promise: monitoring.md#access
+// Promise: operations/monitoring.md#access
 #[test]
 #[ignore = "slow"]
 fn the_port_answers_this_machine_and_no_page_of_another_site() {
@@ -53,7 +53,7 @@ fn the_port_answers_this_machine_and_no_page_of_another_site() {
     assert!(node.stop().1.success());
 }
 
-// Promise: monitoring.md#access
+// Promise: operations/monitoring.md#access
 #[test]
 fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
     let scratch = Scratch::new(Medium::Memory);
@@ -84,7 +84,7 @@ fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
 }
 
 /// Each item requires permission for the equivalent command.
-// Promise: monitoring.md#access
+// Promise: operations/monitoring.md#access
 #[test]
 #[ignore = "slow"]
 fn the_status_is_filtered_by_acl() {
@@ -128,7 +128,7 @@ fn the_status_is_filtered_by_acl() {
     assert_eq!(status(at, "/health", &[]), 200);
 }
 
-// Promise: monitoring.md#access
+// Promise: operations/monitoring.md#access
 #[test]
 #[ignore = "slow"]
 fn http_requires_the_password_except_for_probes() {
@@ -172,7 +172,7 @@ fn assert_accepted(args: &[&str], input: &str) {
 }
 
 fn monitoring(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/docs/monitoring").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations/monitoring").join(file)
 }
 
 #[needs(promtool)]

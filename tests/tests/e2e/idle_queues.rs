@@ -84,7 +84,7 @@ fn assert_consumer_is_seen(conn: &mut Conn) {
     assert!(idle_ms(conn) <= start.elapsed().as_millis() + 1);
 }
 
-// Promise: consistency.md#writes-that-change-nothing
+// Promise: reference/guarantees.md#no-op-writes
 #[test]
 #[ignore = "slow"]
 fn polls_of_an_idle_queue_are_not_logged() {

@@ -68,7 +68,7 @@ fn merge(schema: &str, keys: u64, write: impl Fn(u64) -> String, is_full: bool) 
     check(conn, &[("DBSIZE", &keys.to_string())]);
 }
 
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn a_merge_is_refused_for_what_its_tags_add() {

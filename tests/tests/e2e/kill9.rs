@@ -50,14 +50,14 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
 }
 
 /// Writers record what was acknowledged; the node is killed with -9 under load.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn nothing_acknowledged_is_missing_on_memory() {
     seeds(1).into_iter().for_each(|seed| rounds(Medium::Memory, 8, seed));
 }
 
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn nothing_acknowledged_is_missing_on_a_file() {
@@ -87,7 +87,7 @@ fn an_older_state_is_noticed() {
 /// the log, never from the old process's half-finished state.
 ///
 /// Each file is copied atomically, but at a different time.
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
 fn a_restored_copy_of_a_running_node_is_consistent() {
@@ -194,7 +194,7 @@ fn expiry_times_survive_a_kill() {
 }
 
 /// A value staged in chunks is either complete or, if unacknowledged, absent.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn a_large_set_is_atomic() {

@@ -34,7 +34,7 @@ fn the_socket_is_private_serves_resp_and_is_removed_on_shutdown() {
     assert_eq!(options.set("unixsocket", "no").start().info("unixsocket"), "");
 }
 
-// Promise: arrays.md#cairnmap
+// Promise: guides/zero-copy-arrays.md#cairnmap
 #[test]
 #[ignore = "slow"]
 fn readers_share_a_file_until_the_value_changes() {
@@ -64,7 +64,7 @@ fn readers_share_a_file_until_the_value_changes() {
 }
 
 /// Each node leads some shards, follows others, and lacks the rest.
-// Promise: arrays.md#cairnmap
+// Promise: guides/zero-copy-arrays.md#cairnmap
 #[test]
 #[ignore = "slow"]
 fn any_node_maps_what_was_just_written() {

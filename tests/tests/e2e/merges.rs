@@ -24,7 +24,7 @@ fn branch_with(conn: &mut Conn, lines: &[&str]) -> String {
     branch
 }
 
-// Promise: databases.md#merges
+// Promise: reference/databases.md#merges
 #[test]
 fn clients_that_watch_wait_or_listen_learn_of_a_merge() {
     let (_scratch, node) = standalone_node();
@@ -75,7 +75,7 @@ fn a_script_sees_the_merge_of_its_transaction() {
     check(&mut node.connect(), &[(&merge, "*"), ("LLEN l", "2")]);
 }
 
-// Promise: databases.md#differences
+// Promise: reference/databases.md#diffs
 #[test]
 fn values_are_for_users_who_may_read_them() {
     let (_scratch, node) = standalone_node();
@@ -93,7 +93,7 @@ fn values_are_for_users_who_may_read_them() {
     assert_eq!(open.field("count").unwrap().int(), Some(1));
 }
 
-// Promise: databases.md#merges
+// Promise: reference/databases.md#merges
 #[test]
 #[ignore = "slow"]
 fn a_full_pool_refuses_a_merge_atomically() {

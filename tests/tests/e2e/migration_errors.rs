@@ -53,7 +53,7 @@ fn a_script_that_declares_no_keys_follows_its_database() {
     assert_eq!(errors.first(), None);
 }
 
-// Promise: runbook.md#errors-that-clients-get
+// Promise: reference/errors.md#availability-and-storage
 #[test]
 #[ignore = "slow"]
 fn a_migration_that_stalls_shows_clients_no_internal_error() {

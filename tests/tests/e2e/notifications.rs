@@ -245,7 +245,7 @@ fn only_enabled_event_classes_are_sent() {
     assert_eq!(events, wanted);
 }
 
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
 fn every_node_sends_the_same_events_in_the_same_order() {

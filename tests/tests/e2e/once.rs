@@ -86,7 +86,7 @@ fn check_all(address: SocketAddr, time_us: i64) {
     assert_eq!(state, "[1 ab 1 1 1 1 1 1 nil] 1 1 1");
 }
 
-// Promise: consistency.md#each-command-once
+// Promise: reference/guarantees.md#exactly-once-execution
 #[test]
 #[ignore = "slow"]
 fn a_retry_gets_the_first_reply_even_after_a_kill() {
@@ -177,7 +177,7 @@ fn dedup_records_stay_within_their_budget_and_expire() {
     assert!(eventually(TIMEOUT, || send(conn, ("b", later), "! INCR n") == "2"));
 }
 
-// Promise: consistency.md#each-command-once
+// Promise: reference/guarantees.md#exactly-once-execution
 #[test]
 #[ignore = "slow"]
 fn dedup_records_survive_failover_and_migration() {
@@ -207,7 +207,7 @@ fn dedup_records_survive_failover_and_migration() {
     check_all(one, time_us);
 }
 
-// Promise: consistency.md#each-command-once
+// Promise: reference/guarantees.md#exactly-once-execution
 #[test]
 #[ignore = "slow"]
 fn clients_of_nodes_that_survive_see_only_a_pause() {

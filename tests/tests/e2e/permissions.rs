@@ -211,7 +211,7 @@ fn expected_outcome(request: &Request, user: &str) -> Option<AclOutcome> {
 }
 
 /// Checks every command in the table for about sixty users.
-// Promise: consistency.md#users
+// Promise: reference/guarantees.md#users
 #[test]
 #[ignore = "slow"]
 fn acls_are_enforced_for_every_command() {
@@ -244,7 +244,7 @@ fn acls_are_enforced_for_every_command() {
     assert!(wrong.is_empty(), "{} of them:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-// Promise: consistency.md#users
+// Promise: reference/guarantees.md#users
 #[test]
 #[ignore = "slow"]
 fn scripts_and_transactions_cannot_bypass_acls() {
@@ -276,7 +276,7 @@ fn scripts_and_transactions_cannot_bypass_acls() {
 const KNOWN_DIFFERENCES: [&str; 5] = ["migrate", "pfmerge", "sort", "sort_ro", "wait"];
 
 /// Uses redis-server as the oracle.
-// Promise: consistency.md#users
+// Promise: reference/guarantees.md#users
 #[needs(redis)]
 #[test]
 fn redis_permits_the_same() {

@@ -64,7 +64,7 @@ fn remove(cluster: &Cluster, at: usize, words: &str) -> String {
     call_text(&mut conn, &format!("CAIRN.RAFT REMOVE {words}"))
 }
 
-// Promise: runbook.md#replace-a-node-whose-disk-is-gone
+// Promise: operations/high-availability.md#replace-a-node
 #[test]
 #[ignore = "slow"]
 fn disks_can_be_replaced_in_turn_as_soon_as_the_node_is_ready() {
@@ -88,7 +88,7 @@ fn disks_can_be_replaced_in_turn_as_soon_as_the_node_is_ready() {
     assert_eq!(call_ok(cluster.node(0).address(), &["DBSIZE"]).int(), Some(200));
 }
 
-// Promise: runbook.md#ready-and-safe-to-stop
+// Promise: operations/high-availability.md#health-checks
 #[test]
 #[ignore = "slow"]
 fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
@@ -117,7 +117,7 @@ fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
     assert!(!is_safe && why.contains("the only replica"), "{why}");
 }
 
-// Promise: runbook.md#ready-and-safe-to-stop
+// Promise: operations/high-availability.md#health-checks
 #[test]
 #[ignore = "slow"]
 fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status() {
@@ -165,7 +165,7 @@ fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status(
     );
 }
 
-// Promise: runbook.md#ready-and-safe-to-stop
+// Promise: operations/high-availability.md#health-checks
 #[test]
 #[ignore = "slow"]
 fn nodes_stay_ready_while_all_of_them_are_given_replicas() {
@@ -181,7 +181,7 @@ fn nodes_stay_ready_while_all_of_them_are_given_replicas() {
     assert!(data_shards(&status).iter().all(|shard| shard["voters"][2].is_string()), "{status:#}");
 }
 
-// Promise: runbook.md#add-a-member-take-one-out
+// Promise: operations/scaling.md#add-or-remove-a-member
 #[test]
 #[ignore = "slow"]
 fn removing_the_only_replica_of_a_shard_needs_drain_or_force() {
@@ -208,7 +208,7 @@ fn removing_the_only_replica_of_a_shard_needs_drain_or_force() {
     call_ok(first, &["CAIRN.RAFT", "REMOVE", &ids[2], "FORCE"]);
 }
 
-// Promise: runbook.md#add-a-member-take-one-out
+// Promise: operations/scaling.md#add-or-remove-a-member
 #[test]
 #[ignore = "slow"]
 fn two_removals_do_not_take_the_majority_of_a_shard() {
@@ -231,7 +231,7 @@ fn two_removals_do_not_take_the_majority_of_a_shard() {
     assert_eq!(call_ok(cluster.node(asked).address(), &["DBSIZE"]).int(), Some(200));
 }
 
-// Promise: runbook.md#spread-the-data-over-several-shards
+// Promise: operations/scaling.md#shard-the-data
 #[test]
 #[ignore = "slow"]
 fn the_status_counts_slots_where_they_are_while_they_move() {

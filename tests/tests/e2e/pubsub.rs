@@ -149,7 +149,7 @@ fn a_killed_subscriber_receives_earlier_messages() {
     }
 }
 
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 fn a_slow_subscriber_is_disconnected_without_blocking_others() {
     let scratch = Scratch::new(Medium::Memory);
@@ -207,7 +207,7 @@ fn next(conn: &mut Conn) -> String {
     }
 }
 
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
 fn messages_reach_all_nodes_and_a_dead_node_blocks_no_publisher() {

@@ -32,7 +32,7 @@ fn start(scratch: &Scratch) -> Node {
     NodeOptions::new(scratch.path()).start()
 }
 
-// Promise: consistency.md#scripts
+// Promise: reference/guarantees.md#scripts
 #[test]
 fn scripts_survive_a_crash_and_a_flush() {
     for medium in Medium::ALL {
@@ -60,7 +60,7 @@ fn scripts_survive_a_crash_and_a_flush() {
 
 /// Each script updates a string, a large list and a large hash. A standalone node on memory storage
 /// applies these writes before it logs them.
-// Promise: consistency.md#scripts
+// Promise: reference/guarantees.md#scripts
 #[test]
 #[ignore = "slow"]
 fn scripts_are_atomic_and_durable_across_kills() {
@@ -197,7 +197,7 @@ fn commands_around_a_script_keep_their_order() {
     node.stop();
 }
 
-// Promise: consistency.md#scripts
+// Promise: reference/guarantees.md#scripts
 #[test]
 #[ignore = "slow"]
 fn an_endless_script_blocks_no_reader_and_has_no_effect() {
@@ -243,7 +243,7 @@ fn an_endless_script_blocks_no_reader_and_has_no_effect() {
     node.stop();
 }
 
-// Promise: consistency.md#scripts
+// Promise: reference/guarantees.md#scripts
 #[test]
 #[ignore = "slow"]
 fn a_slow_script_is_applied_in_full() {
@@ -297,7 +297,7 @@ fn keys_are_evicted_for_scripts_too() {
     node.stop();
 }
 
-// Promise: consistency.md#scripts
+// Promise: reference/guarantees.md#scripts
 #[test]
 #[ignore = "slow"]
 fn any_node_takes_scripts_and_a_dead_leader_loses_none() {
@@ -348,7 +348,7 @@ fn any_node_takes_scripts_and_a_dead_leader_loses_none() {
     cluster.assert_equal();
 }
 
-// Promise: consistency.md#scripts
+// Promise: reference/guarantees.md#scripts
 #[test]
 #[ignore = "slow"]
 fn a_leader_with_an_endless_script_is_replaced() {

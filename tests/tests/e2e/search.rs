@@ -66,7 +66,7 @@ fn query_results(address: SocketAddr) -> [Reply; 5] {
     QUERIES.map(|question| ask(address, question))
 }
 
-// Promise: search.md#the-index-is-part-of-the-data
+// Promise: reference/search.md#index-consistency
 #[test]
 fn results_survive_a_kill_and_are_restored_by_a_rollback() {
     let (_scratch, node) = standalone_node();
@@ -88,7 +88,7 @@ fn results_survive_a_kill_and_are_restored_by_a_rollback() {
     assert_eq!(count(node.address()), DOCUMENTS - 1);
 }
 
-// Promise: search.md#several-shards
+// Promise: reference/search.md#multiple-shards
 #[test]
 #[ignore = "slow"]
 fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
@@ -146,7 +146,7 @@ fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
     assert!(call(&mut conn, "FT.DROPINDEX notes").text().contains("no such index"));
 }
 
-// Promise: search.md#several-shards
+// Promise: reference/search.md#multiple-shards
 #[test]
 #[ignore = "slow"]
 fn indexes_can_be_created_altered_and_dropped_during_migration() {
@@ -178,7 +178,7 @@ fn indexes_can_be_created_altered_and_dropped_during_migration() {
     }
 }
 
-// Promise: search.md#cursors
+// Promise: reference/search.md#cursors
 #[test]
 #[ignore = "slow"]
 fn a_cursor_is_point_in_time_and_private_to_its_user() {
@@ -211,7 +211,7 @@ fn a_cursor_is_point_in_time_and_private_to_its_user() {
     }
 }
 
-// Promise: search.md#users
+// Promise: reference/search.md#permissions
 #[test]
 #[ignore = "slow"]
 fn an_index_is_for_users_who_may_read_all_its_prefixes() {

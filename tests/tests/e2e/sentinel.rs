@@ -62,7 +62,7 @@ fn agreed_master(cluster: &Cluster) -> usize {
     leader
 }
 
-// Promise: sentinel.md#the-sentinel-port
+// Promise: reference/sentinel.md#the-sentinel-port
 #[test]
 fn the_port_has_its_own_password_and_reaches_no_data() {
     let scratch = Scratch::new(Medium::Memory);
@@ -109,7 +109,7 @@ fn the_port_has_its_own_password_and_reaches_no_data() {
     assert!(say(&mut conn, "SENTINEL FAILOVER gitlab").text().starts_with("NOPERM"));
 }
 
-// Promise: sentinel.md#the-sentinel-port
+// Promise: reference/sentinel.md#the-sentinel-port
 #[test]
 fn a_failover_at_a_follower_is_published_with_several_shards() {
     let scratch = Scratch::new(Medium::Memory);
@@ -130,7 +130,7 @@ fn a_failover_at_a_follower_is_published_with_several_shards() {
     assert_eq!(event, format!("message +switch-master mymaster {old} {new}"));
 }
 
-// Promise: sentinel.md#when-a-node-fails
+// Promise: reference/sentinel.md#node-failures
 #[test]
 #[ignore = "slow"]
 fn an_isolated_node_reports_no_master_and_disconnects_its_clients() {
@@ -181,7 +181,7 @@ fn connect_with_notifications(node: &Node, name: &str, wish: &str) -> Conn {
 const INTERNAL: &str = "ON moving-endpoint-type internal-ip";
 const NO_ENDPOINT: &str = "ON moving-endpoint-type none";
 
-// Promise: sentinel.md#planned-stops
+// Promise: reference/sentinel.md#maintenance-notifications
 #[test]
 #[ignore = "slow"]
 fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() {
@@ -222,7 +222,7 @@ fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() 
     assert!(node.wait().1.success());
 }
 
-// Promise: sentinel.md#planned-stops
+// Promise: reference/sentinel.md#maintenance-notifications
 #[test]
 #[ignore = "slow"]
 fn a_host_with_a_subscriber_of_redis_py_gets_no_notice() {
@@ -283,7 +283,7 @@ impl Pool {
     }
 }
 
-// Promise: sentinel.md#planned-failovers
+// Promise: reference/sentinel.md#planned-failovers
 #[test]
 #[ignore = "slow"]
 fn a_pool_that_closes_busy_connections_at_a_planned_switch_writes_nothing_twice() {
@@ -328,7 +328,7 @@ fn a_pool_that_closes_busy_connections_at_a_planned_switch_writes_nothing_twice(
     );
 }
 
-// Promise: sentinel.md#zones
+// Promise: reference/sentinel.md#zones
 #[test]
 fn a_node_reports_its_zone_like_valkey() {
     let scratch = Scratch::new(Medium::Memory);

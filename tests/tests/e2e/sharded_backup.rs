@@ -95,7 +95,7 @@ fn assert_sample_data(address: SocketAddr) {
     assert!(conn.call(&["SET", "a", "1"]).expect("answered").text().starts_with("NOPERM"));
 }
 
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn a_backup_of_shards_on_several_nodes_is_point_in_time() {
@@ -164,7 +164,7 @@ fn engine_4_shards_open_intact_and_accept_fenced_operations() {
     assert_eq!(ok(&mut conn, &["DBSIZE"]), "0");
 }
 
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn a_corrupt_or_truncated_sharded_backup_is_not_restored() {
@@ -197,7 +197,7 @@ fn sharded_node(dir: &std::path::Path, shards: &str) -> Node {
 }
 
 /// Covers backups that start before, during and after a migration.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn a_backup_during_resharding_is_point_in_time() {
@@ -241,7 +241,7 @@ fn a_backup_during_resharding_is_point_in_time() {
 }
 
 /// An abandoned backup holds no space and does not block the next one.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn an_abandoned_backup_leaves_nothing_behind() {
@@ -280,7 +280,7 @@ fn an_abandoned_backup_leaves_nothing_behind() {
 }
 
 /// A node keeps a replica while a backup reads from it, even after the shard has moved away.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn a_backup_continues_when_its_shards_move() {
@@ -355,7 +355,7 @@ fn id(node: &serde_json::Value) -> Option<&str> {
 }
 
 /// Simulates the crash of the node that should have dropped a backup's temporary snapshot.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn an_orphaned_backup_snapshot_is_dropped() {

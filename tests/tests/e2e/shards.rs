@@ -115,7 +115,7 @@ fn early_writes_do_not_prevent_sharding_at_bootstrap() {
     assert_eq!(call_ok(node.address(), &["GET", "quick"]).text(), "1");
 }
 
-// Promise: differences.md#data-over-several-shards
+// Promise: reference/sharding.md#multi-key-operations
 #[test]
 #[ignore = "slow"]
 fn each_key_is_counted_and_listed_once_while_keys_move() {
@@ -155,7 +155,7 @@ fn slow_read_transactions_find_migrating_keys() {
     spreading.join().expect("the data are spread");
 }
 
-// Promise: consistency.md#over-several-shards
+// Promise: reference/guarantees.md#multiple-shards
 #[test]
 #[ignore = "slow"]
 fn a_standalone_node_reshards_under_load_and_restarts_intact() {
@@ -294,7 +294,7 @@ fn several_shards_reply_like_one() {
     }
 }
 
-// Promise: consistency.md#over-several-shards
+// Promise: reference/guarantees.md#multiple-shards
 #[test]
 #[ignore = "slow"]
 fn resharding_survives_a_leader_kill_and_a_node_joins_and_drains() {
@@ -352,7 +352,7 @@ fn resharding_survives_a_leader_kill_and_a_node_joins_and_drains() {
 
 /// Takes snapshots while clients increment keys in several shards, rolls back to each, then kills
 /// the node.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn multi_shard_snapshots_are_point_in_time() {
@@ -423,7 +423,7 @@ fn multi_shard_snapshots_are_point_in_time() {
     check(&mut conn, &[("DBSIZE", "8")]);
 }
 
-// Promise: consistency.md#over-several-shards
+// Promise: reference/guarantees.md#multiple-shards
 #[test]
 #[ignore = "slow"]
 fn moving_the_only_replica_stalls_writes_only_briefly() {

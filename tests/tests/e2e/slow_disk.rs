@@ -12,7 +12,7 @@ use crate::backup::ok;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-// Promise: failures.md#slow-disks-commands-and-networks
+// Promise: reference/failure-modes.md#slow-disks-commands-and-networks
 #[needs(mount, ext4)]
 #[test]
 fn reads_are_served_while_the_disk_is_stalled() {
@@ -43,7 +43,7 @@ fn check_reads_during_stall(durability: &str) {
     assert_eq!(conn.receive().expect("answered").text(), "OK");
 }
 
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 fn indexing_work_triggers_a_checkpoint() {
     let (scratch, start) = (Scratch::new(Medium::File), Instant::now());

@@ -239,14 +239,14 @@ fn stop_and_check(node: Node, scratch: Scratch) {
 }
 
 /// Random histories with kill -9 between and during the operations.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn history_survives_kills_on_memory() {
     seeds(1).into_iter().for_each(|seed| rounds(Medium::Memory, 8, seed));
 }
 
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn history_survives_kills_on_a_file() {

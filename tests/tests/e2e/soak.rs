@@ -11,7 +11,7 @@ use cairn_tests::soak::Soak;
 use cairn_tests::soak::writer::{Controls, Writer};
 
 /// For a longer run, use `cargo bench -p cairn-tests --bench soak`.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
 fn churn_with_expiry_snapshots_and_kills_matches_the_model() {

@@ -221,7 +221,7 @@ fn one_corrupt_superblock_loses_no_data() {
     }
 }
 
-// Promise: failures.md#at-a-start
+// Promise: reference/failure-modes.md#at-startup
 #[test]
 fn two_corrupt_superblocks_are_refused_with_file_and_offset() {
     let (scratch, options) = filled(Medium::Memory, true);
@@ -287,7 +287,7 @@ fn a_truncated_log_is_refused_or_harmless() {
     }
 }
 
-// Promise: failures.md#at-a-start
+// Promise: reference/failure-modes.md#at-startup
 #[test]
 fn a_corrupt_record_before_the_last_batch_is_refused_with_file_and_offset() {
     // With a long checkpoint interval and a prompt kill, the writes exist only in the log.

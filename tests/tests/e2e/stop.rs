@@ -10,7 +10,7 @@ use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
 fn after_sigterm_a_start_replays_nothing_and_has_everything() {
@@ -105,7 +105,7 @@ fn stop_with(prepare: &[&str], sent: &[&[&str]], then: impl FnOnce(&Node)) -> Du
     start.elapsed()
 }
 
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
 fn clients_that_do_not_read_do_not_block_shutdown() {
@@ -125,7 +125,7 @@ fn clients_that_do_not_read_do_not_block_shutdown() {
     }
 }
 
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
 fn unbounded_commands_do_not_block_shutdown() {
@@ -140,7 +140,7 @@ fn unbounded_commands_do_not_block_shutdown() {
     }
 }
 
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
 fn a_large_reply_is_completed_during_shutdown() {

@@ -55,7 +55,7 @@ fn ended_saying(node: Node, parts: &[&str]) -> NodeOptions {
     options
 }
 
-// Promise: failures.md#a-medium-that-fails
+// Promise: reference/failure-modes.md#storage-failure
 #[test]
 #[ignore = "slow"]
 fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
@@ -95,7 +95,7 @@ fn a_pool_truncated_inside_a_page_stops_checkpoints() {
     }
 }
 
-// Promise: failures.md#a-medium-that-fails
+// Promise: reference/failure-modes.md#storage-failure
 #[test]
 #[ignore = "slow"]
 fn a_log_cut_under_a_running_node_stops_it_with_file_and_offset() {
@@ -152,7 +152,7 @@ fn has_all(conn: &mut Conn, acknowledged: usize) {
 }
 
 /// A full disk does not stop the node, which recovers without a restart.
-// Promise: failures.md#a-full-disk
+// Promise: reference/failure-modes.md#disk-full
 #[needs(mount, ext4)]
 #[test]
 fn a_full_file_system_refuses_writes_until_space_is_freed() {
@@ -206,7 +206,7 @@ fn fill(node: &Node) -> (f64, String) {
 
 /// The limit from `--memory auto` fits next to the log, and a full node can restart even if other
 /// files take the remaining space.
-// Promise: failures.md#a-full-disk
+// Promise: reference/failure-modes.md#disk-full
 #[needs(mount, ext4)]
 #[test]
 fn the_automatic_limit_fits_a_small_device_and_allows_restarts() {
@@ -282,7 +282,7 @@ fn a_file_system_without_fallocate_serves_and_keeps_its_data() {
 }
 
 /// Debuggers, profilers and SIGSTOP cause EINTR.
-// Promise: failures.md#slow-disks-commands-and-networks
+// Promise: reference/failure-modes.md#slow-disks-commands-and-networks
 #[needs(strace)]
 #[test]
 #[ignore = "slow"]

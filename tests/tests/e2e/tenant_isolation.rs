@@ -204,7 +204,7 @@ fn walk(node: &Node, rounds: usize) {
     assert_eq!([inventory(&mut own, &sha), inventory(&mut plain, &sha)], before);
 }
 
-// Promise: tenants.md#a-server-of-its-own
+// Promise: reference/tenants.md#isolation
 #[test]
 #[ignore = "slow"]
 fn no_command_sees_changes_or_reaches_another_tenant() {

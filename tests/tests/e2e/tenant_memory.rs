@@ -82,7 +82,7 @@ fn assert_history_counts(conn: &mut Conn) {
     assert_eq!(repeat(conn, "SET more# %", 40), 0);
 }
 
-// Promise: tenants.md#memory
+// Promise: reference/tenants.md#memory
 #[test]
 fn snapshots_count_for_a_tenant_and_not_for_a_home() {
     let (_scratch, node) = standalone_node();
@@ -131,7 +131,7 @@ fn a_fork_takes_no_transaction_past_the_limit() {
     }
 }
 
-// Promise: tenants.md#memory
+// Promise: reference/tenants.md#memory
 #[test]
 #[ignore = "slow"]
 fn artifacts_and_their_drafts_count() {
@@ -193,7 +193,7 @@ const HARMLESS: &str = "
 const TESTED_SEPARATELY: &str =
     "swapdb move cairn.db|rollback cairn.db|adopt cairn.create cairn.write cairn.seal";
 
-// Promise: databases.md#a-limit
+// Promise: reference/databases.md#memory-quota
 #[test]
 #[ignore = "slow"]
 fn no_write_that_a_full_family_executes_goes_far_past_its_limit() {
@@ -263,7 +263,7 @@ fn a_worker_empties_a_full_queue() {
     }
 }
 
-// Promise: databases.md#forgetting
+// Promise: reference/databases.md#deleting-a-database
 #[test]
 #[ignore = "slow"]
 fn settings_survive_forget_and_expiry() {
@@ -294,7 +294,7 @@ fn settings_survive_forget_and_expiry() {
     }
 }
 
-// Promise: tenants.md#a-full-node
+// Promise: reference/tenants.md#when-the-node-is-full
 #[test]
 #[ignore = "slow"]
 fn a_full_node_evicts_from_the_largest_tenant() {
@@ -333,7 +333,7 @@ fn a_tenant_evicts_unless_its_snapshots_hold_half_its_limit() {
     assert_eq!(repeat(a, "SET k# %", 300), 0);
 }
 
-// Promise: tenants.md#backups
+// Promise: reference/tenants.md#backups
 #[test]
 #[ignore = "slow"]
 fn accounting_survives_a_restart_and_a_restore() {

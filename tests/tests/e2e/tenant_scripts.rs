@@ -264,7 +264,7 @@ fn a_script_can_neither_forge_nor_flood_the_log() {
     assert!((1..500).contains(&node.log().matches("a script of @a says: again").count()));
 }
 
-// Promise: databases.md#homes
+// Promise: reference/databases.md#homes
 #[test]
 #[ignore = "slow"]
 fn a_bound_user_sees_and_ends_only_the_scripts_of_its_databases() {
@@ -290,7 +290,7 @@ fn a_bound_user_sees_and_ends_only_the_scripts_of_its_databases() {
     }
 }
 
-// Promise: tenants.md#backups
+// Promise: reference/tenants.md#backups
 #[test]
 #[ignore = "slow"]
 fn an_export_has_the_keys_and_functions_of_each_tenant() {

@@ -71,7 +71,7 @@ fn assert_slow_commands_abort(a: &mut Conn) {
     check(a, &[("GET n", "2"), ("GET k", "kept"), ("DBSIZE", "3")]);
 }
 
-// Promise: tenants.md#time
+// Promise: reference/tenants.md#rate-and-time-quotas
 #[test]
 #[ignore = "slow"]
 fn slow_commands_are_aborted_and_rolled_back() {

@@ -61,7 +61,7 @@ fn assert_closes(conn: &Conn) {
     assert!(eventually(TIMEOUT, || conn.is_closed()));
 }
 
-// Promise: tenants.md#commands
+// Promise: reference/tenants.md#commands
 #[test]
 fn a_tenant_is_made_changed_suspended_renewed_and_deleted() {
     let (_scratch, node) = standalone_node();
@@ -171,7 +171,7 @@ fn assert_messages_isolated([a, b]: &[Login; 2], listens: &Node, writes: &Node) 
     assert!(eventually(TIMEOUT, || call_text(&mut own, "PUBSUB NUMPAT") == "0"));
 }
 
-// Promise: tenants.md#a-server-of-its-own
+// Promise: reference/tenants.md#isolation
 #[test]
 fn a_tenant_has_its_own_channels_events_and_tracking() {
     let (_scratch, node) = standalone_node();
@@ -183,7 +183,7 @@ fn a_tenant_has_its_own_channels_events_and_tracking() {
     check(&mut a.at(&node), &[("PUBLISH c m", "0")]);
 }
 
-// Promise: tenants.md#in-a-cluster
+// Promise: reference/tenants.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
 fn messages_are_isolated_on_nodes_without_the_tenants_shard() {
@@ -203,7 +203,7 @@ fn messages_are_isolated_on_nodes_without_the_tenants_shard() {
     }
 }
 
-// Promise: tenants.md#in-a-cluster
+// Promise: reference/tenants.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
 fn an_acknowledged_change_applies_on_every_node() {
@@ -280,7 +280,7 @@ fn server_commands_bound_a_tenants_work_and_memory() {
     assert_eq!(log.items()[0].field("username").expect("told").text().len(), 1024);
 }
 
-// Promise: databases.md#homes
+// Promise: reference/databases.md#homes
 #[test]
 fn homes_share_channels_and_hear_nothing_of_each_others_keys() {
     let (_scratch, node) = standalone_node();
@@ -305,7 +305,7 @@ fn homes_share_channels_and_hear_nothing_of_each_others_keys() {
     check(&mut a, &[("PUBLISH all m", "1")]);
 }
 
-// Promise: tenants.md#connections
+// Promise: reference/tenants.md#connections
 #[test]
 fn a_connection_flood_does_not_lock_out_the_operator() {
     let scratch = Scratch::new(Medium::Memory);
@@ -330,7 +330,7 @@ fn a_connection_flood_does_not_lock_out_the_operator() {
     check(&mut crowd[0], &[("PING", "PONG")]);
 }
 
-// Promise: tenants.md#memory
+// Promise: reference/tenants.md#memory
 #[test]
 #[ignore = "slow"]
 fn connection_buffers_stay_within_the_limit() {
@@ -388,7 +388,7 @@ fn maxmemory_clients_closes_the_largest() {
     assert!(!others.iter().any(Conn::is_closed));
 }
 
-// Promise: tenants.md#time
+// Promise: reference/tenants.md#rate-and-time-quotas
 #[test]
 #[ignore = "slow"]
 fn a_tenant_above_its_rate_limits_is_throttled_and_reported() {

@@ -316,7 +316,7 @@ fn stalled_handshakes_do_not_block_other_clients() {
     assert!(is_closed, "{end:?}");
 }
 
-// Promise: sentinel.md#the-sentinel-port
+// Promise: reference/sentinel.md#the-sentinel-port
 #[test]
 fn the_sentinel_port_speaks_tls_where_the_data_port_does() {
     let port = ports::claim(1);

@@ -114,7 +114,7 @@ fn an_invalid_directory_is_refused_with_advice() {
     assert_eq!(fs::read_dir(&empty).expect("still there").count(), 0, "looking leaves nothing");
 }
 
-// Promise: search.md#checking-indexes
+// Promise: reference/search.md#verifying-indexes
 #[test]
 fn a_deep_check_verifies_indexes_against_their_keys() {
     let scratch = Scratch::new(Medium::Memory);
@@ -338,7 +338,7 @@ fn segment_with(dir: &Path, needle: &[u8]) -> PathBuf {
 
 /// For a log that fails startup, `cairn repair` first reports what it can keep, and repairs only
 /// with `--accept-loss`.
-// Promise: failures.md#at-a-start
+// Promise: reference/failure-modes.md#at-startup
 #[test]
 #[ignore = "slow"]
 fn a_corrupt_log_is_repaired_as_far_as_possible() {
@@ -433,7 +433,7 @@ fn every_pool_of_a_directory_is_inspected() {
 }
 
 /// Entries of other shards after the corruption are kept.
-// Promise: failures.md#at-a-start
+// Promise: reference/failure-modes.md#at-startup
 #[test]
 #[ignore = "slow"]
 fn a_corrupt_log_is_repaired_per_shard() {

@@ -193,7 +193,7 @@ fn expiry_rollback_and_table_overflow_invalidate_keys() {
 
 /// A client of a follower caches a counter while another client updates it. It must end up with the
 /// final value.
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
 fn no_invalidation_is_missed_through_a_follower() {
@@ -388,7 +388,7 @@ fn drain_invalidations(conn: &mut Conn) -> Vec<String> {
 
 /// A client that learns of a write out of band and then sends any command must get the invalidation
 /// before the reply.
-// Promise: consistency.md#messages
+// Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
 fn an_invalidation_precedes_the_next_reply() {

@@ -26,7 +26,7 @@ fn increment(conn: &mut Conn, key: &str) -> u64 {
 }
 
 /// Fails if EXEC does not check in-flight writes.
-// Promise: consistency.md#transactions-and-watch
+// Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 #[ignore = "slow"]
 fn no_increment_under_watch_is_lost() {
@@ -89,7 +89,7 @@ fn observe(address: SocketAddr, stop: &AtomicBool, protocol: u8) {
     }
 }
 
-// Promise: consistency.md#transactions-and-watch
+// Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 #[ignore = "slow"]
 fn transactions_are_atomic_and_durable() {

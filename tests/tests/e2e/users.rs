@@ -155,7 +155,7 @@ fn users_outlive_restarts_and_rollbacks() {
 
 /// A rollback never restores a deleted user, even briefly, and does not undo an ACL change
 /// pipelined right after it.
-// Promise: consistency.md#users
+// Promise: reference/guarantees.md#users
 #[test]
 #[ignore = "slow"]
 fn a_rollback_restores_no_deleted_user() {
@@ -194,7 +194,7 @@ fn a_rollback_restores_no_deleted_user() {
 }
 
 /// A blocked client is subject to the ACL rules in force when data arrives.
-// Promise: consistency.md#users
+// Promise: reference/guarantees.md#users
 #[test]
 fn revoked_permissions_apply_to_blocked_clients() {
     let (_scratch, node) = standalone_node();
@@ -328,7 +328,7 @@ fn assert_rejects_at_startup(address: SocketAddr, console: SocketAddr, logins: &
 }
 
 /// A member that restarts or joins never authenticates a client with stale ACL rules.
-// Promise: consistency.md#users
+// Promise: reference/guarantees.md#users
 #[test]
 #[ignore = "slow"]
 fn a_member_syncs_its_users_before_it_admits_clients() {
@@ -362,7 +362,7 @@ fn a_member_syncs_its_users_before_it_admits_clients() {
 }
 
 /// A member without a leader uses its last known ACL rules until it catches up.
-// Promise: consistency.md#users
+// Promise: reference/guarantees.md#users
 #[test]
 #[ignore = "slow"]
 fn a_leaderless_member_uses_stale_users_and_later_disconnects_them() {

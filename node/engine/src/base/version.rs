@@ -13,7 +13,7 @@ pub const ENGINE_VERSION: u16 = ENGINE_V5;
 
 /// The version activated by an upgrade operation in the log
 /// ([`encode_upgrade`](crate::encode_upgrade)). Later entries follow its rules, listed in
-/// `pool-format.md`; earlier entries replay unchanged.
+/// `docs/internals/formats.md`; earlier entries replay unchanged.
 pub const ENGINE_V4: u16 = 4;
 
 /// The version that fences cluster operations. Its upgrade operation

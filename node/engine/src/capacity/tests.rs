@@ -45,7 +45,7 @@ fn exec(bench: &mut TestEngine, encode: fn(&mut Vec<u8>, &[u8]), commands: &[&st
     reply.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
 }
 
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 fn command_started_below_the_limit_completes() {
     for mut bench in benches(TestEngine::new, 20_000) {
@@ -95,7 +95,7 @@ fn staged_arguments_count_once_and_stay_within_the_margin() {
     family.check(&[("EXISTS a b", ":0")]);
 }
 
-// Promise: consistency.md#transactions-and-watch
+// Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 fn transaction_is_admitted_once_at_start() {
     for mut bench in benches(TestEngine::new, 20_000) {

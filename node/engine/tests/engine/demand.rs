@@ -250,7 +250,7 @@ fn encoded(words: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// Random histories on pools from 16 MiB.
-// Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
+// Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 fn operations_stay_within_their_estimate() {
     for seed in seeds(12) {
@@ -306,7 +306,7 @@ fn operations_stay_within_their_estimate() {
     }
 }
 
-// Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
+// Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 fn estimated_headroom_suffices_for_admission() {
     /// Extra headroom that a leader frees beyond the estimate.
@@ -408,7 +408,7 @@ fn entries_stay_within_their_estimate() {
     assert!(said < 12 * took, "so much room is kept for nobody: {said} for {took}");
 }
 
-// Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
+// Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 #[ignore = "slow"]
 fn operations_predicted_to_fit_succeed() {

@@ -115,7 +115,7 @@ fn dry_run_rolls_back_cleanly_and_matches_apply() {
     }
 }
 
-// Promise: consistency.md#scripts
+// Promise: reference/guarantees.md#scripts
 #[test]
 fn kept_speculation_matches_replay() {
     let mut kept = 0;

@@ -185,7 +185,7 @@ fn test_commands(is_taken: impl Fn(&Spec) -> bool) {
     );
 }
 
-// Promise: differences.md#limits
+// Promise: reference/limits.md#data-and-commands
 #[test]
 #[ignore = "slow"]
 fn every_argument_of_commands_that_write() {

@@ -8,7 +8,7 @@ const NOW_MS: u64 = 1_700_000_000_000;
 
 /// Runs a history under a memory limit, evicting as a leader would. Random crashes lose the access
 /// metadata, and replay must still give the same state.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 fn a_replay_evicts_and_refuses_the_same() {
     for seed in seeds(20) {

@@ -159,7 +159,7 @@ fn outcome(
     (reply, [before, content(replica.engine.store())])
 }
 
-// Promise: consistency.md#users
+// Promise: reference/guarantees.md#users
 #[test]
 #[ignore = "slow"]
 fn commands_touch_only_their_declared_keys() {

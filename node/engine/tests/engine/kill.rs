@@ -233,7 +233,7 @@ fn run(seed: u64) -> [u64; 2] {
 
 /// Kills at random points in a workload of writes, snapshots, rollbacks, checkpoints and
 /// compaction.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn resumes_after_the_last_entry_from_any_kill_point() {

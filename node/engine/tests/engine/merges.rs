@@ -32,7 +32,7 @@ struct World {
     met: BTreeSet<String>,
 }
 
-// Promise: databases.md#merges
+// Promise: reference/databases.md#merges
 #[test]
 fn merges_match_the_model() {
     let mut met = BTreeSet::new();

@@ -316,7 +316,7 @@ fn command(rng: &mut Rng) -> Vec<Vec<u8>> {
 }
 
 /// Random histories against std's maps, with crashes and reopens among the operations.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 fn histories_agree_with_maps() {
     for seed in seeds(150) {

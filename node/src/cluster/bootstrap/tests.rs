@@ -202,7 +202,7 @@ fn run_with_faults(
 }
 
 /// Seeded bootstraps with lost messages and crashing nodes.
-// Promise: failures.md#births-and-addresses
+// Promise: reference/failure-modes.md#bootstrap-and-addresses
 #[test]
 fn three_identical_nodes_form_one_cluster_despite_faults() {
     for seed in seeds(DEFAULT_SEEDS) {
@@ -264,7 +264,7 @@ fn a_lost_disk_does_not_block_bootstrap() {
     }
 }
 
-// Promise: failures.md#births-and-addresses
+// Promise: reference/failure-modes.md#bootstrap-and-addresses
 #[test]
 fn four_nodes_that_expect_three_never_make_two_clusters() {
     for seed in seeds(DEFAULT_SEEDS) {

@@ -351,7 +351,7 @@ fn history(seed: u64) {
     panic!("CAIRN_SEED={seed}: {fault}\nmembers {members:?}, dead {dead:?}\n{groups:?}\n{map}");
 }
 
-// Promise: failures.md#a-node-that-dies-in-a-change-of-shards
+// Promise: reference/failure-modes.md#node-failure-during-resharding
 #[test]
 fn every_change_completes_despite_crashes() {
     seeds(60).for_each(history);

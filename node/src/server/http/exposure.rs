@@ -56,7 +56,7 @@ mod tests {
     use super::*;
     use crate::ops::config::OPTIONS;
 
-    // Promise: console.md#who-gets-to-the-databases
+    // Promise: operations/console.md#data-access
     #[test]
     fn the_console_is_no_way_around_the_client_port() {
         let (near, far) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([192, 0, 2, 1]));

@@ -291,7 +291,7 @@ mod tests {
         get(headers, &Settings::defaults(), [127, 0, 0, 1])
     }
 
-    // Promise: monitoring.md#access
+    // Promise: operations/monitoring.md#access
     #[test]
     fn foreign_host_names_are_rejected() {
         for own in [
@@ -328,7 +328,7 @@ mod tests {
         assert_eq!(get(&[("host", "db.example:8379")], &settings, [127, 0, 0, 1]), Ok(()));
     }
 
-    // Promise: monitoring.md#access
+    // Promise: operations/monitoring.md#access
     #[test]
     fn cross_site_requests_are_rejected_but_links_work() {
         let host = ("host", "localhost:8379");
@@ -361,7 +361,7 @@ mod tests {
         }
     }
 
-    // Promise: monitoring.md#access
+    // Promise: operations/monitoring.md#access
     #[test]
     fn a_configured_password_is_required() {
         let settings = Settings { requirepass: "open:sesame".into(), ..Settings::defaults() };
@@ -378,7 +378,7 @@ mod tests {
         assert_eq!(without, Err(AccessDenial::Password { was_given: false }));
     }
 
-    // Promise: monitoring.md#access
+    // Promise: operations/monitoring.md#access
     #[test]
     fn protected_mode_is_that_of_the_clients_port() {
         let mut settings = Settings::defaults();
@@ -389,7 +389,7 @@ mod tests {
         assert_eq!(from_outside(&settings), Ok(()));
     }
 
-    // Promise: monitoring.md#access
+    // Promise: operations/monitoring.md#access
     #[test]
     fn probes_need_neither_name_nor_password_and_nothing_can_be_changed() {
         let settings = Settings { requirepass: "x".into(), ..Settings::defaults() };

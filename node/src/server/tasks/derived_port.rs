@@ -182,7 +182,7 @@ mod tests {
         Ok(listeners.iter().map(|listener| listener.local_addr().expect("bound")).collect())
     }
 
-    // Promise: monitoring.md#access
+    // Promise: operations/monitoring.md#access
     #[test]
     fn a_port_that_is_taken_is_an_error_only_if_it_was_asked_for() {
         // Below the ephemeral port range.
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(listeners(&settings), Ok(vec![]));
     }
 
-    // Promise: monitoring.md#access
+    // Promise: operations/monitoring.md#access
     #[test]
     fn an_optional_address_may_be_missing() {
         // TEST-NET-1: no machine has it.
@@ -217,7 +217,7 @@ mod tests {
         assert!(listeners(&settings).expect_err("nothing is left").contains("192.0.2.1"));
     }
 
-    // Promise: monitoring.md#access
+    // Promise: operations/monitoring.md#access
     #[test]
     fn overflow_disables_the_port_and_port_0_picks_any() {
         let at = |port| listeners(&Settings { port, ..Settings::defaults() }).expect("no error");

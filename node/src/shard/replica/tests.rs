@@ -252,7 +252,7 @@ fn a_partially_applied_entry_is_never_sealed() {
 
 /// The system clock was an hour ahead. A write after the correction gets the right expiry, and the
 /// correction survives a restart.
-// Promise: consistency.md#expiry-and-clocks
+// Promise: reference/guarantees.md#expiry-and-clocks
 #[test]
 fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     const HOUR_MS: u64 = 3_600_000;

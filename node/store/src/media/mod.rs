@@ -4,8 +4,8 @@
 //! that mapping, marks ranges with [`Media::flush`], and makes them durable with [`Media::fence`].
 //! Only `persist` calls these two.
 //!
-//! * [`FileMedia`]: files.
-//! * [`DeviceMedia`]: devdax.
+//! * [`FileMedia`]: regular files.
+//! * [`DeviceMedia`]: DAX devices.
 //! * [`HeapMedia`], [`CrashMedia`]: for tests.
 //! * `map`: address reservations and mappings.
 //! * `cache_lines`: cache-line write-back.

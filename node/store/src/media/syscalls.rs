@@ -135,7 +135,7 @@ mod tests {
 
     /// Simulates tmpfs on older kernels: a signal arrives every few pages and undoes the unfinished
     /// call.
-    // Promise: failures.md#slow-disks-commands-and-networks
+    // Promise: reference/failure-modes.md#slow-disks-commands-and-networks
     #[test]
     fn allocation_succeeds_despite_frequent_signals() {
         for pages_between in [1, 2, 7, 100] {

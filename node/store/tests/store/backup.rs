@@ -157,7 +157,7 @@ fn backup_round_trips() {
 }
 
 /// Backups are kept for years: this one was written by the first build that made any.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 fn v1_backup_stays_readable() {
     let dir = tempfile::tempdir().unwrap();
@@ -167,7 +167,7 @@ fn v1_backup_stays_readable() {
 }
 
 /// Reads a fixture from the first build with multi-shard backups, and a backup from this build.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 fn multi_shard_backup_stays_readable() {
     let dir = tempfile::tempdir().unwrap();
@@ -197,7 +197,7 @@ fn write_the_fixture() {
     std::fs::write(fixture(2), write_sharded(dir.path())).unwrap();
 }
 
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 fn truncated_backup_is_rejected_at_any_length() {
     for bytes in fixtures() {

@@ -38,14 +38,14 @@ fn effort(story: &Scenario) -> Effort {
 
 /// Checks the crash images at each flush and fence of short histories that cover all pool
 /// operations.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn every_crash_on_pages_leaves_one_epoch_or_the_other_and_each_fence_is_needed() {
     every_crash(Granularity::Page);
 }
 
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn every_crash_on_lines_leaves_one_epoch_or_the_other_and_each_flush_and_fence_is_needed() {
@@ -55,7 +55,7 @@ fn every_crash_on_lines_leaves_one_epoch_or_the_other_and_each_flush_and_fence_i
 /// Crash points sampled per large history.
 const SAMPLED_POINTS: u64 = 60;
 
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn crashes_drawn_from_large_histories_leave_one_epoch_or_the_other() {
@@ -124,7 +124,7 @@ fn every_crash(granularity: Granularity) {
 /// Call sites whose removal no crash exposes, with the reason for keeping each.
 const NOT_NEEDED: [(&str, &str); 3] = [
     (
-        "Fence at pool/commit.rs `self.write_superblock()?;` #2",
+        "Fence at pool/checkpoint.rs `self.write_superblock()?;` #2",
         "the fence of the next commit comes before a superblock is written over; but until then \
          damage to the first copy would lead back to a ceiling that is in use already",
     ),

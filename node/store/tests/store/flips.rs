@@ -159,7 +159,7 @@ fn used_ranges(bytes: &[u8]) -> Vec<(usize, usize)> {
     used.map(|(page, _)| (page * 4096, 4096)).collect()
 }
 
-// Promise: failures.md#while-a-node-runs
+// Promise: reference/failure-modes.md#at-run-time
 #[test]
 #[ignore = "slow"]
 fn nothing_wrong_is_ever_read_from_a_pool_with_a_flipped_bit() {
@@ -349,7 +349,7 @@ fn use_all(pages: &Pages, wanted: &Content, changed: &Content) -> Result<bool, S
     }
 }
 
-// Promise: failures.md#while-a-node-runs
+// Promise: reference/failure-modes.md#at-run-time
 #[test]
 #[ignore = "slow"]
 fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
@@ -465,7 +465,7 @@ fn clear_and_refill(store: &mut Store, committer: &mut Checkpointer) -> Result<(
 
 /// Corruption in a dropped tree or snapshot only leaks its space. The rest is freed, and a check
 /// reports the leak.
-// Promise: failures.md#while-a-node-runs
+// Promise: reference/failure-modes.md#at-run-time
 #[test]
 #[ignore = "slow"]
 fn corruption_in_dropped_trees_leaks_and_the_rest_is_freed() {

@@ -298,7 +298,7 @@ fn writes_use_unloaded_extents_on_a_full_disk() {
     assert!(matches!(refused, Some(StoreError::Io { .. })), "{refused:?}");
 }
 
-// Promise: failures.md#a-full-disk
+// Promise: reference/failure-modes.md#disk-full
 #[test]
 fn full_disk_fits_committed_writes_and_rejects_new_demand() {
     const CAPACITY: u64 = 100 << 20;

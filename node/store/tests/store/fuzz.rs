@@ -9,7 +9,7 @@ fn edits(rng: &mut Rng) -> Vec<u8> {
 }
 
 /// Includes mutations with recomputed checksums.
-// Promise: failures.md#while-a-node-runs
+// Promise: reference/failure-modes.md#at-run-time
 #[test]
 fn no_pool_makes_its_reader_panic() {
     rounds(400, |rng| fuzzing::pool(&edits(rng)));

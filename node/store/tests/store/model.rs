@@ -523,7 +523,7 @@ fn assert_next_expired(store: &Store, model: &Content) {
 }
 
 /// Random histories with crashes and reopens among the operations, against std's maps.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 fn histories_agree_with_a_map_and_survive_crashes() {
     for seed in seeds(12) {
@@ -793,7 +793,7 @@ fn step_snapshots(store: &mut Store, model: &mut History, rng: &mut Rng) {
 }
 
 /// Random histories with crash images, every block accounted for.
-// Promise: consistency.md#snapshots-and-backups
+// Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 fn snapshots_come_and_go_with_rollbacks_and_crashes() {
     for seed in seeds(60) {
@@ -861,7 +861,7 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
     }
 }
 
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn checkpoint_is_atomic_at_every_persist_point() {
@@ -875,7 +875,7 @@ fn checkpoint_is_atomic_at_every_persist_point() {
     assert!(total > 50, "{total} images");
 }
 
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn a_lost_fence_or_flush_is_caught() {
@@ -911,7 +911,7 @@ fn a_pool_that_is_opened_early_is_read_and_not_written() {
     assert!(committer.is_writable() && std::fs::read(&path).unwrap() != before);
 }
 
-// Promise: failures.md#at-a-start
+// Promise: reference/failure-modes.md#at-startup
 #[test]
 fn one_corrupt_superblock_falls_back_and_two_are_an_error() {
     let media = Arc::new(CrashMedia::new(CAPACITY, Granularity::Page, 1));

@@ -94,7 +94,7 @@ fn replace(from: &Path, to: &Path) {
 }
 
 /// Pool, resume file and log, each alone and together, by `cp`, `rsync --inplace` and `mv`.
-// Promise: consistency.md#restart
+// Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
 fn files_restored_from_a_copy_are_never_resumed() {

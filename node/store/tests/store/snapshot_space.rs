@@ -125,7 +125,7 @@ fn snapshot_can_be_dropped_in_a_full_pool() {
 
 /// Random puts, deletes, flushes, snapshots and kills in a nearly full pool. Operations fail only
 /// up front, for lack of space, and every block is accounted for.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
 fn nothing_is_lost_where_snapshots_fill_a_pool() {
@@ -185,7 +185,7 @@ fn nothing_is_lost_where_snapshots_fill_a_pool() {
 
 /// The cost of dropping a snapshot depends on what it retains, not on how many dropped snapshots
 /// are queued.
-// Promise: consistency.md#memory-limit-and-eviction
+// Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 fn snapshot_drop_cost_is_independent_of_the_backlog() {
     let per_snapshot = |count: u32| {

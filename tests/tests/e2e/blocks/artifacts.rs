@@ -71,7 +71,7 @@ fn lose_power(seed: u64, count: usize) {
     }
 }
 
-// Promise: artifacts.md#what-you-can-rely-on
+// Promise: reference/artifacts.md#guarantees
 #[needs(mount, ext4, xfs)]
 #[test]
 fn a_loss_of_power_leaves_no_key_without_its_artifact() {

@@ -75,7 +75,7 @@ fn verify_image(
     }
 }
 
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[needs(mount, ext4, xfs)]
 #[test]
 fn a_power_cut_after_a_kill_loses_nothing_in_any_mix_of_durability() {
@@ -89,7 +89,7 @@ fn a_power_cut_after_a_kill_loses_nothing_in_any_mix_of_durability() {
 }
 
 /// The same for three members that lose power together.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[needs(mount, ext4, xfs)]
 #[test]
 fn three_members_come_back_together_from_a_power_cut_after_a_kill() {

@@ -304,7 +304,7 @@ fn check_seed(pair: &Pair, protocol: u8, seed: u64) {
 }
 
 /// Random command streams, including transactions, with redis-server as the oracle.
-// Promise: consistency.md#reads
+// Promise: reference/guarantees.md#reads
 #[needs(redis)]
 #[test]
 fn replies_are_those_of_redis() {

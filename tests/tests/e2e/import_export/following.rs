@@ -201,7 +201,7 @@ fn scripts_that_an_old_server_names_by_their_digests_are_known() {
     await_value(&node, "count", "1");
 }
 
-// Promise: moving.md#without-stopping
+// Promise: reference/import-export.md#live-import
 #[test]
 #[ignore = "slow"]
 fn changes_to_indexes_are_followed_and_end_no_import() {

@@ -72,7 +72,7 @@ fn strings_at_the_boundaries_of_listpacks_are_imported_and_restored() {
     assert_same(scene.redis.address(), scene.node.address());
 }
 
-// Promise: moving.md#back-to-redis
+// Promise: reference/import-export.md#export
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -130,7 +130,7 @@ fn such_a_stream_is_restored_by_a_script_and_a_transaction_and_is_replayed() {
     }
 }
 
-// Promise: moving.md#back-to-redis
+// Promise: reference/import-export.md#export
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]

@@ -22,7 +22,7 @@ fn await_saves(node: &Node, count: u64) {
     assert!(eventually(TIMEOUT, || node.number("rdb_saves") >= count), "{}", node.log());
 }
 
-// Promise: moving.md#the-rdb-file
+// Promise: reference/import-export.md#rdb-saves
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -67,7 +67,7 @@ fn saves_write_no_file_by_default() {
     assert!(names(scratch.path()).iter().all(is_own), "{:?}", names(scratch.path()));
 }
 
-// Promise: moving.md#the-rdb-file
+// Promise: reference/import-export.md#rdb-saves
 #[test]
 #[ignore = "slow"]
 fn data_that_the_file_cannot_hold_fail_the_save_and_the_stop() {
@@ -111,7 +111,7 @@ fn save_points_keep_the_file_up_to_date() {
     assert_eq!(node.number("rdb_saves"), saves, "an idle node has nothing to save");
 }
 
-// Promise: moving.md#swap-back
+// Promise: reference/import-export.md#returning-the-directory-to-redis
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -190,7 +190,7 @@ fn fetch(program: &Path, address: SocketAddr, file: &Path) -> Output {
     Command::new(program).args(args).output().expect("it runs")
 }
 
-// Promise: moving.md#the-rdb-file
+// Promise: reference/import-export.md#rdb-saves
 #[needs(redis, redis_tools)]
 #[test]
 #[ignore = "slow"]

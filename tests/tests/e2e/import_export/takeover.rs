@@ -93,7 +93,7 @@ fn redis_with_history(dir: &Path, options: &[&str]) -> Peer {
     redis
 }
 
-// Promise: moving.md#swap-the-image
+// Promise: reference/import-export.md#loading-at-first-start
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -113,7 +113,7 @@ fn a_new_node_loads_the_rdb_file_once_and_moves_it_aside() {
     assert_eq!(contents(node.address()).len(), 1);
 }
 
-// Promise: moving.md#swap-the-image
+// Promise: reference/import-export.md#loading-at-first-start
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -164,7 +164,7 @@ fn a_stale_aof_does_not_win_by_the_time_of_its_copy() {
     check(&mut NodeOptions::new(copy.path()).start().connect(), &[("GET from", "rdb")]);
 }
 
-// Promise: moving.md#when-the-load-fails
+// Promise: reference/import-export.md#load-failures
 #[test]
 #[ignore = "slow"]
 fn a_start_that_fails_after_the_load_leaves_the_files_to_redis() {
@@ -240,7 +240,7 @@ fn only_the_end_of_the_last_file_may_be_truncated() {
     assert_refused(&options, "not the last file");
 }
 
-// Promise: moving.md#when-the-load-fails
+// Promise: reference/import-export.md#load-failures
 #[test]
 #[ignore = "slow"]
 fn a_node_does_not_start_on_files_that_it_cannot_load_whole() {
@@ -270,7 +270,7 @@ fn a_node_does_not_start_on_files_that_it_cannot_load_whole() {
     }
 }
 
-// Promise: moving.md#when-the-load-fails
+// Promise: reference/import-export.md#load-failures
 #[test]
 #[ignore = "slow"]
 fn too_little_memory_fails_the_start_and_evicts_nothing() {
@@ -284,7 +284,7 @@ fn too_little_memory_fails_the_start_and_evicts_nothing() {
     assert_eq!(node.number("maxmemory"), 64 << 20);
 }
 
-// Promise: moving.md#when-the-load-fails
+// Promise: reference/import-export.md#load-failures
 #[test]
 #[ignore = "slow"]
 fn a_load_that_is_killed_or_stopped_begins_again() {
@@ -369,7 +369,7 @@ fn a_member_and_a_node_with_a_pool_load_nothing_and_overwrite_nothing() {
     );
 }
 
-// Promise: moving.md#from-a-file
+// Promise: reference/import-export.md#file-import
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]

@@ -63,7 +63,7 @@ fn tick(bench: &mut TestEngine) {
     apply(bench, &ops);
 }
 
-// Promise: databases.md#snapshots
+// Promise: reference/databases.md#snapshots
 #[test]
 fn rollback_restores_one_database_and_keeps_later_snapshots() {
     for db in [Db(0), Db(3), DB, DB.relative(1)] {
@@ -116,7 +116,7 @@ fn a_rule_keeps_the_newest_snapshots() {
     assert_error(&mut bench, "CAIRN.DB BRANCH", "-BRANCHLIMIT");
 }
 
-// Promise: databases.md#branches
+// Promise: reference/databases.md#branches
 #[test]
 fn branches_have_independent_indexes() {
     let mut bench = bench();
@@ -142,7 +142,7 @@ fn branches_have_independent_indexes() {
     assert_error(&mut bench, "CAIRN.DB ADOPT 43", "-ERR only a branch");
 }
 
-// Promise: databases.md#a-deadline
+// Promise: reference/databases.md#database-ttl
 #[test]
 fn database_expires_only_when_idle() {
     let mut bench = bench();
@@ -179,7 +179,7 @@ fn database_is_removed_when_its_last_key_expires() {
     assert_eq!(bench.engine.store().view().totals().databases, 0);
 }
 
-// Promise: databases.md#a-limit
+// Promise: reference/databases.md#memory-quota
 #[test]
 fn memory_limit_is_per_family_and_survives_deletion() {
     let mut bench = bench();
@@ -255,7 +255,7 @@ fn migrate(from: &mut TestEngine, to: &mut TestEngine, before: Option<&Pin>) -> 
     now
 }
 
-// Promise: databases.md#in-a-cluster
+// Promise: reference/databases.md#in-a-cluster
 #[test]
 fn families_migrate_under_concurrent_changes() {
     for seed in seeds(50) {

@@ -147,7 +147,7 @@ fn a_command_that_fails_late_changes_nothing() {
     assert_error(&mut bench, &["JSON.ARRAPPEND", "k", "$.c", &checkpoint()], "OOM");
 }
 
-// Promise: json.md#limits
+// Promise: reference/json.md#limits
 #[test]
 #[ignore = "slow"]
 fn mget_reply_size_is_bounded() {

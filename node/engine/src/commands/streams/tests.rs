@@ -390,7 +390,7 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
     assert_eq!(crate::values::stream::producers::Producers::stored(tree).expect("sound"), 2);
 }
 
-// Promise: differences.md#limits
+// Promise: reference/limits.md#data-and-commands
 #[test]
 fn names_of_groups_and_consumers_are_served_up_to_their_limit() {
     for len in [1000, 1001, 14_990, 15_000] {

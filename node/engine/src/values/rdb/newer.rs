@@ -310,7 +310,7 @@ mod tests {
     const DOCUMENT: &str = "078145e25238df912c04050fa26161d8484201fe6166d85442003800";
     const SHOWN: (&str, &str) = ("JSON.GET k", r#"$22|{"a":[1,-2],"f":[0.5]}"#);
 
-    // Promise: differences.md#dump-restore-and-distances
+    // Promise: reference/redis-compatibility.md#dump-restore-and-migrate
     #[test]
     fn values_of_version_15_are_restored() {
         let hash = ("HGETALL k", "*4|$1|a|$1|x|$1|b|$1|7");

@@ -56,7 +56,7 @@ fn a_merge_needs_a_branch_of_this_database() {
     assert_eq!(shard.0.engine.store().view().database_from(0).unwrap(), None);
 }
 
-// Promise: databases.md#merges
+// Promise: reference/databases.md#merges
 #[test]
 fn indexes_and_aliases_merge_by_name() {
     let mut shard = played(
@@ -98,7 +98,7 @@ fn migrated_base_keys_are_indexed() {
     play(&mut there, "> FT.SEARCH i @t:{x} NOCONTENT => 1 k");
 }
 
-// Promise: databases.md#merges
+// Promise: reference/databases.md#merges
 #[test]
 fn no_group_misses_a_merged_entry() {
     played(
@@ -120,7 +120,7 @@ fn no_group_misses_a_merged_entry() {
     );
 }
 
-// Promise: databases.md#merges
+// Promise: reference/databases.md#merges
 #[test]
 fn over_limit_merge_is_rejected_unless_its_branch_is_dropped() {
     played(
@@ -138,7 +138,7 @@ fn over_limit_merge_is_rejected_unless_its_branch_is_dropped() {
     );
 }
 
-// Promise: databases.md#differences
+// Promise: reference/databases.md#diffs
 #[test]
 fn changes_have_old_and_new_values() {
     played(
@@ -172,7 +172,7 @@ fn changes_have_old_and_new_values() {
     );
 }
 
-// Promise: databases.md#a-schedule
+// Promise: reference/databases.md#scheduled-snapshots
 #[test]
 fn a_schedule_takes_a_snapshot_in_each_period_with_changes() {
     let mut here = played(

@@ -99,7 +99,7 @@ mod tests {
     use super::OpStatus::{Fails, GivenUp, Nothing, Past, Stuck};
     use super::*;
 
-    // Promise: failures.md#a-command-that-fails-inside
+    // Promise: reference/failure-modes.md#aborted-operations
     #[test]
     fn a_possibly_acknowledged_operation_is_never_aborted() {
         let known = |nodes: &[u64]| Leaders::Known(nodes.iter().copied().map(NodeId).collect());

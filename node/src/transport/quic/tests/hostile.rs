@@ -184,7 +184,7 @@ fn first_packets(count: usize) -> Vec<Vec<u8>> {
 
 /// A quarter of the handshake slots are reserved for known peer addresses. Any other address gets
 /// eight.
-// Promise: failures.md#bad-input-and-strangers
+// Promise: reference/failure-modes.md#malformed-input-and-unauthenticated-peers
 #[test]
 #[ignore = "slow"]
 fn a_handshake_flood_is_bounded_and_counted() {
@@ -252,7 +252,7 @@ fn retry_only_relay(to: SocketAddr) -> SocketAddr {
 }
 
 /// Unknown clients start handshakes, pass address validation, and go silent.
-// Promise: failures.md#bad-input-and-strangers
+// Promise: reference/failure-modes.md#malformed-input-and-unauthenticated-peers
 #[test]
 fn stalled_handshakes_do_not_lock_out_a_peer() {
     let mut options = options(2);

@@ -86,7 +86,7 @@ fn flipped(sample: &Sample, name: &str, at: usize, bit: usize) -> CrashDisk {
     disk
 }
 
-// Promise: failures.md#at-a-start
+// Promise: reference/failure-modes.md#at-startup
 #[test]
 #[ignore = "slow"]
 fn any_bit_before_the_last_batch_is_an_error_that_says_where() {

@@ -67,7 +67,7 @@ fn run_to(kind: LogKind, point: usize) -> (Rig, usize) {
 /// Checks crash images at every persist point of append, vote, truncate, purge and rotation. Writes
 /// tear between sectors for files and between words for memory. The disk syncs only what is
 /// requested, and loses data whose sync failed.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn every_persist_point_recovers_what_was_acknowledged() {
@@ -118,7 +118,7 @@ fn an_open_that_crashes_changes_nothing() {
     }
 }
 
-// Promise: failures.md#a-medium-that-fails
+// Promise: reference/failure-modes.md#storage-failure
 #[test]
 fn the_first_failed_sync_is_final() {
     for kind in KINDS {
@@ -217,7 +217,7 @@ fn shards_beyond_what_marks_can_hold_are_refused() {
 }
 
 /// Mutation test: skipping any sync call site in the log must cause a failure.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]
 fn each_line_that_syncs_is_needed() {
@@ -286,7 +286,7 @@ fn check_unsynced_copy(seed: u64, ignored: &str) -> std::result::Result<(), Stri
 }
 
 /// The log is killed, copied, and reopened with another durability setting.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 fn copied_and_unsynced_data_becomes_durable() {
     for seed in 0..20 {

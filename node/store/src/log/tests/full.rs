@@ -50,7 +50,7 @@ fn eventually(what: impl Fn() -> bool) -> bool {
     })
 }
 
-// Promise: failures.md#a-full-disk
+// Promise: reference/failure-modes.md#disk-full
 #[test]
 fn log_reports_a_full_disk_early_and_recovers() {
     let base = std::env::temp_dir();

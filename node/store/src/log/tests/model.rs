@@ -361,7 +361,7 @@ pub fn outcome(seed: u64, ignored: Option<SyncKind>) -> std::result::Result<(), 
 }
 
 /// Random histories with crashes and reopens among the operations.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 fn random_histories_match_the_model() {
     for seed in seeds(3000) {

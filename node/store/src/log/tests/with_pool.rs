@@ -249,7 +249,7 @@ fn check_pool(mem: &Arc<Mem>) -> Result<()> {
 }
 
 /// Crashes pool and log together at every change to either, with and without a corrupt superblock.
-// Promise: consistency.md#durability
+// Promise: reference/guarantees.md#durability
 #[test]
 fn pool_and_log_recover_to_the_last_durable_entry() {
     let mut total = 0;

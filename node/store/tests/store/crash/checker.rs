@@ -92,7 +92,7 @@ impl<'a> CrashChecker<'a> {
                     // The pool has its final name before the checkpointer first writes to it.
                     if self.allowed == (0, 0)
                         && self.story.states[0] == State::Nothing
-                        && site.file().ends_with("commit.rs")
+                        && site.file().ends_with("checkpoint.rs")
                     {
                         self.allowed = (1, 1);
                         changed = true;

@@ -102,7 +102,7 @@ fn settled_bytes(store: &mut Store, committer: &mut Checkpointer) -> u64 {
     store.usage().live_bytes
 }
 
-// Promise: databases.md#what-it-costs
+// Promise: reference/benchmarks.md#databases
 #[test]
 #[ignore = "slow"]
 fn forks_use_space_only_for_differences_and_release_it() {
@@ -149,7 +149,7 @@ fn compaction_copies_nothing_that_forks_share() {
     assert_consistent(&mem);
 }
 
-// Promise: databases.md#what-it-costs
+// Promise: reference/benchmarks.md#databases
 #[test]
 #[ignore = "slow"]
 fn a_database_of_ten_keys_takes_less_than_a_kilobyte() {

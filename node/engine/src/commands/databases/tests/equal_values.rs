@@ -34,7 +34,7 @@ fn read_by(first: &str, second: &str) -> String {
     format!("XGROUP CREATE k g 0; {}; {}", read(first), read(second))
 }
 
-// Promise: databases.md#differences
+// Promise: reference/databases.md#diffs
 #[test]
 fn equal_values_are_unchanged_however_they_are_stored() {
     let (group, other) = (read_by("a", "b"), "XGROUP CREATE k h 0; XGROUP DESTROY k h");
@@ -64,7 +64,7 @@ fn equal_values_are_unchanged_however_they_are_stored() {
     }
 }
 
-// Promise: databases.md#differences
+// Promise: reference/databases.md#diffs
 #[test]
 fn the_least_difference_is_a_change() {
     let group = format!("{STREAM}; {}", read_by("a", "b"));

@@ -23,7 +23,7 @@ fn outlives_sweep(bench: &mut TestEngine, after_ms: u64) -> bool {
     number_of(&bench.engine.store().view(), b"ada").is_some()
 }
 
-// Promise: databases.md#names
+// Promise: reference/databases.md#names
 #[test]
 fn unused_name_is_swept_and_its_number_is_not_reused() {
     let bench = &mut bench();
@@ -59,7 +59,7 @@ fn name_counter_migrates_with_its_slot() {
     assert!(select(there) > first);
 }
 
-// Promise: databases.md#numbers
+// Promise: reference/databases.md#numbers
 #[test]
 fn full_slot_rejects_only_new_names() {
     let other = (0..)

@@ -18,7 +18,7 @@ fn neighbour(number: u64) -> Db {
     Db(DB.0 + number * u64::from(SLOTS))
 }
 
-// Promise: databases.md#numbers
+// Promise: reference/databases.md#numbers
 #[test]
 fn numbers_are_never_reused() {
     for seed in seeds(10) {
@@ -48,7 +48,7 @@ fn numbers_are_never_reused() {
     }
 }
 
-// Promise: databases.md#numbers
+// Promise: reference/databases.md#numbers
 #[test]
 fn counter_of_deleted_family_migrates_with_its_slot() {
     let (mut here, mut there) = (bench(), bench());
@@ -61,7 +61,7 @@ fn counter_of_deleted_family_migrates_with_its_slot() {
     assert_error(&mut there, "SET k v", "-NOSUCHDB");
 }
 
-// Promise: databases.md#numbers
+// Promise: reference/databases.md#numbers
 #[test]
 fn number_exhaustion_affects_only_one_family() {
     let mut bench = bench();

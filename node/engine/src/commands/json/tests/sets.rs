@@ -40,7 +40,7 @@ fn batched_sets_match_sequential_sets() {
 }
 
 /// One by one these would step over billions of members.
-// Promise: json.md#what-a-change-costs
+// Promise: reference/json.md#update-cost
 #[test]
 #[ignore = "slow"]
 fn many_values_for_one_document_take_one_pass() {
@@ -55,7 +55,7 @@ fn many_values_for_one_document_take_one_pass() {
     assert_eq!(text_of(&mut bench, "k", "$.list[1,-1]"), "[1,49999]");
 }
 
-// Promise: json.md#limits
+// Promise: reference/json.md#limits
 #[test]
 fn batched_sets_respect_limits() {
     let mut bench = TestEngine::new();

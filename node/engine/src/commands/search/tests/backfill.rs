@@ -50,7 +50,7 @@ pub(super) fn count(bench: &mut TestEngine, query: &str) -> String {
     reply_text(bench, &format!("FT.SEARCH i {query} LIMIT 0 0"))
 }
 
-// Promise: search.md#when-something-is-missing
+// Promise: reference/search.md#missing-results
 #[test]
 #[ignore = "slow"]
 fn a_slice_that_was_chosen_before_a_change_leaves_no_key_out() {
@@ -94,7 +94,7 @@ fn backfill_covers_keys_restored_by_rollback() {
     assert_eq!(count(&mut bench, "*"), "*1|:20");
 }
 
-// Promise: search.md#when-something-is-missing
+// Promise: reference/search.md#missing-results
 #[test]
 fn backfill_continues_in_a_snapshot() {
     let mut bench = with_keys(true, Db(42), 10);
@@ -127,7 +127,7 @@ fn a_new_field_may_have_the_name_of_an_option() {
     bench.check(&[("FT.DROPINDEX i", "+OK"), ("FT._LIST", "*0")]);
 }
 
-// Promise: search.md#checking-indexes
+// Promise: reference/search.md#verifying-indexes
 #[test]
 fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
     type Fault = fn(&mut cairn_store::Edit<'_>) -> cairn_store::Result<()>;
@@ -259,7 +259,7 @@ fn run_speculatively(bench: &mut TestEngine, db: Db, lines: &[String]) {
 }
 
 /// A leader whose slices are applied late, and a replica that has to read all definitions anew for each operation.
-// Promise: search.md#the-index-is-part-of-the-data
+// Promise: reference/search.md#index-consistency
 #[test]
 fn indexes_stay_consistent_during_backfill() {
     for seed in seeds(6) {
@@ -334,7 +334,7 @@ fn set_limit(bench: &mut TestEngine, bytes: u64) {
     }
 }
 
-// Promise: search.md#when-something-is-missing
+// Promise: reference/search.md#missing-results
 #[test]
 #[ignore = "slow"]
 fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
@@ -381,7 +381,7 @@ fn a_document_that_was_left_out_stays_out_when_a_part_of_it_goes() {
     assert_eq!(count(&mut bench, "@t49:{red}"), "*1|:0");
 }
 
-// Promise: search.md#when-something-is-missing
+// Promise: reference/search.md#missing-results
 #[test]
 #[ignore = "slow"]
 fn backfill_pauses_at_the_memory_limit_and_resumes() {

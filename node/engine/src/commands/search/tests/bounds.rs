@@ -69,7 +69,7 @@ fn freed_memory_returns_to_the_query_budget() {
 }
 
 /// In quadratic time each of these would take billions of steps.
-// Promise: search.md#limits
+// Promise: reference/search.md#limits
 #[test]
 #[ignore = "slow"]
 fn steps_take_time_in_proportion_to_their_number_and_their_texts() {
@@ -87,7 +87,7 @@ fn steps_take_time_in_proportion_to_their_number_and_their_texts() {
     check(&mut bench, &[(&query, "*2|:1|*2|$1|c|$1|1")]);
 }
 
-// Promise: search.md#limits
+// Promise: reference/search.md#limits
 #[test]
 fn a_word_that_query_and_text_repeat_is_read_once() {
     let mut bench = TestEngine::new();
@@ -108,7 +108,7 @@ fn a_word_that_query_and_text_repeat_is_read_once() {
 }
 
 /// A backtracking matcher takes four million steps for each of these tags.
-// Promise: search.md#limits
+// Promise: reference/search.md#limits
 #[test]
 fn a_pattern_reads_each_tag_once() {
     let mut bench = TestEngine::new();

@@ -73,7 +73,7 @@ fn synonyms_reach_all_shards_without_reindexing() {
     );
 }
 
-// Promise: databases.md#in-a-cluster
+// Promise: reference/databases.md#in-a-cluster
 #[test]
 fn an_index_that_only_a_snapshot_has_arrives_with_its_documents() {
     // Entries from before the upgrade replay unchanged, without the documents.
@@ -281,7 +281,7 @@ fn assert_consistent(cluster: &mut Cluster) {
     }
 }
 
-// Promise: search.md#several-shards
+// Promise: reference/search.md#multiple-shards
 #[test]
 fn definitions_change_as_on_one_shard_while_keys_move() {
     for seed in seeds(6) {
@@ -324,7 +324,7 @@ fn definitions_change_as_on_one_shard_while_keys_move() {
     }
 }
 
-// Promise: search.md#several-shards
+// Promise: reference/search.md#multiple-shards
 #[test]
 fn concurrent_changes_converge() {
     for seed in seeds(6) {
@@ -364,7 +364,7 @@ fn sharded_cluster() -> Cluster {
     cluster
 }
 
-// Promise: search.md#several-shards
+// Promise: reference/search.md#multiple-shards
 #[test]
 fn a_change_that_was_interrupted_is_completed_by_sending_it_again() {
     let mut cluster = sharded_cluster();

@@ -224,7 +224,7 @@ fn a_query_that_finds_nothing_says_why() {
     }
 }
 
-// Promise: search.md#queries
+// Promise: reference/search.md#queries
 #[test]
 fn from_dialect_2_on_a_field_must_exist_and_have_the_type() {
     let rows = [

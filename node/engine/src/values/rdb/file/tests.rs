@@ -176,7 +176,7 @@ fn skipped_and_invalid_records() {
     assert!(error.what.contains("VALKEY081"), "{error}");
 }
 
-// Promise: moving.md#from-a-file
+// Promise: reference/import-export.md#file-import
 #[test]
 fn templates_and_documents_of_version_15_become_plain_values() {
     let parts: [&[u8]; 5] = [
