@@ -506,7 +506,8 @@ fn by_command(totals: &Totals, value: impl Fn(&CommandTotals) -> Value) -> Vec<S
 
 /// A sample for each local replica, if the data is sharded.
 fn by_shard(s: &Snapshot, value: impl Fn(&LocalShardInfo) -> u64) -> Vec<Sample> {
-    let sample = |shard: &LocalShardInfo| labelled([("shard", shard.shard.to_string())], value(shard));
+    let sample =
+        |shard: &LocalShardInfo| labelled([("shard", shard.shard.to_string())], value(shard));
     s.shards.iter().map(sample).collect()
 }
 

@@ -39,7 +39,8 @@ pub(super) fn with_aof(lines: &[&str]) -> Scratch {
 
 /// A copy of the files that a version of Redis has left.
 pub(super) fn recorded(version: &str) -> Scratch {
-    let from = format!("{}/tests/e2e/moving/files/redis-{version}", env!("CARGO_MANIFEST_DIR"));
+    let from =
+        format!("{}/tests/e2e/import_export/files/redis-{version}", env!("CARGO_MANIFEST_DIR"));
     copy_of(Path::new(&from), "-r")
 }
 
