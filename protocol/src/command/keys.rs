@@ -147,7 +147,7 @@ pub fn first_last_step(specs: &[KeySpec]) -> (i64, i64, i64) {
 /// `argv` are omitted: the command itself reports a bad count.
 fn positions(keys: &KeySpec, argv: Argv<'_>) -> Option<impl Iterator<Item = usize> + use<>> {
     let (first, last, step) = span(keys, argv)?;
-    let end = (last + 1).min(argv.len());
+    let end = last.checked_add(1)?.min(argv.len());
     Some((first..end).step_by(usize::from(step).max(1)))
 }
 
@@ -215,7 +215,8 @@ mod tests {
 
     #[test]
     fn rows_find_their_keys() {
-        let rows: [(&[&str], &[usize]); 27] = [
+        let rows: [(&[&str], &[usize]); 28] = [
+            (&["eval", "s", "18446744073709551613", "a"], &[]),
             (&["get", "a"], &[1]),
             (&["mget", "a", "b", "c"], &[1, 2, 3]),
             (&["mset", "a", "1", "b", "2"], &[1, 3]),
