@@ -113,6 +113,9 @@ pub fn entries(data: &[u8]) {
             (0..argv.len()).filter_map(|i| op.staged(i).map(|id| (i, id))).collect();
         let start = again.len();
         op::encode_op_staged(&mut again, op.command, op.db, argv, &staged);
+        if let Some(fence) = op.fence() {
+            op::set_fence(&mut again, start, fence);
+        }
         op::set_dedup_id(&mut again, start, op.dedup_id());
         assert!(data.starts_with(&again), "{op:?} is written as other bytes");
     }
@@ -271,6 +274,7 @@ pub fn sample_double(rng: &mut Rng) -> f64 {
 pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
     use crate::command::CommandId;
     use crate::database;
+    use crate::fence::Fence;
     use crate::resp::Argv;
     let count = rng.below(4) as u32;
     let header = op::EntryHeader {
@@ -300,6 +304,9 @@ pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
             Argv::from(&args[..]),
             &staged,
         );
+        if let Some(fence) = Fence::from_bytes((rng.below(3) as u64).to_le_bytes()) {
+            op::set_fence(&mut out, start, fence);
+        }
         op::set_dedup_id(&mut out, start, (rng.below(3) == 0).then(|| sample_once(rng)));
     }
     out
