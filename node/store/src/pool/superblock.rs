@@ -110,9 +110,7 @@ impl Superblock {
         if b[..7] != MAGIC[..7] {
             return Ok(SuperblockCopy::Bad("it does not begin with CAIRNPL".into()));
         }
-        if half(b, SUPERBLOCK - 8).to_le_bytes() != b[SUPERBLOCK - 8..SUPERBLOCK - 4]
-            || crc32fast::hash(&b[..sb::CRC]).to_le_bytes() != b[sb::CRC..]
-        {
+        if crc32fast::hash(&b[..sb::CRC]).to_le_bytes() != b[sb::CRC..] {
             return Ok(SuperblockCopy::Bad("its checksum does not fit".into()));
         }
         let newer = |found: String, known: String| StoreError::Newer {

@@ -138,7 +138,6 @@ struct TeeSource<S> {
     source: S,
     at: u64,
     sum: Crc64,
-    is_summed: bool,
     has_ended: bool,
     /// The captured bytes, and their total length including any beyond the limit.
     kept: Option<(Vec<u8>, u64)>,
@@ -151,9 +150,7 @@ impl<S: Source> Source for TeeSource<S> {
             return None;
         };
         self.at += len;
-        if self.is_summed {
-            self.sum.add(bytes);
-        }
+        self.sum.add(bytes);
         if let Some((kept, seen)) = &mut self.kept {
             *seen += len;
             if *seen <= VALUE_BYTES_MAX as u64 {
@@ -184,7 +181,7 @@ impl<S: Source> FileReader<S> {
     /// [`FileError`] if this is not an RDB file or its version is unsupported.
     pub fn open(source: S) -> Result<FileReader<S>, FileError> {
         let (sum, kept) = (Crc64::default(), None);
-        let mut source = TeeSource { source, at: 0, sum, is_summed: true, has_ended: false, kept };
+        let mut source = TeeSource { source, at: 0, sum, has_ended: false, kept };
         let head = source.take(9).map(<[u8]>::to_vec);
         let refused = |what: String, is_cut| Err(FileError { what, at: 0, is_cut });
         let Some(head) = head else {
