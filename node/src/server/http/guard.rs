@@ -191,12 +191,16 @@ pub fn may_see_tenants(user: &User) -> bool {
 
 /// Whether a user may see the name and size of any key.
 pub fn may_see_keys(user: &User) -> bool {
-    // A NUL key stands in for all keys.
-    let asked: [&[u8]; 3] = [b"MEMORY", b"USAGE", b"\0"];
+    let usage = CommandId::MemoryUsage.spec();
+    let request: [&[u8]; 3] = [b"MEMORY", b"USAGE", b"key"];
+    let argv = Argv::from(&request);
     may_run(user, CommandId::Scan)
         && user.home().is_none()
         && user.selectors().iter().all(|selector| *selector.databases() == Databases::All)
-        && user.check(CommandId::MemoryUsage.spec(), 0, Argv::from(&asked)).is_ok()
+        && user.check(usage, 0, argv).is_ok()
+        && user.selectors().iter().any(|selector| {
+            selector.reads_all_keys() && selector.check(None, usage, 0, argv).is_ok()
+        })
 }
 
 /// Whether the browser's headers show no cross-site request. Following a link is allowed, since the
@@ -289,6 +293,17 @@ mod tests {
 
     fn here(headers: &[(&'static str, &str)]) -> Result<(), AccessDenial> {
         get(headers, &Settings::defaults(), [127, 0, 0, 1])
+    }
+
+    #[test]
+    fn key_names_are_shown_only_to_users_who_read_all_keys() {
+        for (keys, is_shown) in [("~*", true), ("%R~*", true), ("~?", false), ("~[^s]*", false)] {
+            let mut user = User::new(b"viewer");
+            for rule in ["on", "+@all", keys] {
+                user.apply(rule.as_bytes()).expect("a valid rule");
+            }
+            assert_eq!(may_see_keys(&user), is_shown, "{keys}");
+        }
     }
 
     // Promise: operations/monitoring.md#access
