@@ -464,3 +464,12 @@ fn reads_in_scripts_are_tracked() {
         assert_eq!(drain_invalidations(&mut conn), *wanted, "{requests:?}");
     }
 }
+
+#[test]
+fn a_transaction_tracks_the_reads_after_an_invalid_blocking_command() {
+    let (_scratch, node) = standalone_node();
+    let mut scenario = Scenario::of(node.address());
+    scenario.play(0, "1 CLIENT TRACKING ON; MULTI; BLPOP queue never; GET cached; EXEC");
+    let received = scenario.play(1, "2 SET cached new");
+    assert!(received.contains("invalidate"), "{received}");
+}

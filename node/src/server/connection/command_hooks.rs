@@ -96,7 +96,11 @@ impl Connection {
         let queue = self.session.queue.as_deref().filter(|queue| !queue.has_failed());
         let Some(queue) = queue.filter(|_| self.has_command_hooks()) else { return };
         let (mut ops, mut requests) = (operations(queue.ops()).flatten(), queue.server_commands());
-        for &spec in queue.commands() {
+        for (at, &spec) in queue.commands().iter().enumerate() {
+            // A blocking command with invalid arguments has no operation.
+            if queue.attempt(at).is_some_and(Result::is_err) {
+                continue;
+            }
             if spec.answered_by == AnsweredBy::Server {
                 requests.next().into_iter().for_each(|argv| self.feed_monitors(spec, argv));
             } else if let Some(op) = ops.next() {
