@@ -2,8 +2,8 @@
 //! nodes die.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::net::SocketAddr;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -392,4 +392,33 @@ fn a_missed_change_invalidates_everything() {
     signal(node.pid(), "CONT");
     let told = conn.receive().expect("it is told");
     assert!(told.items()[0].text() == "invalidate" && told.items()[1].is_null());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pipeline_over_shards_gets_its_own_invalidations_with_its_replies() {
+    let scratch = Scratch::new(Medium::Memory);
+    // Only a shard's leader promises this, so one node leads them all.
+    let cluster = Cluster::start_sharded(scratch.path(), SHARDS, 1, "1");
+    let mut socket = TcpStream::connect(cluster.node(0).address()).expect("it listens");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    // Returns everything up to the end of the packet that has the last reply.
+    let mut exchange = |requests: &str, oks: usize| {
+        socket.write_all(requests.as_bytes()).expect("sent");
+        let (mut received, mut packet) = (String::new(), [0; 4096]);
+        while received.matches("+OK").count() < oks {
+            let len = socket.read(&mut packet).expect("answered");
+            assert_ne!(len, 0, "closed after {received}");
+            received.push_str(&String::from_utf8_lossy(&packet[..len]));
+        }
+        received
+    };
+    exchange("HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n", 1);
+    for round in 0..20 {
+        let keys = ["a", "b", "c", "d"].map(|tag| format!("{{{tag}}}{round}."));
+        let received =
+            exchange(&keys.each_ref().map(|key| format!("SET {key} 1\r\n")).concat(), keys.len());
+        let invalidates_all = received.contains("invalidate\r\n_");
+        assert!(invalidates_all || keys.iter().all(|key| received.contains(key)), "{received}");
+    }
 }

@@ -215,6 +215,7 @@ impl Connection {
         let ran = join_all(each).await;
         self.client.note_shard_wait(None);
         self.thread.stats.record_wait(clock::nanos_since(start));
+        self.has_settled = true;
         if ran.iter().any(Result::is_err) {
             return Err(Disconnected);
         }
