@@ -526,3 +526,21 @@ fn migrate_overtaken_by_resharding_completes_and_keeps_target_keys() {
     check(&mut to, &[("GET key:0", "own"), ("DBSIZE", "100")]);
     check(&mut from, &[("GET key:0", "sent"), ("DBSIZE", "1")]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn config_set_fails_if_a_shard_cannot_take_the_limit() {
+    let scratch = Scratch::new(Medium::Memory);
+    let mut cluster = Cluster::start_sharded(scratch.path(), 3, 3, "1");
+    let address = cluster.node(0).address();
+    let request = ["CONFIG", "SET", "hash-max-listpack-entries", "7"];
+    call_ok(address, &["CONFIG", "SET", "hash-max-listpack-entries", "8"]);
+    cluster.kill9(2);
+    let mut conn = open(address, TIMEOUT).expect("it listens");
+    // Once a read has failed, the node knows that the shard is down, and no write is in doubt.
+    assert!(
+        (0..100).any(|key| conn.call(&["GET", &key.to_string()]).expect("answered").is_error())
+    );
+    let reply = conn.call(&request).expect("answered");
+    assert!(reply.text().starts_with("CLUSTERDOWN"), "{reply:?}");
+}

@@ -242,9 +242,10 @@ impl Connection {
                 let fill = |batch: &mut Batch| {
                     batch.push_encoded(spec, |out| encode_limits(out, &changes.limits));
                 };
-                if self.execute_on_shard(other, fill).await.is_err() {
+                let Ok(answer) = self.execute_on_shard(other, fill).await else {
                     return self.socket.abort_output();
-                }
+                };
+                replace_by_error_in(&answer.reply, &mut scratch.out, from);
             }
         }
         if let Some(limit_bytes) = changes.memory {
@@ -288,7 +289,11 @@ fn affects_notifications(command: CommandId) -> bool {
 fn replace_by_error(way: &ShardClient<'_>, out: &mut Vec<u8>, from: usize) {
     let mut reply = Vec::new();
     way.batch().take_replies(&mut reply);
-    if let Some(error) = first_error(&reply) {
+    replace_by_error_in(&reply, out, from);
+}
+
+fn replace_by_error_in(replies: &[u8], out: &mut Vec<u8>, from: usize) {
+    if let Some(error) = first_error(replies) {
         out.truncate(from);
         out.extend_from_slice(error);
     }
