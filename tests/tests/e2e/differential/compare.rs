@@ -25,10 +25,13 @@ const TOLERANCES: &[Tolerance] = &[
     },
     Tolerance {
         name: "clock",
-        about: |args| {
-            is(args, &["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"]) || is_object(args, "IDLETIME")
-        },
-        allows: close,
+        about: |args| is(args, &["TTL", "EXPIRETIME"]) || is_object(args, "IDLETIME"),
+        allows: within::<2>,
+    },
+    Tolerance {
+        name: "clock",
+        about: |args| is(args, &["PTTL", "PEXPIRETIME"]),
+        allows: within::<2000>,
     },
     Tolerance {
         name: "reference-count",
@@ -221,10 +224,10 @@ pub fn scanned_score(reply: &mut Reply) {
     }
 }
 
-/// Whether both are non-negative integers that differ by at most 2000, whatever their unit.
-fn close(node: &Reply, redis: &Reply) -> bool {
+/// Whether both are non-negative integers that differ by at most `DISTANCE`.
+fn within<const DISTANCE: u64>(node: &Reply, redis: &Reply) -> bool {
     let (Some(node), Some(redis)) = (node.int(), redis.int()) else { return false };
-    node >= 0 && redis >= 0 && node.abs_diff(redis) <= 2000
+    node >= 0 && redis >= 0 && node.abs_diff(redis) <= DISTANCE
 }
 
 #[test]
