@@ -263,6 +263,13 @@ pub fn call_retrying(address: SocketAddr, expected: &[&str], args: &[&str]) -> R
     }
 }
 
+/// Starts moving a replica, after the shard's previous membership change has ended.
+#[track_caller]
+pub fn start_replica_move(address: SocketAddr, shard: &str, from: &str, to: &str) {
+    let busy = format!("ERR the replicas of shard {shard} are changing already");
+    call_retrying(address, &[&busy], &["CAIRN.CLUSTER", "MOVE", shard, from, to]);
+}
+
 fn is_disconnect(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionRefused | ConnectionReset | UnexpectedEof)

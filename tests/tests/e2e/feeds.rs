@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, call_ok, layout, open};
+use cairn_tests::cluster::{Cluster, call_ok, layout, open, start_replica_move};
 use cairn_tests::process::{eventually, pause, signal};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::{Rng, seeds};
@@ -165,7 +165,7 @@ fn move_one(cluster: &Cluster, number: usize) {
     let to = nodes.find(|node| !has.contains(node)).expect("another");
     let [from, to] =
         [has.last().expect("one"), to].map(|node| node.as_str().expect("its number").to_owned());
-    call_ok(address, &["CAIRN.CLUSTER", "MOVE", &id, &from, &to]);
+    start_replica_move(address, &id, &from, &to);
     let is_on_its_way = || layout(address)["shards"][at]["nodes"] != shard["nodes"];
     assert!(eventually(TIMEOUT, is_on_its_way), "{:#}", layout(address));
 }

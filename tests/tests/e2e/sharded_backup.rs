@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use cairn_store::layout::backup::backup_snapshot_name;
 use cairn_store::{PoolOptions, Store};
-use cairn_tests::cluster::{Cluster, SECRET, await_sharded, call_ok, call_retrying, layout, open};
+use cairn_tests::cluster::{
+    Cluster, SECRET, await_sharded, call_ok, call_retrying, layout, open, start_replica_move,
+};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::point_in_time::{Writers, assert_point_in_time_over_shards};
 use cairn_tests::ports::{self, PEER_PORT_OFFSET};
@@ -296,7 +298,7 @@ fn a_backup_continues_when_its_shards_move() {
     for shard in before["shards"].as_array().expect("shards").iter().skip(1) {
         let from = shard["nodes"][0].as_str().expect("a node");
         let to = nodes.iter().find(|node| **node != from).expect("another");
-        call_ok(address, &["CAIRN.CLUSTER", "MOVE", &shard["shard"].to_string(), from, to]);
+        start_replica_move(address, &shard["shard"].to_string(), from, to);
     }
     let has_moved = || {
         let now = layout(address);

@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, SECRET, await_sharded, call_ok, layout, open};
+use cairn_tests::cluster::{
+    Cluster, SECRET, await_sharded, call_ok, layout, open, start_replica_move,
+};
 use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::resp::Conn;
@@ -461,7 +463,7 @@ fn moving_the_only_replica_stalls_writes_only_briefly() {
         let mut others =
             nodes.filter_map(|node| node["node"].as_str()).filter(|node| *node != from);
         let (to, number) = (others.next().expect("another"), shard["shard"].to_string());
-        call_ok(address, &["CAIRN.CLUSTER", "MOVE", &number, &from, to]);
+        start_replica_move(address, &number, &from, to);
         let has_moved = || {
             let now = layout(address);
             let shard = &now["shards"][1 + round % 4];
