@@ -76,7 +76,7 @@ fn no_directory(dir: &Path, error: &std::io::Error) -> String {
     let shown = dir.display();
     match error.kind() {
         ErrorKind::NotFound => {
-            format!("there is not a directory {shown}: name the node's own with --dir")
+            format!("there is no directory {shown}: pass the node's data directory as --dir")
         }
         ErrorKind::PermissionDenied => {
             format!("this user may not read {shown}: run this as the node's user")

@@ -94,7 +94,9 @@ pub(super) fn restore_command(dir: Arg) -> Command {
                 .env_if_set("CAIRN_MEMORY")
                 // Accept the same values as the server, which may share the variable.
                 .value_parser(|text: &str| or_auto(text, memory_value))
-                .help("Fail if the data exceeds this size [default: the original node's limit]"),
+                .help(
+                    "Fail if the data exceeds this size [default: an unsharded backup's own limit]",
+                ),
         )
         .arg(flag(
             "new-cluster",

@@ -554,7 +554,8 @@ mod tests {
             assert!(help.contains(&format!("--{}", row.name)), "--{} is missing", row.name);
             assert!(help.contains(&row.env_name()), "{} is missing", row.env_name());
         }
-        assert!(help.contains("[default: 6379]"));
+        let unwrapped = help.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(unwrapped.contains("[default: 6379] [env: CAIRN_PORT]"));
     }
 
     #[test]
