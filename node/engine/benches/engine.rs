@@ -20,7 +20,7 @@ const KEYS: u64 = 1_000_000;
 const CAPACITY_BYTES: u64 = 1 << 30;
 /// Operations between checkpoints.
 const EPOCH_OPS: u64 = 50_000;
-/// Commands whose keys are fetched together, as a pipeline's are.
+/// Commands per batch. A batch's keys are prefetched together, as in a pipeline.
 const BATCH: usize = 16;
 const AT: OpEnv = OpEnv { now_ms: 1_700_000_000_000, seed: 0 };
 
@@ -256,7 +256,7 @@ fn engine(c: &mut Criterion) {
     group.finish();
 }
 
-/// A sorted set of `members`, whose scores are spread over as many integers.
+/// A sorted set with `members` members and integer scores in `0..members`.
 struct Scores {
     bench: Bench,
     members: u64,

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-/// The lines of the recording in a folder.
+/// Loads the recording in `folder`, one JSON value per line.
 pub(crate) fn recorded(folder: &str) -> Vec<Value> {
     let shared = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared");
     let path = shared.join(folder).join("replies.jsonl.gz");

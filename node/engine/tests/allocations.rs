@@ -20,7 +20,7 @@ const AT: OpEnv = OpEnv { now_ms: 1_700_000_000_000, seed: 0 };
 const KEYS: usize = 1000;
 /// Values have varying lengths up to this, covering inline, out-of-line and integer values.
 const VALUE_LEN_BYTES_MAX: usize = 1000;
-/// Requests whose keys are fetched together, as the server's reads are.
+/// Requests per batch. A batch's keys are prefetched together, as in the server.
 const BATCH: usize = 16;
 
 /// Buffers that a connection reuses across requests.
@@ -99,7 +99,7 @@ fn requests(prefix: &str, answer: impl Fn(usize, &mut Writer<'_>)) -> (Vec<Vec<u
     (requests.collect(), wanted)
 }
 
-/// Serves all requests twice: once for the buffers to grow, once counted.
+/// Serves all requests twice: once to warm the buffers, then asserting that nothing is allocated.
 fn assert_no_allocation(what: &str, engine: &Engine, received: &[Vec<u8>], wanted: &[u8]) {
     let mut connection = Connection::new();
     let mut answered = Vec::with_capacity(wanted.len());
@@ -157,7 +157,7 @@ fn a_query_is_refused_before_its_memory_is_taken() {
         (format!("FILTER strlen({format})>0"), refused),
         (format!("GROUPBY 900{}", many(" @t")), refused),
         ("APPLY split(@list) AS l GROUPBY 4 @l @l @l @l".to_owned(), refused),
-        // These need no copies.
+        // These queries copy no values, so they succeed.
         (format!("FILTER max(0{})>0", many(",@t")), "*1\r\n:0"),
         (format!("SORTBY 900{} GROUPBY 0", many(" @t")), "*2\r\n:1"),
     ] {

@@ -37,7 +37,7 @@ pub(crate) fn check_key(ty: Type, key: &[u8]) -> Result<()> {
     Err(StoreError::TooLong { what: "the key of an artifact", len_bytes, max_bytes })
 }
 
-/// The block at `at`, if it is the blob of an artifact's key.
+/// Returns the record at `at`, if that block is an artifact key's blob.
 pub(crate) fn blob_at(mem: &Mem, at: Offset) -> Result<Option<Record<'_>>> {
     let [.., block_kind, aux] = mem.word(at)?.to_le_bytes();
     let is_one = block_kind == kind::BLOB && aux & TYPE_MASK == Type::Artifact as u8;
@@ -70,7 +70,7 @@ pub struct Reference {
     at: Offset,
 }
 
-/// A search for all references of a pool, and its result.
+/// The progress and results of a scan for a pool's artifact references.
 #[derive(Clone, Debug)]
 pub struct ArtifactSearch {
     pool: Weak<Mem>,
@@ -81,7 +81,7 @@ pub struct ArtifactSearch {
 }
 
 impl ArtifactSearch {
-    /// The references that were found. Some may be in blobs that are about to be freed.
+    /// Returns the references found. Some may be in blobs that are about to be freed.
     pub fn found(&self) -> &[Reference] {
         &self.found
     }
@@ -144,7 +144,7 @@ impl Store {
         std::ptr::eq(search.pool.as_ptr(), Arc::as_ptr(&self.heap.mem))
     }
 
-    /// The allocated blocks of a slab, if it has the size class of references.
+    /// Returns a slab's allocated blocks, if its size class is the one for artifact blobs.
     fn blocks_for_artifacts(&self, slab: u64) -> Result<Vec<Offset>> {
         let in_use = self.heap.alloc.slab_in_use(slab)?;
         let is_wanted =

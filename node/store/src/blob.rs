@@ -17,7 +17,7 @@ use std::ops::Range;
 /// Maximum value size: 512 MiB, as in Redis.
 pub const VALUE_MAX_BYTES: u64 = 512 << 20;
 
-/// Chunk number to chunk.
+/// Maps chunk numbers to chunk offsets.
 pub(crate) type Chunks = Btree<1, 1>;
 
 /// A value's metadata.
@@ -25,13 +25,13 @@ pub(crate) type Chunks = Btree<1, 1>;
 pub struct Meta {
     /// The value's type.
     pub ty: Type,
-    /// The encoding to report.
+    /// The encoding reported to clients.
     pub encoding: Encoding,
     /// Expiry time, in ms since the Unix epoch.
     pub deadline_ms: Option<u64>,
 }
 
-/// A key found in the pool.
+/// A view of a key and its value in the pool.
 #[derive(Clone, Copy)]
 pub struct Record<'a> {
     pub(crate) at: Offset,
@@ -56,9 +56,9 @@ impl std::fmt::Debug for Record<'_> {
 pub enum Value<'a> {
     /// In the key's blob.
     Inline(&'a [u8]),
-    /// In chunks.
+    /// A large value, stored in chunks.
     Chunked(Chunked<'a>),
-    /// A collection in trees of its own: [`crate::View::tree`] reads it.
+    /// A tree-backed collection. Use [`crate::View::tree`] to read it.
     Tree(Roots),
 }
 
@@ -68,12 +68,12 @@ pub(crate) type StreamFields = [u64; 1 + blob::STREAM_WORDS];
 /// Tree roots and counts of a collection too large for its blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Roots {
-    /// The members' trie, or the chunks of a list or of a stream's entries.
+    /// Root of the member trie, or of the chunk tree for list elements or stream entries.
     pub(crate) tree: u64,
     pub(crate) len: u64,
     /// Accounted size of the elements.
     pub(crate) bytes: u64,
-    /// A sorted set's members by score, or the chunks of a stream's second list.
+    /// Root of a sorted set's score order tree, or of a stream's second list.
     pub(crate) order: u64,
 }
 
@@ -144,7 +144,7 @@ impl<'a> Value<'a> {
         matches!(self, Value::Tree(_))
     }
 
-    /// Whether it is the empty string.
+    /// Whether the value's length is zero.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -245,7 +245,7 @@ fn emit_zeros<'a>(at: &mut u64, upto: u64, sink: &mut impl FnMut(&'a [u8])) {
     }
 }
 
-/// Reads the word at `next` and steps past it, if the record has that field.
+/// If `is_present`, reads the word at `next` and advances past it.
 #[inline(always)]
 fn optional_word(mem: &Mem, next: &mut Offset, is_present: bool) -> Result<Option<u64>> {
     if !is_present {
@@ -259,7 +259,7 @@ impl<'a> Record<'a> {
     /// Reads the blob at `at`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it is not one.
+    /// [`StoreError::Corrupt`] if the block is not a valid blob.
     #[inline]
     pub(crate) fn read(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
         Record::read_as::<false>(mem, at)
@@ -327,19 +327,19 @@ impl<'a> Record<'a> {
         Ok(Record { at, meta: Meta { ty, encoding, deadline_ms }, name, value })
     }
 
-    /// The value.
+    /// Returns the value.
     #[inline]
     pub fn value(&self) -> Value<'a> {
         self.value
     }
 
-    /// The type.
+    /// Returns the value's type.
     #[inline]
     pub fn ty(&self) -> Type {
         self.meta.ty
     }
 
-    /// The encoding to report.
+    /// Returns the encoding reported to clients.
     #[inline]
     pub fn encoding(&self) -> Encoding {
         self.meta.encoding
@@ -356,7 +356,7 @@ impl<'a> Record<'a> {
         self.at
     }
 
-    /// Bytes of the blob's block as written.
+    /// Returns the blob's length, before rounding up to a size class.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         let inline = self.value.as_inline().map_or(0, <[u8]>::len);
@@ -364,7 +364,7 @@ impl<'a> Record<'a> {
         blob_len(self.key_len(), inline, deadline, self.nested_fields())
     }
 
-    /// Bytes of the fields for the value's trees.
+    /// Returns the size of the blob fields that describe the value's trees.
     fn nested_fields(&self) -> usize {
         match self.value {
             Value::Inline(_) => 0,
@@ -437,12 +437,12 @@ fn chunks_bytes(len: u64) -> u64 {
         + 512
 }
 
-/// Bytes of the fields for the trees of a collection.
+/// Returns the size of the blob fields that describe a collection's trees.
 fn roots_fields(ty: Type) -> usize {
     if ty.has_two_lists() { blob::STREAM_FIELDS } else { blob::ROOTS_FIELDS }
 }
 
-/// Bytes of a blob with `nested` bytes of fields for the trees below it.
+/// Returns a blob's length. `nested` is the size of the fields that describe its trees.
 pub(crate) fn blob_len(key_len: usize, inline_len: usize, deadline: bool, nested: usize) -> usize {
     nested_at(key_len > 0xff, deadline) as usize + nested + key_bytes_in_blob(key_len) + inline_len
 }
@@ -465,7 +465,7 @@ pub(crate) enum Body<'a> {
         tree: Offset,
         len: u64,
     },
-    /// The second part is only written for a stream.
+    /// A tree-backed collection. The [`StreamFields`] are written only for types with two lists.
     Tree(Roots, StreamFields),
 }
 
@@ -479,7 +479,7 @@ pub(crate) fn write(heap: &mut Heap, key: &[u8], meta: Meta, body: &Body<'_>) ->
     write_as(heap, key.len(), key, meta, body)
 }
 
-/// Writes the blob of a longer key, whose chunks are still to be written below
+/// Writes a blob for an overflow key. The caller must then write the key's chunks under
 /// [`Record::key_cell`].
 ///
 /// # Errors
@@ -627,7 +627,7 @@ fn nested_at(is_long_key: bool, deadline: bool) -> u64 {
 
 /// Writes the chunks of a large value.
 pub(crate) struct ChunkWriter {
-    /// The cell that holds the tree's root.
+    /// The cell that holds the chunk tree's root.
     pub cell: Cell,
 }
 

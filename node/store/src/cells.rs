@@ -45,7 +45,7 @@ impl Cells {
         Ok(Cells(Backing::File(map)))
     }
 
-    /// A copy of a file's buckets, on the heap.
+    /// Reads a file's buckets into heap memory.
     ///
     /// # Errors
     /// As [`map`](Self::map).
@@ -94,8 +94,8 @@ impl Deref for Cells {
     fn deref(&self) -> &[Bucket] {
         match &self.0 {
             Backing::Heap(buckets) => buckets,
-            // SAFETY: the mapping begins with a page, is readable and writable over all its bytes, and lives as long
-            // as `self`. Any bits are a valid bucket, and every access to them is atomic.
+            // SAFETY: the mapping is page-aligned, readable and writable throughout, and lives as
+            // long as `self`. Any bit pattern is a valid bucket, and all accesses are atomic.
             Backing::File(map) => unsafe {
                 std::slice::from_raw_parts(map.base().cast(), map.bytes() / size_of::<Bucket>())
             },

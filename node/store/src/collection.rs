@@ -79,7 +79,7 @@ pub struct Tree<'a> {
     /// Offset of the blob fields that hold the roots.
     fields: Offset,
     is_hash: bool,
-    /// How many fields of a hash have expired and are still stored.
+    /// Number of hash fields that have expired but are still stored.
     due: u64,
     /// Next field number of a small hash.
     next_number: u16,
@@ -267,7 +267,7 @@ impl<'a> Tree<'a> {
         Ok(count)
     }
 
-    /// The members, by hash, whose hashes begin with the `bits` bits of `window`.
+    /// Appends the members whose top `bits` hash bits equal `window`, in hash order.
     fn window(&self, window: u64, bits: u32, out: &mut Vec<(u64, Offset)>) -> Result<()> {
         let (first, last) = hash_range(window, bits);
         visit_from(self.mem(), self.roots.tree, first, &mut |end, entries| {
@@ -283,7 +283,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// The first and the last hash that begin with the `bits` bits of `window`.
+/// Returns the lowest and highest hash whose top `bits` bits equal `window`.
 fn hash_range(window: u64, bits: u32) -> (u64, u64) {
     match bits {
         0 => (0, u64::MAX),
@@ -294,7 +294,7 @@ fn hash_range(window: u64, bits: u32) -> (u64, u64) {
 /// Write access to a tree-backed collection.
 pub struct Edit<'s> {
     pub(crate) store: &'s mut Store,
-    /// The owned blob's fields.
+    /// The location of the tree fields in the owned blob.
     fields: Cell,
     pub(crate) len: u64,
     pub(crate) bytes: u64,
@@ -321,12 +321,12 @@ impl Edit<'_> {
         self.is_empty() && !self.ty.has_two_lists()
     }
 
-    /// The encoding to report.
+    /// Returns the encoding reported to clients.
     pub fn encoding(&self) -> Encoding {
         self.encoding
     }
 
-    /// Changes the encoding to report.
+    /// Sets the encoding reported to clients.
     pub fn set_encoding(&mut self, encoding: Encoding) {
         self.encoding = encoding;
     }
@@ -353,7 +353,7 @@ impl Edit<'_> {
         })
     }
 
-    /// Holds the root of the members' trie, or of a list.
+    /// Returns the cell that holds the root of the member trie or list.
     pub(crate) fn tree_cell(&self) -> Cell {
         self.fields
     }
@@ -382,7 +382,7 @@ impl Edit<'_> {
         self.store.free_blob(old).map(|()| !was_there)
     }
 
-    /// A member's name with its hash. Members have no slot.
+    /// Hashes a member's name into a [`Key`]. Members have no slot.
     pub(crate) fn member_key<'k>(&self, name: &'k [u8]) -> Key<'k> {
         Key { bytes: name, hash: siphash13(&self.store.hash_key, name), ..Key::default() }
     }
@@ -502,7 +502,7 @@ impl Edit<'_> {
 }
 
 impl Store {
-    /// [`View::tree`] of the live tree.
+    /// Calls [`View::tree`] on the live data.
     pub fn tree<'a>(&'a self, record: &Record<'a>) -> Option<Tree<'a>> {
         self.view().tree(record)
     }

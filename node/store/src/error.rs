@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-/// An error of the pool.
+/// An error from a pool operation.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StoreError {
@@ -33,7 +33,7 @@ pub enum StoreError {
     Io {
         /// The operation and its file.
         doing: String,
-        /// The error.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// An earlier sync failed. The durable state is unknown, so no more writes are accepted.
@@ -63,7 +63,7 @@ impl StoreError {
         StoreError::Corrupt(Corrupt { what: what.into(), offset, path: None })
     }
 
-    /// A failed system call.
+    /// Creates an error for a failed system call.
     #[cold]
     #[inline(never)]
     pub fn io(doing: impl Into<String>, source: std::io::Error) -> StoreError {
@@ -123,5 +123,5 @@ impl std::error::Error for StoreError {
     }
 }
 
-/// Result of the store.
+/// The result of a store operation.
 pub type Result<T> = std::result::Result<T, StoreError>;

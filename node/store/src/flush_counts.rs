@@ -124,7 +124,7 @@ fn dax(counts: Counts) -> DaxCounts {
 
 #[test]
 fn writers_never_flush_and_a_checkpoint_uses_two_fences() {
-    // A superblock is 64 lines, a slab's record 5 or 6; a path of blocks is copied once an epoch.
+    // A superblock is 64 cache lines, and a slab record 5 or 6. Each path is copied once per epoch.
     let wanted: &[(&str, DaxCounts)] = &[
         ("nothing but an applied entry", [1, 64, 2]),
         ("SET of a new key, 100 B", [12, 177, 2]),
@@ -344,7 +344,7 @@ fn a_batch_of_the_log_is_one_fence_or_one_write_through() {
                 ("vote", [0, 0, 0, 1]),
                 ("truncation", [0, 0, 0, 1]),
                 ("purge", [0, 0, 0, 1]),
-                // The new file, its name, its header, and the batch.
+                // Syncs the new file, its directory entry, its header and the batch.
                 ("append that opens a segment", [0, 0, 0, 4]),
             ],
         ),
@@ -356,7 +356,8 @@ fn a_batch_of_the_log_is_one_fence_or_one_write_through() {
                 ("vote", [0, 0, 0, 1]),
                 ("truncation", [0, 0, 0, 0]),
                 ("purge", [0, 0, 0, 0]),
-                // The new file, its name, all of the segment before it, and its header.
+                // Syncs the new file, its directory entry, the whole previous segment and the new
+                // header.
                 ("append that opens a segment", [0, 0, 0, 4]),
             ],
         ),

@@ -58,7 +58,7 @@ fn meta(ty: Type) -> Meta {
     Meta { ty, encoding: Encoding::Raw, deadline_ms: None }
 }
 
-/// A name that does not fit in a blob.
+/// Returns a name too long to fit in a blob.
 fn long_name() -> Vec<u8> {
     b"name".repeat(5000)
 }
@@ -353,7 +353,7 @@ pub fn log(dir: &Path, data: &[u8]) {
     std::fs::remove_dir_all(dir.join("log")).expect("a directory of ours");
 }
 
-/// Replays and appends; returns the last entry.
+/// Opens the log, replays it and appends to it. Returns the last entry's ID.
 fn use_log(dir: &Path) -> LogResult<LogId> {
     let (log, recovered) = Log::open(&log_options(dir))?;
     for (shard, state) in &recovered.shards {

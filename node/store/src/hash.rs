@@ -26,7 +26,7 @@ pub fn siphash13(key: &[u64; 2], bytes: &[u8]) -> u64 {
         word.copy_from_slice(chunk);
         absorb(&mut v, u64::from_le_bytes(word));
     }
-    // A copy of unknown length would be a call, and would stall the load after it.
+    // A variable-length copy would compile to a call and stall the following load.
     let tail = chunks.remainder().iter().rfold(0, |word, byte| word << 8 | u64::from(*byte));
     absorb(&mut v, tail | (bytes.len() as u64) << 56);
     v[2] ^= 0xff;

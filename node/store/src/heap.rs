@@ -12,7 +12,7 @@ use crate::undo::Undo;
 use cairn_protocol::checksum::Checksums;
 use std::sync::Arc;
 
-/// Offset of a block in the pool file; 0 is none.
+/// A block's offset in the pool file, or 0 for null.
 pub type Offset = u64;
 
 /// A word inside an owned block that holds a pointer.
@@ -23,13 +23,13 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// Word `index` of the block at `block` (the header is words 0 and 1).
+    /// Returns the cell for word `index` of `block`. The header is words 0 and 1.
     pub fn new(block: Offset, index: usize) -> Cell {
         Cell { at: block + index as u64 * 8 }
     }
 }
 
-/// The kind, aux and count of a block.
+/// A decoded block header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockHeader {
     /// Epoch the block was written in.
@@ -57,10 +57,10 @@ pub fn head(mem: &Mem, block: Offset) -> Result<BlockHeader> {
     })
 }
 
-/// Checks that the block at `block` is a `kind`.
+/// Reads a block's header and checks its kind.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when it is not.
+/// [`StoreError::Corrupt`] if the kind is not `kind`.
 #[inline(always)]
 pub fn expect(mem: &Mem, block: Offset, kind: u8, name: &str) -> Result<BlockHeader> {
     let head = head(mem, block)?;
@@ -73,7 +73,7 @@ fn wrong_kind_error(block: Offset, kind: u8, name: &str) -> StoreError {
     StoreError::corrupt(format!("a block of kind {kind} where {name} should be"), block)
 }
 
-/// The writer's blocks.
+/// The writer's copy-on-write block heap.
 pub struct Heap {
     pub(crate) mem: Arc<Mem>,
     pub(crate) alloc: Alloc,
@@ -98,7 +98,7 @@ pub struct Heap {
 }
 
 impl Heap {
-    /// Blocks of a pool in epoch `epoch`.
+    /// Creates a heap whose current epoch is `epoch`.
     pub(crate) fn new(mem: Arc<Mem>, alloc: Alloc, epoch: u64) -> Heap {
         let (kept, left, undo) = (Vec::new(), Vec::new(), Undo::default());
         Heap {
@@ -115,7 +115,7 @@ impl Heap {
         }
     }
 
-    /// Makes a block of `len` bytes whose body is still to be written.
+    /// Allocates a block of `len` bytes, leaving its body for the caller to write.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -126,7 +126,8 @@ impl Heap {
         Ok(block)
     }
 
-    /// Makes a block that gets its CRC from [`Heap::seal`], while it is still in the cache.
+    /// Allocates a block that the caller must checksum with [`Heap::seal`], while it is still in
+    /// the CPU cache.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -151,7 +152,7 @@ impl Heap {
         self.mem.seal_block(block, Alloc::block_bytes(len))
     }
 
-    /// Makes a block with an all-zero body.
+    /// Allocates a block with a zeroed body.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -283,7 +284,7 @@ impl Heap {
         self.alloc.is_compacting(block) && !self.is_shared(block, self.shared_upto)
     }
 
-    /// Whether the block belongs to the fork of that epoch, or to an older one.
+    /// Whether the block belongs to the fork of epoch `upto` or an older one.
     #[inline]
     pub(crate) fn is_shared(&self, block: Offset, upto: u64) -> bool {
         upto > 0 && self.mem.word(block).is_ok_and(|word| word & BIRTH_MASK <= upto)
@@ -304,7 +305,8 @@ impl Heap {
         Ok(())
     }
 
-    /// As [`Heap::own_at`], for a block that no snapshot sees, whatever its birth.
+    /// Like [`Heap::own_at`], for a block that no snapshot references, regardless of its birth
+    /// epoch.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -317,7 +319,7 @@ impl Heap {
         Ok(owned)
     }
 
-    /// As [`Heap::own`], for a block that no snapshot sees, whatever its birth.
+    /// Like [`Heap::own`], for a block that no snapshot references, regardless of its birth epoch.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -330,10 +332,10 @@ impl Heap {
         Ok(copy)
     }
 
-    /// As [`Heap::free`], for a block that no snapshot sees, whatever its birth.
+    /// Like [`Heap::free`], for a block that no snapshot references, regardless of its birth epoch.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when there is no such block.
+    /// [`StoreError::Corrupt`] if there is no such block.
     pub(crate) fn free_unshared(&mut self, block: Offset, len: usize) -> Result<()> {
         if self.owns(block)? {
             return self.alloc.free_now(block, len);
@@ -341,7 +343,8 @@ impl Heap {
         self.alloc.mark_dead(block, len)
     }
 
-    /// Owns the block that `cell` points to, keeping the pointer's tag.
+    /// Makes the block that `cell` points to writable, copying it if needed. The pointer's tag is
+    /// preserved.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -403,7 +406,7 @@ pub(crate) mod testing {
     pub(crate) use cairn_protocol::seeds::seeds;
     use std::sync::Arc;
 
-    /// A heap of 64 MiB in epoch 1.
+    /// Creates a 64 MiB heap in epoch 1.
     pub(crate) fn heap() -> Heap {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(64 << 20))));
         let alloc = Alloc::new(mem.clone(), Default::default(), 0, 0, 60 << 20);

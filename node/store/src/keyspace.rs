@@ -53,11 +53,11 @@ pub use weights::SlotWeights;
 /// A key with its slot and hash, computed once per command.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Key<'a> {
-    /// The name.
+    /// The key's name.
     pub bytes: &'a [u8],
-    /// Its hash slot.
+    /// The key's hash slot.
     pub slot: SlotId,
-    /// Its keyed hash.
+    /// The name's SipHash under the pool's hash key.
     pub hash: u64,
 }
 
@@ -66,7 +66,7 @@ const KEY_OVERHEAD_BYTES: u64 = 16;
 /// Per-TTL overhead, charged while a database's expiry tree may still list keys.
 const TTL_OVERHEAD_BYTES: u64 = 48;
 
-/// Blobs of a trie, looked up by key.
+/// Matches a trie's blobs by key name.
 pub(crate) struct ByKey<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) hash_key: [u64; 2],
@@ -137,7 +137,7 @@ impl Store {
         View { known, catalogue: self.catalogue, ..view }
     }
 
-    /// A key's slot and hash.
+    /// Computes a key's slot and hash.
     #[inline]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         self.view().key(bytes)
@@ -150,12 +150,12 @@ impl Store {
         Key { bytes, slot, hash: siphash13(&self.hash_key, bytes) }
     }
 
-    /// The keyed hash of a record's key.
+    /// Returns the hash of a record's key.
     pub fn hash_of(&self, record: &Record<'_>) -> u64 {
         record.key_hash(&self.hash_key)
     }
 
-    /// Looks a key up in the live tree: [`View::get`].
+    /// Calls [`View::get`] on the live data.
     ///
     /// # Errors
     /// As [`View::get`].
@@ -183,22 +183,22 @@ impl Store {
         self.heap.set(Cell::new(self.root, root::SETTINGS + number), value.unwrap_or(0))
     }
 
-    /// [`View::len`] of the live tree.
+    /// Calls [`View::len`] on the live data.
     pub fn len(&self, db: Db) -> u64 {
         self.view().len(db)
     }
 
-    /// [`View::is_empty`] of the live tree.
+    /// Calls [`View::is_empty`] on the live data.
     pub fn is_empty(&self, db: Db) -> bool {
         self.view().is_empty(db)
     }
 
-    /// [`View::expires`] of the live tree.
+    /// Calls [`View::expires`] on the live data.
     pub fn expires(&self, db: Db) -> u64 {
         self.view().expires(db)
     }
 
-    /// [`View::scan`] of the live tree.
+    /// Calls [`View::scan`] on the live data.
     ///
     /// # Errors
     /// As [`View::scan`].
@@ -206,7 +206,7 @@ impl Store {
         self.view().scan(db, cursor, visit)
     }
 
-    /// [`View::next_expired`] of the live tree.
+    /// Calls [`View::next_expired`] on the live data.
     ///
     /// # Errors
     /// As [`View::next_expired`].
@@ -321,7 +321,7 @@ impl Store {
         })
     }
 
-    /// Empties a row. Its blocks that were born up to `since` are left alone.
+    /// Empties a database's row. Blocks born in or before epoch `since` are not freed.
     pub(crate) fn drop_row(&mut self, db: Db, since: u64) -> Result<()> {
         if self.view().row_word(db, root::SLOTS)? | self.view().row_word(db, root::EXPIRY)? == 0 {
             return Ok(());
@@ -442,7 +442,7 @@ pub(crate) fn word_of(row: Cell, word: usize) -> Cell {
     Cell { at: row.at + word as u64 * 8 }
 }
 
-/// The size of a row's content.
+/// Returns the accounted size of a row's content.
 pub(crate) fn row_bytes(mem: &Mem, row: Cell) -> Result<u64> {
     let word = |word| mem.word(word_of(row, word).at);
     let entries = word(root::KEYS)?.wrapping_mul(KEY_OVERHEAD_BYTES);
@@ -463,10 +463,10 @@ fn low_cell(low: Offset, index: usize) -> Cell {
     Cell::new(low, HEADER / 8 + index * slots::ENTRY_WORDS)
 }
 
-/// Checks the root block at `at`.
+/// Validates the root block at `at`.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when it is not one.
+/// [`StoreError::Corrupt`] if it is not a valid root block.
 pub(crate) fn check_root(mem: &Mem, at: Offset) -> Result<()> {
     if at != 0 {
         mem.bytes(at, root::LEN)?;

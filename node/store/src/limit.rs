@@ -20,7 +20,7 @@ pub const fn limit_within(pool_bytes: u64) -> u64 {
 }
 
 impl Store {
-    /// The shard's replicated memory limit in bytes; 0 before one was set.
+    /// Returns the shard's replicated memory limit, or 0 if it has not been set.
     pub fn limit_bytes(&self) -> u64 {
         self.limit_bytes
     }
@@ -61,7 +61,7 @@ impl Store {
         if self.uses_full_limit() { pool_bytes(limit_bytes) } else { limit_bytes }
     }
 
-    /// Whether `bytes` more of content are admitted.
+    /// Whether `bytes` of additional content fit within the memory limit.
     pub fn fits_limit(&self, bytes: u64) -> bool {
         self.overflow_bytes(self.limit_bytes, bytes) == 0
     }

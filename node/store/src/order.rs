@@ -11,7 +11,7 @@ use crate::heap::{Cell, Heap, Offset};
 use crate::persist::Mem;
 use std::cmp::Ordering;
 
-/// {score word, blob}.
+/// The order tree, keyed by (score word, member blob).
 pub type Order = Btree<2, 0>;
 
 /// A position between the members of a sorted set.
@@ -38,7 +38,7 @@ fn score_of_word(word: u64) -> f64 {
     f64::from_bits(if word >> 63 == 1 { word & !(1 << 63) } else { !word })
 }
 
-/// A member.
+/// A probe that finds a member by score and name.
 struct Member<'a> {
     word: u64,
     name: &'a [u8],
@@ -117,7 +117,7 @@ pub fn remove(heap: &mut Heap, root: Cell, score: f64, name: &[u8]) -> Result<()
     }
 }
 
-/// The rank of a member, from the lowest.
+/// Returns a member's ascending rank.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`].
@@ -206,7 +206,7 @@ mod tests {
         blob::write(heap, name, meta, &Body::Inline(&score.to_bits().to_le_bytes())).unwrap()
     }
 
-    /// Few scores and many names, so that most comparisons end in the names.
+    /// Uses few scores and many names, so that most comparisons are decided by name.
     #[test]
     fn random_orders_agree_with_a_map() {
         for seed in seeds(30) {

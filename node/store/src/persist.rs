@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub struct Mem {
     media: Box<dyn Media>,
     base: *mut u8,
-    /// The medium's length, beside `base` so that a bounds check costs one load.
+    /// The medium's length, cached next to `base` so that a bounds check costs one load.
     len: AtomicU64,
     /// Whether the medium needs explicit flushes. Other media track dirty pages themselves.
     needs_flushes: bool,
@@ -158,8 +158,8 @@ impl Mem {
         #[cfg(debug_assertions)]
         crate::kill_points::before_store();
         let at = self.checked_ptr(offset, bytes.len())?;
-        // SAFETY: in bounds (checked); the caller owns the block by the rules above; source and
-        // target cannot overlap, for a `&[u8]` into the pool is never of a block being written.
+        // SAFETY: in bounds (checked), and the caller owns the block by the module's access rules.
+        // The ranges cannot overlap, since no `&[u8]` ever refers to a block being written.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), at, bytes.len()) };
         Ok(())
     }
@@ -298,7 +298,7 @@ impl Mem {
         self.trusted_below.store(offset, Ordering::Relaxed);
     }
 
-    /// Whether the block at `offset` need not be checked.
+    /// Whether the block at `offset` can be read without verifying its checksum.
     #[inline]
     pub(crate) fn trusts(&self, offset: u64) -> bool {
         offset < self.trusted_below.load(Ordering::Relaxed)
@@ -406,7 +406,7 @@ pub fn prefetch<T>(at: *const T) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a prefetch has no effect but on caches, whatever the address.
+        // SAFETY: a prefetch affects only caches, for any address.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(at.cast()) };
     }
     #[cfg(not(target_arch = "x86_64"))]

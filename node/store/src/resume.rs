@@ -148,7 +148,7 @@ pub(crate) struct Resume {
     undo_bytes: u64,
     undo_backed: u64,
     events: [EventArea; 2],
-    /// The area that events go to.
+    /// Index of the active event area.
     area: usize,
     /// The last generation in that area, and the number of its events written.
     generation: (u64, usize),
@@ -165,7 +165,7 @@ pub(crate) struct Resume {
 struct EventArea {
     words: u64,
     backed_bytes: u64,
-    /// The last generation in it.
+    /// The epoch of the area's last generation.
     epoch: u64,
 }
 
@@ -425,7 +425,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the pool is a file in memory.
+    /// Whether the pool is on tmpfs.
     pub fn is_in_memory(&self) -> bool {
         self.heap.mem.medium() == Medium::Tmpfs
     }

@@ -53,7 +53,7 @@ impl Store {
         }
     }
 
-    /// The last entry of the last epoch: [`rewind`](Self::rewind) goes back to it.
+    /// Returns the last entry of the last sealed epoch, which [`rewind`](Self::rewind) restores.
     pub fn sealed_applied(&self) -> (Term, LogIndex) {
         self.last_seal.applied
     }

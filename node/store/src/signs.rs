@@ -4,18 +4,19 @@
 //! for all vectors (André et al., "Cache locality is not enough", 2015). Sums are integers modulo
 //! 2^16, so results are identical on every CPU.
 
-/// Vectors that are summed together.
+/// Number of vectors processed in parallel.
 pub const LANES: usize = 32;
 
-/// Eight dimensions of each vector.
+/// One byte per vector, holding eight of its dimensions.
 pub type Row = [u8; LANES];
-/// The terms for the lower four bits of a row's bytes, then those for the upper four. None is above 127.
+/// A row's lookup tables: 16 terms for the low nibble, then 16 for the high nibble. Each is at most
+/// 127.
 pub type Terms = [u8; 32];
 
-/// For each vector, the sum of the terms that its bits choose.
+/// Returns, for each vector, the sum of the terms that its bits select.
 ///
 /// # Panics
-/// Unless there are as many terms as rows, and their number is even.
+/// If `rows` and `terms` differ in length, or their length is odd.
 #[inline]
 pub fn sums(rows: &[Row], terms: &[Terms]) -> [u16; LANES] {
     assert!(rows.len() == terms.len() && rows.len().is_multiple_of(2));
@@ -26,7 +27,7 @@ pub fn sums(rows: &[Row], terms: &[Terms]) -> [u16; LANES] {
 
 type Kernel = unsafe fn(&[Row], &[Terms]) -> [u16; LANES];
 
-/// The kernels that this processor can run, the fastest first.
+/// Returns the kernels that this CPU supports, fastest first.
 #[inline]
 fn kernels() -> impl IntoIterator<Item = Option<Kernel>> {
     [
@@ -50,7 +51,8 @@ fn portable(rows: &[Row], terms: &[Terms]) -> [u16; LANES] {
     sums
 }
 
-/// Bytes are added in pairs, as 16-bit words. The odd ones are also added alone, and taken out of the pairs at the end.
+/// x86 kernels. They accumulate byte pairs as 16-bit words. The odd bytes are also accumulated
+/// separately, and subtracted from the pairs at the end.
 #[cfg(target_arch = "x86_64")]
 mod x86 {
     use std::arch::x86_64::*;
@@ -80,7 +82,7 @@ mod x86 {
         in_order(pairs, odd)
     }
 
-    /// Takes two rows at a time.
+    /// Processes two rows per iteration.
     #[target_feature(enable = "avx512bw")]
     pub(super) fn avx512(rows: &[Row], terms: &[Terms]) -> [u16; LANES] {
         let (mut pairs, mut odd) = (_mm512_setzero_si512(), _mm512_setzero_si512());
@@ -117,7 +119,7 @@ mod x86 {
             _mm256_permute2x128_si256::<0x20>(low, high),
             _mm256_permute2x128_si256::<0x31>(low, high),
         ];
-        // SAFETY: both types have 64 bytes, and any bits are a value of either.
+        // SAFETY: both types are 64 bytes, and any bit pattern is valid for either.
         unsafe { std::mem::transmute::<[__m256i; 2], [u16; LANES]>(halves) }
     }
 }
@@ -139,7 +141,7 @@ fn neon(rows: &[Row], terms: &[Terms]) -> [u16; LANES] {
             *second = vaddw_high_u8(*second, chosen);
         }
     }
-    // SAFETY: both types have 64 bytes, and any bits are a value of either.
+    // SAFETY: both types are 64 bytes, and any bit pattern is valid for either.
     unsafe { std::mem::transmute::<[[uint16x8_t; 2]; 2], [u16; LANES]>(sums) }
 }
 

@@ -30,13 +30,13 @@ use cairn_protocol::ids::Epoch;
 /// Information about a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Its name.
+    /// The snapshot's name.
     pub name: Vec<u8>,
-    /// When it was taken, in ms since the Unix epoch.
+    /// Creation time, in ms since the Unix epoch.
     pub taken_ms: u64,
-    /// The last log entry it contains.
+    /// Index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// Bytes of blocks that were live when it was taken.
+    /// Size of the live blocks when the snapshot was taken.
     pub live_bytes: u64,
     /// Blocks retained only for this snapshot and older ones.
     pub kept_blocks: u64,
@@ -81,11 +81,11 @@ const PREFETCH_DISTANCE: usize = 8;
 /// Cached summary of the catalog, to avoid walking it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct CatalogSummary {
-    /// Snapshots, dropped ones included.
+    /// Number of snapshots, including dropped ones.
     pub(crate) snapshots: u64,
-    /// Snapshots that were dropped while garbage needed them.
+    /// Number of dropped snapshots that uncollected garbage still depended on.
     dropped: u64,
-    /// Blocks of garbage.
+    /// Number of garbage records.
     pub(crate) garbage: u64,
     /// Some garbage comes from a rollback. It references blocks retained by snapshots and later
     /// garbage.
@@ -165,7 +165,7 @@ impl View<'_> {
 }
 
 impl Store {
-    /// [`View::snapshots`] of the live tree.
+    /// Calls [`View::snapshots`] on the live data.
     ///
     /// # Errors
     /// As [`View::snapshots`].
@@ -215,7 +215,7 @@ impl Store {
         Ok(SnapshotOutcome::Done)
     }
 
-    /// The epoch that the newest snapshot holds; 0 without one.
+    /// Returns the newest snapshot's epoch, or 0 if there are no snapshots.
     pub fn newest_snapshot(&self) -> Epoch {
         Epoch(self.heap.keep_upto)
     }
@@ -376,7 +376,8 @@ impl Store {
         Ok(self.catalogue)
     }
 
-    /// Owns the snapshots down to `position`; returns the cell that points to that one.
+    /// Makes the snapshot chain writable up to `position`, and returns the cell that points to that
+    /// snapshot.
     fn own_link(&mut self, position: usize) -> Result<Cell> {
         let mut cell = Cell::new(self.own_catalog()?, NEWEST);
         for step in 0..=position {
@@ -544,7 +545,7 @@ impl Store {
         Ok(())
     }
 
-    /// Owns the snapshot at `position`; returns its block.
+    /// Makes the snapshot at `position` writable, and returns its block.
     fn own_snapshot(&mut self, position: usize) -> Result<Offset> {
         let cell = self.own_link(position)?;
         self.heap.get(cell)

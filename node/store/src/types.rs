@@ -2,7 +2,7 @@
 
 use crate::layout::pool::{ARTIFACTS, JSON, STREAMS};
 
-/// The type of a value. Its number is stored.
+/// The type of a value. The discriminants are part of the storage format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 #[allow(missing_docs)]
@@ -32,7 +32,7 @@ pub enum Trees {
     Ranked,
     /// A list.
     List,
-    /// A list, a list of named elements, and some words.
+    /// A list, a second list of named elements, and engine-defined metadata words.
     TwoLists,
 }
 
@@ -71,7 +71,7 @@ impl Type {
         self.trees() == Trees::TwoLists
     }
 
-    /// How a large value is stored.
+    /// Returns the trees that store a large value of this type.
     #[inline]
     pub fn trees(self) -> Trees {
         TYPES[self as usize].2
@@ -83,7 +83,8 @@ impl Type {
     }
 }
 
-/// The encoding that OBJECT ENCODING reports: kept beside the value, whatever its physical form.
+/// The encoding that OBJECT ENCODING reports. It is stored with the value, independently of the
+/// actual representation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 #[allow(missing_docs)]

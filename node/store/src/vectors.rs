@@ -1,21 +1,22 @@
 //! Dot product kernel for nearest-neighbor search. It uses integers, so results are identical on
 //! every CPU.
 
-/// Products whose sum fits 32 bits: 512 * 128 * 32,767 is below 2^31.
+/// Number of products summed in 32 bits. This cannot overflow: 512 * 128 * 32,767 < 2^31.
 const BLOCK: usize = 512;
 
-/// The dot product of `codes`, which are signed bytes, and as many `factors`. No factor is `i16::MIN`.
+/// Returns the dot product of `codes`, as signed bytes, and an equal number of `factors`. No factor
+/// may be `i16::MIN`.
 #[inline]
 pub fn dot(codes: &[u8], factors: &[i16]) -> i64 {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("avx2") {
-        // SAFETY: the processor has AVX2, which is all that the function asks for.
+        // SAFETY: the CPU supports AVX2, which is the function's only requirement.
         return unsafe { dot_avx2(codes, factors) };
     }
     dot_portable(codes, factors)
 }
 
-/// The compiler turns this loop into the vector instructions that all processors of the target have.
+/// The portable kernel, which the compiler auto-vectorizes for the target's baseline instructions.
 #[inline]
 fn dot_portable(codes: &[u8], factors: &[i16]) -> i64 {
     let block = |(codes, factors): (&[u8], &[i16])| {
@@ -50,7 +51,7 @@ fn dot_avx2(codes: &[u8], factors: &[i16]) -> i64 {
             };
             sums = _mm256_add_epi32(sums, _mm256_madd_epi16(_mm256_cvtepi8_epi16(codes), factors));
         }
-        // SAFETY: both types have 32 bytes, and any bits are a value of either.
+        // SAFETY: both types are 32 bytes, and any bit pattern is valid for either.
         let sums = unsafe { std::mem::transmute::<__m256i, [i32; 8]>(sums) };
         total += i64::from(sums.into_iter().fold(0, i32::wrapping_add));
     }

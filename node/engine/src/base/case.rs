@@ -15,7 +15,7 @@ pub(crate) fn lower_case(text: &[u8]) -> Vec<u8> {
     lower
 }
 
-/// Appends the lower case of one character.
+/// Appends `character` in lower case.
 fn push_lower(text: &mut Vec<u8>, character: Character) {
     let letter = match character {
         Character::Letter(letter) => letter,
@@ -28,7 +28,7 @@ fn push_lower(text: &mut Vec<u8>, character: Character) {
     text.extend_from_slice(lower(letter).encode_utf8(&mut [0; 4]).as_bytes());
 }
 
-/// The lower case of a letter, or the letter itself.
+/// Returns the lowercase form of `letter`, or `letter` itself if it has none.
 fn lower(letter: char) -> char {
     if letter.is_ascii() {
         return letter.to_ascii_lowercase();

@@ -4,7 +4,7 @@
 //! indexes. The standard library's table changes between releases, so this one is frozen. Updating
 //! it requires a new index definition version.
 
-/// The version of Unicode that the table was made from.
+/// The Unicode version from which the table was generated.
 #[cfg(test)]
 pub(super) const UNICODE: (u8, u8, u8) = (17, 0, 0);
 

@@ -1,4 +1,4 @@
-//! Text that need not be UTF-8, one character at a time.
+//! Iteration over the characters of text that may be invalid UTF-8.
 
 /// A character or an invalid UTF-8 byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

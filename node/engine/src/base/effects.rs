@@ -1,6 +1,6 @@
 //! An operation's effects, for statistics and blocked clients.
 
-/// Counts of one operation; add them up over a batch.
+/// Counters for one operation, which can be summed over a batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Effects {
     /// Keys created, changed, moved or deleted by the command itself (Redis's `dirty`).
@@ -11,9 +11,9 @@ pub struct Effects {
     pub expired_fields: u32,
     /// Keys evicted.
     pub evicted: u32,
-    /// Keys that a lookup found (`keyspace_hits`).
+    /// Successful key lookups (`keyspace_hits`).
     pub hits: u32,
-    /// Keys that a lookup missed (`keyspace_misses`).
+    /// Failed key lookups (`keyspace_misses`).
     pub misses: u32,
     /// Commands not executed because another shard owns their keys.
     pub elsewhere: u32,

@@ -98,7 +98,7 @@ pub(crate) fn exists_at(
     Ok(!has_passed(record.deadline_ms(), now_ms) && !view.at(now_ms).all_fields_expired(record)?)
 }
 
-/// Milliseconds to seconds, to the nearest, as TTL and EXPIRETIME round.
+/// Rounds milliseconds to the nearest second, as TTL and EXPIRETIME do.
 pub(crate) fn to_seconds(ms: u64) -> u64 {
     ms.saturating_add(500) / 1000
 }

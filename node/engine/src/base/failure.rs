@@ -41,7 +41,7 @@ pub(crate) fn inspect_or_default<T: Default>(op: &OpRef<'_>, look: impl FnOnce()
 /// The result of a handler.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
-/// Why a handler gave no ordinary reply.
+/// The error type of command handlers.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The command was invalid: the client gets this error and nothing changed.
@@ -69,7 +69,7 @@ impl From<StoreError> for Failure {
 }
 
 impl Failure {
-    /// An error reply with a fixed text, code first.
+    /// Creates an error reply from a static message that starts with the error code.
     pub(crate) fn reply(text: &'static str) -> Failure {
         Failure::Reply(WireError::Static(text))
     }

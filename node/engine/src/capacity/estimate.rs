@@ -53,14 +53,14 @@ const SMALL_COPY_BYTES: u64 = 256 << 10;
 /// The estimated space use of some operations. Sums saturate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Estimate {
-    /// The blocks that their arguments are written to.
+    /// Pool space for storing the operations' arguments.
     own: Demand,
     /// Content that they are known to add.
     pub asked_bytes: u64,
     /// Further content that they may add.
     doubted_bytes: u64,
     keys: u64,
-    /// Copies inside of values, and of indexes.
+    /// Bytes copied on write within values and within indexes, respectively.
     copied_bytes: u64,
     index_copied_bytes: u64,
     /// Bytes that earlier, unapplied operations may have added to a key.
@@ -82,12 +82,12 @@ impl Estimate {
         Estimate { keys, ..Estimate::default() }
     }
 
-    /// The content that they may add.
+    /// Returns the content bytes that the operations may add.
     pub fn added_bytes(&self) -> u64 {
         self.asked_bytes.saturating_add(self.doubted_bytes)
     }
 
-    /// Whether they may change an index.
+    /// Whether the operations may change an index.
     pub(crate) fn is_indexed(&self) -> bool {
         self.index_copied_bytes > 0
     }
@@ -124,12 +124,12 @@ impl Estimate {
         demand
     }
 
-    /// Adds operations.
+    /// Adds all of `ops` to the estimate.
     pub fn add_all(&mut self, engine: &Engine, ops: Ops<'_>) {
         ops.flatten().for_each(|op| self.add(engine, &op));
     }
 
-    /// Adds a command or a transaction.
+    /// Adds a command or transaction to the estimate.
     pub fn add(&mut self, engine: &Engine, op: &OpRef<'_>) {
         // A request's operations share one dedup record.
         self.keys += u64::from(op.dedup_id().is_some_and(|once| once.step == 0 && once.part <= 1));
@@ -138,7 +138,8 @@ impl Estimate {
             return inspect_or_default(op, || self.add_command(engine, op));
         }
         for part in operations(op.argv().get(1).unwrap_or_default()).flatten() {
-            // No limit stops a transaction that copies its own copies.
+            // Later commands can copy what earlier ones added, and no limit interrupts a
+            // transaction.
             let before = self.asked_bytes;
             inspect_or_default(&part, || self.add_command(engine, &part));
             self.unseen_bytes = self.unseen_bytes.max(self.asked_bytes - before);
@@ -188,7 +189,7 @@ impl Estimate {
         }
     }
 
-    /// Adds a command that may change each root block of a family.
+    /// Accounts for a command that may change every root block of a family.
     fn family(&mut self, engine: &Engine, op: &OpRef<'_>) {
         let (relatives, _) = engine.store.view().relatives(Db(op.db)).unwrap_or_default();
         add(&mut self.copied_bytes, PATH_BYTES + relatives * KEY_PATH_BYTES);
@@ -204,7 +205,7 @@ impl Estimate {
         }
     }
 
-    /// Adds a merge, which may copy each key that its branch has changed.
+    /// Accounts for a merge, which may copy every key that the branch changed.
     fn merge(&mut self, engine: &Engine, op: &OpRef<'_>) {
         let (keys, bytes) = engine.changes_of_branch(op).unwrap_or_default();
         let bytes = bytes.saturating_add(self.unseen_bytes);
@@ -212,7 +213,7 @@ impl Estimate {
         self.keys += keys;
         add(&mut self.doubted_bytes, bytes.saturating_mul(COMPUTED_FACTOR));
         add(&mut self.copied_bytes, keys.saturating_mul(EDIT_COPY_BYTES));
-        // The origin may get the branch's indexes first.
+        // The branch's indexes may be merged into the origin before its keys.
         let view = engine.store.view();
         let sides = databases::numeric_args(op.command, op.argv()).map(|(_, db)| db).chain([op.db]);
         let mut indexes = BTreeMap::new();
@@ -287,7 +288,7 @@ impl Estimate {
                 )
             }
             Less => (0, scattered().saturating_add(args * KEY_PATH_BYTES)),
-            // The elements are written anew before their old blocks are free.
+            // The elements are copied before their old blocks are freed.
             Moved if is_amplifying_command(spec, argv) => {
                 let bytes = engine.extra_effort(op).saturating_add(unseen_bytes);
                 self.unseen_bytes = bytes;
@@ -331,13 +332,13 @@ impl Estimate {
                 };
                 (COMPUTED_FACTOR * own_bytes + UNPACKED_BYTES, held().min(most))
             }
-            // Each byte of a document may be a match.
+            // In the worst case, there is one match per byte of the document.
             Document => (held().saturating_mul(own_bytes), held()),
             Restored => {
                 self.add_content(engine.restored_bytes(op));
                 (0, 0)
             }
-            // The values of any keys may be stored for each element.
+            // SORT with GET can store the values of arbitrary keys for each element.
             Made if is_sort_get_store(op) => (u64::MAX, 0),
             Copy | OtherDatabase | Made => {
                 let (is_copy, mut bytes) = (spec.space != Made, unseen_bytes);
@@ -391,7 +392,7 @@ impl Estimate {
                     _ if renames(op) || spec.space == Copy => {
                         engine.content_bytes(Db(op.db), &argv[1]).saturating_add(self.unseen_bytes)
                     }
-                    // Each value of the document may be a match, and get all arguments.
+                    // In the worst case, all arguments are written to every value of the document.
                     Document
                         if !paths::name_whole_documents(op.command, argv)
                             && !paths::are_single(op) =>
@@ -469,7 +470,8 @@ pub fn required_reserve(command: CommandId) -> SpaceReserve {
     let spec = command.spec();
     match spec.space {
         All | Database | Units | Snapshot | Root => SpaceReserve::None,
-        // It frees all that was written since, and other shards may have rolled back already.
+        // A rollback frees everything written since the snapshot, and other shards may already have
+        // rolled back.
         _ if command == CommandId::SnapshotRollback => SpaceReserve::None,
         Deleted | DeletedIf | Evicted | Index => SpaceReserve::Snapshots,
         Stage => SpaceReserve::Deletes,

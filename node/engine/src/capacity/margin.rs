@@ -14,7 +14,7 @@ use crate::keyspace::admission::{ChargedLimits, MemoryGauge};
 /// A prediction of whether operations fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forecast {
-    /// They stay within the margins.
+    /// The operations stay within the margins.
     Fits,
     /// Only speculative execution can tell.
     Unknown,
@@ -44,7 +44,7 @@ impl Engine {
         self.store.has_engine_v4() && self.has_derived()
     }
 
-    /// Whether `ops` may be proposed as they are.
+    /// Predicts whether `ops` can be proposed without speculative execution.
     pub fn forecast(&self, ops: Ops<'_>, outlook: &ForecastContext) -> Forecast {
         let shard = MemoryGauge::of_shard(&self.store).map(|it| it.evicting(outlook.evicts_behind));
         let (mut coming_bytes, mut forecast) = (outlook.coming_bytes, Forecast::Fits);
@@ -105,7 +105,7 @@ impl Engine {
                     && self.has_derived()
                     && !writes_of(op).any(|part| forks(part.command));
             if std::mem::replace(&mut defines, brings_indexes) && !defines {
-                // The estimate has not seen the new index.
+                // The estimate does not account for the new index.
                 forecast = forecast.max(Forecast::Unknown);
             }
             // Staged arguments are not yet charged to the family.
@@ -166,7 +166,7 @@ pub fn redefines(command: CommandId) -> bool {
     matches!(command, FtCreate | FtAlter | SwapDb | DbRollback | DbAdopt)
 }
 
-/// The writes of a transaction, or the operation itself.
+/// Returns a transaction's writes, or `op` itself if it is a single write.
 fn writes_of<'a>(op: &OpRef<'a>) -> impl Iterator<Item = OpRef<'a>> + use<'a> {
     let is_transaction = op.command == CommandId::InternalExec;
     let body = op.argv().get(1).filter(|_| is_transaction).unwrap_or_default();
@@ -195,7 +195,7 @@ mod tests {
         let mut bench = TestEngine::full_at(4 << 20);
         bench.check(&[("SETRANGE filler 4000000 x", ":4000001"), ("RPUSH l 1", ":1")]);
         for (commands, wanted) in [
-            // More than is left below the limit, and less than the margin.
+            // Exceeds the headroom below the limit, but not the margin.
             ("SETRANGE a 100000 x|SETRANGE b 100000 x", Forecast::Fits),
             ("SETRANGE a 300000 x|SETRANGE b 300000 x", Forecast::Overshoots),
             ("SETRANGE a 200000 x|COPY a b|COPY b c", Forecast::Overshoots),

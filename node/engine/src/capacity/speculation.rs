@@ -47,12 +47,12 @@ impl Shortage {
 pub(crate) struct Baseline {
     shard: Option<MemoryGauge>,
     families: BTreeMap<Db, MemoryGauge>,
-    /// Some of its commands add data.
+    /// Whether any command so far adds data.
     has_added: bool,
 }
 
 impl Baseline {
-    /// To be called before each write in `db`.
+    /// Records the initial usage of the limits. Call this before each write to `db`.
     pub(crate) fn capture(
         &mut self,
         engine: &Engine,
@@ -101,7 +101,7 @@ impl Baseline {
         })
     }
 
-    /// The first limit that could never hold what has been added.
+    /// Returns the first limit whose ceiling the added data alone exceeds.
     fn outgrown(&self, store: &Store, db: Db) -> Result<Option<Shortage>, StoreError> {
         let family = self.families.get(&db.family());
         Baseline::first(family.into_iter().chain(&self.shard), store, |before, grown_bytes| {
@@ -185,7 +185,7 @@ impl Engine {
             fuel::charge_bytes(reply.len());
             reply.clear();
             if op.command.spec().answered_by == AnsweredBy::Read {
-                // A read counts only by its time and its reply.
+                // Reads matter only for their duration and reply size.
                 if fuel::is_bounded() {
                     self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;
                 }
@@ -205,7 +205,7 @@ impl Engine {
             if let Some(shortage) = Shortage::in_reply(self, &reply) {
                 return Ok(Some(Shortage { spoils_trial: !refuses_whole, ..shortage }));
             }
-            // A few commands can copy a value again and again until the pool is full.
+            // A short sequence of commands can fill the pool by repeatedly copying a value.
             let outgrown = baseline.outgrown(&self.store, adds.to_family.unwrap_or(db));
             if let Some(shortage) = outgrown.map_err(damage)? {
                 return Ok(Some(shortage));

@@ -29,7 +29,7 @@ pub enum ArtifactStep {
 }
 
 impl ArtifactStep {
-    /// Appends the step's operation.
+    /// Encodes the step as an operation, appending it to `out`.
     pub fn encode(self, out: &mut Vec<u8>, db: Db, key: &[u8], artifact: &Artifact) {
         let step = match self {
             ArtifactStep::Stage => vec![0],

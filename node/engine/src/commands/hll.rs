@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn encoding_matches_redis() {
-        // As redis-server 7.0 writes them.
+        // The expected bytes are those that redis-server 7.0 writes.
         let mut bench = TestEngine::new();
         bench.run(&[b"PFADD", b"k"]);
         let empty = b"$18\r\nHYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff\r\n";
@@ -272,7 +272,7 @@ mod tests {
             (header(2), NOT_HLL),
             ([header(0), vec![0; DENSE_BYTES - 15]].concat(), NOT_HLL),
             (header(1), CORRUPT),
-            // Cut off in the middle of a run, too few registers, too many, very many.
+            // Truncated mid-run, then too few, too many and far too many registers.
             (with(&[0x7f]), CORRUPT),
             (with(&[0x7f, 0xfe]), CORRUPT),
             (with(&[0x7f, 0xff, 0x80]), CORRUPT),

@@ -49,7 +49,7 @@ impl StageChunk<'_> {
     }
 }
 
-/// Appends the whole operation of a [`StageChunk`].
+/// Encodes a complete [`StageChunk`] operation, including its payload.
 pub fn encode_stage(out: &mut Vec<u8>, id: u64, offset: u64, bytes: &[u8]) {
     StageChunk { id, offset, bytes }.encode_head(out);
     out.extend_from_slice(bytes);
@@ -244,7 +244,9 @@ pub(super) fn upgrade_5(cx: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// _VOID position cause. The operation that it names was skipped, so nothing is left to do.
+/// _VOID position cause
+///
+/// A no-op: the aborted operation has already been skipped.
 pub(super) fn void(_: &mut WriteContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     w.ok();
     Ok(())

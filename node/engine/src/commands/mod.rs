@@ -72,7 +72,8 @@ pub(crate) enum Handler {
     Records,
     /// The shard's leader does a dry run and replicates the effects ([`Scripts`](crate::Scripts)).
     Rehearsed,
-    /// The server: the command is about the connection or the node, not about the data.
+    /// Handled by the server, because the command concerns the connection or node rather than the
+    /// data.
     Elsewhere,
 }
 

@@ -71,7 +71,9 @@ pub(super) fn freq(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     Ok(())
 }
 
-/// MEMORY USAGE key [SAMPLES count]: bytes in the pool; nothing is sampled, the figure is exact
+/// MEMORY USAGE key [SAMPLES count]
+///
+/// Reports the exact size in the pool, in bytes, without sampling.
 pub(super) fn memory_usage(
     cx: &mut ReadContext<'_>,
     argv: Argv<'_>,

@@ -45,11 +45,11 @@ pub fn check_create(name: &[u8], names: &[Vec<u8>]) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Checks that a snapshot exists, and that it is the newest unless later ones may be dropped. `names` has the newest
-/// first.
+/// Checks that snapshot `name` exists and, unless `drops_later` is set, is the newest. `names` is
+/// sorted newest first.
 ///
 /// # Errors
-/// The reply for the client.
+/// Returns the error to send to the client.
 pub fn check_rollback(name: &[u8], drops_later: bool, names: &[Vec<u8>]) -> Result<(), WireError> {
     check_name(name)?;
     match names.iter().position(|other| other == name) {

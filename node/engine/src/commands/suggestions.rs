@@ -1,4 +1,5 @@
-//! FT.SUGADD and the other commands on a dictionary of suggestions, which is a key and needs no index.
+//! FT.SUGADD and the other suggestion commands. A suggestion dictionary is an ordinary key and
+//! needs no index.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_f64;

@@ -55,7 +55,7 @@ impl TestEngine {
         }
     }
 
-    /// An engine that admits about `bytes` of content and no more.
+    /// Creates an engine with capacity for about `bytes` of content.
     pub(crate) fn full_at(bytes: u64) -> TestEngine {
         let mut bench = TestEngine::new();
         bench.limit_free_space(bytes);
@@ -86,7 +86,7 @@ impl TestEngine {
         self.now_ms += ms;
     }
 
-    /// Runs commands, words separated by spaces, and compares replies, `|` standing for CR LF.
+    /// Runs each space-separated command and asserts its reply, in which `|` stands for CRLF.
     #[track_caller]
     pub(crate) fn check(&mut self, rows: &[(&str, &str)]) {
         for (command, wanted) in rows {
@@ -118,12 +118,13 @@ impl TestEngine {
         self.run_staged(words, &[])
     }
 
-    /// As [`run`](Self::run), with words separated by spaces.
+    /// Like [`run`](Self::run), but splits `line` into arguments at spaces.
     pub(crate) fn run_line(&mut self, line: &str) -> Vec<u8> {
         self.run(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     }
 
-    /// As [`run`](Self::run), with arguments that were staged before: position and id.
+    /// Like [`run`](Self::run), but with previously staged arguments, given as (position, ID)
+    /// pairs.
     pub(crate) fn run_staged(&mut self, words: &[&[u8]], staged: &[(usize, u64)]) -> Vec<u8> {
         let argv = Argv::from(words);
         let mut reply = Vec::new();
@@ -189,7 +190,7 @@ impl TestEngine {
     }
 }
 
-/// Appends the operation of a command whose words are separated by spaces.
+/// Encodes a space-separated command as an operation, appending it to `out`.
 pub(crate) fn encode(out: &mut Vec<u8>, db: Db, line: &str) {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let argv = Argv::from(&words[..]);

@@ -21,7 +21,7 @@ use crate::values::rdb::newer::downgrade_payload;
 /// A script's permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScriptPermissions {
-    /// It may write.
+    /// Whether the script may write.
     pub writes: bool,
     /// Its first write skips the memory check: the script was admitted as a whole or has
     /// `allow-oom`.
@@ -39,7 +39,7 @@ pub(super) struct CallDispatcher<'s> {
     pub(super) db: Db,
     /// The user, if restricted by ACLs.
     pub(super) user: Option<Vec<u8>>,
-    /// That user's home, as of the last command.
+    /// The user's home database, as of the last command.
     home: Option<u64>,
     /// Called before each read.
     pub(super) note_read: Option<ReadHook<'s>>,
@@ -58,7 +58,7 @@ impl CallDispatcher<'_> {
         Some(!self.user.as_ref().is_some_and(denied))
     }
 
-    /// Executes one command and writes its reply, or why it is refused, into `w`.
+    /// Executes one command and writes its reply or rejection to `w`.
     ///
     /// # Errors
     /// As [`DryRun::execute`].

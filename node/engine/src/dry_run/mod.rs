@@ -63,7 +63,7 @@ pub struct DryRun {
     ops: Vec<u8>,
     /// Size limit for `ops`.
     max_bytes: usize,
-    /// The version of the engine that all replicas have.
+    /// The engine version that all replicas support.
     engine_version: u16,
     effects: Effects,
     /// Applying the operations would have no effect beyond the speculative writes.
@@ -116,7 +116,7 @@ impl DryRun {
         DryRun { now_us, ..self }
     }
 
-    /// The operations that changed something, back to back.
+    /// Returns the encoded operations that changed data, concatenated.
     pub fn operations(&self) -> &[u8] {
         &self.ops
     }
@@ -187,7 +187,7 @@ impl DryRun {
         Ok(())
     }
 
-    /// Appends an operation; returns where it begins.
+    /// Appends an operation and returns its start offset.
     fn encode(&mut self, spec: &'static Spec, db: Db, argv: Argv<'_>) -> Result<usize, Fatal> {
         let start = self.ops.len();
         let len_bytes = start + argv.total_bytes();
@@ -261,7 +261,7 @@ impl DryRun {
         // Speculative writes do not trigger eviction under a database's own limit.
         let may_have_rules = engine.store.view().may_have_block(Db(op.db));
         self.is_final &= spec.changes == ChangedKeys::Named && !may_have_rules;
-        // A command that changes more than its named keys may not count its changes.
+        // A command that changes more than its key arguments might not report those changes.
         let may_change = spec.changes != ChangedKeys::Named || may_hide_change;
         // Forks are rejected during speculative execution, so they must not be logged.
         if changed || may_change && !forks(op.command) {

@@ -29,7 +29,8 @@ pub fn may_be_poll(op: &OpRef<'_>) -> bool {
     let is_conditional = || match op.command {
         CommandId::Set => op.argv().iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"NX")),
         CommandId::SetNx | CommandId::HSetNx => true,
-        // It has a keyspace event even if it removes nothing, and subscribers may be on any node.
+        // LTRIM emits a keyspace event even if it removes nothing, and subscribers may be on any
+        // node.
         CommandId::LTrim => false,
         _ => spec.space == Space::Moved || !spec.flags.contains(Flags::DENYOOM),
     };
@@ -76,8 +77,8 @@ impl DryRun {
 }
 
 impl Engine {
-    /// Notes the consumer of XREADGROUP, XCLAIM or XAUTOCLAIM as seen. False if the command has to be logged even if it
-    /// finds nothing, and for any other command.
+    /// Updates the seen time of the consumer in an XREADGROUP, XCLAIM or XAUTOCLAIM. Returns false
+    /// for other commands, or if the command must be logged even when it finds nothing.
     pub(super) fn record_consumer_seen(&self, op: &OpRef<'_>, now_ms: u64) -> bool {
         let argv = op.argv();
         let note = |key: &[u8], (group, consumer): (&[u8], &[u8])| {

@@ -29,9 +29,9 @@ pub(crate) use functions::library_codes;
 pub struct ScriptRequest<'a> {
     /// The command table entry.
     pub spec: &'static Spec,
-    /// The database of its client.
+    /// The client's selected database.
     pub db: Db,
-    /// Its arguments, whose number has been checked.
+    /// The command's arguments, already checked for arity.
     pub argv: Argv<'a>,
     /// The reply's protocol version.
     pub proto: Proto,
@@ -81,7 +81,7 @@ impl From<String> for ScriptCommandError {
 
 type Outcome<T = ()> = Result<T, ScriptCommandError>;
 
-/// A script that was never loaded, or is not there any more.
+/// The error for a script that was never loaded or has been removed.
 const NO_SCRIPT: WireError = WireError::Static("NOSCRIPT No matching script. Please use EVAL.");
 
 /// A Lua state with the scripts and functions of one hidden database.
@@ -107,7 +107,7 @@ impl Interpreter {
         self.functions.heap_bytes
     }
 
-    /// As [`Scripts::execute`](super::Scripts::execute).
+    /// See [`Scripts::execute`](super::Scripts::execute).
     pub(super) fn execute(
         &mut self,
         stage: &mut dyn ScriptEnv,
@@ -162,7 +162,7 @@ impl Interpreter {
                     return Err(WireError::Static(text).into());
                 }
                 self.kept.flush(stage, rehearsal)?;
-                // Functions are compiled again when they are called.
+                // Functions are recompiled on their next call.
                 self.machine.reset();
                 Writer::new(out, asks.proto).ok();
                 Ok(())
@@ -242,7 +242,7 @@ fn rights(
     Ok(ScriptPermissions { writes, is_admitted: flags.declared, databases, engine_version })
 }
 
-/// The keys that a script is given, and the other arguments.
+/// Splits a script command's arguments into `KEYS` and `ARGV`.
 fn keys_and_args(argv: Argv<'_>) -> Outcome<(Argv<'_>, Argv<'_>)> {
     let count = parse_i64(&argv[2]).ok_or(WireError::NotInteger)?;
     let rest = argv.slice_from(3);

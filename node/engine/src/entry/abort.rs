@@ -13,14 +13,14 @@ use crate::entry::engine::Engine;
 /// An operation's position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpPosition {
-    /// Its entry.
+    /// Index of the log entry that contains the operation.
     pub entry: LogIndex,
     /// Index within the entry, including staged operations. A transaction counts as one.
     pub op: u32,
 }
 
 impl OpPosition {
-    /// Twelve bytes, little-endian.
+    /// Encodes the position as twelve little-endian bytes.
     #[must_use]
     pub fn encode(self) -> Vec<u8> {
         [&self.entry.0.to_le_bytes()[..], &self.op.to_le_bytes()].concat()
@@ -44,7 +44,7 @@ impl std::fmt::Display for OpPosition {
 /// Why an operation was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AbortCause {
-    /// It panics.
+    /// The operation panics.
     Panic = 1,
     /// It exceeds the pool's maximum capacity.
     NoRoom = 2,

@@ -100,7 +100,7 @@ impl Engine {
         Ok(self.room.gauge_if_near(&self.store).filter(is_full).map(|shard| shard.oom_error()))
     }
 
-    /// Bytes of the operation's arguments that were staged.
+    /// Returns the total size of the operation's staged arguments.
     #[inline]
     pub(crate) fn staged_bytes(&self, op: &OpRef<'_>) -> u64 {
         if !op.has_staged() {

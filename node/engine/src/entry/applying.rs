@@ -26,7 +26,7 @@ pub struct EntryApplier {
     term: Term,
     /// Position of the next operation.
     position: OpPosition,
-    /// The time of all operations, and the seed of the first.
+    /// The timestamp shared by all operations, and the first operation's seed.
     first: OpEnv,
     engine_version: u16,
     evicts_behind: bool,
@@ -63,7 +63,7 @@ impl EntryApplier {
         }
     }
 
-    /// The term of the entry.
+    /// Returns the entry's term.
     #[must_use]
     pub fn term(&self) -> Term {
         self.term
@@ -75,7 +75,7 @@ impl EntryApplier {
         self.position
     }
 
-    /// The time and the seed of the next operation.
+    /// Returns the timestamp and seed for the next operation.
     #[inline]
     #[must_use]
     pub fn at(&self) -> OpEnv {
@@ -191,7 +191,7 @@ impl EntryApplier {
 
 /// Applies entries that it did not propose.
 pub trait OpExecutor {
-    /// The engine, locked for writing.
+    /// Returns the engine, locked for writing.
     fn engine(&mut self) -> &mut Engine;
 
     /// Executes the next operation.
@@ -212,7 +212,7 @@ impl OpExecutor for &mut Engine {
 /// Why an entry could not be applied.
 #[derive(Debug)]
 pub enum ApplyError {
-    /// It needs a version of the engine that this build does not have.
+    /// The entry requires an engine version that this build does not support.
     Newer(u16),
     /// Its operations cannot be decoded.
     Damaged(OpError),

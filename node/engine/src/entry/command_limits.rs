@@ -47,7 +47,7 @@ impl TimeLimits {
 pub struct CommandLimits {
     /// The tenant's name.
     pub name: Vec<u8>,
-    /// 0 is no limit.
+    /// Execution time limit, or 0 for none.
     pub time_limit_ms: u64,
     /// Size limit for replies and for the operations a script generates.
     pub reply_bytes: usize,

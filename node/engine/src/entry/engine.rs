@@ -32,7 +32,7 @@ use crate::observe::running::RunningScript;
 use crate::observe::watch::Watches;
 use crate::values::limits::Limits;
 
-/// Redis over one shard's store.
+/// The state machine that executes Redis commands against one shard's store.
 pub struct Engine {
     pub(crate) store: Store,
     pub(crate) recency: Arc<Recency>,
@@ -133,12 +133,12 @@ impl Engine {
     /// Returns the store for checkpoints, configuration and statistics. Only operations may change
     /// its content.
     pub fn store_mut(&mut self) -> &mut Store {
-        // The limit may be about to change.
+        // The caller may change the memory limit.
         self.room.reset_headroom();
         &mut self.store
     }
 
-    /// As [`Store::set_checksums`].
+    /// See [`Store::set_checksums`].
     #[inline]
     pub fn set_checksums(&mut self, checksums: Option<Arc<Checksums>>) {
         self.store.set_checksums(checksums);
@@ -188,7 +188,7 @@ impl Engine {
         &self.running
     }
 
-    /// The time limits of tenants.
+    /// Returns the tenants' time limits.
     pub fn time_limits(&self) -> &Arc<TimeLimits> {
         &self.time_limits
     }
@@ -251,7 +251,8 @@ impl Engine {
         self.apply_in_parts(op, key, at, w, None)
     }
 
-    /// As [`apply_hashed`](Self::apply_hashed), for a caller that may want the replies of a transaction one by one.
+    /// Like [`apply_hashed`](Self::apply_hashed), but can deliver a transaction's replies
+    /// individually through `parts`.
     #[inline(always)]
     pub(crate) fn apply_in_parts(
         &mut self,
@@ -522,7 +523,7 @@ impl Engine {
         self.store.key(key)
     }
 
-    /// Starts fetching what commands on these keys will touch.
+    /// Prefetches the memory that commands on `keys` will access.
     pub fn prefetch(&self, keys: &[(Db, Key<'_>)]) {
         prefetch::fetch(keys, self.store.view(), &self.recency);
     }

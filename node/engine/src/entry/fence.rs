@@ -15,7 +15,7 @@ use crate::keyspace::SYSTEM_RECORD_META;
 use crate::keyspace::system::{self, FENCE};
 
 impl Engine {
-    /// The token of the last step that this shard has completed.
+    /// Returns the fencing token of the last step that this shard completed.
     fn fence(&self) -> Option<Fence> {
         let bytes = system::read(self.store.view(), Db::STAGE, FENCE)?;
         Fence::from_bytes(*bytes.first_chunk()?)
@@ -42,7 +42,8 @@ impl Engine {
         is_step && self.store.has_engine_v5() && self.puts.is_none()
     }
 
-    /// Executes a step, unless the shard is past it. A step that fails can be sent again.
+    /// Executes a step, unless the shard has already completed it or a later one. A failed step can
+    /// be retried.
     #[inline(never)]
     pub(crate) fn execute_fenced(
         &mut self,
@@ -141,7 +142,7 @@ mod tests {
         )
     }
 
-    /// A shard that lacks one slot.
+    /// Returns a shard that owns all slots but one.
     fn shard() -> TestEngine {
         let mut bench = TestEngine::new();
         change(&mut bench, UnitsChange::Give(ShardId(2)));

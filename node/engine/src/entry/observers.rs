@@ -11,7 +11,7 @@ use crate::observe::recency::Recency;
 use crate::observe::watch::{Watch, Watches};
 
 impl Engine {
-    /// The watches of all clients.
+    /// Returns the registry of all clients' watched keys.
     pub fn watches(&self) -> &Arc<Watches> {
         &self.watches
     }

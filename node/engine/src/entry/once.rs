@@ -70,7 +70,7 @@ fn embedded_outcome<'a>(op: &OpRef<'a>) -> Option<SavedOutcome<'a>> {
     Some(SavedOutcome::decode(*op.argv().get(at)?.first()?, op.argv().get(at + 1)?))
 }
 
-/// The database of an operation; of a transaction, that of its first part.
+/// Returns an operation's database. For a transaction, this is its first command's.
 fn database_of(op: &OpRef<'_>) -> Db {
     let body = op.argv().get(1).filter(|_| op.command == CommandId::InternalExec);
     Db(body.and_then(|body| operations(body).next()?.ok()).map_or(op.db, |first| first.db))
@@ -188,7 +188,7 @@ impl Engine {
         }
         let touch = if once.peeks { Touch::Peek } else { Touch::Use };
         let effects = self.read_or_defer(spec, db, argv, None, touch, at, w)?;
-        // A count may ask for far more than the keys hold.
+        // A count argument can make the reply far larger than the keys' values.
         let is_bounded = effects.deferred
             && !once.peeks
             && !matches!(spec.effort, Effort::Count | Effort::Paths);

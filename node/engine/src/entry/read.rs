@@ -244,7 +244,7 @@ fn read_error(failure: Failure) -> Result<WireError, StoreError> {
         Failure::Store(error @ (StoreError::Full | StoreError::TooLong { .. })) => {
             Ok(WireError::Custom(format!("ERR {error}")))
         }
-        // A read has changed nothing.
+        // A read changes nothing, so a panic in it is not fatal.
         Failure::Store(StoreError::Panicked(_)) => Ok(WireError::Static(PANICKED)),
         Failure::Store(error) => Err(error),
     }

@@ -53,7 +53,7 @@ impl Engine {
         let view = self.store.view().with_cached_db(db);
         let (mut history, live_bytes) = (view.history(db)?, view.live_bytes(db)?);
         if space == Space::Family {
-            // A rollback takes its keys out of the history.
+            // Keys restored by a rollback no longer count as history.
             history.weighed_bytes =
                 history.weighed_bytes.saturating_sub(live_bytes.saturating_sub(before.live_bytes));
         }
@@ -80,7 +80,7 @@ impl Engine {
         self.store.set_due_if_earlier(db, now_ms + MEASURE_WITHIN_MS)
     }
 
-    /// The tenants whose history has changed since the last call.
+    /// Returns the tenants whose history has changed since the last call.
     pub fn take_unmeasured(&self) -> BTreeSet<Db> {
         std::mem::take(&mut self.room.tenants.lock().unweighed)
     }

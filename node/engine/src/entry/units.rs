@@ -22,7 +22,7 @@ use crate::keyspace::units::{
     UnitState, Units, UnitsChange, cross_shard_error, databases_in, owns_database,
 };
 
-/// Whether a command is about a tenant's scripts, which only the tenant's shard has.
+/// Whether this is a tenant's scripting command. Only the tenant's shard stores its scripts.
 #[inline]
 pub fn is_tenant_scripting(spec: &Spec, db: u64) -> bool {
     cairn_protocol::database::tenant(db).is_some()
@@ -155,7 +155,7 @@ impl Engine {
         self.units.is_misrouted(spec, db, argv, self.store.has_engine_v4()) && self.puts.is_none()
     }
 
-    /// Whether a command of a client's transaction is for another shard.
+    /// Whether a command in a client's transaction belongs on another shard.
     fn is_part_misrouted(&self, part: &OpRef<'_>) -> bool {
         let (spec, db) = (part.command.spec(), Db(part.db));
         let defines = spec.shards.spans_indexes() && self.store.has_engine_v4();

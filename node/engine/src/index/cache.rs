@@ -50,7 +50,7 @@ impl BoundedCache {
 }
 
 impl IndexCache {
-    /// Whether one of the databases 0 to 15 is known to have no index.
+    /// Whether `db` is known to have no indexes. Always false outside databases 0 to 15.
     #[inline]
     pub(crate) fn has_none(&self, db: Db) -> bool {
         self.cell(db).and_then(OnceLock::get).is_some_and(IndexSet::is_empty)

@@ -28,7 +28,7 @@ const LISTS: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadlin
 
 #[cfg(test)]
 thread_local! {
-    /// How many definitions were read from the pool and parsed.
+    /// Number of definitions read from the pool and parsed.
     pub(crate) static PARSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
@@ -36,12 +36,12 @@ fn record_name(kind: u8, name: &[u8]) -> Vec<u8> {
     [&[kind], name].concat()
 }
 
-/// The name of the record with the elements of an index.
+/// Returns the name of the record that holds an index's elements.
 pub(crate) fn elements_name(index: &[u8]) -> Vec<u8> {
     record_name(ELEMENTS, index)
 }
 
-/// The record with the elements of an index.
+/// Returns the record that holds an index's elements.
 pub(crate) fn elements<'a>(
     view: &View<'a>,
     db: Db,
@@ -56,7 +56,7 @@ fn text(view: &View<'_>, db: Db, kind: u8, name: &[u8]) -> Outcome<Option<Vec<u8
     Ok(record.map(|record| record.value().to_vec()).transpose()?)
 }
 
-/// The error for a client that names an index that does not exist. Client libraries look for these words.
+/// Returns the error for an unknown index. Client libraries match on its wording.
 fn unknown(name: &[u8]) -> Failure {
     let name = name.escape_ascii();
     Cause::NoIndex.error(format!("Unknown index name, no such index: '{name}'")).into()
@@ -73,7 +73,7 @@ pub(crate) fn resolve(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Vec<u8>> 
     text(view, db, ALIAS, name)?.ok_or_else(|| unknown(name))
 }
 
-/// Whether an index has this name, aliases aside.
+/// Returns whether an index called `name` exists, ignoring aliases.
 pub(crate) fn has_index(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<bool> {
     Ok(text(view, db, DEFINITION, name)?.is_some())
 }
@@ -102,13 +102,13 @@ pub(crate) fn find<'a>(view: &View<'a>, db: Db, name: &[u8]) -> Outcome<(Index, 
     Ok((Index { db, name, definition, kept }, tree))
 }
 
-/// The elements of an index.
+/// Returns the tree of an index's elements.
 pub(crate) fn tree<'a>(view: &View<'a>, db: Db, index: &[u8]) -> Outcome<Tree<'a>> {
     let tree = elements(view, db, index)?.and_then(|record| view.tree(&record));
     tree.ok_or_else(|| unknown(index))
 }
 
-/// The names of a database's indexes, or of its aliases, in order.
+/// Returns the sorted names of a database's indexes or aliases, depending on `kind`.
 fn names(view: &View<'_>, db: Db, kind: u8) -> cairn_store::Result<Vec<Vec<u8>>> {
     let mut names = Vec::new();
     if view.is_empty(db.derived()) {
@@ -131,7 +131,7 @@ fn names(view: &View<'_>, db: Db, kind: u8) -> cairn_store::Result<Vec<Vec<u8>>>
     Ok(names)
 }
 
-/// The names of all indexes of a database, in order.
+/// Returns the sorted names of a database's indexes.
 pub(crate) fn indexes(view: &View<'_>, db: Db) -> cairn_store::Result<Vec<Vec<u8>>> {
     names(view, db, DEFINITION)
 }
@@ -145,7 +145,7 @@ pub(crate) fn all_aliases(view: &View<'_>, db: Db) -> Outcome<BTreeMap<Vec<u8>, 
     Ok(all)
 }
 
-/// The aliases of an index, in order.
+/// Returns an index's aliases, sorted.
 pub(crate) fn aliases(view: &View<'_>, db: Db, index: &[u8]) -> Outcome<Vec<Vec<u8>>> {
     let own = all_aliases(view, db)?.into_iter().filter(|(_, name)| name == index);
     Ok(own.map(|(alias, _)| alias).collect())

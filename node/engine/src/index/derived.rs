@@ -13,7 +13,8 @@ use crate::index::cache::IndexCache;
 
 /// A structure derived from user keys.
 pub(crate) trait Derived: Send + Sync {
-    /// The data derived from a key as it is stored, or from its absence. The key may have expired.
+    /// Returns the data derived from a stored key, which may have expired. `record` is `None` for a
+    /// missing key.
     fn of(&self, view: &View<'_>, record: Option<&Record<'_>>) -> cairn_store::Result<Vec<u8>>;
 
     /// Replaces a key's old derived data with the new and returns the bytes added. Gives up beyond

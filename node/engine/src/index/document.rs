@@ -21,7 +21,8 @@ use crate::values::members::Members;
 
 /// The field name of a whole JSON document in replies.
 const WHOLE: &[u8] = b"$";
-/// Bytes by which the matches of a field may exceed their document: a path can lead to one value a million times.
+/// How far the total size of a field's matches may exceed the document's size. A path can match the
+/// same value a million times.
 const REPEATED_BYTES_MAX: u64 = 1024;
 /// Values of at least this size are stored once, however many fields share them.
 const SHARED_BYTES: usize = 1024;
@@ -34,9 +35,9 @@ const LANGUAGE: u8 = 5;
 /// The location of a field's values within a key.
 #[derive(Clone, Debug)]
 pub(crate) enum Locator {
-    /// In this field of a hash.
+    /// A hash field.
     Member(Vec<u8>),
-    /// At this path of a document.
+    /// A path in a JSON document.
     Path(Path),
 }
 
@@ -45,7 +46,7 @@ impl Locator {
         let is_older = definition.analysis.version == TextVersion::Ascii;
         match (definition.source, text) {
             (Source::Hash, _) => Ok(Locator::Member(text.to_vec())),
-            // RediSearch reads `$t` as `$.t`. Older indexes take the `$` for a part of the name.
+            // RediSearch reads `$t` as `$.t`. Older indexes treat the `$` as part of the name.
             (Source::Json, [b'$', rest @ ..]) if Path::is_legacy_text(text) && !is_older => {
                 Path::parse(&[b"$.", rest].concat()).map(Locator::Path)
             }
@@ -78,10 +79,10 @@ pub(crate) enum Value<'a> {
 /// if the key does not belong in the index.
 pub(crate) type Values = Vec<u8>;
 
-/// Reads the values of all fields of a key.
+/// Reads a key's values for all fields of the schema.
 ///
 /// # Errors
-/// The errors of the store.
+/// Propagates store errors.
 pub(crate) fn values(
     definition: &Definition,
     view: &View<'_>,
@@ -112,7 +113,7 @@ pub(crate) fn values(
     Ok(out)
 }
 
-/// The values of one field of a key.
+/// Reads a key's values for one field.
 pub(crate) fn values_of(
     view: &View<'_>,
     record: &Record<'_>,
@@ -123,7 +124,7 @@ pub(crate) fn values_of(
     Ok(out)
 }
 
-/// Whether a key has the type that the index is on.
+/// Whether a key has the type that the index covers: hash or JSON.
 pub(crate) fn has_source_type(source: Source, record: &Record<'_>) -> bool {
     match source {
         Source::Hash => record.ty() == Type::Hash,
@@ -205,7 +206,7 @@ fn push_matches(
     Ok(count)
 }
 
-/// Writes a value of a document; false if it is null.
+/// Appends a JSON value to `out`. Returns false if it is null.
 fn push_scalar(out: &mut Values, node: &Node<'_>) -> Outcome<bool> {
     match (node.string()?, node.as_f64(), node.as_bool()) {
         (Some(text), ..) => push(out, Value::Text(&text)),
@@ -230,7 +231,7 @@ fn blob(space: VectorSpace, node: &Node<'_>) -> Outcome<Option<Vec<u8>>> {
 /// How document values are rendered in replies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RenderStyle {
-    /// A path yields the JSON array of all its matches, as from dialect 3 on.
+    /// Whether a path yields a JSON array of all its matches, as in dialect 3 and later.
     pub(crate) lists_matches: bool,
     /// Keeps numbers numeric, for use in expressions.
     pub(crate) keeps_numbers: bool,
@@ -263,7 +264,7 @@ pub(crate) fn load_value(
             for node in &matches {
                 text.push(if text.is_empty() { b'[' } else { b',' });
                 node.print(&mut text)?;
-                // A text may be several times as long as the binary form.
+                // JSON text can be several times larger than the binary encoding.
                 budget.check_memory(text.len() as u64)?;
             }
             text.push(b']');

@@ -150,7 +150,7 @@ impl Derived for Index {
 
     fn maintenance_bytes(&self, bytes: u64) -> (u64, u64) {
         let of_field = |field: &Field| match (field.kind, &field.place) {
-            // A number in an array has a digit and a comma at least.
+            // Each number in an array takes at least two bytes: a digit and a comma.
             (FieldType::Numeric | FieldType::Geo, Locator::Path(_)) => {
                 (bytes / 2).saturating_mul(POSTING_BYTES)
             }
@@ -159,7 +159,7 @@ impl Derived for Index {
             _ => 0,
         };
         let (added, copied) = approximate::maintenance_bytes(&self.definition, bytes);
-        // Any field may have a posting, if only to say that the key lacks it.
+        // Any field may add a posting, even if only to record that it is missing.
         let fields = self.definition.fields.iter().filter(|it| !it.unindexed || it.missing);
         let postings = fields.map(|field| of_field(field).saturating_add(POSTING_BYTES));
         (postings.fold(added, u64::saturating_add), copied)

@@ -31,7 +31,7 @@ pub(crate) fn set(edit: &mut Edit<'_>, number: DocId, words: Option<u32>) -> Res
     }
 }
 
-/// The lengths of one element.
+/// The document lengths stored in one index element.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Row<'a> {
     pub(crate) first: DocId,

@@ -54,7 +54,7 @@ pub(crate) const LENGTHS: u8 = b'l';
 pub(crate) const TAG_BYTES_MAX: usize = 4096;
 /// Maximum length of an indexed key's name.
 pub(crate) const KEY_BYTES_MAX: usize = 14_000;
-/// Bytes of positions in one element.
+/// Maximum size of the encoded positions in one element.
 const PART_BYTES: usize = 900;
 /// Maximum size of one posting's positions within a block.
 pub(crate) const POSITIONS_BYTES_MAX: usize = 128;
@@ -128,7 +128,7 @@ pub(crate) fn parse_geo_point(text: &[u8]) -> Option<Position> {
     Position::new(parse_f64(longitude)?, parse_f64(latitude)?)
 }
 
-/// Names with their values, back to back.
+/// A list of name-value pairs, stored contiguously.
 #[derive(Default)]
 pub(crate) struct Elements {
     bytes: Vec<u8>,
@@ -168,19 +168,20 @@ impl Elements {
 /// The postings of one field of a document.
 #[derive(Default)]
 pub(crate) struct Postings {
-    /// In the order of their names.
+    /// The index elements, sorted by name.
     pub(crate) elements: Elements,
-    /// The codes of its vectors.
+    /// The quantized codes of the field's vectors.
     pub(crate) codes: Vec<u8>,
     /// Word count, excluding stop words, multiplied by the field's weight.
     pub(crate) len: u32,
 }
 
 impl Postings {
-    /// The postings that the values of a field give.
+    /// Builds the postings for a field's values.
     ///
     /// # Errors
-    /// Why the document cannot be indexed: a value has the wrong type.
+    /// Returns a message if a value has the wrong type, in which case the document cannot be
+    /// indexed.
     pub(crate) fn of(
         (definition, are_packed): (&Definition, bool),
         number: DocId,
@@ -320,7 +321,7 @@ pub(crate) fn frequency(value: &[u8]) -> u32 {
     value.iter().filter(|&&byte| byte < 0x80).count() as u32
 }
 
-/// Appends the positions that [`push_positions`] has written.
+/// Decodes the output of [`push_positions`], appending to `positions`.
 #[inline]
 pub(crate) fn read_positions(value: &[u8], mut last: u32, positions: &mut Vec<u32>) {
     let (mut number, mut shift) = (0u32, 0);

@@ -1,5 +1,5 @@
-//! The indexes of one database, parsed and sorted by their prefixes: a write finds those that cover its key without
-//! looking at the others.
+//! One database's parsed indexes, sorted by prefix so that a write can find those that cover its
+//! key without scanning the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,11 +16,12 @@ const PREFIX_BYTES: usize = 512;
 
 type ByName = BTreeMap<Arc<[u8]>, Arc<Index>>;
 
-/// The indexes of a database. One that cannot be read is left out: the commands that name it report that.
+/// A database's indexes. Unreadable indexes are omitted, and commands that refer to them report the
+/// error.
 #[derive(Default)]
 pub(crate) struct IndexSet {
     by_name: ByName,
-    /// By the length of a prefix, and then by the prefix.
+    /// The indexes, keyed by prefix length and then by prefix.
     by_prefix: BTreeMap<usize, BTreeMap<Vec<u8>, ByName>>,
     /// The indexes that are backfilling.
     filling: BTreeSet<Arc<[u8]>>,
@@ -115,7 +116,7 @@ impl IndexSet {
         self.filling.iter().filter_map(|name| self.by_name.get(name))
     }
 
-    /// The aliases of an index, in order.
+    /// Returns an index's aliases, sorted.
     pub(crate) fn aliases_of(&self, index: &[u8]) -> Vec<Vec<u8>> {
         let own = self.aliases.iter().filter(|(_, name)| *name == index);
         own.map(|(alias, _)| alias.clone()).collect()

@@ -128,7 +128,7 @@ pub(crate) fn apply_backfill(
     };
     let view = cx.store.view();
     let Ok((index, tree)) = catalogue::find(&view, cx.db, &argv[1]) else {
-        // It was dropped meanwhile.
+        // The index was dropped after this batch was proposed.
         w.ok();
         return Ok(());
     };

@@ -19,7 +19,7 @@ use cairn_store::{Db, Demand, Key, Result, SpaceReserve, Store};
 use crate::keyspace::StoreWriter;
 use crate::keyspace::shard::SYSTEM_RECORD_META;
 
-/// A reply up to this length is always kept, unless it is a tenant's.
+/// Replies up to this length are always saved, except for tenants.
 pub const SMALL_REPLY_BYTES: usize = 128;
 /// A tenant's reply up to this length is always saved. Any integer fits.
 const TINY_REPLY_BYTES: usize = 24;
@@ -87,7 +87,7 @@ pub enum SavedOutcome<'a> {
     Nothing,
     /// Another shard owned its keys.
     Elsewhere,
-    /// Its reply.
+    /// The operation's reply and its protocol.
     Reply(Proto, &'a [u8]),
 }
 
@@ -111,7 +111,7 @@ impl<'a> SavedOutcome<'a> {
     }
 }
 
-/// Why an operation is not executed now.
+/// The reason why deduplication prevents an operation from executing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DedupRejection<'a> {
     /// It is a duplicate.
@@ -159,7 +159,7 @@ impl Horizon {
     }
 }
 
-/// The time with which both kinds of records begin.
+/// Returns the timestamp at the start of either kind of record.
 pub(crate) fn time_of(value: &[u8]) -> u64 {
     value.first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
@@ -187,12 +187,12 @@ fn operations(receipt: &[u8]) -> impl Iterator<Item = ((u8, u16), SavedOutcome<'
 #[derive(Debug, Default)]
 pub(crate) struct DedupRecords {
     sender: Option<(SenderKind, u64)>,
-    /// The hash of its name.
+    /// Hash of the open record's name.
     hash: u64,
     bytes: Vec<u8>,
-    /// Its length in the pool.
+    /// The open record's stored size in the pool.
     stored_bytes: u64,
-    /// The highest step and part in it.
+    /// The highest (step, part) in the open record.
     last: Option<(u8, u16)>,
     is_changed: bool,
     /// Cached horizons, by sender kind.

@@ -123,7 +123,8 @@ impl StoreWriter<'_> {
             }
             Ok(())
         })?;
-        // The pages of an index depend on the order of its changes, and tries differ among replicas.
+        // Sort for determinism: an index's pages depend on update order, and trie order differs
+        // between replicas.
         all.sort_by(|one, other| one.0.cmp(&other.0));
         for (name, derived, [before, nothing]) in all {
             if before != nothing {
@@ -218,7 +219,7 @@ mod tests {
         }
     }
 
-    /// The stored data must agree with a scan of all keys.
+    /// Asserts that the stored derived data matches a scan of all keys.
     fn check(bench: &TestEngine, what: &str) {
         let view = bench.engine.store().view();
         for db in Db::classic() {

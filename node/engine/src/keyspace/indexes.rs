@@ -22,7 +22,7 @@ impl WriteContext<'_> {
         Ok(done?)
     }
 
-    /// The aliases of an index of the database, in order.
+    /// Returns the sorted aliases of an index in the current database.
     pub(crate) fn aliases_of(&self, index: &[u8]) -> Vec<Vec<u8>> {
         self.store.derived.indexes.with(&self.store.view(), self.db, |set| set.aliases_of(index))
     }

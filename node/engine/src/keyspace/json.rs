@@ -8,7 +8,7 @@ use super::{ReadContext, RootHold, Touch, WriteContext};
 use crate::base::failure::Outcome;
 use crate::values::json::{Document, DocumentChange, Node, PathBudget, WHOLE_BYTES_MAX};
 
-/// A change that is ready to be made.
+/// A document change that has been computed but not yet applied.
 pub(crate) struct PlannedChange {
     pub(crate) change: DocumentChange,
     /// The key's expiry time, which is preserved.
@@ -29,7 +29,7 @@ impl PlannedChange {
 }
 
 impl<'a> ReadContext<'a> {
-    /// The document at the key, if the key exists now.
+    /// Returns the JSON document at `key`, or `None` if the key is missing or expired.
     #[inline]
     pub(crate) fn document(&mut self, key: &[u8]) -> Outcome<Option<Document<'a>>> {
         match self.find(key, Touch::Use)? {

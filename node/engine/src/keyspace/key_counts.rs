@@ -89,7 +89,7 @@ mod tests {
         }
         let (_, expires, mean_ms) = census(&bench);
         assert_eq!(expires, 1000);
-        // Three standard errors of the sample.
+        // The tolerance is three standard errors of the sample mean.
         assert!((450_000..=550_000).contains(&mean_ms), "{mean_ms}");
     }
 }

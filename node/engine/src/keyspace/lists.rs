@@ -19,7 +19,7 @@ const NEW_LIST_META: Meta =
     Meta { ty: Type::List, encoding: Encoding::Listpack, deadline_ms: None };
 
 impl<'a> ReadContext<'a> {
-    /// The list at the key, if the key exists now.
+    /// Returns the list at `key`, or `None` if the key is missing or expired.
     #[inline]
     pub(crate) fn list(&mut self, key: &[u8]) -> Outcome<Option<List<'a>>> {
         match self.find(key, Touch::Use)? {

@@ -14,7 +14,8 @@ use crate::keyspace::system::NUMBERS;
 
 /// Units per system record. Keeps both the size and the number of records small.
 const UNITS_PER_RECORD: u16 = 64;
-/// A row has the unit (u16), `is_rolled_back` (u16), the floor (u32), and twice a family and its count (u32 each).
+/// Size of a row: the unit (u16), `is_rolled_back` (u16), the floor (u32), and two pairs of family
+/// and counter (u32 each).
 const ROW_BYTES: usize = 24;
 
 /// A family and its next member number; 0 means unset.
@@ -28,10 +29,10 @@ struct Count {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Row {
     unit: u16,
-    /// A rollback of all data may have set the counts in root blocks back.
+    /// Whether a rollback of all data may have rewound the counters in root blocks.
     is_rolled_back: bool,
     floor: u32,
-    /// The lower one first.
+    /// The two highest family counters, in ascending order.
     farthest: [Count; 2],
 }
 
@@ -80,12 +81,12 @@ impl Row {
     }
 }
 
-/// Rows of one record, by unit.
+/// The rows of one record, sorted by unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberNumbers(Vec<Row>);
 
 impl MemberNumbers {
-    /// The record that has the row of a database's family.
+    /// Loads the record that contains the row for `db`'s family.
     pub(crate) fn of(view: &View<'_>, db: Db) -> Result<MemberNumbers, StoreError> {
         MemberNumbers::at(view, &name_of(Unit::of_family(db.0).get()))
     }
@@ -96,7 +97,7 @@ impl MemberNumbers {
         Ok(MemberNumbers::decode(&bytes.transpose()?.unwrap_or_default()))
     }
 
-    /// The rows of these units, record by record.
+    /// Loads the rows for the units in `run`, grouped by record.
     pub(crate) fn within(
         view: &View<'_>,
         run: UnitRange,
@@ -118,7 +119,7 @@ impl MemberNumbers {
         self.0.iter().flat_map(Row::encode).collect()
     }
 
-    /// The name of its record; None without rows.
+    /// Returns the record's name, or `None` if there are no rows.
     pub(crate) fn name(&self) -> Option<Vec<u8>> {
         self.0.first().map(|row| name_of(row.unit))
     }

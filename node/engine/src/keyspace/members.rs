@@ -29,7 +29,7 @@ struct StoredMembers<T> {
 enum Form<T> {
     Packed,
     Tree,
-    /// A tree that the change would leave as it is.
+    /// The change is a no-op on this tree, with the given result.
     Settled(T),
 }
 
@@ -160,7 +160,7 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Stores a packed collection, or removes the key of an empty one.
+    /// Stores a packed collection, or deletes the key if the collection is empty.
     pub(super) fn put_packed(
         &mut self,
         key: &Key<'_>,

@@ -83,12 +83,12 @@ pub enum Touch {
 pub(crate) struct ReadContext<'a> {
     pub(crate) view: View<'a>,
     pub(crate) recency: &'a Recency,
-    /// Which keys clients may see.
+    /// Unit ownership, which determines the keys visible to clients.
     pub(crate) units: &'a Units,
     pub(crate) db: Db,
     pub(crate) now_ms: u64,
     pub(crate) seed: u64,
-    /// A key that was hashed before.
+    /// A prehashed key, reused to avoid hashing it again.
     pub(crate) hashed: Option<Key<'a>>,
     pub(crate) hold: RootHold,
     /// Whether lookups update access metadata.
@@ -114,7 +114,7 @@ pub(crate) enum RootHold {
 /// The payload of a zero-copy bulk reply, excluding its header and final CRLF.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ZeroCopyReply {
-    /// The string.
+    /// The string value in the pool.
     pub value: LargeValue,
     /// The bytes to send, within the string's bounds.
     pub range: Range<u64>,
@@ -208,7 +208,7 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// The key's record, if it exists now; counts a hit or a miss.
+    /// Returns the key's record, or `None` if it is missing or expired. Counts a hit or miss.
     #[inline]
     pub(crate) fn find(&mut self, key: &[u8], touch: Touch) -> Outcome<Option<Record<'a>>> {
         let key = reuse_hash(self.hashed, key).unwrap_or_else(|| self.view.key(key));
@@ -241,7 +241,7 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// The hash or set at the key, if the key exists now.
+    /// Returns the hash or set at `key`, or `None` if the key is missing or expired.
     #[inline]
     pub(crate) fn members(&mut self, key: &[u8], ty: Type) -> Outcome<Option<Members<'a>>> {
         match self.find(key, Touch::Use)? {
@@ -250,7 +250,7 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// Whether a stored record is a key that exists now.
+    /// Returns whether a stored record is live, that is, has not expired.
     #[inline]
     pub(crate) fn exists(&self, record: &Record<'_>) -> cairn_store::Result<bool> {
         exists_at(&self.view, record, self.now_ms)
@@ -282,7 +282,7 @@ pub(crate) struct WriteContext<'a> {
     /// Thresholds at which encodings change.
     pub(crate) limits: &'a mut Limits,
     pub(crate) room: &'a mut AdmissionState,
-    /// Operations of this entry that are not to be executed, by number.
+    /// Positions of the operations in this entry that must not be executed.
     pub(crate) denied: &'a mut BTreeSet<u32>,
     /// The effective engine version.
     pub(crate) version: u16,
@@ -300,7 +300,7 @@ pub(crate) struct WriteContext<'a> {
     pub(crate) op: Option<OpRef<'a>>,
     /// The operation, if it adopts staged arguments as values.
     pub(crate) staged: Option<OpRef<'a>>,
-    /// A key that was hashed before.
+    /// A prehashed key, reused to avoid hashing it again.
     pub(crate) hashed: Option<Key<'a>>,
     pub(crate) effects: Effects,
 }
@@ -324,7 +324,7 @@ impl WriteContext<'_> {
         }
     }
 
-    /// The key with its slot and hash.
+    /// Builds a key with its slot and hash.
     #[inline]
     pub(crate) fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         match reuse_hash(self.hashed, bytes) {
@@ -373,7 +373,7 @@ impl WriteContext<'_> {
             && !(self.is_arriving && self.db != Db(0) && self.version >= ENGINE_V4)
     }
 
-    /// As [`find`](Self::find), counting a hit or a miss: for commands that reply with the value.
+    /// Like [`find`](Self::find), but counts a hit or miss. For commands that reply with the value.
     pub(crate) fn read<T>(
         &mut self,
         key: &Key<'_>,
@@ -390,12 +390,12 @@ impl WriteContext<'_> {
         Ok(found)
     }
 
-    /// Whether the key exists now.
+    /// Returns whether the key exists and has not expired.
     pub(crate) fn exists(&mut self, key: &Key<'_>) -> Outcome<bool> {
         self.exists_in(self.db, key)
     }
 
-    /// As [`exists`](Self::exists), in another database.
+    /// Like [`exists`](Self::exists), but in database `db`.
     pub(crate) fn exists_in(&mut self, db: Db, key: &Key<'_>) -> Outcome<bool> {
         Ok(self.find_in(db, key, |_, _| Ok(()))?.is_some())
     }

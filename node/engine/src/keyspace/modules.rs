@@ -1,4 +1,4 @@
-//! Reading and changing the vector set or the dictionary of suggestions at a key.
+//! Reads and updates vector sets and suggestion dictionaries.
 
 use cairn_store::{Key, Meta, Type};
 
@@ -7,14 +7,15 @@ use crate::base::failure::Outcome;
 use crate::values::module::{ModuleType, ModuleValue};
 
 impl<'a> ReadContext<'a> {
-    /// The value at the key, if the key exists now.
+    /// Returns the module value at `key`, or `None` if the key is missing or expired.
     pub(crate) fn module(&mut self, key: &[u8]) -> Outcome<Option<ModuleValue<'a>>> {
         self.find(key, Touch::Use)?.map(|record| ModuleValue::of(&self.view, &record)).transpose()
     }
 }
 
 impl WriteContext<'_> {
-    /// The result of `read` for the value at the key, if the key exists now.
+    /// Calls `read` with the module value at `key`. Returns `None` if the key is missing or
+    /// expired.
     pub(crate) fn read_module<T>(
         &mut self,
         key: &Key<'_>,

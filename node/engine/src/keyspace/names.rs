@@ -22,29 +22,30 @@ use crate::keyspace::{SYSTEM_RECORD_META, WriteContext};
 
 /// Minimum lifetime of a name after it was seen unmarked.
 pub const VACANT_MS: u64 = 5 * 60_000;
-/// A directory is searched and written whole, under the shard's lock.
+/// Maximum directory size. A directory is scanned and rewritten in full under the shard's lock.
 const DIRECTORY_BYTES_MAX: usize = 64 << 10;
 /// Directory header: the last sweep time (u64) and the last serial number assigned (u32).
 const HEAD_BYTES: usize = 12;
-/// Each name follows a u32: its serial number, this mark, and its length in the top byte.
+/// The vacant flag in the u32 before each name. The lower bits hold the serial number, and the top
+/// byte the name's length.
 const VACANT: u32 = 1 << 23;
 
-/// A name in a directory.
+/// A directory entry, which maps a name to a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// The name.
+    /// The database name.
     pub name: &'a [u8],
-    /// Its database.
+    /// The database number assigned to the name.
     pub db: Db,
-    /// The next sweep may remove it.
+    /// Whether the name is marked as unused, so that the next sweep may remove it.
     pub is_vacant: bool,
 }
 
-/// The names of one slot, in the order of their numbers.
+/// One slot's database names, sorted by number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directory<'a> {
     pub(crate) slot: SlotId,
-    /// Empty for a slot that never had a name.
+    /// The encoded directory. Empty if the slot has never had a name.
     pub(crate) bytes: Cow<'a, [u8]>,
 }
 
@@ -63,13 +64,13 @@ impl<'a> Directory<'a> {
         Ok(Directory { slot, bytes })
     }
 
-    /// The entry of a name.
+    /// Returns the entry for `name`.
     pub fn named(&self, name: &[u8]) -> Option<Entry<'_>> {
         // Names often share a prefix, so compare the last byte first.
         self.entries().find(|entry| entry.name.last() == name.last() && entry.name == name)
     }
 
-    /// The entry of a database's family.
+    /// Returns the entry for `db`'s family.
     pub(crate) fn numbered(&self, db: Db) -> Option<Entry<'_>> {
         self.entries().find(|entry| entry.db == db.family())
     }
@@ -145,7 +146,7 @@ impl<'a> Directory<'a> {
     }
 }
 
-/// A slot's directory after a sweep at `now_ms`; None if that changes nothing.
+/// Returns a slot's directory after a sweep at `now_ms`, or `None` if it would be unchanged.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`].
@@ -159,7 +160,7 @@ pub fn swept(
     if directory.entries().next().is_none() || now_ms.abs_diff(directory.swept_ms()) < VACANT_MS {
         return Ok(None);
     }
-    // A rollback of all data brings databases back, and they need their names then.
+    // Keep the names of databases that a rollback of all data could restore.
     let snapshots = store.snapshots()?.into_iter().map(|it| store.pin_snapshot(&it.name));
     let snapshots = snapshots.collect::<Result<Vec<_>, _>>()?;
     let mut kept = Vec::new();
@@ -180,7 +181,7 @@ pub fn number_of(view: &View<'_>, name: &[u8]) -> Option<Db> {
     Directory::of(view, slot_of(name)).ok()?.named(name).map(|entry| entry.db)
 }
 
-/// The name of a database's family.
+/// Returns the name of `db`'s family, if it has one.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`].
@@ -191,7 +192,7 @@ pub fn name_of(view: &View<'_>, db: Db) -> Result<Option<Vec<u8>>, StoreError> {
     Ok(Directory::of(view, database::slot(db.0))?.numbered(db).map(|entry| entry.name.to_vec()))
 }
 
-/// The branch of that name in a database's family.
+/// Returns the branch called `name` in `db`'s family.
 pub(crate) fn branch_named(view: &View<'_>, db: Db, name: &[u8]) -> Result<Option<Db>, StoreError> {
     let mut family = view.family(db)?.into_iter();
     Ok(family.find(|(_, it)| it.role == Role::Branch && it.name == name).map(|(branch, _)| branch))
@@ -208,7 +209,7 @@ pub(crate) fn branch_or_none(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db
     }
 }
 
-/// The name of the system record that holds a slot's directory.
+/// Returns the name of the system record that holds a slot's directory.
 pub(crate) fn record_name(slot: SlotId) -> [u8; NAMES.len() + 2] {
     let mut name = [0; NAMES.len() + 2];
     name[..NAMES.len()].copy_from_slice(NAMES);

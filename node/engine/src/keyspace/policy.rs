@@ -33,7 +33,7 @@ pub enum EvictionPolicy {
 }
 
 impl EvictionPolicy {
-    /// Redis 7's names, in its order, and the later ones.
+    /// Policy names: Redis 7's in its order, followed by newer ones.
     pub const NAMES: [(&str, EvictionPolicy); 12] = [
         ("volatile-lru", EvictionPolicy::VolatileLru),
         ("volatile-lfu", EvictionPolicy::VolatileLfu),

@@ -10,7 +10,7 @@ use crate::observe::recency::{Recency, db_scoped_hash};
 /// Number of commands or keys prefetched together.
 pub const PREFETCH_WINDOW: usize = 16;
 
-/// Keys to be fetched together; those beyond [`PREFETCH_WINDOW`] are left out.
+/// A batch of keys to prefetch. Keys beyond [`PREFETCH_WINDOW`] are ignored.
 #[derive(Debug, Default)]
 pub struct Prefetch<'k> {
     keys: Option<[(Db, Key<'k>); PREFETCH_WINDOW]>,
@@ -38,14 +38,14 @@ impl<'k> Prefetch<'k> {
         }
     }
 
-    /// The keys.
+    /// Returns the keys collected so far.
     #[inline]
     pub(crate) fn keys(&self) -> &[(Db, Key<'k>)] {
         self.keys.as_ref().map_or(&[], |keys| &keys[..self.len])
     }
 }
 
-/// Starts fetching what commands on these keys will touch.
+/// Prefetches the memory that commands on `keys` will access.
 pub(crate) fn fetch(keys: &[(Db, Key<'_>)], view: View<'_>, recency: &Recency) {
     keys.iter().for_each(|(db, key)| recency.prefetch(db_scoped_hash(*db, key.hash)));
     view.prefetch(keys);
@@ -92,7 +92,7 @@ pub fn fetch_members<'a>(view: View<'_>, members: impl Iterator<Item = Member<'a
     }
 }
 
-/// The first key of a command, where the table knows its position.
+/// Returns a command's first key, if the command table gives it a fixed position.
 #[inline]
 pub fn first_key<'a>(spec: &Spec, argv: Argv<'a>) -> Option<&'a [u8]> {
     match spec.keys.first()?.begin {

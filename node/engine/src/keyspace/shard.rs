@@ -1,4 +1,4 @@
-//! Writes to data other than users' keys: the system's records, and the state of the shard as a whole.
+//! Writes to system records and shard-wide state, as opposed to user keys.
 
 use cairn_store::{Db, Encoding, Key, Meta, Result, SnapshotOutcome, Type};
 

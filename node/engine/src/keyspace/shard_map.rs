@@ -15,7 +15,7 @@ pub fn read_shard_map(view: &View<'_>) -> Option<ShardMap> {
     decode_shard_map(&record.value().to_vec().ok()?)
 }
 
-/// The map that a stored value holds, if this build can read it.
+/// Decodes a stored shard map. Returns `None` if this build cannot parse it.
 pub fn decode_shard_map(value: &[u8]) -> Option<ShardMap> {
     ShardMap::decode(str::from_utf8(value).ok()?).ok()
 }

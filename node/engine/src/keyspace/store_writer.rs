@@ -50,7 +50,7 @@ impl Deref for StoreWriter<'_> {
 }
 
 impl StoreWriter<'_> {
-    /// [`Store::unlist`], which no client can see.
+    /// Calls [`Store::unlist`]. The change is invisible to clients.
     pub(crate) fn unlist(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<bool> {
         self.inner.unlist(db, key)
     }
@@ -195,7 +195,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Deletes the key, which need not exist; returns whether it was stored.
+    /// Deletes the key if it is stored, and returns whether it was.
     pub(crate) fn remove(&mut self, key: &Key<'_>) -> Outcome<bool> {
         let removed = self.remove_silently(key)?;
         if removed {
@@ -271,7 +271,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Exchanges two databases.
+    /// Swaps two databases.
     pub(crate) fn swap(&mut self, first: Db, second: Db) -> Outcome {
         for (one, other) in [(first, second), (second, first)] {
             self.watches.touch_all(self.store.view(), self.now_ms, one, Some(other))?;
@@ -330,7 +330,7 @@ impl StringEdit<'_> {
         Ok(())
     }
 
-    /// The string as it is now.
+    /// Returns the string's current record.
     pub(crate) fn record(&self) -> cairn_store::Result<Option<Record<'_>>> {
         self.store.get(self.db, self.key)
     }

@@ -21,7 +21,7 @@ pub(crate) enum Growth {
 }
 
 impl<'a> ReadContext<'a> {
-    /// The stream at the key, if the key exists now.
+    /// Returns the stream at `key`, or `None` if the key is missing or expired.
     pub(crate) fn stream(&mut self, key: &[u8]) -> Outcome<Option<Stream<'a>>> {
         match self.find(key, Touch::Use)? {
             Some(record) => Stream::of(&self.view, &record).map(Some),

@@ -34,12 +34,12 @@ pub(crate) const HAS_TENANTS: &[u8] = b"{names}tenants";
 pub const SHARD_MAP: &[u8] = b"{cluster}shards";
 /// Name of the unit ownership record.
 pub(crate) const UNITS: &[u8] = b"{units}";
-/// The name of the record with the highest fencing token.
+/// Name of the record that stores the highest fencing token.
 pub(crate) const FENCE: &[u8] = b"{fence}";
 /// Name of the scratch record in which a large value is built.
 pub(crate) const SCRATCH: &[u8] = b"result of BITOP";
 
-/// A kind of record.
+/// The kind of a system record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SystemRecord {
     /// A staged argument or operation, by ID.
@@ -59,7 +59,7 @@ pub enum SystemRecord {
 }
 
 impl SystemRecord {
-    /// The kind of a record of that name.
+    /// Classifies a record by its name.
     #[must_use]
     pub fn named(name: &[u8]) -> SystemRecord {
         match name {

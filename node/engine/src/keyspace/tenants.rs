@@ -30,7 +30,7 @@ pub(crate) struct TenantTracker {
     pub(crate) sizes: BTreeMap<Db, TenantSize>,
     /// The sum of `sizes`.
     pub(crate) sum: TenantSize,
-    /// The tenants that have keys to evict, by their bytes.
+    /// Tenants with evictable keys, ordered by size in bytes.
     pub(crate) evictable: BTreeSet<(u64, Db)>,
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn has_tenants(view: &View<'_>) -> Result<bool, StoreError> {
     Ok(view.get(Db::STAGE, &view.key(HAS_TENANTS))?.is_some())
 }
 
-/// The rules of all tenants that have a root block.
+/// Returns the rules of all tenants that have a root block.
 pub(crate) fn rules_of_all(view: &View<'_>) -> Result<BTreeMap<Db, Rules>, StoreError> {
     let mut all = BTreeMap::new();
     if has_tenants(view)? {

@@ -334,7 +334,7 @@ fn check_sort_patterns(argv: Argv<'_>) -> Option<WireError> {
         let pattern = argv.get(at + 1).filter(|_| is_option);
         pattern.is_some_and(|pattern| {
             let tag = hash_tag(pattern);
-            // Without a star it names no key.
+            // A pattern without `*` refers to no key.
             pattern.contains(&b'*') && (tag.contains(&b'*') || slot_of(pattern) != slot)
         })
     };
@@ -344,7 +344,7 @@ fn check_sort_patterns(argv: Argv<'_>) -> Option<WireError> {
     ))
 }
 
-/// The first and the last unit of a database.
+/// Returns a database's first and last unit.
 pub(crate) fn units_of(db: u64) -> (u16, u16) {
     let whole = Unit::of(db, b"").get();
     if db == 0 { (0, SLOTS - 1) } else { (whole, whole) }

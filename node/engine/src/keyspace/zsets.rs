@@ -28,7 +28,7 @@ pub(crate) struct ZSetPlan {
 }
 
 impl ZSetPlan {
-    /// An edit that only removes.
+    /// The plan for an edit that only removes members.
     pub(crate) const REMOVAL: ZSetPlan = ZSetPlan { missing: Missing::Leave, cost: 0 };
 
     fn reserve(&self, cx: &mut WriteContext<'_>, bytes: u64) -> Outcome {
@@ -47,7 +47,7 @@ struct Stored<T> {
 enum StoredForm<T> {
     Packed,
     Tree,
-    /// A tree that the edit would leave as it is.
+    /// The edit is a no-op on this tree, with the given result.
     Settled(T),
 }
 
@@ -190,7 +190,7 @@ fn stored<'v, T>(
     Ok(Stored { meta: record.meta, bytes: record.bytes(), form })
 }
 
-/// Runs the change; returns what it returned, and whether it changed a member.
+/// Runs `change` on a tree. Returns its result and whether any member changed.
 fn change_tree<T>(
     edit: &mut Edit<'_>,
     limit: ListpackLimit,
@@ -206,7 +206,7 @@ fn change_tree<T>(
     Ok((done, changed))
 }
 
-/// The cost of a tree of these members.
+/// Returns the space needed to store `members` as a tree.
 fn tree_cost(key: &Key<'_>, members: &[Member]) -> u64 {
     let members: u64 = members.iter().map(|(name, _)| member_cost(name)).sum();
     Store::cost(key.bytes.len(), 0) + members

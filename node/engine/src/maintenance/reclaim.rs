@@ -41,7 +41,7 @@ pub struct Expired {
     /// Some keys are included only to be [removed from the expiry
     /// tree](cairn_store::Store::unlist).
     pub unlists: bool,
-    /// There may be more.
+    /// Whether more expired keys or fields may remain.
     pub has_more: bool,
 }
 
@@ -51,14 +51,14 @@ impl Expired {
         self.names.is_empty() && self.fields.is_empty()
     }
 
-    /// Calls `push` with each operation that removes fields.
+    /// Calls `push` with an encoder for each operation that removes expired fields.
     pub fn encode_fields(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
         for (db, name, most) in &self.fields {
             push(&|out| encode_expire_fields(out, *db, name, *most));
         }
     }
 
-    /// Calls `push` with each operation that deletes some of the keys.
+    /// Splits the expired keys into delete operations and calls `push` with an encoder for each.
     pub fn encode(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
         for (db, names) in batch_key_names(&self.names, usize::MAX) {
             push(&|out| encode_expire(out, db, names.clone()));

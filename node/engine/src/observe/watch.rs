@@ -25,7 +25,7 @@ pub struct Watch {
     keys: Mutex<Watched>,
 }
 
-/// Keys by name, as they were when the watch began.
+/// The watched keys, and their state when the watch began.
 #[derive(Debug, Default)]
 struct Watched {
     /// Maps each name to its databases and hash.
@@ -36,12 +36,12 @@ struct Watched {
 }
 
 impl Watch {
-    /// How many keys it watches.
+    /// Returns the number of watched keys.
     pub fn len(&self) -> usize {
         self.keys.lock().count
     }
 
-    /// Whether it watches none.
+    /// Whether no keys are watched.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -52,7 +52,7 @@ impl Watch {
         self.touched.load(Ordering::Acquire) || has_passed(self.keys.lock().deadline_ms, now_ms)
     }
 
-    /// Whether an operation might change a watched key; it may turn out not to.
+    /// Whether an operation might change a watched key. False positives are possible.
     pub fn may_be_touched_by(&self, op: &OpRef<'_>) -> bool {
         let keys = self.keys.lock();
         keys.count > 0 && keys.is_affected_by(op)
@@ -60,7 +60,7 @@ impl Watch {
 }
 
 impl Watched {
-    /// Adds a key, unless it is there.
+    /// Adds a key. Returns false if it is already watched.
     fn add(&mut self, db: Db, name: &[u8], hash: u64, deadline_ms: Option<u64>) -> bool {
         let places = self.places.entry(name.to_vec()).or_default();
         if places.iter().any(|place| place.0 == db) {
@@ -89,7 +89,7 @@ impl Watched {
 /// Watches by database and key hash.
 type ByKey = BTreeMap<(Db, u64), Vec<Arc<Watch>>>;
 
-/// The watches of all clients.
+/// The registry of all clients' watched keys.
 #[derive(Debug, Default)]
 pub struct Watches {
     /// Number of watched and blocked-on keys, plus one if events have listeners. Writers check this

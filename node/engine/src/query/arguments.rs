@@ -1,4 +1,4 @@
-//! Forms of arguments that many FT.* commands share.
+//! Argument parsers shared by the FT.* commands.
 
 use cairn_protocol::command::Args;
 
@@ -17,23 +17,23 @@ pub(crate) fn counted<'a>(args: &mut Args<'a>, option: &str) -> Outcome<Vec<&'a 
     (0..count).map(|_| Ok(args.take()?)).collect()
 }
 
-/// A property that a reply takes from its documents.
+/// A property to load from each document into the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Load {
-    /// The name of a field, or a path into a document.
+    /// A field name or JSON path.
     pub(crate) path: Vec<u8>,
-    /// Its name in the reply.
+    /// The property's name in the reply.
     pub(crate) name: Vec<u8>,
 }
 
 impl Load {
-    /// A property under its own name.
+    /// Creates a load of `name` without an alias.
     pub(crate) fn of(name: &[u8]) -> Load {
         Load { path: name.to_vec(), name: name.to_vec() }
     }
 }
 
-/// `count path [AS name] ...`
+/// Parses `count path [AS name] ...`.
 pub(crate) fn loads(args: &mut Args<'_>, option: &str) -> Outcome<Vec<Load>> {
     let (mut words, mut loads) = (counted(args, option)?.into_iter().peekable(), Vec::new());
     while let Some(path) = words.next() {
@@ -48,7 +48,7 @@ pub(crate) fn loads(args: &mut Args<'_>, option: &str) -> Outcome<Vec<Load>> {
     Ok(loads)
 }
 
-/// The name of a property, which may have an `@` before it.
+/// Returns a property name without its optional `@` prefix.
 pub(crate) fn property_name(word: &[u8]) -> Vec<u8> {
     word.strip_prefix(b"@").unwrap_or(word).to_vec()
 }

@@ -118,7 +118,7 @@ impl Term<'_> {
     }
 }
 
-/// A filter that was parsed.
+/// A parsed filter.
 pub(crate) struct Condition<'a> {
     root: Term<'a>,
     text_bytes: u64,

@@ -58,7 +58,7 @@ impl Budget {
         }
     }
 
-    /// Counts bytes that are searched or compared.
+    /// Charges for scanning or comparing `bytes` bytes.
     #[inline]
     pub(crate) fn read(&mut self, bytes: u64) -> Outcome {
         let bytes = self.read_bytes.saturating_add(bytes);
@@ -66,7 +66,7 @@ impl Budget {
         self.charge(bytes / READ_BYTES_PER_ELEMENT)
     }
 
-    /// Counts small steps, such as an addition or the comparison of two numbers.
+    /// Charges for cheap steps, such as adding or comparing two numbers.
     #[inline]
     pub(crate) fn step(&mut self, steps: u64) -> Outcome {
         self.read(steps.saturating_mul(READ_BYTES_PER_ELEMENT / STEPS_PER_ELEMENT))

@@ -1,4 +1,4 @@
-//! `bit`: LuaBitOp's operations on 32 bits.
+//! The `bit` library: LuaBitOp's 32-bit operations.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
     Ok(bit)
 }
 
-/// The lower 32 bits of a number, rounded to the nearest integer.
+/// Rounds argument `n` to the nearest integer and returns its low 32 bits.
 fn argument(call: &Call<'_>, n: usize) -> mlua::Result<u32> {
     // Adding 2^52 + 2^51 moves the integer part into the low bits of the mantissa.
     const MAGIC: f64 = 6_755_399_441_055_744.0;

@@ -35,7 +35,7 @@ struct State {
     random: Random,
     /// The current user; empty for unrestricted users.
     user: Vec<u8>,
-    /// The generators of users whose scripts have set a seed.
+    /// Random number generators of the users whose scripts have set a seed.
     seeded: BTreeMap<Vec<u8>, Random>,
     /// The `cjson` settings of users whose scripts have changed them.
     json: BTreeMap<Vec<u8>, Settings>,
@@ -46,7 +46,7 @@ struct State {
 pub(super) struct UncaughtError {
     /// The message, starting with its error code.
     pub(super) text: Vec<u8>,
-    /// Source and line.
+    /// The source name and line number of the error.
     pub(super) at: Option<String>,
 }
 
@@ -131,7 +131,7 @@ impl Context {
         self.state.lock().failure.take()
     }
 
-    /// Whether the code of a library runs.
+    /// Whether a library's top-level code is running.
     pub(super) fn is_loading(&self) -> bool {
         self.state.lock().is_loading
     }

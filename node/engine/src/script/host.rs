@@ -53,7 +53,7 @@ pub(super) fn enter<R>(host: &mut dyn Host, buffers: &mut Buffers, run: impl FnO
     LENT.set(HostScope(host, buffers), run)
 }
 
-/// Whether a script runs on this thread.
+/// Whether a script is running on this thread.
 pub(super) fn is_active() -> bool {
     LENT.is_set()
 }
@@ -85,7 +85,7 @@ pub(super) fn command(call: &Call<'_>, raise: bool) -> mlua::Result<Value> {
             &many
         };
         host.call(Argv::from(argv), context.proto(), reply);
-        // A number takes none of Lua's memory.
+        // Fast path: an integer reply needs no Lua allocation.
         if let [b':', digits @ .., b'\r', b'\n'] = &reply[..]
             && let Some(number) = parse_i64(digits)
         {

@@ -52,9 +52,9 @@ pub struct LuaVm {
     libraries: BTreeMap<Sha, Vec<RegisteredFunction>>,
     buffers: RefCell<Buffers>,
     pace: PollRate,
-    /// The bytes that `libraries` take outside of Lua.
+    /// Memory that `libraries` use outside the Lua heap.
     registered_bytes: usize,
-    /// The bytes in use after the last [`LuaVm::collect_garbage`] that collected.
+    /// Lua heap size after the last collection by [`LuaVm::collect_garbage`].
     tidy_bytes: usize,
 }
 
@@ -110,7 +110,7 @@ impl LuaVm {
     /// in use.
     pub(crate) fn collect_garbage(&mut self) -> usize {
         if self.lua.used_memory() > 2 * self.tidy_bytes + (256 << 10) {
-            // An error leaves garbage for the next collection.
+            // If this fails, the next collection frees the garbage.
             let _ = self.lua.gc_collect();
             self.tidy_bytes = self.lua.used_memory();
         }
@@ -163,14 +163,14 @@ impl LuaVm {
 
     /// Clears the cache if it is full, or if memory is too low to compile `bytes` of source.
     fn trim_cache(&mut self, bytes: usize) {
-        // Compiled code takes several times its source.
+        // Compiled code is several times the size of its source.
         let short = self.lua.used_memory() + self.registered_bytes + 16 * bytes
             > self.context.memory_limit_bytes / 2;
         if self.scripts.len() + self.libraries.len() >= CACHED_SCRIPTS_MAX || short {
             self.scripts.clear();
             self.libraries.clear();
             self.registered_bytes = 0;
-            // An error leaves garbage for the next collection.
+            // If this fails, the next collection frees the garbage.
             let _ = self.lua.gc_collect();
         }
     }
@@ -382,13 +382,13 @@ impl LuaVm {
         }
         self.buffers.get_mut().trim();
         if self.lua.used_memory() > self.context.memory_limit_bytes / 2 {
-            // An error leaves garbage for the next collection.
+            // If this fails, the next collection frees the garbage.
             let _ = self.lua.gc_collect();
         }
     }
 }
 
-/// An error value that the handler has not seen: Lua was out of memory or stack.
+/// Converts an error value that bypassed the error handler because Lua ran out of memory or stack.
 fn thrown(lua: &Lua, value: &Value) -> mlua::Result<mlua::Error> {
     Ok(match value {
         Value::Error(error) => (**error).clone(),

@@ -29,7 +29,7 @@ mod strings;
 mod tests;
 mod thrown;
 
-// Links the Lua that mlua calls.
+// Links the Lua library that mlua calls.
 use cairn_lua as _;
 use cairn_protocol::resp::{Argv, Proto};
 
@@ -42,8 +42,9 @@ pub const STACK_BYTES: usize = if cfg!(unoptimized) { 32 << 20 } else { 2 << 20 
 
 /// A script's interface to the server.
 pub trait Host {
-    /// Executes a command as `redis.call` does, and appends its reply to `out`, encoded in `proto`;
-    /// an error too, as `-ERR ...`. `argv` has at least one argument, and any bytes in each.
+    /// Executes a command for `redis.call` and appends its reply to `out`, encoded in `proto`.
+    /// Errors are appended too, as `-ERR ...`. `argv` is never empty, and may contain arbitrary
+    /// bytes.
     fn call(&mut self, argv: Argv<'_>, proto: Proto, out: &mut Vec<u8>);
 
     /// Polled every few thousand instructions, and equally often by slow library functions.
@@ -61,7 +62,7 @@ pub trait Host {
     fn permits(&mut self, argv: Argv<'_>) -> Option<bool>;
 }
 
-/// The SHA1 of a script in lower-case hexadecimal, by which EVALSHA names it.
+/// A script's SHA1 in lowercase hex, as used by EVALSHA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Sha([u8; 40]);
 
@@ -94,14 +95,14 @@ impl Sha {
 /// A script and its digest. Interpreters cache compiled scripts by digest alone.
 #[derive(Clone, Copy, Debug)]
 pub struct Script<'a> {
-    /// [`Sha::of`] the body.
+    /// The hash of `body`, from [`Sha::of`].
     pub sha: Sha,
-    /// The source, with its first line `#!lua ...` if it has one.
+    /// The source code, including any `#!lua ...` line.
     pub body: &'a [u8],
 }
 
 impl<'a> Script<'a> {
-    /// The script whose source is `body`.
+    /// Creates a script from its source code.
     #[must_use]
     pub fn new(body: &'a [u8]) -> Script<'a> {
         Script { sha: Sha::of(body), body }
@@ -125,7 +126,7 @@ pub fn declares_no_writes(body: &[u8]) -> bool {
 /// A function library loaded by FUNCTION LOAD.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Library {
-    /// From its first line, `#!lua name=...`.
+    /// The name from the `#!lua name=...` line.
     pub name: String,
     /// The registered functions, sorted by name.
     pub functions: Vec<Function>,
@@ -134,7 +135,7 @@ pub struct Library {
 /// A function of a [`Library`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Function {
-    /// Letters, digits and underscores.
+    /// The function's name, which consists of letters, digits and underscores.
     pub name: String,
     /// The description given at registration.
     pub description: Option<Vec<u8>>,

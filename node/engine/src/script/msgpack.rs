@@ -1,4 +1,4 @@
-//! `cmsgpack`: MessagePack as lua-cmsgpack 0.4 writes and reads it.
+//! The `cmsgpack` library, compatible with lua-cmsgpack 0.4.
 
 use std::sync::Arc;
 

@@ -32,12 +32,12 @@ pub(super) fn native<R: IntoLuaMulti>(
 }
 
 impl Call<'_> {
-    /// Argument `n`, counted from 1; nil when there is none.
+    /// Returns argument `n` (1-based), or nil if it is absent.
     pub(super) fn get(&self, n: usize) -> &Value {
         self.args.get(n - 1).unwrap_or(&Value::Nil)
     }
 
-    /// As `luaL_checklstring`: a string, or a number as one.
+    /// Like `luaL_checklstring`: returns a string argument, converting a number if needed.
     pub(super) fn string(&self, n: usize) -> mlua::Result<LuaString> {
         match self.get(n) {
             Value::String(string) => Ok(string.clone()),
@@ -49,27 +49,27 @@ impl Call<'_> {
         }
     }
 
-    /// As `luaL_checknumber`: a number, or a string that reads as one.
+    /// Like `luaL_checknumber`: returns a number argument, converting a numeric string if needed.
     pub(super) fn number(&self, n: usize) -> mlua::Result<f64> {
         number(self.lua, self.get(n)).ok_or_else(|| self.type_error(n, "number"))
     }
 
-    /// As `luaL_checkinteger`.
+    /// Equivalent to `luaL_checkinteger`.
     pub(super) fn integer(&self, n: usize) -> mlua::Result<i64> {
         self.number(n).map(truncated)
     }
 
-    /// As `luaL_optinteger`.
+    /// Equivalent to `luaL_optinteger`.
     pub(super) fn integer_or(&self, n: usize, default: i64) -> mlua::Result<i64> {
         if self.get(n).is_nil() { Ok(default) } else { self.integer(n) }
     }
 
-    /// As `luaL_argerror`.
+    /// Equivalent to `luaL_argerror`.
     pub(super) fn arg_error(&self, n: usize, what: &str) -> mlua::Error {
         bad_argument(self.lua, n, what)
     }
 
-    /// As `luaL_typerror`.
+    /// Equivalent to `luaL_typerror`.
     pub(super) fn type_error(&self, n: usize, kind: &str) -> mlua::Error {
         let got = self.args.get(n - 1).map_or("no value", type_name);
         bad_argument(self.lua, n, &format!("{kind} expected, got {got}"))
@@ -101,7 +101,7 @@ pub(super) fn truncated(number: f64) -> i64 {
     if (-END..END).contains(&number) { number as i64 } else { i64::MIN }
 }
 
-/// As Lua's `type`.
+/// Equivalent to Lua's `type`.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) | Value::Number(_) => "number",

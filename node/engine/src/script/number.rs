@@ -1,8 +1,8 @@
-//! Numbers as C prints and reads them.
+//! C-compatible number formatting and parsing.
 
 use cairn_protocol::number::{IntText, parse_f64};
 
-/// `printf("%.*g")`, with `digits` from 1 to 17.
+/// Appends `value` formatted like `printf("%.*g")`, with `digits` from 1 to 17.
 pub(super) fn push_general(out: &mut Vec<u8>, value: f64, digits: usize) {
     if value.trunc() == value && value.abs() < 10_f64.powi(digits as i32) {
         if value == 0.0 && value.is_sign_negative() {
@@ -35,7 +35,7 @@ fn trimmed(text: &str) -> &str {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }
 
-/// `strtod`: the number that `text` begins with, and how many bytes it takes.
+/// Parses a leading number like `strtod`. Returns it and the number of bytes consumed.
 pub(super) fn scan(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text.first(), Some(b'+' | b'-')));
     let negative = text.first() == Some(&b'-');
@@ -85,7 +85,8 @@ pub(super) fn scan(text: &[u8]) -> Option<(f64, usize)> {
     Some((signed(number.parse().ok()?), sign + end))
 }
 
-/// Digits after `0x`, a fraction and a power of two.
+/// Parses a hexadecimal float after its `0x`: digits, with an optional fraction and binary
+/// exponent.
 fn scan_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     let digits = text.iter().take_while(|b| b.is_ascii_hexdigit()).count();
     let mut end = digits;

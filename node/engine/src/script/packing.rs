@@ -42,7 +42,7 @@ impl<'a> Format<'a> {
         Format { call, rest, big_endian: cfg!(target_endian = "big"), align: 1 }
     }
 
-    /// The digits that follow, or `default`.
+    /// Parses a decimal number, or returns `default` if no digit follows.
     fn number(&mut self, default: usize) -> mlua::Result<usize> {
         let len = self.rest.iter().take_while(|b| b.is_ascii_digit()).count();
         if len == 0 {
@@ -87,7 +87,7 @@ impl<'a> Format<'a> {
         Ok(Some(Item { option, size, padding }))
     }
 
-    /// Options that take no bytes.
+    /// Applies an option that packs no data, such as endianness or alignment.
     fn control(&mut self, option: u8) -> mlua::Result<()> {
         match option {
             b' ' => {}
@@ -249,7 +249,7 @@ fn unpack(call: &Call<'_>) -> mlua::Result<MultiValue> {
     Ok(values)
 }
 
-/// An integer of any size: the lowest eight bytes count.
+/// Decodes an integer of any width, keeping only its low eight bytes.
 fn integer(bytes: &[u8], big_endian: bool, signed: bool) -> f64 {
     let add = |value: u64, byte: &u8| value << 8 | u64::from(*byte);
     let value =

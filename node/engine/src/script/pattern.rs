@@ -3,12 +3,12 @@
 //!
 //! A pattern is parsed lazily, because Lua reports a malformed item only when a match reaches it.
 
-/// Limit on the parentheses and repetitions that one match passes.
+/// Maximum number of parentheses and repetitions that one match can traverse.
 const MAX_DEPTH: u8 = 200;
 const MAX_CAPTURES: usize = u32::BITS as usize;
 /// Steps between two polls for cancellation.
 const POLL_STEPS: usize = 1 << 16;
-/// Stands for the end of a position capture, `()`.
+/// The sentinel end offset that marks a position capture, `()`.
 const POSITION: usize = usize::MAX;
 
 /// An error during matching.
@@ -24,18 +24,18 @@ pub(super) enum MatchError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Capture<'a> {
     Text(&'a [u8]),
-    /// Counted from 1.
+    /// A 1-based position in the text.
     Position(usize),
 }
 
-/// A set of bytes.
+/// A character class.
 #[derive(Clone, Copy)]
 enum Class<'a> {
     Any,
     Literal(u8),
     /// The byte after a `%`.
     Escape(u8),
-    /// `items` includes the closing bracket.
+    /// A bracketed set, `[...]`. `items` includes the closing bracket.
     Set {
         items: &'a [u8],
         is_negated: bool,
@@ -95,7 +95,7 @@ fn set_contains(mut items: &[u8], byte: u8) -> bool {
     }
 }
 
-/// An upper-case name stands for the complement of its class.
+/// Whether the class `%name` contains `byte`. An uppercase name denotes the complement.
 fn escape_contains(name: u8, byte: u8) -> bool {
     let has = match name.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
@@ -127,7 +127,7 @@ struct State<'a> {
     depth: u8,
 }
 
-/// The alternatives that a repetition has left.
+/// How to backtrack into a repetition.
 #[derive(Clone, Copy)]
 enum Retry<'a> {
     /// `?`: continue without the byte.
@@ -141,7 +141,7 @@ enum Retry<'a> {
 /// Matches one pattern against one string. Positions count from 0.
 pub(super) struct Matcher<'a> {
     text: &'a [u8],
-    /// Ends before the first NUL, as in Lua 5.1.
+    /// The pattern, truncated at the first NUL as in Lua 5.1.
     pattern: &'a [u8],
     spans: [(usize, usize); MAX_CAPTURES],
     /// The final state of the last match.
@@ -168,7 +168,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// The end of the match that starts exactly at `start`.
+    /// Attempts a match exactly at `start`, and returns its end.
     pub(super) fn match_at(&mut self, start: usize) -> Result<Option<usize>, MatchError> {
         self.retries.clear();
         let mut state = State { rest: self.pattern, at: start, ..State::default() };
@@ -188,7 +188,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Start and end of the first match from `start` on.
+    /// Returns the start and end of the first match at or after `start`.
     pub(super) fn find_from(
         &mut self,
         start: usize,
@@ -205,12 +205,13 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// How many captures the last match has.
+    /// Returns the number of captures in the last match.
     pub(super) fn captures(&self) -> usize {
         self.matched.captures.into()
     }
 
-    /// Capture `i` of the last match, which went from `start` to `end`. Without captures, 0 is the whole match.
+    /// Returns capture `i` of the last match, which spans `start..end`. If there are no captures, 0
+    /// is the whole match.
     pub(super) fn capture(
         &self,
         i: usize,
@@ -359,7 +360,7 @@ impl<'a> Matcher<'a> {
         Ok(is_equal)
     }
 
-    /// `%b`: the position after the `close` that pairs with an `open` at `start`.
+    /// Matches `%b`: returns the position after the `close` that balances the `open` at `start`.
     fn balanced_end(
         &mut self,
         start: usize,

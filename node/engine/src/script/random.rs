@@ -14,7 +14,7 @@ impl Default for Random {
 }
 
 impl Random {
-    /// A number from 0 to 2^31 - 1.
+    /// Returns the next number, from 0 to 2^31 - 1.
     fn draw(&mut self) -> u32 {
         self.0 = self.0.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
         (self.0 >> 17) as u32

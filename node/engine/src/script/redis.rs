@@ -1,4 +1,4 @@
-//! The table `redis`.
+//! The `redis` table that scripts use.
 
 use std::sync::Arc;
 
@@ -102,7 +102,7 @@ impl Arguments {
         for arg in args {
             match arg {
                 Value::String(string) => self.bytes.extend_from_slice(&string.as_bytes()),
-                // 17 digits show every integer below this.
+                // Integers below 10^17 print exactly with 17 significant digits.
                 Value::Integer(integer) if integer.unsigned_abs() < 10_u64.pow(17) => {
                     self.bytes.extend_from_slice(IntText::signed(*integer).as_bytes());
                 }
@@ -120,7 +120,7 @@ impl Arguments {
         Ok(())
     }
 
-    /// Each argument.
+    /// Iterates over the arguments.
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         starts.zip(&self.ends).map(|(start, end)| &self.bytes[start..*end])
@@ -155,7 +155,8 @@ fn status_reply(call: &Call<'_>) -> mlua::Result<Value> {
     Ok(Value::Table(reply))
 }
 
-/// Returned, not thrown.
+/// Builds the error table for invalid arguments, which is returned to the script rather than
+/// thrown.
 fn wrong_arguments(call: &Call<'_>) -> mlua::Result<Value> {
     let text = error_text(b"wrong number or type of arguments");
     Thrown::Reply { text, by_command: false }.into_value(call.lua)

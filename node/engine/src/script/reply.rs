@@ -164,7 +164,7 @@ pub(super) struct ReplyEncoder<'a> {
     /// The protocol of the client.
     pub(super) proto: Proto,
     pub(super) out: &'a mut Vec<u8>,
-    /// Where the reply starts.
+    /// Offset of the reply in `out`.
     pub(super) start: usize,
     /// Values written since the host was last polled.
     pub(super) unasked: usize,
@@ -239,7 +239,7 @@ impl ReplyEncoder<'_> {
         Ok(())
     }
 
-    /// The elements up to the first nil.
+    /// Writes a table as an array, stopping at the first nil.
     fn list(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         let header = self.out.len();
         let len = table.raw_len();
@@ -248,7 +248,7 @@ impl ReplyEncoder<'_> {
         for i in 1..=len {
             let element: Value = table.raw_get(i)?;
             if element.is_nil() {
-                // A hole: the list is shorter than Lua says.
+                // A hole ends the array before Lua's reported length, so rewrite the header.
                 let mut shorter = Vec::new();
                 Writer::new(&mut shorter, self.proto).array(i - 1);
                 self.out.splice(header..first, shorter);

@@ -283,7 +283,7 @@ fn readonly(call: &Call<'_>) -> mlua::Result<()> {
     Err(fail(call.lua, READONLY))
 }
 
-/// `__index` of globals.
+/// The `__index` metamethod for undefined globals.
 fn missing(call: &Call<'_>) -> mlua::Result<()> {
     if call.args.len() != 2 {
         let text = "Wrong number of arguments to luaProtectedTableError";

@@ -7,15 +7,15 @@ use cairn_protocol::resp::{Frames, Limits, RequestDecoder};
 pub struct Flags {
     /// Whether flags were declared. Scripts without a `#!lua` line get pre-Redis 7 behaviour.
     pub declared: bool,
-    /// It only reads.
+    /// Whether the script is read-only.
     pub no_writes: bool,
-    /// It may run when memory is short.
+    /// Whether the script may run when the server is out of memory.
     pub allow_oom: bool,
-    /// It may run where data may be stale.
+    /// Whether the script may run on stale data.
     pub allow_stale: bool,
-    /// It must not run in a cluster.
+    /// Whether the script must not run in a cluster.
     pub no_cluster: bool,
-    /// It may use keys of several slots.
+    /// Whether the script may access keys in different slots.
     pub allow_cross_slot_keys: bool,
 }
 
@@ -23,7 +23,7 @@ impl Flags {
     const NAMES: [&'static str; 5] =
         ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-    /// The names of those that are set, in the order in which FUNCTION LIST has them.
+    /// Returns the names of the flags that are set, in FUNCTION LIST's order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let set = [
             self.no_writes,
@@ -35,7 +35,7 @@ impl Flags {
         Self::NAMES.into_iter().zip(set).filter_map(|(name, set)| set.then_some(name))
     }
 
-    /// Sets the flag of that name; false when there is none.
+    /// Sets the flag called `name`. Returns false if the name is unknown.
     pub(super) fn set(&mut self, name: &[u8]) -> bool {
         match name {
             b"no-writes" => self.no_writes = true,
@@ -78,7 +78,7 @@ pub(super) fn parse_script(body: &[u8]) -> Result<(Flags, &[u8]), String> {
     Ok((flags, source))
 }
 
-/// The name of a library, and its source as [`parse_script`] gives it.
+/// Returns a library's name and its source, in the same form as [`parse_script`].
 pub(super) fn parse_library(code: &[u8]) -> Result<(String, &[u8]), String> {
     if !code.starts_with(b"#!") {
         return Err("ERR Missing library metadata".to_owned());

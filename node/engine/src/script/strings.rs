@@ -115,7 +115,7 @@ pub(super) fn search(call: &Call<'_>) -> mlua::Result<MultiValue> {
     Ok(values)
 }
 
-/// `string.gmatch`'s arguments.
+/// Parses `string.gmatch`'s arguments.
 pub(super) fn gmatch_arguments(call: &Call<'_>) -> mlua::Result<(LuaString, LuaString)> {
     Ok((call.string(1)?, call.string(2)?))
 }

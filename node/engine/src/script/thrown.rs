@@ -13,9 +13,9 @@ use super::sandbox::PRELUDE;
 /// An error thrown by a native function.
 #[derive(Clone, Debug)]
 pub(super) enum Thrown {
-    /// A message: Lua code catches a string.
+    /// A plain message, which Lua code catches as a string.
     Text(Vec<u8>),
-    /// Code and message: Lua code catches a table with the field `err`.
+    /// An error code and message, which Lua code catches as a table with an `err` field.
     Reply {
         text: Vec<u8>,
         /// Whether the error came from a command, and so is already in the error statistics.
@@ -86,7 +86,8 @@ pub(super) fn fail(lua: &Lua, message: impl AsRef<[u8]>) -> Error {
     Thrown::Text(text).into()
 }
 
-/// As `luaL_argerror`: argument `n` of the running function, counted from 1, is wrong.
+/// Like `luaL_argerror`: returns the error for invalid argument `n` (1-based) of the running
+/// function.
 #[cold]
 pub(super) fn bad_argument(lua: &Lua, n: usize, what: &str) -> Error {
     // If the prelude raised the error, name the prelude function that the script called.
@@ -107,7 +108,8 @@ pub(super) fn bad_argument(lua: &Lua, n: usize, what: &str) -> Error {
     }
 }
 
-/// `file:line: ` of the script that called the running function; nothing when no script did.
+/// Returns the calling script's `file:line: ` prefix, or an empty string if the caller is not a
+/// script.
 fn caller_location(lua: &Lua) -> String {
     let mut level = 1;
     while is_prelude(lua, level) {

@@ -16,7 +16,7 @@ use crate::index::set::IndexSet;
 use crate::index::vector::{approximate, codes};
 use crate::keyspace::backfill::{BATCH_GROWTH_BYTES, position};
 
-/// Bytes of a key's name that a finding shows.
+/// Maximum bytes of a key name to show in a finding.
 const SHOWN_BYTES: usize = 100;
 
 /// The findings of [`check_indexes`].
@@ -24,7 +24,7 @@ const SHOWN_BYTES: usize = 100;
 pub struct IndexReport {
     /// Number of indexes checked, counting each snapshot's and branch's separately.
     pub indexes: u64,
-    /// A sentence for each index that is wrong: where it is, what is wrong, and what to do.
+    /// One message per inconsistent index, giving its location, the problem and the remedy.
     pub wrong: Vec<String>,
 }
 
@@ -89,7 +89,7 @@ impl<'a> Check<'a> {
     }
 }
 
-/// Whether two databases have the very same records.
+/// Returns whether two databases share all their records.
 fn is_shared<'a>((view, db): (View<'a>, Db), other: (View<'a>, Db)) -> Result<bool> {
     let mut differs = false;
     view.differences(db, other, 0, u64::MAX, &mut |_, _| {
@@ -99,7 +99,7 @@ fn is_shared<'a>((view, db): (View<'a>, Db), other: (View<'a>, Db)) -> Result<bo
     Ok(!differs)
 }
 
-/// The indexes of a database that are wrong, and how.
+/// Returns the name of each inconsistent index in `db`, with a description of the problem.
 fn faults<'n>(view: &View<'_>, db: Db, names: &'n [Vec<u8>]) -> Result<Vec<(&'n [u8], String)>> {
     let (mut faults, mut tallies) = (Vec::new(), BTreeMap::new());
     for name in names {
@@ -128,7 +128,7 @@ fn faults<'n>(view: &View<'_>, db: Db, names: &'n [Vec<u8>]) -> Result<Vec<(&'n 
     Ok(faults)
 }
 
-/// Keys with one kind of fault.
+/// Counts the keys with one kind of fault, and keeps the first as an example.
 #[derive(Default)]
 struct Keys {
     count: u64,
@@ -172,7 +172,7 @@ impl<'a> Tally<'a> {
             return Ok(());
         }
         let values = values(definition, view, Some(of))?;
-        // The FILTER of the index leaves the key out.
+        // The index's FILTER excludes the key.
         if values.is_empty() {
             return Ok(());
         }
@@ -214,7 +214,7 @@ impl<'a> Tally<'a> {
         Ok(())
     }
 
-    /// Whether the index has all postings of a document, which are counted.
+    /// Adds a document to the totals, and returns whether the index has all its postings.
     fn has(&mut self, number: DocId, words: u32, fields: &[Postings]) -> Result<bool> {
         let len: u64 = fields.iter().map(|postings| u64::from(postings.len)).sum();
         self.documents += 1;
@@ -278,7 +278,7 @@ impl<'a> Tally<'a> {
     }
 }
 
-/// Says where an index is, what is wrong with it, and what to do.
+/// Formats a finding: the index's location, the problem and the remedy.
 fn finding(
     view: &View<'_>,
     (db, snapshot): (Db, Option<&[u8]>),

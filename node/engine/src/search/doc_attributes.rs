@@ -1,4 +1,4 @@
-//! The score and the language of one document. The index keeps neither, so they are read from the key.
+//! Per-document score and language. The index stores neither, so they are read from the key.
 
 use super::evaluate::{Evaluation, FIELD_WORK};
 use crate::base::failure::Outcome;

@@ -55,10 +55,10 @@ pub(crate) struct Evaluation<'a> {
     pub(crate) definition: &'a Definition,
     pub(super) expired: ExpiredFields,
     pub(crate) budget: Budget,
-    /// The SLOP and the INORDER of the command.
+    /// The command's SLOP and INORDER options.
     pub(crate) slop: Option<u32>,
     pub(crate) in_order: bool,
-    /// The distances that the query yields, each kind under its name.
+    /// Vector distances by document, for each name that the query yields a distance as.
     pub(crate) distances: Vec<(Vec<u8>, HashMap<DocId, f64>)>,
 }
 
@@ -91,7 +91,7 @@ impl<'a> Evaluation<'a> {
         self.budget.charge(elements)
     }
 
-    /// The key of a document, and its record.
+    /// Returns a document's key name and record.
     pub(crate) fn key_of(&mut self, number: DocId) -> Outcome<Option<(&'a [u8], Record<'a>)>> {
         self.charge(LOOKUP_WORK)?;
         let Some((key, _)) = document(&self.tree, number)? else { return Ok(None) };
@@ -114,7 +114,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Keeps distances for the reply, under a name.
+    /// Saves the neighbours' distances under `name`, for use in the reply.
     pub(crate) fn yield_distances(&mut self, name: &[u8], found: &[Neighbour]) {
         let known = self.distances.iter().position(|(other, _)| other == name);
         let at = known.unwrap_or_else(|| {
@@ -143,7 +143,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// VECTOR_RANGE
+    /// Evaluates a VECTOR_RANGE clause.
     fn within_radius(&mut self, part: &Node, among: DocFilter<'_>) -> Outcome<RoaringBitmap> {
         let NodeKind::VectorRange { field, radius, blob, distance_as, effort, .. } = &part.kind
         else {
@@ -180,7 +180,7 @@ impl<'a> Evaluation<'a> {
             NodeKind::Phrase(words) => self.phrase(node, words),
             NodeKind::And(parts) => self.all_of(node, parts),
             NodeKind::Or(parts) => {
-                // One set for all words costs less than joining a set of each.
+                // Building one set for all words is cheaper than merging a set per word.
                 let is_word = |part: &&Node| {
                     matches!(part.kind, NodeKind::Word { .. }) && part.fields == parts[0].fields
                 };
@@ -232,7 +232,7 @@ impl<'a> Evaluation<'a> {
         })?)
     }
 
-    /// The documents that lack a field.
+    /// Returns the documents that lack `field`.
     fn missing(&mut self, field: u8) -> Outcome<RoaringBitmap> {
         let mut found = self.with_prefix(&[MISSING, field])?;
         if self.expired.exist() {
@@ -247,7 +247,7 @@ impl<'a> Evaluation<'a> {
         self.between([prefix, &prefix_end(prefix)], &|_| true)
     }
 
-    /// Every document.
+    /// Returns all documents in the index.
     pub(crate) fn all(&mut self) -> Outcome<RoaringBitmap> {
         let (mut found, state) = (RoaringBitmap::new(), IndexState::of(&self.tree)?);
         if self.has_no_gaps(state)? {
@@ -330,7 +330,7 @@ impl<'a> Evaluation<'a> {
         Ok(found)
     }
 
-    /// The documents that all parts match.
+    /// Returns the documents that match all of `parts`.
     fn all_of(&mut self, node: &Node, parts: &[Node]) -> Outcome<RoaringBitmap> {
         let is_needed =
             |part: &&Node| !matches!(part.kind, NodeKind::Not(_) | NodeKind::Optional(_));

@@ -1,5 +1,5 @@
-//! Fields of hashes whose TTL has passed, and whose postings are still in the index. In a snapshot they stay there, so a
-//! query has to leave them out.
+//! Excludes expired hash fields whose postings are still in the index. In a snapshot they are never
+//! removed, so queries must filter them out.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,9 @@ use crate::index::runs::Block;
 /// A query's state for the hashes with expired fields.
 pub(super) struct ExpiredFields {
     now_ms: u64,
-    /// The database has such hashes.
+    /// Whether any hash in the database has expired fields.
     exist: bool,
-    /// Their documents, once they have been listed.
+    /// Those hashes' documents, computed lazily.
     documents: Option<RoaringBitmap>,
 }
 
@@ -67,7 +67,7 @@ impl<'a> Hits<'a> {
 }
 
 impl Evaluation<'_> {
-    /// The documents of those postings whose fields have not expired.
+    /// Returns the documents in `hits`, ignoring postings from expired fields.
     pub(super) fn unexpired(&mut self, hits: Hits<'_>) -> Outcome<RoaringBitmap> {
         let fields = match hits {
             Hits::All(all) => return Ok(all.finish()),

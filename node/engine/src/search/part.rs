@@ -15,9 +15,9 @@ use crate::query::pipeline::Row;
 /// Context sent to a shard along with the command's arguments.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ShardRequest {
-    /// The patterns of the keys that the client may read; `None` where it may read all.
+    /// The ACL key patterns that the client may read, or `None` if it is unrestricted.
     pub(crate) readable: Option<Vec<Vec<u8>>>,
-    /// Other shards have documents of the index, too.
+    /// Whether the index also has documents on other shards.
     pub(crate) is_shared: bool,
     /// Scoring statistics of all shards, once known.
     pub(crate) counts: Option<CorpusStats>,
@@ -54,7 +54,7 @@ pub(crate) struct IndexInfo {
     pub(crate) name: Vec<u8>,
     pub(crate) aliases: Vec<Vec<u8>>,
     pub(crate) state: IndexState,
-    /// Keys of the database, in the index or not.
+    /// Number of keys in the database, indexed or not.
     pub(crate) keys: u64,
     pub(crate) elements: u64,
     pub(crate) vectors: u64,
@@ -63,7 +63,7 @@ pub(crate) struct IndexInfo {
     pub(crate) left_out: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// The documents of one shard that may be in the reply.
+/// One shard's candidate documents for the reply.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct SearchHits {
     /// The number of documents that match.
@@ -76,14 +76,15 @@ pub(crate) struct SearchHits {
     pub(crate) neighbours: Vec<Hit>,
     /// Properties that are numeric but stored as text.
     pub(crate) numeric: BTreeSet<Vec<u8>>,
-    /// Sort keys that are numbers are marked as such: RediSearch does that for JSON, SORTABLE fields and RETURN.
+    /// Whether the reply marks numeric sort keys as numbers. RediSearch does so for JSON, SORTABLE
+    /// fields and RETURN.
     pub(crate) marks_numbers: bool,
     /// FT.PROFILE: the parsed query and the number of elements visited.
     pub(crate) plan: Vec<u8>,
     pub(crate) work: u64,
 }
 
-/// A document that was found.
+/// A matching document.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Hit {
     pub(crate) key: Vec<u8>,

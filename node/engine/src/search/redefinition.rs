@@ -31,9 +31,9 @@ const CONTENDED: &[u8] =
 /// A command for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardCommand {
-    /// The shard.
+    /// The target shard.
     pub shard: ShardId,
-    /// The command.
+    /// The command to execute.
     pub command: CommandId,
     /// Its arguments, including the command name.
     pub words: Vec<Vec<u8>>,
@@ -48,7 +48,7 @@ pub enum RedefinitionStep {
     Wait,
     /// Execute these, [record](Redefinition::record_reply) the replies, then survey again.
     Tell(Vec<ShardCommand>),
-    /// The client's reply.
+    /// The change has finished, with this reply for the client.
     Done(Vec<u8>),
 }
 
@@ -61,10 +61,10 @@ pub struct Redefinition {
     db: u64,
     command: CommandId,
     words: Vec<Vec<u8>>,
-    /// The shards that have executed the command itself.
+    /// The shards that have executed the client's command, as opposed to a repair.
     told: BTreeSet<ShardId>,
     reply: Option<Vec<u8>>,
-    /// The reply is final, whatever the shards have.
+    /// Whether the reply is final, regardless of the shards' state.
     is_over: bool,
     /// The previous survey's results.
     seen: BTreeMap<ShardId, Option<ResolvedIndex>>,
@@ -74,7 +74,8 @@ pub struct Redefinition {
 }
 
 impl Redefinition {
-    /// For FT.CREATE, FT.ALTER, FT.SYNUPDATE, FT.DROPINDEX or a change of an alias, whose arity was checked.
+    /// Starts an FT.CREATE, FT.ALTER, FT.SYNUPDATE, FT.DROPINDEX or alias command. Its arity must
+    /// already be checked.
     pub fn new(command: CommandId, db: u64, argv: Argv<'_>) -> Redefinition {
         Redefinition {
             db,
@@ -93,7 +94,7 @@ impl Redefinition {
         &self.words[1]
     }
 
-    /// The arguments of `_search` for each shard that may have keys of the database.
+    /// Returns the `_search` arguments to send to each shard that may hold keys of the database.
     pub fn survey_args(&self) -> Vec<Vec<u8>> {
         IndexSurvey::request_args(self.name())
     }
@@ -192,7 +193,8 @@ impl Redefinition {
         }
     }
 
-    /// The command that brings what a shard `has` nearer to what is `wanted`; None if they agree.
+    /// Returns the next command that moves a shard from `has` towards `wanted`, or `None` if they
+    /// agree.
     fn repair(
         &self,
         wanted: Option<&ResolvedIndex>,

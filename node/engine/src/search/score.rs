@@ -20,19 +20,19 @@ use crate::index::runs::POSTINGS_MAX;
 use crate::query::syntax::ast::{Node, NodeKind};
 use crate::query::text::terms::{STEM_MARK, Terms};
 
-/// RediSearch keeps this constant as an f32.
+/// BM25's `k1` parameter, rounded to f32 as in RediSearch.
 const K1: f64 = 1.2f32 as f64;
 /// The weight of a stem relative to its word.
 const STEM_WEIGHT: f64 = 0.2;
 
-/// A formula for scores.
+/// A scoring function.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Scorer {
     #[default]
     Bm25Std,
     /// BM25STD, divided by the best score.
     Bm25StdNorm,
-    /// The hyperbolic tangent of a quarter of BM25STD.
+    /// `tanh(BM25STD / 4)`.
     Bm25StdTanh,
     /// An older formula, which disregards the length of the document.
     Bm25,
@@ -42,7 +42,7 @@ pub(crate) enum Scorer {
     TfIdfDocNorm,
     /// The sum of term frequencies, taking the maximum within unions.
     DisMax,
-    /// The SCORE of the index.
+    /// The document's own score: its SCORE_FIELD, or the index's default SCORE.
     DocScore,
 }
 
@@ -99,7 +99,7 @@ impl Scorer {
 pub(crate) struct CorpusStats {
     pub(crate) documents: u64,
     pub(crate) words: u64,
-    /// The number of documents that have each term of the query.
+    /// The document frequency of each query term.
     pub(crate) with_term: BTreeMap<Vec<u8>, u64>,
 }
 
@@ -129,7 +129,7 @@ impl Scores {
         self.values.iter().fold(0.0, |most, &value| if value > most { value } else { most })
     }
 
-    /// The documents with the highest scores; the older of two equal ones comes first.
+    /// Returns the top `most` documents by score. On a tie, the older document comes first.
     pub(crate) fn best(&self, most: usize) -> Vec<DocId> {
         let keep_best = |places: &mut Vec<usize>| {
             places.sort_by(|one, other| self.values[*other].total_cmp(&self.values[*one]));
@@ -317,7 +317,7 @@ impl Evaluation<'_> {
         values: &mut [f64],
     ) -> Outcome {
         let is_union = !is_conjunction(node);
-        // DISMAX counts only the best of alternatives.
+        // DISMAX counts only the best-scoring branch of a union.
         let copied = if scoring.scorer == Scorer::DisMax { size_of_val(values) as u64 } else { 0 };
         self.budget.read(copied)?;
         let best = (scoring.scorer == Scorer::DisMax && is_union).then(|| values.to_vec());
@@ -378,7 +378,7 @@ impl Evaluation<'_> {
         Ok(())
     }
 
-    /// The number of documents with a term.
+    /// Returns the number of documents that contain `term`.
     fn documents_with(&mut self, term: &[u8], blocks: &Blocks<'_>) -> Outcome<u64> {
         if is_in_one_field(blocks) {
             return Ok(blocks.iter().map(|(_, block)| block.len() as u64).sum());

@@ -14,7 +14,7 @@ use crate::keyspace::units::own_units;
 /// Replaces the command name in `_search`. Builds before engine version 4 treat it as FT.INFO.
 pub(super) const SURVEY: &[u8] = b"_survey";
 
-/// A shard's answer.
+/// A shard's response to a survey.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexSurvey {
     /// The shard's units of the database. None if it has some but its build does not report which.
@@ -32,7 +32,7 @@ pub(super) struct ResolvedIndex {
 }
 
 impl IndexSurvey {
-    /// The arguments of the `_search` that asks about a name.
+    /// Returns the `_search` arguments for a survey of `name`.
     pub fn request_args(name: &[u8]) -> Vec<Vec<u8>> {
         let number = CommandId::FtInfo.number().to_le_bytes();
         let words: [&[u8]; 5] =
@@ -40,7 +40,7 @@ impl IndexSurvey {
         words.map(<[u8]>::to_vec).into()
     }
 
-    /// Reads a shard's reply; None if that is an error.
+    /// Parses a shard's reply. Returns `None` for any error other than an unknown index.
     pub fn read(reply: &[u8]) -> Option<IndexSurvey> {
         if reply.starts_with(b"-") {
             return (Cause::of_reply(reply) == Some(Cause::NoIndex)).then(IndexSurvey::default);

@@ -23,15 +23,15 @@ use crate::values::typed::{RdbChunk, TypedValue};
 
 /// Output chunk size.
 const OUTPUT_CHUNK_BYTES: usize = 1 << 20;
-/// Databases below this number keep it, unless the server's `databases` is known.
+/// Database numbers below this are preserved, unless the target's `databases` setting is known.
 const KEPT_NUMBERS: u64 = 1 << 16;
 
-/// The server that is to load a file.
+/// Describes the server that will load the exported file.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ExportOptions {
-    /// Its kind and version.
+    /// The server's product and version.
     pub target: Target,
-    /// Its `databases` setting, if that cannot be raised.
+    /// The server's `databases` setting, if it cannot be raised.
     pub databases: Option<u64>,
     /// It supports hash field TTLs, which are exported if there are any.
     pub has_field_ttls: bool,
@@ -40,9 +40,9 @@ pub struct ExportOptions {
 /// Statistics of an export.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExportStats {
-    /// Keys of all databases.
+    /// Keys exported, across all databases.
     pub keys: u64,
-    /// Libraries of functions.
+    /// Function libraries exported.
     pub libraries: u64,
     /// Hashes exported without their field TTLs.
     pub lasting_hashes: u64,
@@ -52,19 +52,19 @@ pub struct ExportStats {
     pub artifacts: u64,
     /// Indexes omitted.
     pub indexes: u64,
-    /// Libraries of tenants, which only Cairn reads.
+    /// Tenants' function libraries, which only Cairn loads.
     pub tenant_libraries: u64,
     /// JSON documents, which need RedisJSON.
     pub documents: u64,
     /// Vector sets, which need Redis 8.
     pub vector_sets: u64,
-    /// Dictionaries of suggestions, which need RediSearch.
+    /// Suggestion dictionaries, which need RediSearch.
     pub suggestions: u64,
     /// Streams that only the [`Target`] can load.
     pub specific_streams: u64,
-    /// The least `databases` setting with which a server loads the file.
+    /// The minimum `databases` setting needed to load the file.
     pub databases: u64,
-    /// The databases that have another number in the file: a description of each, and that number.
+    /// A description of each renumbered database, with its number in the file.
     pub renumbered: Vec<(String, u64)>,
 }
 

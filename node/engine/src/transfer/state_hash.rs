@@ -28,7 +28,7 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
             state.word(value.unwrap_or(u64::MAX));
         }
     }
-    // Builds without a table of databases number these in the same way.
+    // This numbering matches that of builds without a database table.
     for (number, db) in (0..).zip(Db::fixed()) {
         state.database(&view, db, number)?;
     }
@@ -80,7 +80,7 @@ impl StateHasher {
 
     fn database(&mut self, view: &View<'_>, db: Db, number: u64) -> Result<(), StoreError> {
         let scanned = view.scan(db, 0, &mut |record| {
-            // Replicas may keep different replies.
+            // Skip dedup records, whose saved replies can differ between replicas.
             if db == Db::STAGE && SystemRecord::named(&record.key()?) == SystemRecord::Receipt {
                 return Ok(true);
             }

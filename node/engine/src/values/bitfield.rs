@@ -1,41 +1,41 @@
-//! Integers of any width anywhere in a string, as BITFIELD reads and writes them.
+//! Integers of arbitrary width and bit offset within a string, for BITFIELD.
 
 use std::collections::BTreeMap;
 
 use cairn_store::{Result, Value};
 
-/// Widest field.
+/// Maximum field width, in bits.
 const BITS_MAX: u32 = 64;
 
 /// The position and type of a bitfield integer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Field {
-    /// Its first bit.
+    /// Bit offset of the field.
     pub(crate) offset: u64,
     pub(crate) kind: IntType,
 }
 
-/// The type of an integer.
+/// An integer's width and signedness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IntType {
     pub(crate) bits: u32,
     is_signed: bool,
 }
 
-/// The way to treat a result that its field cannot hold.
+/// How to handle a result that does not fit in its field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Overflow {
     /// Keep the low bits.
     #[default]
     Wrap,
-    /// The nearest value that the field can hold.
+    /// Clamp to the field's range.
     Saturate,
-    /// Nothing is written.
+    /// Skip the write.
     Fail,
 }
 
 impl IntType {
-    /// `i` or `u` with a width: signed ones have 64 bits at most, unsigned ones 63.
+    /// Parses `i` or `u` followed by a width of up to 64 bits if signed, or 63 if unsigned.
     pub(crate) fn parse(text: &[u8]) -> Option<IntType> {
         let (sign, width) = text.split_first()?;
         let is_signed = match sign {
@@ -97,7 +97,7 @@ pub(crate) struct WordOverlay<'a> {
     words: BTreeMap<u64, u64>,
 }
 
-/// Bytes of a word.
+/// Word size, in bytes.
 pub(crate) const WORD_BYTES: u64 = 8;
 
 impl<'a> WordOverlay<'a> {
@@ -225,7 +225,7 @@ mod tests {
                     let at = (number * WORD_BYTES) as usize;
                     bytes[at..at + 8].copy_from_slice(&word.to_be_bytes());
                 }
-                // All bits of the field have changed, and none else.
+                // Exactly the field's bits must have changed.
                 let changed = |bit: u64| {
                     let at = (bit / 8) as usize;
                     (ground[at] ^ bytes[at]) & 0x80 >> (bit % 8) != 0

@@ -31,7 +31,7 @@ pub(crate) fn count_ones(value: Value<'_>, bits: &Range<u64>) -> Result<u64> {
     let bytes = bytes_of(bits);
     let mut ones = 0;
     value.read(bytes.clone(), |piece| ones += ones_in(piece))?;
-    // The bytes at both ends may have bits that were not asked for.
+    // Subtract the bits of the first and last byte that are outside the range.
     let before = !(0xff >> (bits.start % 8));
     let behind = !(0xff00 >> ((bits.end + 7) % 8 + 1)) as u8;
     let first = byte_at(value, bytes.start)? & before;
@@ -146,7 +146,7 @@ impl BitOp {
                 }
             })?;
             if self == BitOp::And {
-                // The source ends here, or reads as zeros.
+                // Past its end, a source reads as zeros.
                 result[at..].fill(0);
             }
         }
@@ -193,7 +193,7 @@ fn exactly_one(sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// The bits of a value one by one.
+    /// Expands bytes into bits, most significant first.
     fn bits(bytes: &[u8]) -> Vec<bool> {
         bytes.iter().flat_map(|byte| (0..8).map(move |bit| byte & 0x80 >> bit != 0)).collect()
     }

@@ -108,7 +108,7 @@ fn diff_streams<'a>(old: &Sequence<'a>, new: &Sequence<'a>, each: &mut DiffVisit
     Ok(())
 }
 
-/// Fields and values in turn, as a JSON array.
+/// Formats a stream entry as a JSON array of alternating fields and values.
 fn text_of_entry(kept: Value<'_>) -> Outcome<Vec<u8>> {
     let (bytes, mut text) = (entry::bytes(kept)?, b"[".to_vec());
     for (at, string) in entry::open(&bytes)?.1.enumerate() {

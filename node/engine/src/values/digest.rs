@@ -5,10 +5,10 @@ use cairn_store::{Result, Value};
 
 use super::xxh3;
 
-/// Digits of a digest.
+/// Number of hex digits in a digest.
 pub(crate) const DIGITS: usize = 16;
 
-/// The digest of a value that is a string.
+/// Returns the digest of a string value.
 pub(crate) fn of(value: Value<'_>) -> Result<String> {
     let hash = xxh3::hash_of(value.len(), |piece| value.read(0..value.len(), piece))?;
     Ok(format!("{hash:0DIGITS$x}"))

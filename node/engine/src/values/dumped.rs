@@ -54,7 +54,7 @@ impl<'a> RdbValue<'a> {
         }
     }
 
-    /// The value, if it is a vector set.
+    /// Returns the value as a vector set, if it is one.
     pub(crate) fn vectors(&self) -> Option<VectorSet<'a>> {
         if let RdbValue::Stored(_, TypedValue::Module(value)) = self {
             value.vectors().ok()

@@ -12,7 +12,7 @@ use super::limits::ListpackLimit;
 use super::members::MembersEdit;
 use crate::base::failure::{Failure, Outcome};
 
-/// Refuses a name that the store cannot hold.
+/// Rejects a name that exceeds the store's maximum key length.
 pub(crate) fn check_name(what: &'static str, name: &[u8]) -> Outcome {
     if name.len() <= KEY_MAX {
         return Ok(());

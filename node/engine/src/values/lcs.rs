@@ -12,21 +12,22 @@ pub(crate) struct Match {
     pub(crate) len: usize,
 }
 
-/// The solved table of two strings.
+/// The completed LCS table for two strings.
 pub(crate) struct Lcs<'a> {
     a: &'a [u8],
     b: &'a [u8],
     len: usize,
-    /// Bit `i * b.len() + j`: skipping `a[i]` loses less than skipping `b[j]`.
+    /// Bit `i * b.len() + j` is set if skipping `a[i]` leaves a longer subsequence than skipping
+    /// `b[j]`.
     skips_a: Vec<u64>,
 }
 
-/// Bytes that Redis would allocate for the table of two strings of these lengths.
+/// Returns the size of the table that Redis would allocate for strings of these lengths.
 pub(crate) fn table_bytes(a_len: u64, b_len: u64) -> u64 {
     (a_len + 1).saturating_mul(b_len + 1).saturating_mul(4)
 }
 
-/// Length of the longest common subsequence, in one row of memory.
+/// Returns the length of the longest common subsequence, keeping only one table row in memory.
 pub(crate) fn length(a: &[u8], b: &[u8]) -> usize {
     solve(a, b, |_, _| {})
 }
@@ -54,7 +55,8 @@ fn solve(a: &[u8], b: &[u8], mut skip_a: impl FnMut(usize, usize)) -> usize {
 }
 
 impl<'a> Lcs<'a> {
-    /// Takes time and bits in proportion to the product of the lengths; the caller bounds them.
+    /// Computes the table in O(`a.len() * b.len()`) time and bits. The caller must bound the
+    /// lengths.
     pub(crate) fn new(a: &'a [u8], b: &'a [u8]) -> Lcs<'a> {
         let mut skips_a = vec![0u64; (a.len() * b.len()).div_ceil(64)];
         let len = solve(a, b, |i, j| {
@@ -90,7 +92,7 @@ impl<'a> Lcs<'a> {
         }
     }
 
-    /// The subsequence itself.
+    /// Returns the longest common subsequence.
     pub(crate) fn text(&self) -> Vec<u8> {
         let mut text = vec![0; self.len];
         let mut end = self.len;

@@ -15,16 +15,16 @@ pub enum LimitKind {
     Bytes,
     /// `list-max-listpack-size`: elements, or -1 to -5 for 4 to 64 KiB.
     Size,
-    /// `list-compress-depth`, which nothing here depends on.
+    /// `list-compress-depth`, which has no effect here.
     Depth,
 }
 
-/// One limit.
+/// The definition of a configurable limit.
 #[derive(Debug)]
 pub struct Limit {
-    /// Redis's name.
+    /// The Redis configuration parameter.
     pub name: &'static str,
-    /// Redis's older name, if there is one.
+    /// The parameter's older name, if any.
     pub alias: Option<&'static str>,
     /// Redis 7.2's default.
     pub default: i64,
@@ -100,7 +100,7 @@ impl ListLimit {
 pub(crate) struct SetLimits {
     /// Maximum number of members of an intset.
     pub(crate) intset_entries: u64,
-    /// When a set becomes a hashtable.
+    /// The thresholds above which a set becomes a hashtable.
     pub(crate) listpack: ListpackLimit,
 }
 
@@ -121,7 +121,7 @@ impl Limits {
         Limits(LIMITS.each_ref().map(|limit| limit.default))
     }
 
-    /// The value of limit `number`.
+    /// Returns the value of limit `number`.
     pub fn get(&self, number: usize) -> Option<i64> {
         self.0.get(number).copied()
     }
@@ -130,7 +130,7 @@ impl Limits {
         ListpackLimit { entries: self.0[first] as u64, value_bytes: self.0[first + 1] as u64 }
     }
 
-    /// When a hash becomes a hashtable.
+    /// Returns the thresholds above which a hash becomes a hashtable.
     #[inline]
     pub(crate) fn hash(&self) -> ListpackLimit {
         self.listpack(0)
@@ -142,7 +142,7 @@ impl Limits {
         SetLimits { intset_entries: self.0[2] as u64, listpack: self.listpack(3) }
     }
 
-    /// When a sorted set becomes a skiplist.
+    /// Returns the thresholds above which a sorted set becomes a skiplist.
     #[inline]
     pub(crate) fn zset(&self) -> ListpackLimit {
         self.listpack(5)
@@ -171,7 +171,8 @@ pub(crate) fn stream_node(view: &View<'_>) -> u64 {
     }
 }
 
-/// The value that is stored for limit `number`, which must be one of [`LIMITS`]; none for the default.
+/// Returns the stored form of `value`, or `None` if it is the default. `number` must be an index
+/// into [`LIMITS`].
 pub(crate) fn stored_value(number: usize, value: i64) -> Option<u64> {
     let is_default = LIMITS.get(number).is_some_and(|limit| limit.default == value);
     (!is_default).then_some(value as u64)

@@ -12,7 +12,7 @@ use super::members::{EditError, require};
 use super::packed::{Packed, PackedBuf, PackedCorruption};
 use crate::base::failure::Outcome;
 
-/// Bytes of a listpack without entries.
+/// Size of an empty listpack.
 pub(crate) const LISTPACK_EMPTY_BYTES: u64 = 7;
 
 /// Callback for an index and its element. Returns `false` to stop.
@@ -32,7 +32,7 @@ pub(crate) enum List<'a> {
 }
 
 impl<'a> List<'a> {
-    /// The list at a key.
+    /// Opens the list in `record`.
     #[inline]
     pub(crate) fn of(view: &View<'a>, record: &Record<'a>) -> Outcome<List<'a>> {
         require(record, Type::List)?;
@@ -103,7 +103,7 @@ impl<'a> List<'a> {
         })
     }
 
-    /// Bytes the list would take in a listpack; when that is above `limit`, any number above it.
+    /// Returns the list's size as a listpack. Results above `limit` may be inexact.
     fn listpack_bytes(&self, limit: u64) -> Outcome<u64> {
         match self {
             List::Packed(packed) => packed
@@ -226,7 +226,7 @@ impl ListEdit<'_, '_> {
         Ok(())
     }
 
-    /// Puts an element at an end.
+    /// Pushes an element onto the given end.
     #[inline]
     pub(crate) fn push(&mut self, end: End, element: &[u8]) -> Result<(), EditError> {
         let place = if end == End::Left { 0 } else { self.len() };
@@ -275,7 +275,7 @@ impl ListEdit<'_, '_> {
         }
     }
 
-    /// Removes elements at an end.
+    /// Removes up to `count` elements from the given end.
     #[inline]
     pub(crate) fn pop(&mut self, end: End, count: u64) -> Result<(), EditError> {
         let count = count.min(self.len());

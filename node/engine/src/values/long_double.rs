@@ -1,12 +1,12 @@
-//! The x87 extended float that Redis calls `long double`, in integer arithmetic.
+//! Software emulation of the x87 extended float, Redis's `long double`.
 //!
-//! `INCRBYFLOAT` parses, adds and prints with a 64-bit mantissa. A replica on another processor has
-//! no such type, and a machine's libc is not replicated, so all three steps are done here on
-//! integers: the same bytes come out everywhere, and they are those of Redis on x86-64.
+//! `INCRBYFLOAT` parses, adds and prints with a 64-bit mantissa. Other architectures lack this
+//! type, and libc can differ between replicas, so all three steps use integer arithmetic. The
+//! output is identical everywhere, and matches Redis on x86-64.
 
 use std::cmp::Ordering;
 
-/// Exponent of the last bit of the smallest (denormal) numbers.
+/// Exponent of the least significant bit of denormal numbers.
 const EXPONENT_MIN: i32 = -16445;
 /// Every finite number is below two to this power.
 const MAGNITUDE_MAX: i32 = 16384;
@@ -17,7 +17,7 @@ const FRACTION_SCALE: u128 = 100_000_000_000_000_000;
 const DECIMAL_MAGNITUDE_MAX: i64 = 4940;
 const DECIMAL_MAGNITUDE_MIN: i64 = -4960;
 
-/// A finite or infinite 80-bit float; NaN never arises, it is refused where it would.
+/// A finite or infinite 80-bit float. Operations that would produce NaN fail instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LongDouble {
     /// `mantissa * 2^exponent`; the mantissa need not be normalised.
@@ -27,7 +27,7 @@ pub(crate) enum LongDouble {
 }
 
 impl LongDouble {
-    /// Longest text that parses: Redis copies the text into 5 KiB with its terminating zero.
+    /// Maximum input length. Redis copies the text and a terminating NUL into a 5 KiB buffer.
     pub(crate) const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 
     /// The greatest finite number.
@@ -51,10 +51,10 @@ impl LongDouble {
         LongDouble::Finite { negative, mantissa: leading | fraction, exponent }
     }
 
-    /// Parses what `strtold` accepts over the whole text, rounding to nearest even.
+    /// Parses the whole text like `strtold`, rounding to nearest even.
     ///
-    /// `None` for anything else, for NaN, and for what overflows or underflows to zero
-    /// (Redis's `string2ld`).
+    /// Like Redis's `string2ld`, returns `None` for invalid input, NaN, overflow and underflow to
+    /// zero.
     pub(crate) fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() > Self::TEXT_BYTES_MAX {
             return None;
@@ -73,7 +73,7 @@ impl LongDouble {
         }
     }
 
-    /// The rounded sum; `None` when it is infinite or not a number.
+    /// Returns the rounded sum, or `None` if it is infinite or NaN.
     pub(crate) fn add(self, other: LongDouble) -> Option<LongDouble> {
         let (LongDouble::Finite { .. }, LongDouble::Finite { .. }) = (self, other) else {
             return None;
@@ -90,7 +90,8 @@ impl LongDouble {
         add_aligned(high.0, high.1.is_negative(), low.0, low.1.is_negative())
     }
 
-    /// As Redis's `LD_STR_HUMAN`: at most 17 digits after the point, no trailing zeros, no `-0`.
+    /// Formats like Redis's `LD_STR_HUMAN`: at most 17 decimal places, no trailing zeros and no
+    /// `-0`.
     pub(crate) fn to_human(self) -> Vec<u8> {
         let LongDouble::Finite { negative, mantissa, exponent } = self else {
             return if self.is_negative() { b"-inf".to_vec() } else { b"inf".to_vec() };
@@ -141,7 +142,8 @@ impl LongDouble {
         }
     }
 
-    /// Mantissa with its top bit set, and the exponent that goes with it; zero stays zero.
+    /// Returns the mantissa and exponent, scaled so that the mantissa's top bit is set. Zero stays
+    /// zero.
     fn normalised(self) -> (u64, i32) {
         match self {
             LongDouble::Finite { mantissa, exponent, .. } if mantissa != 0 => {
@@ -160,8 +162,8 @@ fn add_aligned(
     low: (u64, i32),
     low_negative: bool,
 ) -> Option<LongDouble> {
-    // 62 bits below the larger operand keep the sum inside 127 bits; what is shifted out further
-    // below can only decide a tie, so one sticky flag stands for it.
+    // 62 guard bits keep the sum within 127 bits. Bits shifted out below them can only break a tie,
+    // so one sticky bit represents them.
     const ROOM: i32 = 62;
     let shift = (high.1 - low.1).min(ROOM);
     let exponent = high.1 - shift;
@@ -172,14 +174,14 @@ fn add_aligned(
         return round(high_negative, a + b, exponent, sticky);
     }
     match a.cmp(&b) {
-        // A sticky remainder is subtracted: borrow one, what is left of it stays sticky.
+        // To subtract a sticky remainder, borrow one. The result is still sticky.
         Ordering::Greater => round(high_negative, a - b - u128::from(sticky), exponent, sticky),
         Ordering::Less => round(low_negative, b - a, exponent, sticky),
         Ordering::Equal => Some(LongDouble::from_i64(0)),
     }
 }
 
-/// `bits >> shift`, and whether a set bit was lost.
+/// Returns `bits >> shift`, and whether a set bit was shifted out.
 fn shift_out(bits: u128, shift: i32) -> (u128, bool) {
     match shift {
         ..=0 => (bits, false),
@@ -230,7 +232,7 @@ fn refuse_underflow(number: Option<LongDouble>) -> Option<LongDouble> {
     number.filter(|n| !matches!(n, LongDouble::Finite { mantissa: 0, .. }))
 }
 
-/// `1f.8p-3` after its `0x`.
+/// Parses a hexadecimal float after its `0x`, such as `1f.8p-3`.
 fn parse_hex(negative: bool, text: &[u8]) -> Option<LongDouble> {
     let (mut bits, mut exponent, mut sticky) = (0u128, 0i64, false);
     let (mut digits, mut after_point) = (0usize, false);
@@ -263,7 +265,7 @@ fn parse_hex(negative: bool, text: &[u8]) -> Option<LongDouble> {
     refuse_underflow(round(negative, bits, exponent, sticky))
 }
 
-/// `12.5e-3`, `.5`, `5.`
+/// Parses a decimal float, such as `12.5e-3`, `.5` or `5.`.
 fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     let (mut digits, mut exponent) = (Vec::with_capacity(text.len()), 0i64);
     let (mut seen, mut after_point) = (false, false);
@@ -321,7 +323,7 @@ fn parse_exponent(text: &[u8], letter: u8) -> Option<i64> {
     Some(sign * value)
 }
 
-/// `digits * 10^exponent`, rounded once.
+/// Computes `digits * 10^exponent` with a single rounding.
 fn scale_decimal(negative: bool, digits: &[u8], exponent: i32) -> Option<LongDouble> {
     let mut big = BigUint::from_digits(digits);
     let fives = exponent.unsigned_abs();
@@ -330,7 +332,7 @@ fn scale_decimal(negative: bool, digits: &[u8], exponent: i32) -> Option<LongDou
         let (bits, shift, sticky) = big.top();
         return round(negative, bits, shift + exponent, sticky);
     }
-    // Room for a quotient of more than 128 bits: 5^n has at most 2.33 n + 3 bits.
+    // Scale up so that the quotient has more than 128 bits: 5^n has at most 2.33 n + 3 bits.
     let room = (fives as usize * 233 / 100 + 132).saturating_sub(big.bits() as usize);
     let limbs = room.div_ceil(64);
     big.shift_left_limbs(limbs);
@@ -339,7 +341,8 @@ fn scale_decimal(negative: bool, digits: &[u8], exponent: i32) -> Option<LongDou
     round(negative, bits, shift + exponent - 64 * limbs as i32, sticky || remainder)
 }
 
-/// The integer part, and the fraction in units of 10^-17 rounded to nearest even.
+/// Splits a number into its integer part and its fraction, in units of 10^-17 rounded to nearest
+/// even.
 fn split_at_point(mantissa: u64, exponent: i32) -> (BigUint, u128) {
     if exponent >= 0 {
         return (BigUint::from_shifted(mantissa, exponent as u32), 0);
@@ -347,7 +350,8 @@ fn split_at_point(mantissa: u64, exponent: i32) -> (BigUint, u128) {
     let below = exponent.unsigned_abs();
     let whole = if below < 64 { mantissa >> below } else { 0 };
     let part = if below < 64 { mantissa & ((1 << below) - 1) } else { mantissa };
-    // part < 2^64 and the scale < 2^57: the product fits, and below 2^-122 it rounds to nothing.
+    // The product fits, since `part` < 2^64 and the scale < 2^57. With an exponent below -122, it
+    // rounds to zero.
     let scaled = u128::from(part) * FRACTION_SCALE;
     if below > 127 {
         return (BigUint::from_shifted(whole, 0), 0);
@@ -355,7 +359,7 @@ fn split_at_point(mantissa: u64, exponent: i32) -> (BigUint, u128) {
     let mut fraction = scaled >> below;
     fraction += u128::from(rounds_up(scaled, below as i32, fraction & 1 == 1, false));
     if fraction == FRACTION_SCALE {
-        // A whole of 2^64 - 1 has no bits left for a fraction, so this does not overflow.
+        // This cannot overflow: an integer part of 2^64 - 1 leaves no bits for a fraction.
         return (BigUint::from_shifted(whole + 1, 0), 0);
     }
     (BigUint::from_shifted(whole, 0), fraction)
@@ -375,7 +379,7 @@ fn write_fraction(mut fraction: u128, out: &mut Vec<u8>) {
     out.extend_from_slice(&digits[..len]);
 }
 
-/// An unsigned integer of any size: little-endian 64-bit limbs, none of them zero at the top.
+/// An arbitrary-precision unsigned integer: little-endian 64-bit limbs, without leading zero limbs.
 struct BigUint(Vec<u64>);
 
 impl BigUint {
@@ -391,7 +395,7 @@ impl BigUint {
         big
     }
 
-    /// `value << shift`.
+    /// Returns `value << shift`.
     fn from_shifted(value: u64, shift: u32) -> BigUint {
         let mut big = BigUint(vec![value]);
         big.trim();
@@ -432,7 +436,7 @@ impl BigUint {
         for_each_power_of_five(power, |factor| self.multiply_add(factor, 0));
     }
 
-    /// Whether a remainder was left.
+    /// Divides by 5^`power` in place, and returns whether there was a remainder.
     fn divide_by_power_of_five(&mut self, power: u32) -> bool {
         let mut left = false;
         for_each_power_of_five(power, |divisor| left |= self.divide(divisor) != 0);
@@ -454,7 +458,7 @@ impl BigUint {
         self.0.splice(0..0, std::iter::repeat_n(0, limbs));
     }
 
-    /// The top two limbs, the power of two they are to be multiplied by, and whether a bit below is set.
+    /// Returns up to 128 leading bits, their binary exponent, and whether any lower bit is set.
     fn top(&self) -> (u128, i32, bool) {
         match self.0.as_slice() {
             [] => (0, 0, false),

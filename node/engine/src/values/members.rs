@@ -28,7 +28,7 @@ pub(crate) enum Members<'a> {
 }
 
 impl<'a> Members<'a> {
-    /// The collection at a key, which must be of the type.
+    /// Opens the collection in `record`, which must have type `ty`.
     #[inline]
     pub(crate) fn of(view: &View<'a>, record: &Record<'a>, ty: Type) -> Outcome<Members<'a>> {
         require(record, ty)?;
@@ -71,7 +71,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// When a field expires, if it does; `None` when there is no such field.
+    /// Returns a field's expiry time: `Some(None)` if it has no TTL, or `None` if it does not
+    /// exist.
     pub(crate) fn expiry_of(&self, name: &[u8]) -> Outcome<Option<Option<u64>>> {
         match self {
             // Fields with TTLs are always stored in a tree.
@@ -191,7 +192,7 @@ fn value_after<'p>(entries: &mut Entries<'p>, ty: Type) -> Result<&'p [u8], Pack
     entries.next().unwrap_or(Err(entries.corruption()))
 }
 
-/// A member of a packed form.
+/// A member of a packed collection.
 struct PackedMember<'p> {
     name: EntryOffset,
     value: (EntryOffset, &'p [u8]),
@@ -221,12 +222,12 @@ fn find<'p>(
     }
 }
 
-/// Why a change to members stopped.
+/// An error from editing a collection.
 #[derive(Debug)]
 pub(crate) enum EditError {
     /// The packed form cannot hold the result, so the edit is retried on a tree.
     Outgrown,
-    /// Anything else.
+    /// Any other failure.
     Failure(Failure),
 }
 
@@ -279,7 +280,7 @@ impl MembersEdit<'_, '_> {
         }
     }
 
-    /// The encoding to report.
+    /// Returns the encoding reported to clients.
     #[inline]
     pub(crate) fn encoding(&self) -> Encoding {
         match self {
@@ -288,7 +289,7 @@ impl MembersEdit<'_, '_> {
         }
     }
 
-    /// Changes the encoding to report.
+    /// Sets the encoding reported to clients.
     pub(crate) fn set_encoding(&mut self, new: Encoding) {
         match self {
             MembersEdit::Packed { encoding, .. } => **encoding = new,

@@ -14,7 +14,7 @@ use cairn_store::{Record, StoreError};
 
 use crate::base::failure::{Failure, Outcome};
 
-/// Longest packed form.
+/// Maximum size of a packed collection.
 pub(crate) const PACKED_BYTES_MAX: usize = cairn_store::PACKED_MAX_BYTES;
 
 const COUNT_BYTES: usize = 2;
@@ -51,7 +51,7 @@ pub(crate) struct Packed<'a> {
 }
 
 impl<'a> Packed<'a> {
-    /// The packed form at a key.
+    /// Opens the packed collection in `record`.
     #[inline]
     pub(crate) fn of(record: &Record<'a>) -> Outcome<Packed<'a>> {
         match record.value().as_inline() {
@@ -67,7 +67,7 @@ impl<'a> Packed<'a> {
         count_of(self.bytes)
     }
 
-    /// The entries in their order.
+    /// Iterates over the entries in order.
     #[inline]
     pub(crate) fn iter(&self) -> Entries<'a> {
         Entries { bytes: self.bytes, next: COUNT_BYTES, left: self.len(), at: self.at }
@@ -93,13 +93,13 @@ fn span_at(bytes: &[u8], from: usize) -> Option<(usize, usize)> {
     (end <= bytes.len()).then_some((start, end))
 }
 
-/// Bytes that an entry takes.
+/// Returns the encoded size of an entry of `len` bytes.
 #[inline]
 pub(crate) fn entry_bytes(len: usize) -> usize {
     len + if len < usize::from(LONG) { 1 } else { 3 }
 }
 
-/// A field and its value, a member and its score.
+/// Two consecutive entries: a field and its value, or a member and its score.
 pub(crate) type Pair<'p> = (&'p [u8], &'p [u8]);
 
 /// An iterator over packed entries. On corruption it yields an error and ends.
@@ -123,7 +123,7 @@ impl<'p> Entries<'p> {
         PackedCorruption(self.at)
     }
 
-    /// The next two entries.
+    /// Returns the next two entries.
     #[inline]
     pub(crate) fn next_pair(&mut self) -> Option<Result<Pair<'p>, PackedCorruption>> {
         let first = self.next()?;
@@ -176,7 +176,7 @@ impl PackedBuf {
         self.at = packed.at;
     }
 
-    /// The value to store.
+    /// Returns the encoded collection, for storing as the key's value.
     #[inline]
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
@@ -199,19 +199,19 @@ impl PackedBuf {
         self.skip(EntryOffset(COUNT_BYTES), index)
     }
 
-    /// The entry at `spot`.
+    /// Returns the entry at `spot`.
     pub(crate) fn entry(&self, spot: EntryOffset) -> Result<&[u8], PackedCorruption> {
         let (start, end) = span_at(self.as_bytes(), spot.0).ok_or(PackedCorruption(self.at))?;
         Ok(&self.bytes[start..end])
     }
 
-    /// Adds an entry at the end.
+    /// Appends an entry. Returns false if it does not fit.
     #[inline]
     pub(crate) fn push(&mut self, entry: &[u8]) -> bool {
         self.insert(EntryOffset(self.len), entry)
     }
 
-    /// Adds an entry before the one at `spot`.
+    /// Inserts an entry before the one at `spot`. Returns false if it does not fit.
     #[inline]
     pub(crate) fn insert(&mut self, spot: EntryOffset, entry: &[u8]) -> bool {
         let added = self.splice(spot.0, spot.0, entry);
@@ -253,7 +253,7 @@ impl PackedBuf {
         Ok(EntryOffset(at))
     }
 
-    /// Writes an entry over the bytes from `start` to `end`.
+    /// Replaces bytes `start..end` with an entry. Returns false if it does not fit.
     #[inline]
     fn splice(&mut self, start: usize, end: usize, entry: &[u8]) -> bool {
         let grown = self.len - (end - start) + entry_bytes(entry.len());

@@ -23,7 +23,7 @@ pub(crate) enum ElementValue {
     },
     Member,
     Score(f64),
-    /// The body of an entry.
+    /// The body of an entry in a module value.
     Entry(ModuleType, Vec<u8>),
 }
 
@@ -45,7 +45,7 @@ pub(crate) type ChangeVisitor<'e> =
 
 /// A hash, a set, a sorted set or a module's value.
 pub(crate) enum KeyedCollection<'a> {
-    /// An empty collection has no key.
+    /// A missing key, which is equivalent to an empty collection.
     Empty,
     Hash(Members<'a>),
     Set(Members<'a>),

@@ -10,7 +10,7 @@ use cairn_store::Encoding;
 use super::limits::SetLimits;
 use super::members::{EditError, MembersEdit};
 
-/// The encoding of a set that begins with `first` and is about to get `count` members.
+/// Returns the initial encoding for a new set of `count` members, starting with `first`.
 pub(crate) fn encoding_for(limits: SetLimits, first: &[u8], count: u64) -> Encoding {
     if count <= limits.intset_entries && parse_i64(first).is_some() {
         Encoding::Intset
@@ -54,7 +54,7 @@ pub(crate) fn encoding_with(
     }
 }
 
-/// The encoding of a set with these members, whatever the order in which it gets them.
+/// Returns the encoding of a set with `members`, which is independent of insertion order.
 pub(crate) fn encoding_of<'m>(
     limits: SetLimits,
     members: impl Iterator<Item = &'m [u8]>,

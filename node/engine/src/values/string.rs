@@ -1,8 +1,8 @@
-//! Strings: which encoding a value reports, and how its bytes are read.
+//! Reading strings, and the encodings that they report.
 //!
-//! The bytes are kept as the client wrote them whatever the encoding, an integer as its decimal
-//! text, so that GET copies and formats nothing. The encoding is a name that sticks to the value as
-//! in Redis: `int` and `embstr` are chosen when a value is set whole, edits in place make it `raw`.
+//! Strings are always stored as the client wrote them, integers included, so GET needs no copying
+//! or formatting. The encoding is only a label that follows Redis's rules: setting a whole value
+//! can choose `int` or `embstr`, and in-place edits make it `raw`.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -14,19 +14,19 @@ use cairn_store::{Encoding, Record, Type, Value};
 
 use crate::base::failure::{Failure, Outcome};
 
-/// Longest string (Redis's default `proto-max-bulk-len`). Part of the engine's version: replicas
-/// must agree on what they refuse.
+/// Maximum string length (Redis's default `proto-max-bulk-len`). It is fixed by the engine version,
+/// since replicas must reject the same commands.
 pub(crate) const LEN_BYTES_MAX: u64 = 512 * 1024 * 1024;
-/// Longest value that Redis keeps beside its object header.
+/// Maximum length of a string that Redis encodes as `embstr`.
 pub(crate) const EMBSTR_BYTES_MAX: usize = 44;
 
-/// The encoding of a value that is set whole.
+/// Returns the encoding for a newly set value.
 #[inline]
 pub(crate) fn encoding_of(value: &[u8]) -> Encoding {
     if parse_i64(value).is_some() { Encoding::Int } else { text_encoding(value) }
 }
 
-/// The encoding of a value that Redis sets whole without trying whether it is an integer.
+/// Returns the encoding for a newly set value, where Redis does not try `int`.
 pub(crate) fn text_encoding(value: &[u8]) -> Encoding {
     if value.len() <= EMBSTR_BYTES_MAX { Encoding::Embstr } else { Encoding::Raw }
 }
@@ -37,7 +37,7 @@ pub(crate) fn require(record: &Record<'_>) -> Outcome {
     if record.ty() == Type::String { Ok(()) } else { Err(WireError::WrongType.into()) }
 }
 
-/// Refuses a string of `offset + added` bytes when that is too long.
+/// Fails if `offset + added` exceeds the maximum string length.
 pub(crate) fn check_len(offset: u64, added: usize) -> Outcome {
     match offset.checked_add(added as u64) {
         Some(len) if len <= LEN_BYTES_MAX => Ok(()),
@@ -63,7 +63,7 @@ pub(crate) fn reply_value(value: Value<'_>, w: &mut Writer<'_>) -> cairn_store::
     }
 }
 
-/// Replies with a part of the value; `range` lies within it.
+/// Replies with the bytes in `range`, which must be in bounds.
 pub(crate) fn reply_range(record: &Record<'_>, range: Range<u64>, w: &mut Writer<'_>) -> Outcome {
     Ok(reply_part(record.value(), range, w)?)
 }
@@ -79,7 +79,8 @@ fn reply_part(value: Value<'_>, range: Range<u64>, w: &mut Writer<'_>) -> cairn_
     Ok(())
 }
 
-/// The whole value in one piece: copied when it is stored in chunks, so the caller bounds it.
+/// Returns the value as contiguous bytes. A chunked value is copied, so the caller must limit its
+/// size.
 pub(crate) fn bytes<'a>(record: &Record<'a>) -> Outcome<Cow<'a, [u8]>> {
     match record.value() {
         Value::Inline(bytes) => Ok(Cow::Borrowed(bytes)),
@@ -87,7 +88,7 @@ pub(crate) fn bytes<'a>(record: &Record<'a>) -> Outcome<Cow<'a, [u8]>> {
     }
 }
 
-/// The value as an integer, whatever its encoding.
+/// Parses the value as an integer, regardless of its encoding.
 pub(crate) fn integer(record: &Record<'_>) -> Outcome<i64> {
     match record.value() {
         Value::Inline(bytes) => parse_i64(bytes),

@@ -39,7 +39,7 @@ impl StringList {
         (0..self.len()).map(|index| self.get(index))
     }
 
-    /// Replies with the texts, a bulk string each, without a header.
+    /// Writes each string as a bulk string, without an array header.
     pub(crate) fn reply(&self, w: &mut Writer<'_>) {
         for text in self.iter() {
             w.bulk(text);

@@ -1,4 +1,4 @@
-//! XXH3 with 64 bits, without a seed and with the secret that its specification gives.
+//! 64-bit XXH3, unseeded and with the default secret.
 
 const PRIME32: [u64; 3] = [0x9e37_79b1, 0x85eb_ca77, 0xc2b2_ae3d];
 const PRIME64: [u64; 5] = [
@@ -10,7 +10,7 @@ const PRIME64: [u64; 5] = [
 ];
 const MIX: [u64; 2] = [0x1656_6791_9e37_79f9, 0x9fb2_1c65_1e98_df25];
 
-/// The secret, as words that follow each other in memory.
+/// The default secret, as little-endian words.
 const SECRET: [u64; 24] = [
     0xbe4b_a423_396c_feb8,
     0x1cad_21f7_2c81_017c,
@@ -40,7 +40,7 @@ const SECRET: [u64; 24] = [
 const SECRET_BYTES: usize = SECRET.len() * 8;
 const STRIPE: usize = 64;
 const BLOCK: usize = (SECRET_BYTES - STRIPE) / 8 * STRIPE;
-/// Longer input goes through [`LongHasher`].
+/// Maximum length of a short input. Longer inputs use [`LongHasher`].
 const SHORT_MAX: usize = 240;
 
 fn secret(at: usize) -> u64 {
@@ -80,7 +80,7 @@ fn mix(bytes: &[u8], at: usize, key: usize) -> u64 {
     fold(word(bytes, at) ^ secret(key), word(bytes, at + 8) ^ secret(key + 8))
 }
 
-/// The hash of up to [`SHORT_MAX`] bytes.
+/// Hashes up to [`SHORT_MAX`] bytes.
 fn short(bytes: &[u8]) -> u64 {
     let len = bytes.len();
     match len {
@@ -125,7 +125,7 @@ struct LongHasher {
     lanes: [u64; 8],
     /// The current block, buffered until more input follows it.
     held: Vec<u8>,
-    /// The last stripe before it.
+    /// The stripe that precedes the buffered input.
     before: [u8; STRIPE],
     len: u64,
 }

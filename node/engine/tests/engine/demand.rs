@@ -249,7 +249,7 @@ fn encoded(words: &[Vec<u8>]) -> Vec<u8> {
     op
 }
 
-/// Random histories on pools from 16 MiB.
+/// Runs random histories on pools of 16 MiB and up.
 // Promise: reference/guarantees.md#when-the-pool-is-out-of-space
 #[test]
 fn operations_stay_within_their_estimate() {
@@ -461,7 +461,7 @@ fn apply_what_fits(many: u64, snapshots: bool) {
             if !fits {
                 denied += 1;
                 assert!(spare != SpaceReserve::None, "seed {seed}, step {step}: refused to free");
-                // As an evicting leader would.
+                // Evict a key, as a leader would.
                 let name = format!(
                     "{}:{}",
                     ["hash", "list", "set", "string", "stream"][rng.below(5) as usize],

@@ -32,7 +32,7 @@ fn is_wanted(spec: &Spec) -> bool {
     std::env::var("CAIRN_COMMAND").map_or(true, |name| spec.name.starts_with(&name))
 }
 
-/// A part of a request that is replaced.
+/// A byte range of one argument, to be replaced with boundary values.
 #[derive(Clone)]
 struct Spot {
     word: usize,
@@ -46,7 +46,7 @@ impl Spot {
         *word = [&word[..self.bytes.start], value, &word[self.bytes.end..]].concat();
     }
 
-    /// The request with each value at this spot.
+    /// Returns one variant of the request for each boundary value of this spot.
     fn requests<'w>(&'w self, words: &'w Words) -> impl Iterator<Item = Words> + 'w {
         self.sort.values(&words[self.word][self.bytes.clone()]).into_iter().map(|value| {
             let mut words = words.clone();
@@ -81,7 +81,7 @@ fn place_of(request: &AnnotatedRequest, arg: &Arg) -> Option<usize> {
     request.args.iter().find(|(_, other)| std::ptr::eq(*other, arg)).map(|(word, _)| *word)
 }
 
-/// Gives all keys of a request one type, and two names in turn.
+/// Renames a request's keys, alternating between two keys of type `ty`.
 fn name_keys(request: &mut AnnotatedRequest, ty: &str) {
     let keys = request.args.iter().filter(|(_, arg)| arg.kind == ArgType::Key);
     for (n, (word, _)) in keys.enumerate() {
@@ -168,7 +168,8 @@ fn test_commands(is_taken: impl Fn(&Spec) -> bool) {
             None if has_keys && spec.answered_by != AnsweredBy::Script => &TYPES[..],
             None => &TYPES[..1],
         };
-        // The first needs a policy of eviction, and the second has its payloads in a test of its own.
+        // OBJECT FREQ needs an eviction policy, and FUNCTION RESTORE's payloads have their own
+        // test.
         let mut has_sense = matches!(spec.name, "object|freq" | "function|restore")
             || written_rows.contains(spec.name);
         for seed in seeds(1) {

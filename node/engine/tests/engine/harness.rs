@@ -218,7 +218,7 @@ fn value<'a>(store: &'a Store, record: &Record<'a>) -> cairn_store::Result<Vec<u
     Ok(out)
 }
 
-/// Everything a store holds, in hash order.
+/// Returns all of a store's keys and values, in hash order.
 pub fn content(store: &Store) -> Vec<StoredKey> {
     let mut out = Vec::new();
     for Db(db) in Db::classic().chain([Db::STAGE]) {

@@ -137,7 +137,7 @@ fn image(pool: &Path, to: &Path) {
         from.read_exact_at(&mut word, at).unwrap();
         u64::from_ne_bytes(word)
     };
-    // The rest is a hole.
+    // The file is sparse, so copy only the regions in use.
     copy(0, layout::UNDO_AT + word(header::UNDO_BYTES));
     for (at, count) in layout::EVENTS_AT.into_iter().zip(state::EVENTS) {
         let counts = layout::STATE_AT.map(|state| word(state + 8 * count as u64));

@@ -97,7 +97,7 @@ fn step(replica: &mut Replica, lists: &mut Lists, rng: &mut Rng) {
         _ => {
             let elements = &list[place as usize..(place + more).min(len) as usize];
             let stop = (place + more) as i64 - 1;
-            // As above.
+            // A stop of -1 means the last element.
             let wanted = if stop < 0 { list } else { elements };
             let range = [place.to_string(), stop.to_string()].map(String::into_bytes);
             ([vec![word("LRANGE"), name], range.to_vec()].concat(), array(wanted))

@@ -122,7 +122,7 @@ impl World {
         }
     }
 
-    /// The origin of a branch, and the three sides.
+    /// Returns a branch's origin and the merge's three states: base, origin and branch.
     fn sides(&mut self, db: Db) -> (Db, [State; 3]) {
         let Branch { origin, base } = &self.branches[&db];
         let base = model::at(base, self.shard.0.now_ms);

@@ -27,7 +27,7 @@ impl Redis {
         Redis { server: Server::start() }
     }
 
-    /// The reply, byte for byte.
+    /// Sends a command and returns the raw reply.
     fn ask(&mut self, argv: &[Vec<u8>]) -> Vec<u8> {
         let mut request = Vec::new();
         push_request(&mut request, argv.iter().map(Vec::as_slice));
@@ -59,7 +59,7 @@ fn is_whole(reply: &[u8]) -> bool {
     !reply.is_empty() && decode(reply).is_some()
 }
 
-/// A key that does not fit in a block, and its neighbour.
+/// Two keys too long for a block, whose lengths differ by one byte.
 const LONG: [&str; 2] = [long(&[b'a'; 20_000]), long(&[b'a'; 20_001])];
 
 const fn long(name: &'static [u8]) -> &'static str {
@@ -152,7 +152,8 @@ const DBS: &[&str] = &["0", "1", "2", "15", "-1", "abc", "2147483648"];
 const PATTERNS: &[&str] =
     &["*", "a", "?", "[a-b]", "[^a]", "{t}*", "*t*", "\\a", "[", "[]", "n[u", "t?x[a-z]", ""];
 
-/// A request: words with placeholders. Each `(..)` is left out half the time, and `a|b` chooses.
+/// Request templates with placeholders. Each `(..)` is omitted half the time, and `a|b` picks one
+/// at random.
 const GRAMMAR: &[&str] = &[
     "GET K",
     "SET K V",
@@ -263,7 +264,7 @@ fn word_for(placeholder: &str, rng: &mut Rng) -> Vec<u8> {
     text.as_bytes().to_vec()
 }
 
-/// Whether a senseless offset would have redis-server fill half a gigabyte with zeros.
+/// Whether a huge SETRANGE offset would make redis-server zero-fill 512 MiB.
 fn is_extravagant(argv: &[Vec<u8>]) -> bool {
     argv[0].eq_ignore_ascii_case(b"SETRANGE")
         && argv.get(2).is_some_and(|offset| offset == b"536870911")
@@ -440,8 +441,8 @@ fn elements(reply: &[u8]) -> Vec<String> {
     elements
 }
 
-/// Text that `strtold` may read: of any size, at the edges of the mantissa, or half-way between two
-/// numbers.
+/// Generates input for `strtold`: of any magnitude, at the mantissa's limits, or halfway between
+/// two representable numbers.
 fn number(rng: &mut Rng) -> String {
     let sign = rng.pick(&["", "-", "+"]);
     let digits = |rng: &mut Rng, max: u64| -> String {
@@ -462,13 +463,13 @@ fn number(rng: &mut Rng) -> String {
     format!("{sign}{text}")
 }
 
-/// An odd number of 65 or 66 bits, scaled by a power of two, written out exactly.
+/// Returns the exact decimal form of an odd 65- or 66-bit number scaled by a power of two.
 fn half_way(rng: &mut Rng) -> String {
     let odd = u128::from(rng.next() | 1 << 63) << (1 + rng.below(2)) | 1;
     match rng.below(3) {
         0 => odd.to_string(),
         1 => (odd << rng.below(60)).to_string(),
-        // Half of an odd number ends in five tenths, a quarter in 25 or 75 hundredths.
+        // A quarter of an odd number ends in exactly .25 or .75.
         _ => format!("{}.{:02}", odd / 4, odd % 4 * 25),
     }
 }
@@ -497,7 +498,7 @@ fn sorted(argv: &[Vec<u8>], reply: &[u8]) -> Option<Vec<String>> {
     Some(names)
 }
 
-/// Whether both replies are times that lie within a second of each other.
+/// Whether both replies are times that differ by at most a second.
 fn is_near(argv: &[Vec<u8>], ours: &[u8], theirs: &[u8]) -> bool {
     let slack = match argv[0].to_ascii_uppercase().as_slice() {
         b"TTL" | b"EXPIRETIME" => 1,

@@ -34,9 +34,9 @@ pub fn type_of(group: Group) -> Option<usize> {
 /// Parameters for generated requests.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestParams {
-    /// Keys of each type.
+    /// Number of keys of each type.
     pub keys: u64,
-    /// Members of a collection, and fields.
+    /// Number of distinct members or fields per collection.
     pub members: u64,
     /// Typical value size in bytes.
     pub typical: u64,
@@ -71,7 +71,7 @@ pub struct AnnotatedRequest {
     pub args: Vec<(usize, &'static Arg)>,
 }
 
-/// As [`any_request`].
+/// Like [`any_request`], but annotates each argument with its spec.
 pub fn any_described(rng: &mut Rng, spec: &Spec, style: RequestParams) -> AnnotatedRequest {
     let words = spec.name.split('|').map(|word| word.to_ascii_uppercase().into_bytes()).collect();
     let group = spec.group;
@@ -143,7 +143,7 @@ fn any_json(rng: &mut Rng, typical: u64) -> String {
     format!(r#"{{"text":{text},"vector":[0{vector}],"flag":false,"list":[2{list}],"n":3}}"#)
 }
 
-/// A stream of `len` entries, of which one consumer has the first `pending`.
+/// Serializes a stream of `len` entries, the first `pending` of which are pending for one consumer.
 pub fn stream_of(len: u64, pending: u64, value: &[u8], [group, consumer]: [&[u8]; 2]) -> Vec<u8> {
     let mut nodes = NodeWriter::new(Target::Older);
     (1..=len).for_each(|n| nodes.push((n, 0), &[b"field", value]));
@@ -284,7 +284,7 @@ impl Request<'_> {
             (_, "encoding") => rng.pick(&["u8", "i16", "u63", "i64", "i5"]).to_owned(),
             (ArgType::Integer, "value" | "bit") => rng.below(2).to_string(),
             (_, "field" | "member" | "member1" | "member2") => member(rng),
-            // Near to each other, so that a search finds some.
+            // Keep positions close together, so that searches find matches.
             (_, "longitude" | "latitude") => rng.below(4).to_string(),
             (_, "value" | "element" | "pivot") if rng.one_in(10) => rng.below(1000).to_string(),
             (_, "value" | "element" | "pivot") => "v".repeat(1 + rng.below(2 * typical) as usize),

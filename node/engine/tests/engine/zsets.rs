@@ -297,7 +297,7 @@ fn rank(rng: &mut Rng) -> Vec<u8> {
     (rng.below(300) as i64 - 150).to_string().into_bytes()
 }
 
-/// One member mostly, now and then more than a packed form or a listpack holds.
+/// Returns a member count: usually a few, occasionally too many for the packed form or a listpack.
 fn how_many(rng: &mut Rng) -> u64 {
     match rng.below(12) {
         0 => 130 + rng.below(300),

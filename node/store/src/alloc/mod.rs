@@ -33,9 +33,9 @@ pub mod event {
     pub const ALLOC_SEALED: u64 = 1 << 60;
     /// A block of this epoch was freed and may be reused immediately.
     pub const FREE: u64 = 2 << 60;
-    /// A block of an earlier epoch died.
+    /// A block from an earlier epoch was freed, but cannot be reused yet.
     pub const DEAD: u64 = 3 << 60;
-    /// A slab was given to a class (bits 48-55).
+    /// A slab was assigned to the size class in bits 48-55.
     pub const FORMAT: u64 = 4 << 60;
     pub const TAG: u64 = 7 << 60;
 }
@@ -63,7 +63,7 @@ const PREFETCH_BYTES: u64 = 256;
 struct Slab {
     class: u8,
     used: u16,
-    /// Word from which to look for a free bit.
+    /// The bitmap word at which to start searching for a free block.
     hint: u16,
     /// On its class's list of partial slabs.
     listed: bool,
@@ -95,7 +95,7 @@ impl Slab {
         Slab { damaged: true, ..Slab::empty() }
     }
 
-    /// Whether no block is in it.
+    /// Whether the slab is empty and not corrupt.
     fn is_unused(&self) -> bool {
         self.used == 0 && !self.damaged
     }
@@ -104,7 +104,7 @@ impl Slab {
         self.used as usize == record::capacity(self.class)
     }
 
-    /// Takes the first free block at or after the hint.
+    /// Allocates the first free block at or after the hint, and returns its index.
     #[inline]
     fn take(&mut self) -> Option<usize> {
         let capacity = record::capacity(self.class);
@@ -135,7 +135,7 @@ impl Slab {
     }
 }
 
-/// The slabs of an extent whose records were read.
+/// An extent whose slab records have been loaded.
 struct Extent {
     slabs: Box<[Slab]>,
     /// At least one slab record is corrupt. Cached to avoid checking each slab.
@@ -166,10 +166,10 @@ impl FromIterator<Slab> for Extent {
 
 /// Result of reading a slab's record.
 enum RecordLookup {
-    /// It was never used.
+    /// The slab has never been used.
     Nothing,
     Record(record::SlabRecord),
-    /// Its record cannot be read.
+    /// The slab's record is corrupt.
     Damage,
 }
 
@@ -188,7 +188,7 @@ pub struct Usage {
     pub extents_bytes: u64,
     /// Bytes of slabs that hold blocks, including slabs not yet loaded.
     pub used_bytes: u64,
-    /// Bytes of blocks that the live tree uses, by size class.
+    /// Bytes of live blocks, rounded up to their size classes.
     pub live_bytes: u64,
     /// Bytes of dead blocks that are not yet reusable.
     pub dead_bytes: u64,
@@ -198,21 +198,21 @@ pub struct Usage {
     pub capacity_bytes: u64,
 }
 
-/// The working state of a pool's space. Used by the single writer only.
+/// The allocator's in-memory state. Only the single writer uses it.
 pub struct Alloc {
     mem: Arc<Mem>,
     committed: CheckpointedEpochs,
     extents: Vec<Option<Extent>>,
     classes: Vec<Class>,
-    /// The lowest is used first: dirty pages in sequence sync ten times faster, and the end of the
-    /// file empties.
+    /// Free slabs, allocated lowest first: contiguous dirty pages sync ten times faster, and the
+    /// end of the file drains.
     free_slabs: BTreeSet<u64>,
     /// Slabs assigned to a class, in the loaded extents.
     slabs_in_use: u64,
     /// Slabs being compacted.
     slabs_leaving: u64,
     extents_loaded: u64,
-    /// First extent that may not be loaded yet.
+    /// The first extent that might still be unloaded.
     unloaded: usize,
     capacity_bytes: u64,
     /// Extents that fit in the reserved address range. The limit may be raised beyond this
@@ -249,7 +249,7 @@ pub struct Alloc {
     pub(crate) freed_before_trial: Option<usize>,
     /// The current writes are on a speculative branch and will be undone.
     pub(crate) is_on_branch: bool,
-    /// Slabs as the last process left them, until they are loaded.
+    /// Slab state inherited from the previous process, kept until the slabs are loaded.
     pub(crate) resumed: Slabs,
 }
 
@@ -272,7 +272,7 @@ impl Leaked {
 }
 
 impl Alloc {
-    /// The allocator of a pool with `extents` data extents, of which nothing is loaded yet.
+    /// Creates an allocator for a pool with `extents` data extents, none of them loaded yet.
     pub fn new(
         mem: Arc<Mem>,
         committed: CheckpointedEpochs,
@@ -349,7 +349,7 @@ impl Alloc {
         }
     }
 
-    /// Data extents in the file.
+    /// Returns the number of data extents in the file.
     pub fn extents(&self) -> u64 {
         self.extents.len() as u64
     }
@@ -366,27 +366,27 @@ impl Alloc {
         }
     }
 
-    /// Bytes allocated since the last seal.
+    /// Returns the bytes allocated in the current epoch.
     pub fn epoch_bytes(&self) -> u64 {
         self.epoch_bytes
     }
 
-    /// Bytes of blocks that have died since the last seal.
+    /// Returns the bytes of the blocks marked dead in the current epoch.
     pub fn epoch_dead_bytes(&self) -> u64 {
         self.epoch_dead_bytes
     }
 
-    /// Events since the last seal.
+    /// Returns the number of events in the current epoch.
     pub fn epoch_events(&self) -> usize {
         self.events.len()
     }
 
-    /// Events since the last seal, in order.
+    /// Returns the current epoch's events, in order.
     pub(crate) fn events(&self) -> &[u64] {
         &self.events
     }
 
-    /// Ends the epoch: its events, in order.
+    /// Ends the epoch and returns its events, in order.
     pub fn take_events(&mut self) -> Vec<u64> {
         (self.epoch_bytes, self.epoch_dead_bytes) = (0, 0);
         let next = Vec::with_capacity(self.events.len().min(1 << 16));
@@ -408,7 +408,7 @@ impl Alloc {
         CLASS_BY_WORDS[len.div_ceil(8)] as usize
     }
 
-    /// Bytes a block of `len` bytes really takes.
+    /// Returns `len` rounded up to its size class.
     #[inline]
     pub fn block_bytes(len: usize) -> usize {
         CLASS_BYTES[Self::class_of(len)] as usize
@@ -490,7 +490,8 @@ impl Alloc {
     /// [`StoreError::Corrupt`] when there is no such block.
     pub fn free_now(&mut self, offset: u64, len: usize) -> Result<()> {
         let bytes = match &mut self.freed {
-            // No savepoint sees the blocks of a branch.
+            // Savepoints never reference a speculative branch's blocks, so those are released
+            // immediately.
             Some(freed) if !self.is_on_branch => {
                 freed.push(offset);
                 Self::block_bytes(len) as u64
@@ -611,7 +612,7 @@ impl Alloc {
         &self.committed
     }
 
-    /// Bytes of the block at `offset`, by its slab's class.
+    /// Returns the size of the block at `offset`, according to its slab's class.
     pub(crate) fn bytes_at(&mut self, offset: u64) -> Result<u64> {
         let (slab, _) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
         self.load((slab / SLABS_PER_EXTENT) as usize)?;
@@ -812,7 +813,7 @@ impl Alloc {
         slab
     }
 
-    /// Loads the records of the next extent; `false` when all are loaded.
+    /// Loads the next extent's slab records. Returns false if all extents are already loaded.
     fn load_next(&mut self) -> Result<bool> {
         while self.unloaded < self.extents.len() {
             let extent = self.unloaded;
@@ -1024,12 +1025,12 @@ fn growth(have: u64) -> u64 {
     (have / 64).clamp(1, 2)
 }
 
-/// Offset of a slab.
+/// Returns a slab's offset in the pool.
 pub fn slab_at(slab: u64) -> u64 {
     extent_at(slab / SLABS_PER_EXTENT) + slab % SLABS_PER_EXTENT * SLAB
 }
 
-/// The slab that holds `offset`, and the offset within it.
+/// Returns the slab that contains `offset`, and the offset within that slab.
 pub fn slab_of(offset: u64) -> Option<(u64, u64)> {
     let offset = offset & OFFSET_MASK;
     let extent = extent_of(offset)?;

@@ -52,7 +52,7 @@ fn is_aborted(voids: &[(u64, u64)], epoch: u64) -> bool {
     voids.iter().any(|&(after, upto)| epoch > after && epoch <= upto)
 }
 
-/// Bits of a slab's blocks.
+/// A bitmap with one bit per block of a slab.
 pub type Bits = Box<[u64]>;
 
 /// Per-class constants, precomputed to avoid a division per block.
@@ -77,7 +77,7 @@ const CLASSES: [Class; CLASS_BYTES.len()] = {
     classes
 };
 
-/// Blocks a slab of `class` has.
+/// Returns the number of blocks in a slab of `class`.
 #[inline]
 pub fn capacity(class: u8) -> usize {
     CLASSES[class as usize].capacity as usize
@@ -92,7 +92,7 @@ pub fn index_of(class: u8, within: u64) -> Option<usize> {
     is_one.then_some(index as usize)
 }
 
-/// An all-free bitmap for `class`.
+/// Returns an all-free bitmap for `class`.
 pub fn empty_bitmap(class: u8) -> Bits {
     vec![0; capacity(class).div_ceil(64)].into()
 }
@@ -102,7 +102,7 @@ pub fn empty_bitmap(class: u8) -> Bits {
 pub struct SlabRecord {
     /// The slab's size class.
     pub class: u8,
-    /// Its live blocks.
+    /// The bitmap of allocated blocks.
     pub bits: Bits,
     /// The copy that it was read from.
     pub copy: u64,
@@ -182,7 +182,7 @@ fn read_locked(mem: &Mem, slab: u64, committed: &CheckpointedEpochs) -> Result<O
     }
 }
 
-/// Both words of a copy's epoch.
+/// Reads the two redundant epoch words of a record copy.
 fn stamp(mem: &Mem, slab: u64, copy: u64) -> Result<[u64; 2]> {
     let at = record_at(slab, copy);
     Ok([mem.word(at + record::EPOCH as u64)?, mem.word(at + record::EPOCH_AGAIN as u64)?])

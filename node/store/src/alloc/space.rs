@@ -14,7 +14,7 @@ use crate::layout::pool::{
 /// Upper bound on the space that operations need in a pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Demand {
-    /// Bytes of blocks.
+    /// Total size of the blocks.
     pub bytes: u64,
     /// Bitmask of the size classes that the blocks may have.
     classes: u128,
@@ -48,7 +48,7 @@ impl Demand {
         Demand { bytes, classes: NODE_CLASSES }
     }
 
-    /// One block of that length.
+    /// Returns the demand for one block of `len` bytes.
     pub fn of_block(len: usize) -> Demand {
         let class = CLASS_BY_WORDS[len.div_ceil(8)];
         Demand { bytes: u64::from(CLASS_BYTES[class as usize]), classes: 1 << class }
@@ -99,7 +99,7 @@ pub enum SpaceReserve {
     Deletes,
 }
 
-/// Slabs kept for deletes beyond those that a change may need.
+/// Slabs reserved for deletes, on top of those for one change.
 const SLABS_FOR_DELETES: u64 = 8;
 /// Additional slabs reserved for dropping snapshots while any exist. Under a snapshot, a delete may
 /// consume space that only dropping the snapshot releases.
@@ -124,7 +124,7 @@ pub struct FreeSpace {
     slabs: u64,
     /// Free bytes in the partial slabs of each class.
     by_class: [u64; CLASS_BYTES.len()],
-    /// Slabs of an empty pool.
+    /// Number of slabs that would be available if the pool were empty.
     slabs_ever: u64,
     /// Slabs reserved for dropping snapshots.
     held: u64,
@@ -157,7 +157,7 @@ impl FreeSpace {
 /// Slabs needed for `demand` if all its blocks have one size, plus the reserves (`held` is for
 /// snapshots).
 fn min_slabs(demand: &Demand, spare: SpaceReserve, held: u64) -> u64 {
-    // A slab's end is lost when its blocks do not divide it.
+    // Allow for the wasted tail of slabs whose block size does not divide evenly.
     let slabs = demand.bytes.div_ceil(SLAB);
     let held = if spare == SpaceReserve::None { 0 } else { held };
     spare.slabs() + held + slabs + slabs / 16
@@ -208,7 +208,7 @@ impl Alloc {
         for &slab in of_class.current.iter().chain(of_class.partial.iter()) {
             let extent = self.extents.get((slab / SLABS_PER_EXTENT) as usize);
             let extent = extent.and_then(Option::as_ref);
-            // The list may be out of date.
+            // The list of partial slabs may have stale entries.
             let state = extent.map(|slabs| &slabs[(slab % SLABS_PER_EXTENT) as usize]);
             if let Some(state) = state.filter(|state| state.class as usize == class) {
                 places += slab_free_space(state).map_or(0, |(_, bytes)| bytes as usize);

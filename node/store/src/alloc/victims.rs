@@ -31,14 +31,14 @@ struct Tally {
 
 /// Slab occupancy statistics.
 pub(crate) struct Survey {
-    /// The next extent to look at.
+    /// The next extent to survey.
     next: u64,
-    /// By class and fullness; those that cannot be emptied count as full.
+    /// Tallies by size class and occupancy. Unmovable slabs count as full.
     tallies: Vec<[Tally; OCCUPANCY_BUCKETS]>,
     /// Free blocks in unmovable slabs, by class.
     stuck_room: Vec<u64>,
     slabs: u64,
-    /// Slabs that hold something, by extent.
+    /// Number of non-empty slabs in each extent.
     in_use: Vec<u8>,
     /// One past the last extent with an unmovable slab.
     stuck_upto: u64,
@@ -90,7 +90,7 @@ fn blocks(number: u64, slab: &Slab) -> impl Iterator<Item = u64> {
 }
 
 impl VictimSelection {
-    /// All slabs that can be emptied.
+    /// Selects every slab that can be emptied.
     pub(crate) fn everything() -> VictimSelection {
         let classes = CLASS_BYTES.len();
         VictimSelection {
@@ -160,7 +160,8 @@ impl Survey {
         )
     }
 
-    /// The emptiest slabs of all classes that free at least `wanted`, or as many as can be.
+    /// Selects the emptiest slabs across all classes, to free at least `wanted` slabs or as many as
+    /// possible.
     fn emptiest(&self, wanted: u64) -> Vec<ClassSelection> {
         let classes = 0..self.tallies.len();
         let mut chosen = vec![ClassSelection::default(); classes.len()];
@@ -385,7 +386,7 @@ impl Alloc {
         self.extents() < before
     }
 
-    /// Whether the last extent holds no block. One that is not loaded may.
+    /// Whether the last extent is known to be empty. False if it is not loaded.
     fn is_last_free(&self) -> bool {
         let last = self.extents.last().and_then(Option::as_ref);
         last.is_some_and(|slabs| slabs.iter().all(Slab::is_unused))
@@ -490,7 +491,7 @@ mod tests {
     fn deletes_fit_in_a_pool_overfilled_by_committed_writes() {
         for (extents, is_cache) in (9..16).flat_map(|extents| [(extents, false), (extents, true)]) {
             let mut heap = heap();
-            // The cache has a snapshot.
+            // In cache mode, also reserve slabs as if a snapshot existed.
             heap.alloc.is_cache = is_cache;
             heap.alloc.held_slabs = if is_cache { SLABS_FOR_SNAPSHOTS } else { 0 };
             heap.alloc.set_capacity(17 << 20);

@@ -16,9 +16,9 @@ use std::cmp::Ordering;
 /// A record's key.
 #[derive(Clone, Copy)]
 pub(super) enum StoredKey<'a> {
-    /// In the blob.
+    /// Stored in the blob.
     Inline(&'a [u8]),
-    /// In chunks. The record knows where its blob is.
+    /// Stored in chunks, which are located through the record's blob.
     Overflowing(&'a Mem),
 }
 
@@ -38,7 +38,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Length of the key in bytes.
+    /// Returns the key's length, in bytes.
     #[inline]
     pub fn key_len(&self) -> usize {
         match self.name {
@@ -50,7 +50,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The keyed hash of the key.
+    /// Returns the key's SipHash under `hash_key`.
     #[inline]
     pub(crate) fn key_hash(&self, hash_key: &[u64; 2]) -> u64 {
         match self.name {
@@ -71,7 +71,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Whether this is the record's key.
+    /// Returns whether the record's key equals `key`.
     ///
     /// # Errors
     /// As [`Record::key`].

@@ -31,7 +31,7 @@ pub(super) trait Descent<const K: usize, const V: usize> {
     fn slot(&mut self, mem: &Mem, leaf: &Node) -> Result<(usize, bool)>;
 }
 
-/// To the entry of a key, or where it would be.
+/// Descends to a key's entry or its insertion point.
 pub(super) struct ByKey<'a, P>(pub &'a P);
 
 impl<const K: usize, const V: usize, P: Probe<K>> Descent<K, V> for ByKey<'_, P> {

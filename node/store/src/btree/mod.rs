@@ -46,7 +46,7 @@ pub type VisitRanked<'a, const K: usize, const V: usize> =
 /// An entry and a rank's offset within it, which is 0 except in sequences.
 pub type Selected<const K: usize, const V: usize> = ([u64; K], [u64; V], u64);
 
-/// A node while it is being read or changed.
+/// A node's offset and decoded header.
 #[derive(Clone, Copy)]
 struct Node {
     at: Offset,
@@ -129,7 +129,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         if leaf { (0, OFFSET_BITS) } else { (K + 1, 0) }
     }
 
-    /// The weights of a node's entries, unless it is a leaf whose entries have keys.
+    /// Iterates over the weights of a node's entries. Not valid for a leaf whose entries have keys.
     #[inline]
     fn weights<'m>(mem: &'m Mem, node: &Node) -> Result<impl Iterator<Item = u64> + 'm> {
         let (word, bits) = Self::weight_word(node.leaf);
@@ -250,7 +250,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Err(too_deep(root))
     }
 
-    /// The first entry whose key is at least `key`.
+    /// Returns the first entry whose key is at least `key`.
     ///
     /// # Errors
     /// As [`Btree::get`].

@@ -10,7 +10,7 @@ fn new_root(heap: &mut Heap) -> Cell {
     Cell::new(heap.make_zeroed(kind::ROOT, 0, 0, 64).unwrap(), 2)
 }
 
-/// A new epoch: everything is copied before it changes again.
+/// Starts a new epoch, so that every block is copied before its next change.
 fn new_epoch(heap: &mut Heap, root: &mut Cell) {
     heap.epoch += 1;
     *root = Cell::new(heap.own(root.at - 16, 64).unwrap(), 2);
@@ -62,8 +62,8 @@ fn random_trees_agree_with_a_map() {
     }
 }
 
-/// Keys that are blocks with a number in them: compared through the pointer alone, as the members
-/// of a sorted set with equal scores are.
+/// A probe for keys that point to a block containing a number. Comparison follows the pointer, as
+/// for sorted set members with equal scores.
 struct ByNumber(u64);
 
 fn number(mem: &Mem, key: &[u64; 1]) -> Result<u64> {

@@ -1,4 +1,5 @@
-//! Walking a tree: from a key upwards, from a rank in either direction, and whole, to check it.
+//! Tree traversal: ascending from a key, in either direction from a rank, or in full for
+//! verification.
 
 use super::descent::{AtRank, Descent};
 use super::{Btree, LEVELS_MAX, Node, Visit, VisitRanked, too_deep};
@@ -14,7 +15,7 @@ const PREFETCH_DISTANCE: usize = 8;
 pub type Comparator<'a, const K: usize> =
     dyn Fn(&Mem, &[u64; K], &[u64; K]) -> Result<std::cmp::Ordering> + 'a;
 
-/// A part of a leaf.
+/// The entries of one leaf, from a given rank onward.
 pub(crate) struct LeafAt<const V: usize> {
     /// Starting ranks and values of the entries.
     pub(crate) entries: Vec<(u64, [u64; V])>,
@@ -208,7 +209,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Err(too_deep(root))
     }
 
-    /// The value of the first entry in or below an entry of a node.
+    /// Returns the first value in the subtree at entry `index` of `node`.
     fn first_below(mem: &Mem, node: &Node, index: usize) -> Result<[u64; V]> {
         let (mut node, mut index) = (*node, index);
         for _ in 0..LEVELS_MAX {
@@ -246,7 +247,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Err(too_deep(root))
     }
 
-    /// The entries of a leaf that begins at rank `begin`, from `rank` on.
+    /// Returns a leaf's entries from `rank` onward. The leaf starts at rank `begin`.
     fn entries_from(mem: &Mem, leaf: &Node, begin: u64, rank: u64) -> Result<Option<LeafAt<V>>> {
         let (mut entries, mut next) = (Vec::with_capacity(leaf.count), begin);
         for index in 0..leaf.count {

@@ -11,9 +11,9 @@ use crate::persist::Mem;
 /// The subtrees and single values detached by a cut.
 #[derive(Debug)]
 pub struct Cut<const V: usize> {
-    /// Roots of whole trees.
+    /// Roots of the detached subtrees.
     pub nodes: Vec<Offset>,
-    /// Values of entries.
+    /// Values of the individually removed entries.
     pub values: Vec<[u64; V]>,
 }
 
@@ -29,7 +29,8 @@ pub enum Side {
 type Change<'a, T> = dyn FnMut(&mut Heap, Cell, u64) -> Result<T> + 'a;
 
 impl<const K: usize, const V: usize> Btree<K, V> {
-    /// Inserts or replaces; returns the value that was there. `root` is a cell of an owned block.
+    /// Inserts or replaces an entry, and returns the previous value. `root` must be in an owned
+    /// block.
     ///
     /// # Errors
     /// [`crate::StoreError::Full`].
@@ -94,7 +95,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(old)
     }
 
-    /// Inserts below the node that `cell` points to; a node that split hands its right half up.
+    /// Inserts into the subtree at `cell`. Returns the previous value and, if the node split, its
+    /// new right sibling.
     fn insert_at(
         heap: &mut Heap,
         cell: Cell,
@@ -246,10 +248,10 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok((done, more))
     }
 
-    /// Removes a key; returns its value. `root` is a cell of an owned block.
+    /// Removes a key and returns its value. `root` must be in an owned block.
     ///
     /// # Errors
-    /// [`crate::StoreError::Full`] when not even the reserve can hold the copies of the path.
+    /// [`crate::StoreError::Full`] if the path cannot be copied even using the reserve.
     pub fn remove(heap: &mut Heap, root: Cell, key: &[u64; K]) -> Result<Option<[u64; V]>> {
         Ok(Self::remove_by(heap, root, key)?.map(|(_, value)| value))
     }
@@ -344,7 +346,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         }
     }
 
-    /// As [`Self::node`], but lets an inner node have just lost its last entry.
+    /// Like [`Self::node`], but accepts an inner node whose last entry was just removed.
     fn node_or_empty(mem: &Mem, at: Offset) -> Result<Node> {
         let head = crate::heap::head(mem, at)?;
         if head.kind == kind::TREE_INNER && head.count == 0 {
@@ -359,7 +361,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         heap.set_count(node.at, node.count as u32 - 1)
     }
 
-    /// Joins children `index` and `index + 1` when they fill at most three quarters of a node.
+    /// Merges children `index` and `index + 1` if together they fill at most three quarters of a
+    /// node.
     fn merge_children(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
         let left = Self::node(&heap.mem, Self::child(&heap.mem, node, index)?);
         let right = Self::node(&heap.mem, Self::child(&heap.mem, node, index + 1)?);
@@ -447,10 +450,10 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(())
     }
 
-    /// The children of the node at `at`, or the values of its entries.
+    /// Appends an inner node's children to `nodes`, or a leaf's values to `values`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it is not a tree node.
+    /// [`StoreError::Corrupt`] if `at` is not a tree node.
     pub fn children(
         mem: &Mem,
         at: Offset,

@@ -1,4 +1,5 @@
-//! The table of databases: each block belongs to one database or fork, and the sums are right.
+//! Checks the database table: each block must belong to one database or fork, and the totals must
+//! match.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +56,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// A root block or a fork, with the blocks that belong to it.
+    /// Checks a root block or fork, and the blocks that belong to it.
     fn state(&mut self, place: u64, at: Offset, sums: &mut Sums) -> Result<()> {
         let mem = self.mem();
         self.reach(at, state_len(&mem, at)?)?;

@@ -42,7 +42,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Problems listed one by one; beyond this they are only counted.
+/// Maximum number of problems to list. Further ones are only counted.
 const LISTED_MAX: usize = 100;
 
 /// The result of a check.
@@ -58,7 +58,7 @@ pub struct Report {
     pub blocks: u64,
     /// Bytes of the blocks reached.
     pub live_bytes: u64,
-    /// Blocks marked in use that nothing reaches.
+    /// Number of allocated but unreachable blocks.
     pub leaked_blocks: u64,
     /// Whether checksums were verified.
     pub deep: bool,
@@ -77,7 +77,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Whether nothing is wrong.
+    /// Whether the check found no problems or leaks.
     pub fn is_clean(&self) -> bool {
         self.problem_count == 0 && self.leaked_blocks == 0
     }
@@ -99,7 +99,7 @@ pub fn check_file(path: &Path, deep: bool, progress: &mut dyn FnMut(u64, u64)) -
     check(Arc::new(Mem::new(media::inspect(path)?)), deep, progress)
 }
 
-/// Checks the pool on a medium without changing it, as [`check_file`].
+/// Like [`check_file`], but for an already mapped pool. The pool is not modified.
 ///
 /// # Errors
 /// As [`check_file`].
@@ -133,7 +133,7 @@ pub fn with_read_only_file<T>(path: &Path, look: impl FnOnce(&Store) -> Result<T
 pub(crate) struct ImportedSlab {
     /// The slab's number.
     pub(crate) number: u64,
-    /// Its class.
+    /// The slab's size class.
     pub(crate) class: u8,
     /// The reachable blocks.
     pub(crate) needed: Bits,
@@ -166,7 +166,7 @@ pub(crate) fn check_imported(
 struct Slab {
     class: u8,
     marked: Bits,
-    /// Live, or to be freed.
+    /// Blocks that are live or waiting to be freed.
     reached: Bits,
     /// Dead, but retained for snapshots.
     kept: Bits,
@@ -203,9 +203,9 @@ struct Checker<'a> {
 /// A walk's position in a trie.
 #[derive(Clone, Copy)]
 struct TriePosition {
-    /// Steps from the trie's root.
+    /// Depth below the trie's root.
     depth: usize,
-    /// The trie holds members of a collection, not keys.
+    /// Whether the trie holds a collection's members rather than keys.
     is_nested: bool,
 }
 
@@ -218,7 +218,7 @@ impl TriePosition {
 /// Counts below a slot.
 #[derive(Default)]
 struct SlotCounts {
-    /// Slots with keys.
+    /// Number of non-empty slots.
     slots: u64,
     keys: u64,
     deadlines: u64,
@@ -270,7 +270,7 @@ impl<'a> Checker<'a> {
         self.try_part(Checker::snapshots);
     }
 
-    /// Runs `part` and puts its error, if any, among the problems.
+    /// Runs `part` and records any error as a problem.
     fn try_part(&mut self, part: impl FnOnce(&mut Self) -> Result<()>) {
         if let Err(e) = part(self) {
             self.report.problem(e.to_string());
@@ -352,7 +352,7 @@ impl<'a> Checker<'a> {
         self.store.mem_arc().word(Cell::new(block, index).at)
     }
 
-    /// Checks the data that are derived from the keys of databases.
+    /// Checks the databases' derived data.
     fn derived(&mut self) -> Result<()> {
         let at = self.word(self.store.root, root::DERIVED)?;
         if at == 0 {
@@ -369,7 +369,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// A database whose row is in the block at `at`.
+    /// Checks a database whose row is in the block at `at`.
     fn database(&mut self, at: Offset, row: usize, db: Db) -> Result<()> {
         let since = self.store.view().shared_upto(db)?;
         if since > 0 {
@@ -541,7 +541,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// The chunks of a key that does not fit in its blob.
+    /// Checks the chunks and hash of an overflow key.
     fn long_key(&mut self, record: &Record<'_>) -> Result<()> {
         if record.key_tree() == 0 {
             return Ok(());
@@ -643,7 +643,7 @@ impl<'a> Checker<'a> {
         Ok(chunk.sum)
     }
 
-    /// The blob of a long element.
+    /// Checks the blob of a large element.
     fn long_value(&mut self, at: Offset) -> Result<()> {
         let mem = self.mem();
         let record = Record::read(&mem, at)?;
@@ -797,7 +797,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Compares what was reached with what is marked in use.
+    /// Compares the reachable blocks with the allocation bitmaps.
     fn compare(&mut self, extents: u64) {
         for number in 0..extents * SLABS_PER_EXTENT {
             self.try_part(|walk| {

@@ -28,7 +28,7 @@ impl ScrubResult {
 }
 
 impl Store {
-    /// Extents of the pool now.
+    /// Returns the pool's current number of extents.
     pub fn extents(&self) -> u64 {
         self.heap.alloc.extents()
     }

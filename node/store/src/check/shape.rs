@@ -13,28 +13,28 @@ pub const DEPTHS: usize = 12;
 pub struct Tally {
     /// Number of blocks.
     pub blocks: u64,
-    /// Bytes that they need.
+    /// Bytes that the blocks actually use.
     pub used_bytes: u64,
     /// Bytes allocated, rounded up to size classes.
     pub bytes: u64,
 }
 
-/// A database.
+/// Statistics for one database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DatabaseShape {
     /// The database's number.
     pub db: Db,
-    /// Hash slots with keys in them.
+    /// Number of non-empty hash slots.
     pub slots: u64,
-    /// Keys.
+    /// Number of keys.
     pub keys: u64,
     /// Keys with a TTL.
     pub deadlines: u64,
-    /// Bytes of keys and values, as they are counted for the limit.
+    /// Size of the keys and values, as charged to the memory limit.
     pub bytes: u64,
 }
 
-/// Keys of one type and encoding.
+/// Statistics for the keys of one type and encoding.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TypeShape {
     /// Number of keys.
@@ -43,34 +43,34 @@ pub struct TypeShape {
     pub trees: u64,
     /// Elements in those trees.
     pub tree_elements: u64,
-    /// Bytes of keys and values, as they are counted for the limit.
+    /// Size of the keys and values, as charged to the memory limit.
     pub bytes: u64,
 }
 
-/// The slabs of one size class.
+/// Slab usage of one size class.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClassUse {
-    /// Bytes of a block.
+    /// Block size, in bytes.
     pub block_bytes: u64,
-    /// Slabs given to the class.
+    /// Number of slabs assigned to the class.
     pub slabs: u64,
-    /// Blocks that fit in them.
+    /// Total number of blocks in those slabs.
     pub capacity: u64,
-    /// Blocks that the live data needs, dropped trees among them.
+    /// Blocks used by live data, including dropped trees.
     pub live: u64,
-    /// Blocks that only snapshots need.
+    /// Blocks retained only for snapshots.
     pub kept: u64,
     /// Allocated blocks that nothing references.
     pub leaked: u64,
 }
 
 impl ClassUse {
-    /// Blocks that can be allocated.
+    /// Returns the number of free blocks.
     pub fn free(&self) -> u64 {
         self.capacity.saturating_sub(self.live + self.kept + self.leaked)
     }
 
-    /// Bytes of the slabs.
+    /// Returns the total size of the class's slabs.
     pub fn slab_bytes(&self) -> u64 {
         self.slabs * SLAB
     }
@@ -81,17 +81,17 @@ impl ClassUse {
 pub struct Shape {
     /// Databases that hold keys.
     pub databases: Vec<DatabaseShape>,
-    /// Sums over the databases from 16 on, and over all branches.
+    /// Totals for databases 16 and up, and for all branches.
     pub totals: crate::TableSums,
     /// Keys by type and encoding.
     pub types: BTreeMap<(Type, Encoding), TypeShape>,
     /// Live blocks by kind.
     pub kinds: [Tally; 20],
-    /// Of those, blocks of trees that were dropped and wait to be freed.
+    /// The live blocks that belong to dropped trees waiting to be freed.
     pub dropped: Tally,
     /// Keys by trie depth.
     pub depths: [u64; DEPTHS],
-    /// Leaves of keys' tries by their number of entries.
+    /// Histogram of key trie leaves by entry count.
     pub leaf_fill: [u64; trie::LEAF_ENTRIES + 1],
     /// Usage of each size class that has slabs.
     pub classes: Vec<ClassUse>,
@@ -105,7 +105,7 @@ impl Shape {
         self.classes.iter().map(ClassUse::slab_bytes).sum()
     }
 
-    /// Mean number of entries of a leaf of keys.
+    /// Returns the mean number of entries per key trie leaf.
     pub fn mean_leaf_fill(&self) -> f64 {
         let leaves: u64 = self.leaf_fill.iter().sum();
         let entries: u64 =
@@ -122,7 +122,7 @@ impl Shape {
         }
     }
 
-    /// Notes a database that has keys. Of those with a root block of their own, only the largest are kept.
+    /// Records a non-empty database. Of those with their own root block, only the largest are kept.
     pub(super) fn database(&mut self, shape: DatabaseShape) {
         const LISTED_MAX: usize = 64;
         if shape.keys == 0 {

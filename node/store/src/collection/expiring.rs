@@ -66,7 +66,7 @@ fn remove_expiry_entry(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64)
     }
 }
 
-/// How many fields of a record of this view have expired and are still stored.
+/// Returns the number of a record's fields that have expired but are still stored.
 #[inline]
 pub(super) fn count_expired_in(view: &View<'_>, record: &Record<'_>) -> u64 {
     match field_expiry_tree(record) {
@@ -94,7 +94,7 @@ impl<'a> Tree<'a> {
         Ok(next.map(|(entry, ..)| entry[0]))
     }
 
-    /// How many of its fields have expired and are still stored.
+    /// Returns the number of fields that have expired but are still stored.
     pub fn expired(&self) -> u64 {
         self.due
     }
@@ -151,7 +151,7 @@ impl Edit<'_> {
         self
     }
 
-    /// How many members have expired and are still stored.
+    /// Returns the number of members that have expired but are still stored.
     #[inline]
     pub(super) fn expired_count(&self) -> u64 {
         match self.expiry_tree() {

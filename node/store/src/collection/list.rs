@@ -11,10 +11,10 @@ use crate::pool::Store;
 /// Fixed overhead of a list: one chunk and one node.
 pub(crate) const LIST_BYTES: u64 = 2560;
 
-/// Which of a collection's lists.
+/// Selects one of a collection's two lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ListPart {
-    /// The elements of a list, the entries of a stream.
+    /// A list's elements or a stream's entries.
     Elements,
     /// A stream's second list, which holds named values.
     Beside,
@@ -65,7 +65,7 @@ impl<'a> Tree<'a> {
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn listpack_bytes(&self, limit: u64) -> Result<u64> {
-        // No element takes less than two bytes.
+        // Every element takes at least two bytes.
         if self.roots.len > limit / 2 {
             return Ok(u64::MAX);
         }

@@ -16,10 +16,10 @@ use crate::persist::Mem;
 
 /// Maximum fields in an ordered hash, because iteration sorts them all first.
 const FIELDS_MAX: u64 = 4096;
-/// The next number of a hash whose fields have none.
+/// The next-number value that marks a hash's fields as unnumbered.
 pub(super) const UNNUMBERED: u16 = 0;
 
-/// The number that the next field of a record gets.
+/// Returns the sequence number for a record's next new field.
 #[inline]
 pub(crate) fn next_number(mem: &Mem, record: &Record<'_>) -> u16 {
     match record.ty() == Type::Hash && record.encoding() != Encoding::Hashtable {
@@ -65,7 +65,7 @@ impl<'a> Tree<'a> {
             *place =
                 number_of(self.mem(), *at)?.map(|number| number.wrapping_sub(self.next_number));
         }
-        // Fields without a number come first. Offsets differ between replicas, so hashes decide among equals.
+        // Unnumbered fields come first. Break ties by hash, since offsets differ between replicas.
         let hash =
             |at| Record::read(self.mem(), at).map_or(0, |it| it.key_hash(&self.view.hash_key));
         fields.sort_unstable_by(|one, other| {
@@ -90,7 +90,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Numbers a field's fresh blob: like the one that it replaces, or as the newest.
+    /// Gives a field's new blob the sequence number of the blob it replaces, or else the next one.
     #[inline]
     pub(super) fn assign_number(&mut self, at: Offset, old: Option<Offset>) -> Result<()> {
         let is_small = self.encoding != Encoding::Hashtable && self.len <= FIELDS_MAX;

@@ -24,7 +24,7 @@ const SECOND_LIST_SIZE_WORD: usize = fields::ROOTS_FIELDS / 8;
 /// A name and its value.
 type Named<'a> = (&'a [u8], &'a [u8]);
 
-/// Name and value of an element.
+/// Splits an element into its name and value.
 fn split(element: &[u8]) -> Option<Named<'_>> {
     let (len, rest) = match *element.first()? {
         layout::LONG => {
@@ -251,7 +251,7 @@ impl Edit<'_> {
         self.change_list(ListPart::Beside, |list| list.remove(from, to.saturating_sub(from)))
     }
 
-    /// Copies all of another stream but its entries.
+    /// Copies everything from `source` except its entries.
     pub(super) fn copy_stream(&mut self, source: &Tree<'_>) -> Result<()> {
         self.set_words(source.words()?)?;
         let mut count = 0;

@@ -12,7 +12,7 @@ use std::ops::Range;
 /// inner nodes.
 pub(crate) const RANK_BYTES: u64 = 26;
 
-/// The score of a member.
+/// Decodes the score from a member's record.
 fn score_of(member: &Record<'_>) -> Result<f64> {
     match member.value().as_inline().and_then(|value| value.try_into().ok()) {
         Some(bytes) => Ok(f64::from_bits(u64::from_le_bytes(bytes))),

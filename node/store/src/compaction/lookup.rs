@@ -13,7 +13,7 @@ use crate::layout::pool::{HEADER, OFFSET_MASK, SLABS_PER_EXTENT, kind};
 use crate::pool::Store;
 use crate::trie;
 
-/// Blocks of one step. The cache misses of their lookups overlap.
+/// Blocks looked up per step, so that their cache misses overlap.
 const BLOCKS_PER_STEP: usize = 16;
 /// Maximum depth followed from a node down to a key.
 const LEVELS: usize = 4;
@@ -58,8 +58,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Slot and hash of the key in a blob, or of the first one below a node. It is only a hint: the block may be dead
-    /// and point anywhere, or belong to a collection.
+    /// Returns the slot and hash of a blob's key, or of the first key below a node. This is only a
+    /// hint: the block may be dead and point anywhere, or belong to a collection.
     fn key_below(&self, mut block: Offset) -> Option<Key<'static>> {
         let mem = &*self.heap.mem;
         for _ in 0..LEVELS {

@@ -27,7 +27,7 @@ use walk::Cursor;
 const TRIGGER_PERCENT: u64 = 120;
 /// Target slab usage, as a percentage of the live data.
 const TARGET_PERCENT: u64 = 108;
-/// Extents whose slabs are closed or opened in one step.
+/// Extents processed per step when closing slabs to allocation or reopening them.
 const EXTENTS_PER_STEP: u64 = 32;
 /// With less free space than the limit divided by this, a pass starts sooner and compacts harder.
 const LOW_SPACE_DIVISOR: u64 = 8;
@@ -54,7 +54,7 @@ pub enum CompactionProgress {
 /// Compaction statistics, for INFO.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CompactionStats {
-    /// Passes that moved something.
+    /// Number of passes that moved at least one block.
     pub passes: u64,
     /// Blocks moved.
     pub blocks: u64,
@@ -217,7 +217,7 @@ impl Store {
     }
 
     fn begin_pass(&mut self, pass: &mut Compaction, last_resort: bool) {
-        // Often the end of the file is free already, and nothing else is to be gained.
+        // The end of the file is often free already, and truncating it is all that is needed.
         self.truncate_tail();
         if pass.everything || self.is_fragmented() {
             pass.began = self.usage_fingerprint();
@@ -299,7 +299,7 @@ impl Store {
         };
     }
 
-    /// The next pass comes at once only if the pool has changed since this one began.
+    /// Ends a pass. Another can start immediately only if usage has changed since this one began.
     fn end_pass(&mut self, pass: &Compaction) {
         self.truncate_tail();
         self.fruitless = None;
@@ -316,7 +316,7 @@ impl Store {
         last_resort: bool,
     ) -> Result<CompactionProgress> {
         if cursor.is_stale(self.heap.keep_upto) {
-            // A snapshot taken meanwhile sees all that is not moved yet.
+            // A snapshot taken during the pass pins every block not yet moved.
             pass.stage = reopen(self.heap.alloc.extents());
             return Ok(CompactionProgress::More);
         }

@@ -7,7 +7,7 @@ use crate::keyspace::Db;
 use crate::layout::pool::{root, table};
 use crate::pool::Store;
 
-/// The table's trees, in the order in which a pass goes through them.
+/// The table's trees, in the order that a pass visits them.
 pub(super) const TREES: [usize; 3] = [table::BLOCKS, table::DUE, table::UNSETTLED];
 
 impl Store {

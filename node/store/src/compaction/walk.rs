@@ -32,13 +32,13 @@ pub(super) struct Cursor {
 enum WalkPhase {
     /// [Lookups](super::lookup) instead of a walk.
     Lookups(Lookups),
-    /// Nothing was done yet.
+    /// The walk has not started.
     Begins,
-    /// One of the trees of the table of databases, and the rank of a leaf there.
+    /// In the database table: the tree, and the rank of the next leaf.
     Table(usize, u64),
-    /// The leaf of the expiry tree with this rank.
+    /// In the expiry tree, at the leaf with this rank.
     Expiry(u64),
-    /// The keys of a slot from a leaf on.
+    /// In a slot's key trie.
     Keys(Keys),
 }
 
@@ -46,7 +46,7 @@ enum WalkPhase {
 struct Keys {
     slot: u64,
     leaf: Leaf,
-    /// Below the blob of the key with this hash.
+    /// If inside a value: its key's hash and the position within it.
     value: Option<(u64, ValuePosition)>,
 }
 
@@ -54,22 +54,22 @@ struct Keys {
 #[derive(Clone, Copy, Default)]
 struct Leaf {
     hash: u64,
-    /// All up to this hash are done.
+    /// The hash of the last entry completed.
     done: Option<u64>,
 }
 
 /// A position below a key's blob.
 #[derive(Clone, Copy, Default)]
 struct ValuePosition {
-    /// In a collection's members, or a leaf of a list's chunks; `hash` is a rank in lists.
+    /// The position in a collection's members or a list's chunks. For lists, `hash` is a rank.
     leaf: Leaf,
     /// In a sorted set's order tree or a hash's expiry tree, once its members are done.
     order: Option<u64>,
-    /// In a stream's second list, once its entries are done.
+    /// Whether the walk has finished a stream's entries and is in its second list.
     is_second: bool,
     /// Below a member or element: its hash or index, and the position in its chunks.
     member: Option<(u64, ChunkPosition)>,
-    /// In the chunks of the key, or of a long string.
+    /// The position in the chunks of an overflow key or large string.
     chunks: ChunkPosition,
 }
 
@@ -108,7 +108,7 @@ impl Cursor {
         Cursor { part: WalkPhase::Lookups(Lookups::default()), ..Cursor::new(keep_upto) }
     }
 
-    /// Whether a snapshot was taken since.
+    /// Whether a snapshot has been taken since the walk began.
     pub(super) fn is_stale(&self, keep_upto: u64) -> bool {
         keep_upto > self.keep_upto
     }
@@ -127,7 +127,7 @@ impl Cursor {
     }
 }
 
-/// An entry of a trie, by its hash.
+/// Matches a trie entry by its hash alone.
 struct ByHash {
     hash: u64,
     hash_key: [u64; 2],
@@ -143,7 +143,7 @@ impl trie::Entries for ByHash {
     }
 }
 
-/// The blob of a key, to be owned with the path to it.
+/// Locates a key's blob, so that it and its path can be owned.
 #[derive(Clone, Copy)]
 struct KeyAt {
     db: Db,
@@ -163,9 +163,9 @@ enum ChunkOwner {
 /// The result of inspecting a trie leaf.
 struct LeafScan {
     next: Position,
-    /// Something has to move.
+    /// Whether any block must move.
     leaving: bool,
-    /// The nested entry with the lowest hash that is not done.
+    /// The lowest hash among the entries whose nested trees are not yet compacted.
     nested: Option<u64>,
 }
 
@@ -176,7 +176,7 @@ fn is_nested(mem: &Mem, blob: Offset) -> Result<bool> {
     Ok(aux & layout::NESTED != 0 || aux & layout::LONG_KEY != 0 && has_key_tree())
 }
 
-/// The cell in a blob that holds the first of its value's trees.
+/// Returns the cell in a blob that holds the root of its value's first tree.
 fn tree_cell(mem: &Mem, at: Offset) -> Result<Cell> {
     Ok(Cell { at: Record::read(mem, at)?.fields_at() })
 }
@@ -680,7 +680,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Owns a key's blob.
+    /// Makes a key's blob writable, copying it and its path if needed.
     fn own_key(&mut self, key: KeyAt) -> Result<Offset> {
         let entry = self.own_slot(key.db, key.slot)?;
         self.own_by_hash(entry.trie, key.hash)
@@ -738,14 +738,14 @@ impl Store {
         Ok((at, owned?))
     }
 
-    /// Renews the checksum of an owned blob.
+    /// Recomputes an owned blob's checksum.
     fn seal_blob(&mut self, at: Offset) -> Result<()> {
         let len = Record::read(&self.heap.mem, at)?.len();
         self.heap.seal(at, len)
     }
 }
 
-/// Moves the chunk of a long value that `cell` points to, if it has to.
+/// Moves the value chunk that `cell` points to, if needed.
 fn move_chunk(heap: &mut Heap, cell: Cell, done: &mut CompactionStats) -> Result<()> {
     let at = heap.get(cell)? & OFFSET_MASK;
     if !heap.must_move(at) {
@@ -785,7 +785,7 @@ fn move_list_chunk(heap: &mut Heap, cell: Cell, done: &mut CompactionStats) -> R
     })
 }
 
-/// Owns the long element `within` of the chunk that `cell` points to.
+/// Makes the blob of large element `within` writable, in the list chunk that `cell` points to.
 fn own_element(heap: &mut Heap, cell: Cell, within: u64) -> Result<Offset> {
     let at = heap.own_at(cell, list::LEN)?;
     let (mem, mut found) = (heap.mem.clone(), None);

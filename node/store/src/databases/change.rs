@@ -14,7 +14,7 @@ use crate::pool::Store;
 /// A database that is being changed.
 pub(crate) struct ActiveDb {
     pub(crate) db: Db,
-    /// Its root block, which is owned.
+    /// The database's root block, already owned.
     pub(crate) at: Offset,
     /// The earliest expiry time set by the change.
     pub(crate) due_ms: u64,
@@ -210,7 +210,7 @@ impl Store {
         self.heap.set(cell, sum)
     }
 
-    /// Removes a database that has no keys, no rules and no relatives.
+    /// Deletes a database if it has no keys, rules or relatives.
     ///
     /// # Errors
     /// As [`Store::delete_db`].

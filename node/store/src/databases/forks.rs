@@ -39,7 +39,7 @@ struct DbState {
     unsorted: u64,
 }
 
-/// The cells that hold a state, all in owned blocks.
+/// The cells that hold a database's or fork's state, all in owned blocks.
 #[derive(Clone, Copy)]
 struct StateHolder {
     place: u64,
@@ -94,7 +94,7 @@ impl Store {
         self.delete_db_if_unused(from)
     }
 
-    /// Whether a database has blocks that would be changed in place.
+    /// Whether a database has blocks from the current epoch, which would be modified in place.
     fn has_changed_in_this_epoch(&self, db: Db) -> Result<bool> {
         for db in [db, db.derived()] {
             for word in [root::SLOTS, root::EXPIRY] {
@@ -107,7 +107,7 @@ impl Store {
         Ok(false)
     }
 
-    /// Exchanges the states of two databases. Their rules and snapshots stay with their numbers.
+    /// Swaps the contents of two databases. Rules and snapshots stay with the database numbers.
     pub(crate) fn swap_states(&mut self, a: Db, b: Db) -> Result<()> {
         let holders = [self.holder_of(a)?, self.holder_of(b)?];
         let before = [self.view().db_totals(a)?, self.view().db_totals(b)?];
@@ -135,7 +135,7 @@ impl Store {
         self.queue_fork_work(fork.place)
     }
 
-    /// Puts the trees of a state on a list.
+    /// Queues the holder's trees on `pile` for lazy freeing.
     fn drop_rows(&mut self, holder: StateHolder, pile: DropList) -> Result<()> {
         for row in holder.rows {
             for (tree, what) in trees_of_row(&self.heap.mem, row)? {

@@ -25,7 +25,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Whether its keys never change, not even when they expire.
+    /// Whether the database's keys never change, even by expiring.
     pub const fn is_frozen(self) -> bool {
         matches!(self, Role::Snapshot | Role::Base)
     }
@@ -34,7 +34,7 @@ impl Role {
 /// A database's automatic snapshot schedule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Schedule {
-    /// The period, below 2^22; 0 is never.
+    /// The period in seconds, below 2^22. 0 disables the schedule.
     pub seconds: u32,
     /// Number of these snapshots to keep, below 2^10.
     pub keep: u16,
@@ -51,7 +51,7 @@ impl Schedule {
         Schedule { seconds: bits >> 10, keep: (bits % (1 << 10)) as u16 }
     }
 
-    /// When the next period begins.
+    /// Returns the start of the first period after `ms`, or `None` if there is no schedule.
     pub fn next_after(self, ms: u64) -> Option<u64> {
         ms.checked_add(1)?.checked_next_multiple_of(u64::from(self.seconds) * 1000)
     }
@@ -68,7 +68,7 @@ pub struct Rules {
     pub policy: u8,
     /// How many snapshots each database of the family keeps.
     pub keep: u16,
-    /// One more than the number of branches that the family may have.
+    /// The family's branch limit plus one.
     pub branches_below: u16,
     /// Automatic snapshot schedule.
     pub schedule: Schedule,
@@ -79,7 +79,7 @@ pub struct Rules {
 pub struct DbInfo {
     /// How it was created.
     pub role: Role,
-    /// The name of a snapshot, or of a branch that has one.
+    /// The snapshot's or branch's name, if it has one.
     pub name: Vec<u8>,
     /// The member of the family that a snapshot or a branch was made from.
     pub origin: u64,
@@ -95,20 +95,20 @@ pub struct DbInfo {
     pub rules: Rules,
 }
 
-/// Sums over the databases that have no row in the root. Snapshots count only in `snapshots`.
+/// Totals for the databases that have no row in the root. Snapshots count only in `snapshots`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TableSums {
     /// Number of databases.
     pub databases: u64,
-    /// Their snapshots, and those of the databases 0 to 15.
+    /// Number of snapshots, including those of databases 0 to 15.
     pub snapshots: u64,
-    /// Their keys.
+    /// Number of keys.
     pub keys: u64,
     /// Keys with a TTL.
     pub expires: u64,
-    /// Their size under the memory limit.
+    /// Bytes charged to the memory limit.
     pub bytes: u64,
-    /// The size of their derived data, inherited ones included.
+    /// Size of the derived data, including inherited data.
     pub derived_bytes: u64,
 }
 
@@ -123,7 +123,7 @@ impl TableSums {
         table::DERIVED_BYTES,
     ];
 
-    /// The sums of both.
+    /// Returns the field-wise saturating sum.
     #[must_use]
     pub fn and(self, other: TableSums) -> TableSums {
         let (own, other) = (self.to_words(), other.to_words());
@@ -141,7 +141,7 @@ impl TableSums {
     }
 }
 
-/// The role of the database whose root block is at `at`.
+/// Returns the role of the database whose root block is at `at`.
 pub(super) fn role_at(mem: &Mem, at: Offset) -> Result<Role> {
     match head(mem, at)?.aux {
         0 => Ok(Role::Plain),
@@ -170,7 +170,7 @@ impl DbInfo {
 }
 
 impl<'a> View<'a> {
-    /// The root's word for the table.
+    /// Returns the root's pointer to the database table.
     #[inline]
     fn table_pointer(&self) -> u64 {
         match self.root {
@@ -180,7 +180,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A word of the table; 0 without one.
+    /// Reads a word of the database table, or returns 0 if there is no table.
     pub(crate) fn table_word(&self, word: usize) -> Result<u64> {
         let at = self.table_pointer() & OFFSET_MASK;
         if at == 0 {
@@ -207,7 +207,7 @@ impl<'a> View<'a> {
         found.map(|[at]| state_len(self.mem, at).map(|_| at)).transpose()
     }
 
-    /// The root block of a database.
+    /// Returns a database's root block, if it has one.
     #[inline]
     pub(crate) fn block_of(&self, db: Db) -> Result<Option<Offset>> {
         match self.known {
@@ -228,7 +228,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A word of a database's root block; 0 without one.
+    /// Reads a word of a database's root block, or returns 0 if it has no root block.
     pub(crate) fn block_word(&self, db: Db, word: usize) -> Result<u64> {
         match self.block_of(db.of_keys())? {
             Some(at) => self.mem.word(Cell::new(at, word).at),
@@ -291,7 +291,8 @@ impl<'a> View<'a> {
         }))
     }
 
-    /// The [base](Role::Base) of a branch. A branch from before engine version 4 has none.
+    /// Returns a branch's [merge base](Role::Base). Branches created before engine version 4 have
+    /// none.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -308,13 +309,13 @@ impl<'a> View<'a> {
         Ok(Some(self.block_word(db, state::DUE_MS)?).filter(|due_ms| *due_ms > 0))
     }
 
-    /// The size of a database with its derived data.
+    /// Returns a database's size, including its derived data.
     pub fn bytes_with_derived(&self, db: Db) -> u64 {
         let view = self.with_cached_db(db);
         view.content_bytes(db).saturating_add(view.content_bytes(db.derived()))
     }
 
-    /// A database's share of the table's sums.
+    /// Returns a database's contribution to the table's totals.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -345,7 +346,7 @@ impl<'a> View<'a> {
         Ok((word >> OFFSET_BITS, word & OFFSET_MASK))
     }
 
-    /// The content of a database's family.
+    /// Returns the total content size of `db`'s family.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -359,7 +360,7 @@ impl<'a> View<'a> {
         TableSums::of_words(TableSums::WORDS.map(|word| self.table_word(word).unwrap_or(0)))
     }
 
-    /// The keys that clients have in all databases, without those of snapshots.
+    /// Returns the number of user keys in all databases, excluding snapshots.
     pub fn all_keys(&self) -> u64 {
         Db::classic().map(|db| self.len(db)).fold(self.totals().keys, u64::saturating_add)
     }
@@ -390,7 +391,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The first database with a root block at or after a cursor.
+    /// Returns the first database at or after `cursor` that has a root block.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -416,7 +417,7 @@ impl<'a> View<'a> {
         Ok(next)
     }
 
-    /// The members of a database's family that have a root block, by number.
+    /// Returns the members of `db`'s family that have a root block, sorted by number.
     ///
     /// # Errors
     /// As [`View::shared_upto`].

@@ -35,7 +35,7 @@ use crate::persist::Mem;
 
 /// Root blocks and forks, by table key.
 pub(crate) type StateTree = Btree<1, 1>;
-/// Pairs of a time and the database that is due then.
+/// The maintenance schedule, keyed by (due time, database).
 pub(crate) type DueTree = Btree<2, 0>;
 /// Table keys with pending background work.
 pub(crate) type PendingWorkTree = Btree<1, 0>;
@@ -65,7 +65,7 @@ pub(crate) fn table_key(db: Db) -> u64 {
     DATABASE_FLAG | cursor_of(db)
 }
 
-/// The length of a database's root block without its name.
+/// Returns the length of a database's root block, excluding its name.
 fn fixed_len(db: Db) -> usize {
     if db.belongs_to_tenant() { state::TENANT_LEN } else { state::LEN }
 }

@@ -21,9 +21,9 @@ pub const RELATIVE_BYTES: u64 = 512;
 /// The measured size of a family's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistorySize {
-    /// The bytes beyond [`View::live_bytes`].
+    /// Bytes retained in addition to [`View::live_bytes`].
     pub bytes: u64,
-    /// False while the background still has to free the blocks of a deleted relative.
+    /// False while a deleted relative's blocks are still being freed in the background.
     pub is_settled: bool,
 }
 
@@ -79,7 +79,8 @@ impl HistoryCounter<'_> {
         self.view.mem.word(Cell::new(at, index).at)
     }
 
-    /// Adds the blocks that a state's parent sees and the state does not, with the pages that list them.
+    /// Counts the blocks that a state's parent references but the state does not, plus the pages
+    /// that list them.
     fn add_released(&mut self, at: Offset) -> Result<()> {
         let since = self.word(at, state::PARENT_EPOCH)?;
         if since == 0 {
@@ -89,14 +90,14 @@ impl HistoryCounter<'_> {
         self.add_born(lists.map(|pages| (pages, dropped::PAGES)).into(), 0, since)
     }
 
-    /// Adds the blocks that a state sees and its parent does not.
+    /// Counts the blocks that a state references but its parent does not.
     fn add_own(&mut self, at: Offset) -> Result<()> {
         let trees = |row| trees_of_row(self.view.mem, Cell::new(at, row));
         let trees = [trees(state::KEYS_ROW)?, trees(state::DERIVED_ROW)?].concat();
         self.add_born(trees, self.word(at, state::PARENT_EPOCH)?, u64::MAX)
     }
 
-    /// Adds those blocks of some trees that were born after the epoch `after`, and by the epoch `upto`.
+    /// Counts the blocks of `trees` whose birth epoch is in `(after, upto]`.
     fn add_born(&mut self, mut trees: Vec<(u64, u64)>, after: u64, upto: u64) -> Result<()> {
         let mem = self.view.mem;
         while let Some((pointer, what)) = trees.pop().filter(|_| self.blocks_left > 0) {

@@ -45,7 +45,7 @@ impl View<'_> {
         self.tenant_word(db, state::FILE_BYTES)
     }
 
-    /// The content of a database's family, with a tenant's artifacts in the members 0 to 15.
+    /// Returns the content size of `db`'s family, plus a tenant's artifacts in members 0 to 15.
     ///
     /// # Errors
     /// As [`View::shared_upto`].

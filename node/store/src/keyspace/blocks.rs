@@ -1,4 +1,4 @@
-//! The blocks of any tree, one at a time: their lengths, and the pointers in them.
+//! Generic block traversal: the length and child pointers of a block in any kind of tree.
 
 use super::dropped::{entry_cell, kind_of, since_of};
 use super::expiry::ExpiryTree;
@@ -126,7 +126,8 @@ impl View<'_> {
         Ok(Some(TreeBlock { at, len, below }))
     }
 
-    /// Trees of all databases, and those dropped under a root.
+    /// Appends a root's children, the trees of all databases and its dropped trees, to `below`.
+    /// Returns the root's length.
     fn root_children(&self, at: Offset, below: &mut Vec<(u64, u64)>) -> Result<usize> {
         self.mem.verify(at, root::LEN)?;
         expect(self.mem, at, kind::ROOT, "the root of all databases")?;

@@ -15,7 +15,7 @@ use crate::media::PageCache;
 use crate::persist::Mem;
 use crate::trie;
 
-/// A key that is about to be used, and members of its collection.
+/// A key to prefetch, optionally with members of its collection.
 #[derive(Debug, Clone)]
 pub struct Lookup<'a> {
     /// The key's database.
@@ -36,7 +36,7 @@ impl View<'_> {
         let mut probe = Probe { mem: self.mem, cache, missing };
         let key = self.key(lookup.key);
         let mean_bytes = mean_bytes(self.content_bytes(lookup.db), self.len(lookup.db));
-        // The tables of slots are few, and every command uses them: they are taken to be in memory.
+        // Slot tables are few and used by every command, so assume that they are resident.
         let root = self.trie_of(lookup.db, key.slot);
         if let Ok(Some(record)) = root.and_then(|root| probe.record(root, key.hash, mean_bytes)) {
             self.probe_members(&record, &mut lookup.members, &mut probe);
@@ -49,7 +49,8 @@ impl View<'_> {
         self.mem.media().page_cache().is_some_and(|cache| cache.exceeds_memory())
     }
 
-    /// Reads the pages of many lookups together, and waits for them. The caller holds no lock.
+    /// Pages in the data for many lookups together, blocking until it is read. The caller must not
+    /// hold a lock.
     pub fn fetch(&self, mut lookups: Vec<Lookup<'_>>) {
         /// Enough to descend two tries.
         const ROUNDS_MAX: usize = 16;
@@ -91,7 +92,7 @@ fn mean_bytes(all_bytes: u64, count: u64) -> usize {
     }
 }
 
-/// Reads blocks that are in memory, and notes the pages of the others.
+/// Reads resident blocks, and records the pages of non-resident ones.
 struct Probe<'a, 'm> {
     mem: &'a Mem,
     cache: PageCache<'a>,
@@ -99,7 +100,7 @@ struct Probe<'a, 'm> {
 }
 
 impl<'a> Probe<'a, '_> {
-    /// The record for `hash` in a trie, if there is one and all of it is in memory.
+    /// Returns the record for `hash` in a trie, if it exists and is fully resident.
     fn record(&mut self, root: u64, hash: u64, mean_bytes: usize) -> Result<Option<Record<'a>>> {
         let mem = self.mem;
         let Some(at) = trie::find_guarded(mem, root, hash, |at, len| self.is_resident(at, len))?
@@ -113,7 +114,8 @@ impl<'a> Probe<'a, '_> {
         Ok(self.is_resident(at, record.len()).then_some(record))
     }
 
-    /// A checksum covers the block's padding too.
+    /// Whether a block is resident. For an unverified block this includes the padding, which its
+    /// checksum covers.
     fn is_resident(&mut self, at: u64, len_bytes: usize) -> bool {
         let len_bytes = if self.mem.trusts(at) { len_bytes } else { Alloc::block_bytes(len_bytes) };
         self.cache.is_resident(at, len_bytes as u64, self.missing)

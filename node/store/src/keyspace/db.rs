@@ -2,10 +2,11 @@
 
 use cairn_protocol::database;
 
-/// Marks the hidden database that holds what is derived from the keys of another.
+/// The flag bit of the hidden database that holds another database's derived data.
 const DERIVED: u64 = 1 << 63;
 
-/// A database by its [number](database), the hidden one of staged arguments, or the data derived from a database.
+/// Identifies a [numbered](database) database, the hidden staging database, or a database's derived
+/// data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Db(pub u64);
 
@@ -20,12 +21,12 @@ impl std::fmt::Display for Db {
 }
 
 impl Db {
-    /// How many databases have their rows in the root.
+    /// Number of databases whose rows are in the root block.
     pub const CLASSIC: u64 = database::CLASSIC;
     /// The hidden database that holds staged arguments.
     pub const STAGE: Db = Db(database::STAGE);
 
-    /// The databases 0 to 15.
+    /// Iterates over databases 0 to 15.
     pub fn classic() -> impl DoubleEndedIterator<Item = Db> + Clone {
         (0..Self::CLASSIC).map(Db)
     }
@@ -43,35 +44,35 @@ impl Db {
         Db(self.0 | DERIVED)
     }
 
-    /// Whether it holds derived data.
+    /// Whether this database holds derived data.
     pub const fn is_derived(self) -> bool {
         self.0 & DERIVED != 0
     }
 
-    /// The database whose keys it has, or is derived from.
+    /// Returns the database that this one is derived from, or `self` if it is not derived.
     #[must_use]
     pub const fn of_keys(self) -> Db {
         Db(self.0 & !DERIVED)
     }
 
-    /// The first of its family.
+    /// Returns the first database of this database's family.
     #[must_use]
     pub const fn family(self) -> Db {
         Db(database::family(self.0))
     }
 
-    /// Its number in its family.
+    /// Returns this database's member number within its family.
     pub const fn member(self) -> u64 {
         database::member(self.of_keys().0)
     }
 
-    /// That member of its family.
+    /// Returns the database numbered `member` in the same family.
     #[must_use]
     pub const fn relative(self, member: u64) -> Db {
         Db(database::relative(self.0, member))
     }
 
-    /// Whether it belongs to a tenant.
+    /// Whether this database belongs to a tenant.
     #[inline]
     pub const fn belongs_to_tenant(self) -> bool {
         database::tenant(self.0).is_some()
@@ -83,7 +84,8 @@ impl Db {
         database::is_extended(self.of_keys().0)
     }
 
-    /// Whether all its keys are in one trie. A whole family has the same form, so that its members can share blocks.
+    /// Whether all keys are in one trie, rather than one per slot. This is uniform within a family,
+    /// so that its members can share blocks.
     #[inline]
     pub const fn is_flat(self) -> bool {
         database::is_extended(self.family().0)

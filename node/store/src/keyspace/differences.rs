@@ -51,7 +51,7 @@ impl<'a> View<'a> {
         Ok(unshared(old, new, from, &mut steps, gone)?.map_or(0, |next| next | REMOVED))
     }
 
-    /// The lower table of slots that has this slot; 0 where there is none.
+    /// Returns the second-level slot table that contains `slot`, or 0 if there is none.
     fn low_table(&self, db: Db, slot: u64) -> Result<u64> {
         match self.row_word(db, root::SLOTS)? {
             high if high == 0 || db.is_flat() => Ok(0),

@@ -21,7 +21,7 @@ const WAITING_RECYCLES: usize = 1024;
 /// A list of dropped trees, and the rule for which of their blocks to free.
 #[derive(Clone, Copy)]
 pub(crate) struct DropList {
-    /// Holds the first page, in an owned block; `None` for the live root's list.
+    /// The cell that points to the first page, in an owned block. `None` for the live root's list.
     cell: Option<Cell>,
     /// Only blocks born after this epoch are freed; a snapshot or fork references the rest.
     since: u64,
@@ -44,12 +44,12 @@ impl DropList {
     }
 }
 
-/// The kind of an entry's tree.
+/// Extracts the tree kind from a drop list entry.
 pub(crate) fn kind_of(what: u64) -> u64 {
     what & ((1 << dropped::KIND_BITS) - 1)
 }
 
-/// The epoch up to which the blocks of an entry belong to a fork.
+/// Extracts the epoch up to which a drop list entry's blocks belong to a fork.
 pub(crate) fn since_of(what: u64) -> u64 {
     what >> dropped::KIND_BITS
 }
@@ -97,7 +97,7 @@ impl Store {
         self.dropped_trees
     }
 
-    /// Puts a tree on the list.
+    /// Queues a tree on `pile` for lazy freeing.
     pub(crate) fn drop_tree(&mut self, pile: DropList, pointer: u64, what: u64) -> Result<()> {
         self.dropped_trees += u64::from(!self.heap.alloc.is_on_branch);
         self.push_tree(pile, pointer, what)
@@ -211,7 +211,8 @@ impl Store {
         }
     }
 
-    /// Whether the block was born by the epoch of a snapshot or a fork; 0 is none.
+    /// Whether the block was born in or before `since`, a snapshot's or fork's epoch. False if
+    /// `since` is 0.
     fn is_older(&self, since: u64, at: Offset) -> Result<bool> {
         Ok(since > 0 && self.mem().word(at)? & BIRTH_MASK <= since)
     }
@@ -234,7 +235,7 @@ impl Store {
         Ok(self.dropped_pages()? & OFFSET_MASK == 0)
     }
 
-    /// Whether dropped trees or snapshots wait to be freed.
+    /// Whether any dropped trees or snapshots are waiting to be freed.
     pub fn has_dropped(&self) -> bool {
         self.has_collectable_garbage()
             || self.has_fork_work()
@@ -348,7 +349,7 @@ impl Store {
         self.free_tree_block(at, dropped::BLOB)
     }
 
-    /// The pages of a list and the trees on it.
+    /// Returns a drop list's pages and the trees on it.
     #[allow(clippy::type_complexity)]
     pub(crate) fn dropped_trees(&self, first: u64) -> Result<(Vec<Offset>, Vec<(u64, u64)>)> {
         let (mut pages, mut trees) = (Vec::new(), Vec::new());
@@ -363,7 +364,7 @@ impl Store {
         Ok((pages, trees))
     }
 
-    /// The first page of the live root's list.
+    /// Returns the first page of the live root's drop list.
     pub(crate) fn dropped_pages(&self) -> Result<u64> {
         if self.root == 0 { Ok(0) } else { self.heap.get(self.dropped_cell()) }
     }
@@ -372,11 +373,11 @@ impl Store {
 /// The work needed to free one node.
 #[derive(Default)]
 struct FreePlan {
-    /// Blocks that are freed, with their lengths.
+    /// The blocks to free, with their lengths.
     blocks: Vec<(Offset, usize)>,
     /// Their subtrees.
     trees: Vec<(u64, u64)>,
-    /// Trees that are left alone.
+    /// Older subtrees, which must not be freed.
     older: Vec<(u64, u64)>,
 }
 

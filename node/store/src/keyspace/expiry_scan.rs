@@ -33,7 +33,8 @@ enum Level {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Node {
     level: Level,
-    /// The [cursor](View::scan) at which its keys begin, or those of its leaf.
+    /// The [cursor](View::scan) at which the node's keys start. For a blob, this is its leaf's
+    /// cursor.
     cursor: u64,
     pointer: u64,
 }
@@ -46,13 +47,13 @@ impl Node {
         }
     }
 
-    /// Appends its children in the order of their cursors, and starts fetching them.
+    /// Appends the node's children in cursor order, and prefetches them.
     fn children(self, mem: &Mem, out: &mut Vec<Node>) -> Result<()> {
         let at: Offset = self.pointer & OFFSET_MASK;
         let mut push = |level, width: u64, pointers: &mut dyn Iterator<Item = u64>| {
             let mut last = 0;
             for (number, pointer) in (0..).zip(pointers) {
-                // Entries of a directory that share a leaf are neighbours.
+                // Directory entries that share a leaf are adjacent.
                 if pointer != 0 && std::mem::replace(&mut last, pointer) != pointer {
                     mem.prefetch(pointer & OFFSET_MASK);
                     out.push(Node { level, cursor: self.cursor + number * width, pointer });
@@ -93,7 +94,7 @@ impl<'a> View<'a> {
         Ok(Node { level, cursor: 0, pointer: self.row_word(db, root::SLOTS)? })
     }
 
-    /// The key in a blob, unless the expiry tree lists it.
+    /// Returns the record at `at`, unless its key is in the expiry tree.
     fn unlisted_at(&self, db: Db, at: Offset, may_list: bool) -> Result<Option<Record<'a>>> {
         let record = Record::read(self.mem, at)?;
         let is_listed = match record.deadline_ms().filter(|_| may_list) {
@@ -170,16 +171,16 @@ impl<'a> View<'a> {
 /// Maximum number of keys buffered for exact ordering within a tick.
 const SORTED_KEYS_MAX: usize = 1024;
 
-/// See [`View::by_expiry`].
+/// The iterator returned by [`View::by_expiry`].
 pub struct ByExpiry<'a> {
     view: View<'a>,
     db: Db,
     upto_ms: u64,
-    /// Each node with the time before which none of its keys expires.
+    /// A min-heap of nodes, keyed by a lower bound on their keys' expiry times.
     heap: BinaryHeap<Reverse<(u64, Node)>>,
     children: Vec<Node>,
     has_begun: bool,
-    /// Keys in the heap.
+    /// Number of keys in `heap`.
     waiting: usize,
 }
 

@@ -268,7 +268,7 @@ impl Store {
         }
     }
 
-    /// As [`ensure_or_free`](Self::ensure_or_free), for a blob that may share another's tree.
+    /// Like [`ensure_or_free`](Self::ensure_or_free), for a blob that may share another's tree.
     pub(crate) fn ensure_or_free_shared(&mut self, at: Offset, shared: bool) -> Result<()> {
         if !shared {
             return self.ensure_or_free(at);

@@ -10,7 +10,7 @@ use crate::trie;
 /// Summary of the blob being replaced.
 struct Replaced {
     at: Offset,
-    /// Bytes of the blob.
+    /// The blob's length, in bytes.
     len: usize,
     /// Its contribution to the counts.
     delta: Delta,

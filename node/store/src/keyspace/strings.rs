@@ -1,4 +1,4 @@
-//! Writing into a part of a string.
+//! Partial writes to strings.
 
 use super::{Db, Key, Store};
 use crate::blob::{self, Body, ChunkWriter, Encoding, Meta, Record, Value};
@@ -97,7 +97,7 @@ impl Store {
         Ok(len)
     }
 
-    /// Changes a long value: a fresh blob takes the tree over and writes into it.
+    /// Modifies a large value by moving its chunk tree to a new blob and writing into it.
     #[allow(clippy::too_many_arguments)]
     fn write_in_tree(
         &mut self,

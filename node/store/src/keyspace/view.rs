@@ -15,7 +15,8 @@ use crate::trie;
 /// Lookups prefetched together, to overlap their cache misses.
 const PREFETCH_BATCH: usize = 16;
 
-/// A root to read from: the live one under the shard's lock, or a pinned one without.
+/// A read-only view of a root: either the live root, under the shard's lock, or a pinned root,
+/// which needs no lock.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     pub(crate) mem: &'a Mem,
@@ -30,12 +31,12 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Reads from `root`.
+    /// Creates a view of `root`.
     pub(crate) fn new(mem: &'a Mem, root: Offset, hash_key: [u64; 2]) -> View<'a> {
         View { mem, root, known: (Db::STAGE, 0), catalogue: 0, hash_key, now_ms: 0 }
     }
 
-    /// A view of the same pool in which all databases are empty.
+    /// Returns a view of the same pool in which all databases are empty.
     #[must_use]
     pub fn emptied(self) -> View<'a> {
         View::new(self.mem, 0, self.hash_key)
@@ -46,7 +47,7 @@ impl<'a> View<'a> {
         View { catalogue, ..self }
     }
 
-    /// A key's slot and hash.
+    /// Computes a key's slot and hash.
     #[inline]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         Key { bytes, slot: slot_of(bytes), hash: siphash13(&self.hash_key, bytes) }
@@ -100,7 +101,7 @@ impl<'a> View<'a> {
         Ok(Some(Cell::new(derived, derived::row(origin as usize))))
     }
 
-    /// The trie that has the keys of a slot; 0 when there is none.
+    /// Returns the trie that holds a slot's keys, or 0 if there is none.
     #[inline(always)]
     pub(crate) fn trie_of(&self, db: Db, slot: SlotId) -> Result<u64> {
         match self.trie_cell(db, slot)? {
@@ -109,7 +110,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The cell that points to that trie.
+    /// Returns the cell that points to a slot's trie.
     #[inline(always)]
     fn trie_cell(&self, db: Db, slot: SlotId) -> Result<Option<Cell>> {
         if db.is_flat() {
@@ -118,7 +119,7 @@ impl<'a> View<'a> {
         self.slot_entry(db, slot)
     }
 
-    /// A slot's entry; `None` when neither it nor a neighbour ever had a key.
+    /// Returns a slot's entry, or `None` if no slot in its table has ever had a key.
     #[inline(always)]
     pub(super) fn slot_entry(&self, db: Db, slot: SlotId) -> Result<Option<Cell>> {
         let high = self.row_word(db, root::SLOTS)?;
@@ -158,7 +159,8 @@ impl<'a> View<'a> {
     /// Prefetches up to sixteen keys, which may be in different pools.
     #[inline]
     pub fn prefetch_among<'v>(keys: impl Iterator<Item = (View<'v>, Db, Key<'v>)>) {
-        // The slot table is too large for the nearest caches, so its cells are fetched together too.
+        // The slot table does not fit in the inner CPU caches, so prefetch its cells as a batch
+        // too.
         let mut cells = [None; PREFETCH_BATCH];
         for (place, (view, db, key)) in cells.iter_mut().zip(keys) {
             if let Ok(Some(cell)) = view.trie_cell(db, key.slot) {
@@ -206,8 +208,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Setting `number` of the shard, where it is not the default; there are
-    /// [`SETTINGS_MAX`](root::SETTINGS_MAX).
+    /// Returns shard setting `number`, or `None` if it has its default value. There are
+    /// [`SETTINGS_MAX`](root::SETTINGS_MAX) settings.
     pub fn setting(&self, number: usize) -> Option<u64> {
         if self.root == 0 || number >= root::SETTINGS_MAX {
             return None;
@@ -217,7 +219,7 @@ impl<'a> View<'a> {
         (given >> number & 1 == 1).then_some(value)
     }
 
-    /// Keys in a database, expired ones that were not reclaimed yet included.
+    /// Returns the number of keys in `db`, including expired keys not yet reclaimed.
     pub fn len(&self, db: Db) -> u64 {
         self.row_word(db, root::KEYS).unwrap_or(0)
     }
@@ -232,7 +234,7 @@ impl<'a> View<'a> {
         self.row_word(db, root::EXPIRES).unwrap_or(0) & !root::UNLISTED
     }
 
-    /// The size of a database's content.
+    /// Returns the accounted size of a database's content.
     pub fn content_bytes(&self, db: Db) -> u64 {
         self.verified_row(db).ok().flatten().map_or(0, |row| self.bytes_in(row))
     }
@@ -255,10 +257,10 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Keys in a slot of a database. In a family from 16 on, all count as being in slot 0.
+    /// Returns the number of keys in a slot. In families 16 and up, all keys count as slot 0.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a slot block is not where it should be.
+    /// [`StoreError::Corrupt`] if a slot table is corrupt.
     pub fn slot_len(&self, db: Db, slot: SlotId) -> Result<u64> {
         if db.is_flat() {
             return Ok(if slot.get() == 0 { self.len(db) } else { 0 });

@@ -28,7 +28,7 @@ pub fn cursor_at(slot: u64, hash: u64) -> u64 {
     slot << CURSOR_HASH_BITS | hash >> (64 - CURSOR_HASH_BITS)
 }
 
-/// The slot of a cursor, and the first hash that it stands for.
+/// Splits a cursor into its slot and starting hash.
 #[inline]
 pub(super) fn split_cursor(cursor: u64) -> (u64, u64) {
     (cursor >> CURSOR_HASH_BITS, cursor << (64 - CURSOR_HASH_BITS))
@@ -170,7 +170,7 @@ impl<'a> View<'a> {
         Ok(go_on)
     }
 
-    /// A leaf's entries with their hashes, in hash order.
+    /// Returns a leaf's entries with their hashes, sorted by hash.
     pub(crate) fn by_hash<'s>(
         &self,
         entries: &[Offset],
@@ -189,7 +189,7 @@ impl<'a> View<'a> {
         Ok(sorted)
     }
 
-    /// The first slot at or after `slot` that has keys, and its trie.
+    /// Returns the first non-empty slot at or after `slot`, and its trie.
     pub(crate) fn next_slot(&self, db: Db, slot: u64) -> Result<Option<(u64, u64)>> {
         let high = self.row_word(db, root::SLOTS)?;
         if db.is_flat() {

@@ -88,21 +88,21 @@ pub const SECTOR_BYTES: usize = 512;
 pub const HEADER_BYTES: usize = 512;
 /// Length of a record header.
 pub const RECORD_BYTES: usize = 56;
-/// Records begin at multiples of this.
+/// Record alignment, in bytes.
 pub const ALIGN: usize = 8;
-/// Length of a segment unless the options say otherwise.
+/// Default segment length.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// Segment length on small devices: just enough for the largest entry.
 pub const SMALL_SEGMENT_BYTES: u64 = 9 << 20;
-/// Shortest segment that makes sense (tests use it).
+/// Minimum segment length, used by tests.
 pub const MIN_SEGMENT_BYTES: u64 = 4096;
-/// Longest segment: offsets are 32 bits wide.
+/// Maximum segment length, limited by 32-bit offsets.
 pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 /// Maximum record payload in a normal segment: 8 MiB plus slack for the caller's framing. Higher
 /// layers stage anything larger in chunks.
 pub const MAX_PAYLOAD_BYTES: usize = (8 << 20) + (64 << 10);
 
-/// Largest payload of a record in segments of that length.
+/// Returns the maximum record payload for segments of `segment_bytes`.
 pub const fn max_payload_bytes(segment_bytes: u64) -> usize {
     match segment_bytes < SMALL_SEGMENT_BYTES {
         true => segment_bytes as usize / 2,
@@ -110,18 +110,18 @@ pub const fn max_payload_bytes(segment_bytes: u64) -> usize {
     }
 }
 
-/// Largest vote.
+/// Maximum size of an encoded vote.
 pub const MAX_VOTE_BYTES: usize = 256;
-/// Length of a mark without its vote.
+/// Length of a mark record's payload, excluding its vote.
 pub const MARK_BYTES: usize = 48;
-/// Length of the payload of a purge.
+/// Length of a purge record's payload.
 pub const PURGE_BYTES: usize = 8;
 
 /// Offsets in the segment header.
 pub mod header {
-    /// Magic.
+    /// Magic bytes.
     pub const MAGIC: usize = 0;
-    /// Version.
+    /// Format version.
     pub const VERSION: usize = 8;
     /// Compatible feature bits.
     pub const COMPAT: usize = 12;
@@ -129,29 +129,29 @@ pub mod header {
     pub const INCOMPAT: usize = 16;
     /// Feature bits that a writer must know.
     pub const RO_COMPAT: usize = 20;
-    /// Uuid of the log.
+    /// The log's UUID.
     pub const UUID: usize = 24;
     /// Boot id of the machine.
     pub const BOOT_ID: usize = 40;
-    /// Generation.
+    /// The segment's generation.
     pub const GENERATION: usize = 56;
     /// Length of the file.
     pub const SEGMENT_BYTES: usize = 64;
     /// Number in the file's name.
     pub const FILE_NUMBER: usize = 72;
-    /// Number of the file before.
+    /// File number of the previous segment.
     pub const PREV_FILE: usize = 76;
-    /// Generation of the segment before.
+    /// Generation of the previous segment.
     pub const PREV_GENERATION: usize = 80;
-    /// End of the segment before.
+    /// End offset of the previous segment.
     pub const PREV_END: usize = 88;
-    /// Checksum of the last record of the segment before.
+    /// Checksum of the previous segment's last record.
     pub const PREV_CRC: usize = 92;
     /// Oldest generation still needed.
     pub const FIRST_LIVE: usize = 96;
     /// First reserved byte.
     pub const RESERVED: usize = 104;
-    /// Checksum of everything before it.
+    /// Checksum of the preceding header bytes.
     pub const CRC: usize = 508;
 }
 
@@ -165,23 +165,23 @@ pub mod record {
     pub const GENERATION: usize = 8;
     /// The segment's durable length when the record was written.
     pub const DURABLE_TO: usize = 16;
-    /// End of the batch.
+    /// End offset of the record's batch.
     pub const BATCH_END: usize = 20;
-    /// Checksum of the record before.
+    /// Checksum of the previous record.
     pub const PREV_CRC: usize = 24;
     /// Length of the payload.
     pub const PAYLOAD_LEN: usize = 28;
-    /// Shard.
+    /// Shard ID.
     pub const SHARD: usize = 32;
-    /// Kind.
+    /// Record kind.
     pub const KIND: usize = 36;
     /// Flags.
     pub const FLAGS: usize = 37;
     /// Reserved.
     pub const RESERVED: usize = 38;
-    /// Term.
+    /// Raft term.
     pub const TERM: usize = 40;
-    /// Index.
+    /// Raft log index.
     pub const INDEX: usize = 48;
 }
 
@@ -189,7 +189,7 @@ pub mod record {
 pub mod kind {
     /// An entry with operations.
     pub const NORMAL: u8 = 1;
-    /// An entry with a membership.
+    /// A membership change entry.
     pub const MEMBERSHIP: u8 = 2;
     /// An empty entry, with which a leader begins its term.
     pub const BLANK: u8 = 3;
@@ -199,13 +199,13 @@ pub mod kind {
     pub const TRUNCATE: u8 = 5;
     /// Entries up to an index are no longer needed.
     pub const PURGE: u8 = 6;
-    /// A shard's state at the opening of the segment.
+    /// A shard's log state at the start of the segment.
     pub const MARK: u8 = 7;
 }
 
 /// Entry flag: relocated from an older segment, so that segment can be freed.
 pub const FLAG_MOVED: u8 = 1;
-/// Flag of a truncate: no entry is kept.
+/// Truncate flag: all entries are discarded.
 pub const FLAG_NOTHING: u8 = 2;
 /// Truncate flag, set with `FLAG_NOTHING`: the shard has left this node, so its vote and purge
 /// state are dropped too. Only a node with several shards writes it.
@@ -215,19 +215,19 @@ pub const FLAG_FORGOTTEN: u8 = 4;
 pub mod mark {
     /// Flags for the fields that are present.
     pub const PRESENT: usize = 0;
-    /// Index of the first entry held.
+    /// Index of the first retained entry.
     pub const FIRST: usize = 8;
-    /// Purged log id.
+    /// ID of the last purged entry.
     pub const PURGED: usize = 16;
-    /// Last log id.
+    /// ID of the last entry.
     pub const LAST: usize = 32;
     /// The vote.
     pub const VOTE: usize = 48;
-    /// There is a vote.
+    /// Set if the vote is present.
     pub const HAS_VOTE: u8 = 1;
-    /// Something was purged.
+    /// Set if the purged log ID is present.
     pub const HAS_PURGED: u8 = 2;
-    /// There is a last log id.
+    /// Set if the last log ID is present.
     pub const HAS_LAST: u8 = 4;
 }
 
@@ -258,11 +258,11 @@ const _: () = {
     assert!(mark::PURGED == mark::FIRST + 8 && mark::LAST == mark::PURGED + 16);
     assert!(mark::VOTE == mark::LAST + 16 && mark::VOTE == MARK_BYTES);
     assert!(MAX_SEGMENT_BYTES < u32::MAX as u64 && MIN_SEGMENT_BYTES > HEADER_BYTES as u64);
-    // The largest record and a quarter of marks fit into one segment.
+    // The largest record must fit even if marks take a quarter of the segment.
     assert!((MAX_PAYLOAD_BYTES + RECORD_BYTES) as u64 <= SEGMENT_BYTES * 3 / 4 - 512);
 };
 
-/// Length of a record on media: header, payload, zeros up to [`ALIGN`].
+/// Returns a record's stored length: header and payload, zero-padded to [`ALIGN`].
 #[must_use]
 pub const fn record_bytes(payload_len: usize) -> usize {
     (RECORD_BYTES + payload_len).next_multiple_of(ALIGN)

@@ -13,19 +13,19 @@
 //! Storage assumptions: writing a page rewrites its unchanged bytes as they were, and a tear
 //! happens between 512-byte sectors (files) or 8-byte words (DAX), not inside.
 
-/// Bytes of a page, the unit in which page-cached media persist.
+/// Page size in bytes: the unit of persistence for page-cached files.
 pub const PAGE: u64 = 4096;
-/// Bytes of an extent, the unit in which a pool grows.
+/// Extent size in bytes: the unit in which a pool grows.
 pub const EXTENT: u64 = 2 << 20;
-/// Bytes of a slab: blocks of one size class.
+/// Slab size in bytes. A slab holds blocks of one size class.
 pub const SLAB: u64 = 64 << 10;
 /// Slabs in an extent.
 pub const SLABS_PER_EXTENT: u64 = EXTENT / SLAB;
 /// Data extents in a group, after the extent with their slab records.
 pub const GROUP_DATA_EXTENTS: u64 = EXTENT / RECORDS_PER_EXTENT_BYTES;
-/// Bytes of a group.
+/// Size of an extent group, in bytes.
 pub const GROUP: u64 = (GROUP_DATA_EXTENTS + 1) * EXTENT;
-/// Where group 0 begins.
+/// Offset of the first extent group.
 pub const GROUPS_AT: u64 = EXTENT;
 
 // ---------------------------------------------------------------- superblock
@@ -36,7 +36,7 @@ pub const MAGIC: [u8; 8] = *b"CAIRNPL\x01";
 pub const VERSION: u32 = 1;
 /// Features an older build may ignore.
 pub const COMPAT: u32 = 0;
-/// Features without which a build must not open the pool at all.
+/// Features that a build must support to open the pool.
 pub const INCOMPAT: u32 = FULL_LIMIT
     | STREAMS
     | OVERFLOWING_KEYS
@@ -78,12 +78,12 @@ pub const ARTIFACTS: u32 = 2048;
 pub const ENGINE_V4: u32 = 4096;
 /// Entries follow the rules of engine version 5.
 pub const ENGINE_V5: u32 = 8192;
-/// Features without which a build may only read the pool.
+/// Features that a build must support to write to the pool.
 pub const RO_COMPAT: u32 = 0;
 
 /// Offsets of the two superblock copies.
 pub const SUPERBLOCK_AT: [u64; 2] = [0, 1 << 20];
-/// Bytes of a superblock copy.
+/// Size of one superblock copy, in bytes.
 pub const SUPERBLOCK: usize = 4096;
 
 /// Offsets inside a superblock.
@@ -144,7 +144,7 @@ pub mod sb {
 
 // -------------------------------------------------------------- slab records
 
-/// Bytes of a slab record.
+/// Size of a slab record, in bytes.
 ///
 /// ```text
 ///  0  epoch u64        of the checkpoint that wrote it, 0 = never written
@@ -170,20 +170,20 @@ pub mod record {
 }
 /// Slab records in a page; the rest of the page is reserved.
 pub const RECORDS_PER_PAGE: u64 = PAGE / RECORD as u64;
-/// Bytes of one copy of an extent's slab records: whole pages.
+/// Size of one copy of an extent's slab records, rounded up to whole pages.
 pub const RECORD_COPY: u64 = SLABS_PER_EXTENT.div_ceil(RECORDS_PER_PAGE) * PAGE;
-/// Bytes of both copies.
+/// Size of both copies of an extent's slab records.
 pub const RECORDS_PER_EXTENT_BYTES: u64 = 2 * RECORD_COPY;
 
 const _: () = assert!(GROUP_DATA_EXTENTS == 85 && RECORD_COPY == 12 << 10);
 const _: () = assert!(SLAB as usize / 32 <= record::BITMAP_BYTES * 8);
 
-/// Offset of data extent `extent`.
+/// Returns the offset of data extent `extent`.
 pub const fn extent_at(extent: u64) -> u64 {
     GROUPS_AT + extent / GROUP_DATA_EXTENTS * GROUP + (1 + extent % GROUP_DATA_EXTENTS) * EXTENT
 }
 
-/// Which data extent holds `offset`; `None` in superblocks and slab records.
+/// Returns the data extent that contains `offset`, or `None` for superblocks and slab records.
 pub const fn extent_of(offset: u64) -> Option<u64> {
     if offset < GROUPS_AT {
         return None;
@@ -192,14 +192,14 @@ pub const fn extent_of(offset: u64) -> Option<u64> {
     if within == 0 { None } else { Some(group * GROUP_DATA_EXTENTS + within - 1) }
 }
 
-/// Offset of both record copies of data extent `extent`.
+/// Returns the offset of a data extent's two copies of slab records.
 pub const fn records_at(extent: u64) -> u64 {
     GROUPS_AT
         + extent / GROUP_DATA_EXTENTS * GROUP
         + extent % GROUP_DATA_EXTENTS * RECORDS_PER_EXTENT_BYTES
 }
 
-/// Offset of copy `copy` of the record of slab `slab` (counted over all data extents).
+/// Returns the offset of one copy of a slab's record. `slab` is numbered across all data extents.
 pub const fn record_at(slab: u64, copy: u64) -> u64 {
     let (extent, within) = (slab / SLABS_PER_EXTENT, slab % SLABS_PER_EXTENT);
     records_at(extent)
@@ -208,7 +208,7 @@ pub const fn record_at(slab: u64, copy: u64) -> u64 {
         + within % RECORDS_PER_PAGE * RECORD as u64
 }
 
-/// File bytes that `extents` data extents need.
+/// Returns the file size needed for `extents` data extents.
 pub const fn file_bytes(extents: u64) -> u64 {
     if extents == 0 { GROUPS_AT } else { extent_at(extents - 1) + EXTENT }
 }
@@ -222,10 +222,10 @@ pub const fn capacity_within(file_bytes: u64) -> u64 {
 
 // --------------------------------------------------------------- size classes
 
-/// Bytes of a block of each class: steps of 8 to 256, then about an eighth, and the exact sizes
-/// of the fixed nodes among them; every class divides a slab with little left over.
+/// The block size of each class. Sizes grow by 8 bytes up to 256, then by about an eighth, and
+/// include the exact sizes of fixed-size nodes. Each divides a slab with little waste.
 pub const CLASS_BYTES: [u16; 67] = class_bytes();
-/// The largest block.
+/// Maximum block size, in bytes.
 pub const BLOCK_MAX: usize = 16384;
 const LARGE: [u16; 38] = [
     272, 304, 336, 376, 424, 472, 512, 528, 592, 664, 744, 832, 936, 1040, 1168, 1304, 1456, 1632,
@@ -296,7 +296,7 @@ pub mod kind {
     pub const LEAF: u8 = 5;
     /// A key with its value.
     pub const BLOB: u8 = 6;
-    /// A chunk of a long value.
+    /// A chunk of a large value.
     pub const CHUNK: u8 = 7;
     /// A B+tree leaf.
     pub const TREE_LEAF: u8 = 8;
@@ -310,13 +310,13 @@ pub mod kind {
     pub const CATALOG: u8 = 12;
     /// A snapshot.
     pub const SNAPSHOT: u8 = 13;
-    /// A page of blocks that only snapshots see.
+    /// A page that lists blocks retained only for snapshots.
     pub const KEPT: u8 = 14;
     /// Garbage from a dropped snapshot or a rollback.
     pub const GARBAGE: u8 = 15;
     /// Rows for the databases' derived data.
     pub const DERIVED: u8 = 16;
-    /// The table of databases, and their sums.
+    /// The database table, with its totals.
     pub const TABLE: u8 = 17;
     /// The root block of a database.
     pub const DATABASE: u8 = 18;
@@ -324,9 +324,9 @@ pub mod kind {
     pub const FORK: u8 = 19;
 }
 
-/// Pointers are a 48-bit offset below a 16-bit tag.
+/// Width of a pointer's offset. The upper 16 bits are its tag.
 pub const OFFSET_BITS: u32 = 48;
-/// The offset of a tagged pointer.
+/// Mask for the offset in a tagged pointer.
 pub const OFFSET_MASK: u64 = (1 << OFFSET_BITS) - 1;
 /// Mask of a 48-bit birth epoch.
 pub const BIRTH_MASK: u64 = (1 << 48) - 1;
@@ -350,14 +350,14 @@ pub mod root {
     #![allow(missing_docs)]
     pub const DATABASES: usize = 17;
     pub const ROW_WORDS: usize = 5;
-    /// Word index of a database's row.
+    /// Returns the word index of a database's row.
     pub const fn row(db: usize) -> usize {
         2 + db * ROW_WORDS
     }
     pub const SLOTS: usize = 0;
     pub const KEYS: usize = 1;
     pub const EXPIRES: usize = 2;
-    /// Set in that word once the expiry tree lists no key.
+    /// Flag in the `EXPIRES` word, set once the expiry tree lists no keys.
     pub const UNLISTED: u64 = 1 << 63;
     pub const BYTES: usize = 3;
     pub const EXPIRY: usize = 4;
@@ -378,7 +378,7 @@ pub mod derived {
     use super::root::ROW_WORDS;
 
     pub const DATABASES: usize = 16;
-    /// Word index of a database's row.
+    /// Returns the word index of a database's row.
     pub const fn row(db: usize) -> usize {
         2 + db * ROW_WORDS
     }
@@ -468,12 +468,12 @@ pub mod state {
     pub const FAMILY_FILE_BYTES: usize = 27;
     pub const HISTORY: usize = 28;
     pub const TENANT_LEN: usize = 256;
-    /// The highest count in a header.
+    /// Maximum value of the block header's `count` field.
     pub const COUNT_MAX: usize = TENANT_LEN - LEN + NAME_MAX;
     const _: () = assert!(FILE_BYTES * 8 == LEN && (HISTORY + 4) * 8 == TENANT_LEN);
 }
 
-/// Slots of a database, 128 x 128.
+/// A database's two-level slot table, 128 x 128.
 pub mod slots {
     #![allow(missing_docs)]
     pub const FANOUT: usize = 128;
@@ -498,12 +498,13 @@ pub mod earliest {
     const _: () = assert!(super::trie::LEAF_ENTRIES <= OWN_MASK as usize);
 }
 
-/// Trie: directories of 2^k pointers, leaves of 14 {hash tag u16, offset u48}.
+/// Trie: directories of 2^k pointers, and leaves of 14 {hash tag u16, offset u48}.
 ///
-/// Pointer tag: bits 0-1 what it points to (0 nothing, 1 leaf, 2 directory), bits 2-5 the k of a
-/// directory or the local depth of a leaf: how many of its directory's k bits its keys share, so
-/// that 2^(k - depth) neighbouring entries point to it (extendible hashing inside one node).
-/// The low bits of a leaf's count are its number of entries; [`earliest`] has the others.
+/// In a pointer's tag, bits 0-1 give the target's kind (0 none, 1 leaf, 2 directory), and bits 2-5
+/// a directory's k or a leaf's local depth. The local depth is the number of the directory's k bits
+/// that the leaf's keys share, so 2^(k - depth) adjacent entries point to it (extendible hashing
+/// within one node). The low bits of a leaf's `count` are its number of entries; see [`earliest`]
+/// for the rest.
 pub mod trie {
     #![allow(missing_docs)]
     pub const LEAF_ENTRIES: usize = 14;
@@ -523,7 +524,7 @@ pub mod named {
     #![allow(missing_docs)]
     /// Length escape: a u16 length follows.
     pub const LONG: u8 = 255;
-    /// The longest name that a client may give. It becomes part of an element's name, or its value.
+    /// Maximum length of a client-supplied name, which is stored in an element's name or value.
     pub const NAME_MAX: usize = super::blob::KEY_INLINE_MAX;
     /// Maximum combined length of name and value, so that an element is contiguous.
     pub const ELEMENT_MAX: usize = NAME_MAX + 1000;
@@ -559,7 +560,7 @@ pub mod blob {
     pub const NESTED: u8 = 0x40;
     pub const TYPE_MASK: u8 = 0x0f;
     pub const NUMBERED: u8 = 0x0f;
-    /// The bits of a NUMBERED blob's count that mean the same as in any other.
+    /// The bits of a NUMBERED blob's `count` that keep their usual meaning.
     pub const NON_NUMBER_MASK: u32 = 0x00ff_ff00;
     /// Maximum inline key length: a block minus all optional fields.
     pub const KEY_INLINE_MAX: usize = 15_000;
@@ -567,9 +568,10 @@ pub mod blob {
     pub const OVERFLOW_FIELDS: usize = 16;
     /// Maximum key length. The key and its operation must fit in one log record.
     pub const KEY_MAX: usize = 4_000_000;
-    /// Longest packed collection.
+    /// Maximum size of a packed collection, in bytes.
     pub const PACKED_MAX: usize = 1024;
-    /// The value of an artifact's key: its description, and zeros that bring the blob into the class below.
+    /// Size of an artifact key's value: its descriptor, zero-padded so that the blob falls in the
+    /// [`ARTIFACT_BLOCK_BYTES`] size class.
     pub const ARTIFACT_VALUE_BYTES: usize = 9352;
     pub const ARTIFACT_BLOCK_BYTES: usize = 10920;
     const _: () = {
@@ -578,13 +580,13 @@ pub mod blob {
         assert!(super::CLASS_BYTES[class as usize] as usize == ARTIFACT_BLOCK_BYTES);
         assert!(shortest + 16 + cairn_protocol::artifact::KEY_BYTES_MAX <= ARTIFACT_BLOCK_BYTES);
     };
-    /// Bytes of the fields of a NESTED string.
+    /// Size of a NESTED string's fields.
     pub const CHUNKS_FIELDS: usize = 16;
-    /// Bytes of the fields of a NESTED collection.
+    /// Size of a NESTED collection's fields.
     pub const ROOTS_FIELDS: usize = 32;
     /// Engine-defined words of a NESTED stream.
     pub const STREAM_WORDS: usize = 7;
-    /// Bytes of the fields of a NESTED stream.
+    /// Size of a NESTED stream's fields.
     pub const STREAM_FIELDS: usize = ROOTS_FIELDS + 8 + 8 * STREAM_WORDS;
     const _: () = assert!(super::HEADER + 16 + KEY_INLINE_MAX + STREAM_FIELDS <= super::BLOCK_MAX);
     const _: () = assert!(super::HEADER + 16 + KEY_INLINE_MAX + PACKED_MAX <= super::BLOCK_MAX);
@@ -630,19 +632,20 @@ pub mod list {
     /// Maximum inline element length, so that a split chunk always has space for another element.
     pub const INLINE_MAX: usize = 1000;
     const _: () = assert!(BODY == 32 && CAPACITY / 2 < 1 << 16);
-    // A listpack takes up to four bytes an element more than its bytes.
+    // A listpack adds up to four bytes of overhead per element.
     const _: () = assert!(INLINE_MAX + 6 <= CAPACITY / 2 && CAPACITY * 3 < 1 << 16);
 }
 
-/// A page of the list of dropped trees: {next u64, then count entries of {pointer, what u16, epoch u48}}.
-/// Blocks that were born up to the epoch belong to a fork, and are left alone.
+/// A page of a drop list: {next u64, then count entries of {pointer, what u16, epoch u48}}. Blocks
+/// born in or before the epoch belong to a fork, and are not freed.
 pub mod dropped {
     #![allow(missing_docs)]
     pub const LEN: usize = 528;
     pub const ENTRIES: usize = (LEN - super::HEADER - 8) / 16;
-    /// `what`: 128 pointers to lower slot blocks.
+    /// An upper slot table: 128 pointers to lower tables. This and the following kinds are the
+    /// values of `what`.
     pub const SLOTS_HIGH: u64 = 1;
-    /// A lower slot block.
+    /// A lower slot table.
     pub const SLOTS_LOW: u64 = 2;
     /// A trie of blobs.
     pub const KEYS: u64 = 3;
@@ -650,9 +653,9 @@ pub mod dropped {
     pub const CHUNKS: u64 = 4;
     /// The expiry tree of a database or a hash.
     pub const EXPIRY: u64 = 5;
-    /// The order of a sorted set; its members are a trie of blobs.
+    /// A sorted set's order tree. Its members are in a separate trie of blobs.
     pub const ORDER: u64 = 6;
-    /// A list, or either of a stream's: a sequence of chunks.
+    /// A sequence of chunks: a list, or either of a stream's two lists.
     pub const LIST: u64 = 7;
     /// A chunk of a list with elements in blobs.
     pub const LIST_CHUNK: u64 = 8;
@@ -660,25 +663,25 @@ pub mod dropped {
     pub const ROOT: u64 = 9;
     /// Pages of a dropped-tree list, with their trees.
     pub const PAGES: u64 = 10;
-    /// A blob: freed with the leaf that leads to it.
+    /// A blob, freed together with the leaf that points to it.
     pub const BLOB: u64 = 11;
-    /// A chunk of a long value: freed with the node that leads to it.
+    /// A chunk of a large value, freed together with the node that points to it.
     pub const CHUNK: u64 = 12;
-    /// One block, without what it points to. The pointer's tag is its length.
+    /// A single block, excluding its children. The pointer's tag is its length.
     pub const BLOCK: u64 = 14;
     /// The table of databases.
     pub const TABLE: u64 = 15;
-    /// Its tree of root blocks and forks.
+    /// The database table's tree of root blocks and forks.
     pub const STATES: u64 = 16;
     /// A root block or a fork.
     pub const STATE: u64 = 17;
-    /// Its tree of due times.
+    /// The database table's tree of due times.
     pub const DUE: u64 = 18;
     /// Its tree of pending background work.
     pub const UNSETTLED: u64 = 19;
-    /// Pages of a list, without the trees on them.
+    /// The pages of a drop list, excluding the trees that they list.
     pub const BARE_PAGES: u64 = 20;
-    /// The bits that say which of these an entry is.
+    /// Number of low bits that hold an entry's kind.
     pub const KIND_BITS: u32 = 16;
 }
 

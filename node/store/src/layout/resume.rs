@@ -16,7 +16,7 @@ use super::pool::{
     FIELD_TTLS, FULL_LIMIT, OVERFLOWING_KEYS, PAGE, SHARDED, STREAMS, SUPERBLOCK, SUPERBLOCK_AT,
 };
 
-/// "cairnrsm".
+/// The resume file's magic number.
 pub const MAGIC: u64 = u64::from_ne_bytes(*b"cairnrsm");
 /// Base format version. A build that does not know a file's version replays the log instead.
 pub const VERSION: u64 = 2;
@@ -27,7 +27,7 @@ pub const VERSION_WITH_NEW_FEATURES: u64 = 3;
 pub const VERSION_WITH_ENGINE_V4: u64 = 4;
 /// The version from engine version 5 on.
 pub const VERSION_WITH_ENGINE_V5: u64 = 5;
-/// The features that a build knows if it knows only the first version.
+/// The pool features known to builds that support only the base [`VERSION`].
 pub const FEATURES: u32 = FULL_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_TTLS | SHARDED;
 
 /// Offset in the pool file, after the first superblock, of a copy of the sequence. It is written
@@ -35,7 +35,7 @@ pub const FEATURES: u32 = FULL_LIMIT | STREAMS | OVERFLOWING_KEYS | FIELD_TTLS |
 pub const MARK_AT: u64 = SUPERBLOCK_AT[0] + SUPERBLOCK as u64;
 const _: () = assert!(MARK_AT + PAGE <= SUPERBLOCK_AT[1]);
 
-/// Words of the header.
+/// Byte offsets of the header's fields.
 #[allow(missing_docs)]
 pub mod header {
     pub const MAGIC: u64 = 0;
@@ -44,7 +44,7 @@ pub mod header {
     pub const UUID: u64 = 16;
     /// The machine's boot id, 16 bytes.
     pub const BOOT_ID: u64 = 32;
-    /// The last epoch that this run may use: no other run has the same.
+    /// The highest epoch that this run may use, which uniquely identifies the run.
     pub const CEILING: u64 = 48;
     /// The pool's device and inode, and this file's inode, to detect copies.
     pub const FILES: [u64; 3] = [56, 64, 72];
@@ -53,16 +53,16 @@ pub mod header {
     pub const CTIME: u64 = 80;
     /// Incremented by a single store to publish each savepoint.
     pub const SEQUENCE: u64 = 128;
-    /// The sequence that the undo log goes back to.
+    /// The sequence number of the savepoint that the undo log restores.
     pub const UNDO_SEQUENCE: u64 = 136;
     pub const UNDO_BYTES: u64 = 144;
     /// The sequence of an invalidated savepoint.
     pub const LOST: u64 = 152;
 }
 
-/// Where the states are.
+/// Offsets of the two saved states.
 pub const STATE_AT: [u64; 2] = [4096, 8192];
-/// Words of a state, by number.
+/// Word indexes of a saved state's fields.
 #[allow(missing_docs)]
 pub mod state {
     pub const EPOCH: usize = 0;
@@ -79,7 +79,7 @@ pub mod state {
     pub const EXTENTS: usize = 10;
     /// Number of leaked subtrees, and the offset of the first.
     pub const LEAKED: [usize; 2] = [11, 12];
-    /// The area that events go to.
+    /// Index of the active event area.
     pub const AREA: usize = 13;
     /// Valid words in each event area.
     pub const EVENTS: [usize; 2] = [14, 15];
@@ -95,11 +95,11 @@ pub mod state {
 pub const UNDO_AT: u64 = 12288;
 /// Maximum size of the undo log.
 pub const UNDO_BYTES_MAX: u64 = (4 << 20) - UNDO_AT;
-/// Where the areas of events are.
+/// Offsets of the two event areas.
 pub const EVENTS_AT: [u64; 2] = [4 << 20, (4 << 20) + EVENTS_BYTES_MAX];
 /// Maximum size of each event area.
 pub const EVENTS_BYTES_MAX: u64 = 16 << 20;
-/// The length of the file, most of which is a hole.
+/// The file's length. Most of it is sparse.
 pub const FILE_BYTES: u64 = EVENTS_AT[1] + EVENTS_BYTES_MAX;
 
 /// Tag of the word that starts a generation and holds its epoch. No event has this tag.

@@ -1,4 +1,5 @@
-//! A chunk: neighbouring elements of a list in one block, changed in place while the epoch owns it.
+//! List chunks: consecutive elements in one block, modified in place if it belongs to the current
+//! epoch.
 
 use crate::error::{Result, StoreError};
 use crate::heap::{Cell, Heap, Offset, expect};
@@ -7,7 +8,7 @@ use crate::persist::Mem;
 use cairn_protocol::number::parse_i64;
 use std::ops::Range;
 
-/// Bytes that an element in a blob takes in its chunk.
+/// Encoded size of a pointer to an element stored in its own blob.
 const BLOB_POINTER_BYTES: usize = 8;
 
 /// Encoded size of an element with a two-byte length.
@@ -18,22 +19,22 @@ fn middle_bytes(len: [u8; 2]) -> usize {
 /// An element as a chunk holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Item<'a> {
-    /// Its bytes.
+    /// The element's bytes, stored in the chunk.
     Inline(&'a [u8]),
-    /// The blob with its bytes.
+    /// The offset of the blob that holds a large element.
     Long(Offset),
 }
 
 /// Totals for a run of elements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Sum {
-    /// Elements.
+    /// Number of elements.
     pub count: u64,
-    /// Bytes they take in chunks.
+    /// Encoded size within chunks.
     pub bytes: u64,
-    /// Bytes that those not in blobs would take in a listpack.
+    /// The size that the inline elements would have in a listpack.
     pub listpack: u64,
-    /// Elements in blobs.
+    /// Number of elements stored in blobs.
     pub long: u64,
     /// Accounted size of those blobs, in bytes.
     pub blobs: u64,
@@ -59,7 +60,7 @@ impl Sum {
     }
 }
 
-/// Bytes an element takes in a listpack, by whose length Redis chooses a list's encoding.
+/// Returns an element's size in a listpack. Redis chooses a list's encoding by the listpack's size.
 pub fn listpack_len(element: &[u8]) -> u64 {
     let len = element.len() as u64;
     let body = match (element.len() <= 20).then(|| parse_i64(element)).flatten() {
@@ -124,14 +125,14 @@ fn sum_of(mem: &Mem, item: Item<'_>, bytes: u64) -> Result<Sum> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Chunk {
     at: Offset,
-    /// Where its elements begin, in the block.
+    /// Offset of the first element within the block.
     start: u64,
     /// Totals of its elements.
     pub sum: Sum,
 }
 
 impl Chunk {
-    /// Reads the chunk that `pointer` points to; its tag says how many elements are there.
+    /// Reads the chunk at `pointer`, whose tag is the element count.
     #[inline]
     pub fn read(mem: &Mem, pointer: u64) -> Result<Chunk> {
         let (at, count) = (pointer & OFFSET_MASK, pointer >> OFFSET_BITS);
@@ -238,7 +239,7 @@ impl Chunk {
         if from <= bytes.len() { Ok(from) } else { Err(self.corrupt_error()) }
     }
 
-    /// Where the last `count` elements begin.
+    /// Returns the offset at which the last `count` elements start.
     #[inline]
     fn skip_back(&self, mut bytes: &[u8], count: u64) -> Result<usize> {
         for _ in 0..count {
@@ -272,7 +273,7 @@ impl Chunk {
         }
     }
 
-    /// The element that begins at `from`, and where it ends.
+    /// Returns the element that starts at `from`, and its end offset.
     #[inline]
     pub fn item_after<'a>(&self, bytes: &'a [u8], from: usize) -> Result<(Item<'a>, usize)> {
         let mark = *bytes.get(from).ok_or_else(|| self.corrupt_error())?;
@@ -288,7 +289,7 @@ impl Chunk {
             .map(|item| (item, from + body + 2 * rim))
     }
 
-    /// The element that ends at `end`, and where it begins.
+    /// Returns the element that ends at `end`, and its start offset.
     pub fn item_before<'a>(&self, bytes: &'a [u8], end: usize) -> Result<(Item<'a>, usize)> {
         let mark = end.checked_sub(1).and_then(|last| bytes.get(last));
         let mark = *mark.ok_or_else(|| self.corrupt_error())?;
@@ -399,7 +400,7 @@ impl Chunk {
         self.write(heap)
     }
 
-    /// The chunk, owned.
+    /// Makes the chunk writable, copying it if needed.
     pub fn own(mut self, heap: &mut Heap) -> Result<Chunk> {
         self.at = heap.own(self.at, layout::LEN)?;
         Ok(self)

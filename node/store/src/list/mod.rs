@@ -43,9 +43,9 @@ pub(crate) struct List<'h> {
 pub(crate) struct Detached {
     /// Subtrees.
     pub nodes: Vec<u64>,
-    /// Chunks, with the blobs of their elements.
+    /// Chunks to free, together with their elements' blobs.
     pub chunks: Vec<u64>,
-    /// Blobs of elements.
+    /// Individual element blobs to free.
     pub blobs: Vec<Offset>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn element_bytes(len: u64) -> u64 {
     }
 }
 
-/// Elements below `root`.
+/// Returns the number of elements in the list at `root`.
 pub(crate) fn len(mem: &Mem, root: Offset) -> Result<u64> {
     Sequence::len(mem, root)
 }
@@ -79,12 +79,12 @@ fn sum_between(mem: &Mem, root: Offset, range: Range<u64>) -> Result<Sum> {
     Ok(sum)
 }
 
-/// Bytes the list would take in a listpack, or anything above `limit` when it is more.
+/// Returns the list's size as a listpack. Results above `limit` may be inexact.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`].
 pub(crate) fn listpack_bytes(mem: &Mem, root: Offset, limit: u64) -> Result<u64> {
-    // Its own header and end.
+    // The listpack's header and terminator.
     let mut total = 7;
     Sequence::walk(mem, root, 0, false, &mut |_, &[pointer], _| {
         let chunk = Chunk::read(mem, pointer)?;
@@ -92,7 +92,7 @@ pub(crate) fn listpack_bytes(mem: &Mem, root: Offset, limit: u64) -> Result<u64>
         if chunk.sum.long > 0 {
             each_blob(mem, pointer, &mut |at| {
                 let len = Record::read(mem, at)?.value().len();
-                // As for short elements, with the longest of headers and tails.
+                // Add the largest possible entry header and back length.
                 total += len + if len < 4096 { 4 } else { 10 };
                 Ok(())
             })?;
@@ -265,7 +265,7 @@ impl<'h> List<'h> {
         })
     }
 
-    /// Puts a chunk of these elements before element `index`, where a chunk must begin.
+    /// Inserts a new chunk before element `index`, which must be at a chunk boundary.
     fn insert_chunk(&mut self, index: u64, new: &[u8], sum: Sum, grows_down: bool) -> Result<()> {
         let pointer = Chunk::make(self.heap, new, sum, grows_down)?;
         Sequence::insert_before(self.heap, self.root, index, &[], &[pointer])
@@ -279,7 +279,7 @@ impl<'h> List<'h> {
         if self.heap.get(self.root)? & OFFSET_MASK == 0 {
             return self.insert_chunk(0, &new, sum, false);
         }
-        // The chunk of the element before; at the very beginning that of the first.
+        // Try the preceding element's chunk, or the first chunk when inserting at the front.
         let put = match index.checked_sub(1) {
             Some(before) => self.put_beside(before, 1, &new, sum)?,
             None => self.put_beside(0, 0, &new, sum)?,
@@ -366,7 +366,7 @@ impl<'h> List<'h> {
         self.splice(index, from..to, old_sum, &new, sum)
     }
 
-    /// Removes up to `count` elements from element `from` on.
+    /// Removes up to `count` elements, starting at index `from`.
     pub fn remove(&mut self, from: u64, count: u64) -> Result<()> {
         let root = self.heap.get(self.root)?;
         let found = chunk_of(&self.heap.mem, root, from)?.filter(|_| count > 0);
@@ -434,7 +434,7 @@ impl<'h> List<'h> {
         self.merge_if_small(first, chunk.sum.bytes, kept.len() as u64)
     }
 
-    /// Removes `count` elements from element `from` on, all in one chunk.
+    /// Removes `count` elements starting at index `from`. They must all be in one chunk.
     fn take(&mut self, from: u64, count: u64) -> Result<()> {
         let (chunk, within) = self.chunk_at(from)?;
         self.take_from_chunk(&chunk, within, from, count)

@@ -78,7 +78,7 @@ impl ListCursor {
     }
 }
 
-/// An element's bytes, or those of its first chunk.
+/// Returns an element's bytes, or only its first chunk if it is chunked.
 #[inline]
 fn head<'a>(mem: &'a Mem, item: Item<'a>) -> Result<&'a [u8]> {
     match item {

@@ -53,7 +53,7 @@ impl Lists {
         seen
     }
 
-    /// Chunks, and bytes in them.
+    /// Returns the number of chunks and the bytes used in them.
     fn chunks(&self) -> (u64, u64) {
         let (mut chunks, mut bytes) = (0, 0);
         let root = self.heap.get(self.root).unwrap();
@@ -170,7 +170,7 @@ fn lists_do_not_fragment() {
     assert!(chunks * layout::CAPACITY as u64 <= bytes * 4, "{chunks} chunks of {bytes} bytes");
 }
 
-/// Elements that arrive at one end fill their chunks.
+/// Repeated pushes at one end must leave full chunks.
 #[test]
 fn pushes_at_either_end_fill_chunks() {
     for front in [false, true] {
@@ -184,7 +184,7 @@ fn pushes_at_either_end_fill_chunks() {
     }
 }
 
-/// Sizes as Redis's listpack.c writes elements.
+/// The expected sizes follow Redis's listpack.c.
 #[test]
 fn listpack_lengths() {
     for (element, len) in [

@@ -44,8 +44,8 @@ impl Unit {
 pub struct Rng(pub u64);
 
 impl Rng {
-    /// 64 bits.
-    #[allow(clippy::should_implement_trait)] // It never ends.
+    /// Returns 64 random bits.
+    #[allow(clippy::should_implement_trait)] // Not an iterator.
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -54,12 +54,12 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `n`.
+    /// Returns a random number in `0..n`.
     pub fn below(&mut self, n: u64) -> u64 {
         self.next() % n.max(1)
     }
 
-    /// True once in `n` times.
+    /// Returns true with probability `1 / n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
@@ -75,11 +75,11 @@ impl Rng {
 pub enum SyncKind {
     /// Of a new file, before it is renamed.
     NewFile,
-    /// Of the directory.
+    /// A directory sync.
     Dir,
-    /// After a segment's header was written.
+    /// A sync after writing a segment header.
     Opening,
-    /// After anything else.
+    /// Any other file sync.
     Batch,
 }
 
@@ -141,7 +141,7 @@ fn apply(names: &mut BTreeMap<String, usize>, change: &Change) {
 /// Progress counters maintained by the log's caller.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Progress {
-    /// Entries handed to the log.
+    /// Entries submitted to the log.
     pub submitted: usize,
     /// Entries acknowledged as durable.
     pub acknowledged: usize,
@@ -153,13 +153,13 @@ pub struct DiskSnapshot {
     inner: Inner,
     unit: Unit,
     ignored: Option<SyncKind>,
-    /// The user's count at that point.
+    /// The caller's progress when the snapshot was taken.
     pub progress: Progress,
 }
 
 struct Shared {
     inner: Mutex<Inner>,
-    /// Persist points passed.
+    /// Number of persist points reached.
     points: AtomicUsize,
     /// The persist point at which to take a snapshot.
     stash_at: AtomicUsize,
@@ -167,7 +167,7 @@ struct Shared {
     progress: Mutex<Progress>,
     ignored: Option<SyncKind>,
     unit: Unit,
-    /// Syncs until one fails.
+    /// Number of syncs left until the injected failure.
     fail_in: AtomicUsize,
     /// Call sites that requested a sync, if tracking is on.
     callers: Mutex<Option<Callers>>,
@@ -204,7 +204,7 @@ fn caller() -> String {
     place.rsplit_once(':').map_or(place, |(line, _column)| line).to_owned()
 }
 
-/// The disk. Clones are the same disk.
+/// A handle to a simulated disk. Clones share the same disk.
 #[derive(Clone)]
 pub struct CrashDisk(Arc<Shared>);
 
@@ -231,8 +231,8 @@ impl CrashDisk {
         }))
     }
 
-    /// Calls `watcher`, which may look at the disk, at every persist point from now on. To be set
-    /// once.
+    /// Registers `watcher` to run at every later persist point, where it may inspect the disk. Call
+    /// at most once.
     pub fn on_point(&self, watcher: impl Fn() + Send + std::marker::Sync + 'static) {
         // A second watcher is a bug in the test; keep the first.
         let _ = self.0.watcher.set(Box::new(watcher));
@@ -282,41 +282,41 @@ impl CrashDisk {
         Arc::new(DiskMedium { disk: self.clone(), kind })
     }
 
-    /// Keeps a copy of the disk at persist point `n` from now.
+    /// Schedules a snapshot of the disk `n` persist points from now.
     pub fn snapshot_at(&self, n: usize) {
         let now = self.0.points.load(Ordering::Relaxed);
         self.0.stash_at.store(now.saturating_add(n), Ordering::Relaxed);
     }
 
-    /// The copy that was kept, once that point was passed.
+    /// Returns the scheduled snapshot, once it has been taken.
     pub fn saved_snapshot(&self) -> Option<DiskSnapshot> {
         self.0.stash.lock().clone()
     }
 
-    /// A copy of the disk as it is.
+    /// Returns a snapshot of the disk's current state.
     pub fn snapshot_now(&self) -> DiskSnapshot {
         let inner = self.0.inner.lock().clone();
         let (unit, ignored) = (self.0.unit, self.0.ignored);
         DiskSnapshot { inner, unit, ignored, progress: *self.0.progress.lock() }
     }
 
-    /// Changes the user's count.
+    /// Updates the caller's progress counters.
     pub fn progress(&self, f: impl FnOnce(&mut Progress)) {
         f(&mut self.0.progress.lock());
         self.append_journal();
     }
 
-    /// Persist points passed.
+    /// Returns the number of persist points reached.
     pub fn points(&self) -> usize {
         self.0.points.load(Ordering::Relaxed)
     }
 
-    /// Lets the `n`th sync from now fail.
+    /// Makes the `n`th sync from now fail.
     pub fn fail_in(&self, n: usize) {
         self.0.fail_in.store(n, Ordering::Relaxed);
     }
 
-    /// Names and lengths of the files.
+    /// Returns each file's name and length.
     pub fn files(&self) -> Vec<(String, usize)> {
         let inner = self.0.inner.lock();
         inner.names.iter().map(|(n, at)| (n.clone(), inner.inodes[*at].bytes.len())).collect()
@@ -363,7 +363,8 @@ impl DiskSnapshot {
         for change in &self.inner.changes[..survive] {
             apply(&mut names, change);
         }
-        // All, none and any: the extremes are the likeliest to be wrong.
+        // Keep all, none or a random subset of the unsynced writes. The extremes are the most
+        // likely to expose bugs.
         let mode = rng.below(4);
         let mut inodes = Vec::new();
         for inode in &self.inner.inodes {
@@ -395,7 +396,7 @@ impl DiskSnapshot {
         let Inner { inodes, names, .. } = &self.inner;
         let copy = |inode: &Inode| {
             let mut copy = Inode { bytes: inode.bytes.clone(), ..Inode::default() };
-            // Within the file's length.
+            // This cannot fail, since it stays within the file's length.
             copy.write(0, &inode.bytes, self.unit).map(|()| copy).unwrap_or_default()
         };
         let inodes = inodes.iter().map(copy).collect();
@@ -483,7 +484,7 @@ fn units(offset: usize, len: usize, unit: Unit) -> Range<usize> {
     offset / unit as usize..(offset + len).div_ceil(unit as usize)
 }
 
-/// The disk as logs of one kind write to it.
+/// Adapts a [`CrashDisk`] to the write semantics of one [`LogKind`].
 struct DiskMedium {
     disk: CrashDisk,
     kind: LogKind,
@@ -572,12 +573,12 @@ struct DiskFile {
     disk: CrashDisk,
     at: usize,
     kind: LogKind,
-    /// Units that were stored here since the last fence.
+    /// Units written through this handle since the last fence.
     stored: Mutex<Vec<Range<usize>>>,
 }
 
 impl DiskFile {
-    /// A sync of these units, which may fail, or do nothing.
+    /// Syncs `units`, unless fault injection fails or skips the sync.
     fn sync_units(&self, units: Range<usize>) -> io::Result<()> {
         let failed = self.disk.may_fail();
         self.disk.point();

@@ -15,36 +15,36 @@ pub enum LogError {
     Io {
         /// The failed operation.
         doing: &'static str,
-        /// The file, with its directory.
+        /// The file's path.
         file: String,
-        /// Where in the file, in bytes.
+        /// Byte offset in the file.
         offset: u64,
-        /// Its kind.
+        /// The I/O error kind.
         kind: io::ErrorKind,
         /// The OS error message.
         message: String,
     },
     /// Stored data is corrupt.
     Damaged {
-        /// The file, with its directory.
+        /// The file's path.
         file: String,
-        /// Where in the file, in bytes.
+        /// Byte offset in the file.
         offset: u64,
         /// Description of the corruption.
         what: String,
     },
     /// The log was written by a newer build.
     Newer {
-        /// The file, with its directory.
+        /// The file's path.
         file: String,
         /// The format found: a version, or feature bits.
         found: String,
         /// The format that this build supports.
         known: String,
     },
-    /// The log is another node's.
+    /// The log belongs to another node.
     Foreign {
-        /// The file, with its directory.
+        /// The file's path.
         file: String,
     },
     /// An entry does not follow the last one of its shard.
@@ -56,13 +56,13 @@ pub enum LogError {
         /// Why it was rejected.
         expected: String,
     },
-    /// A payload, a vote or the set of shards is larger than a segment can take.
+    /// A payload, a vote or the set of shards is too large for a segment.
     TooLarge {
         /// The item that is too large.
         what: &'static str,
-        /// How large it is, in bytes.
+        /// The actual size.
         len_bytes: u64,
-        /// How large it may be, in bytes.
+        /// The maximum size.
         max_bytes: u64,
     },
     /// Requested entries were purged or never existed.
@@ -72,18 +72,18 @@ pub enum LogError {
         /// The first missing entry.
         index: LogIndex,
     },
-    /// [`append_now`](super::Log::append_now) on a log that is not immediate.
+    /// [`append_now`](super::Log::append_now) was called on a log that is not immediate.
     NotImmediate,
     /// The log was closed.
     Closed,
     /// The options are invalid.
     Options(String),
-    /// A reader of entries stopped the replay.
+    /// The replay callback aborted the replay.
     Stopped(String),
 }
 
 impl LogError {
-    /// A failed system call.
+    /// Creates an error for a failed system call.
     pub(crate) fn io(doing: &'static str, file: impl Into<String>, at: u64, e: &io::Error) -> Self {
         let message = e.to_string();
         Self::Io { doing, file: file.into(), offset: at, kind: e.kind(), message }
@@ -143,5 +143,5 @@ impl fmt::Display for LogError {
 
 impl std::error::Error for LogError {}
 
-/// A result of the log.
+/// The result of a log operation.
 pub type Result<T> = std::result::Result<T, LogError>;

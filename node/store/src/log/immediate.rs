@@ -23,7 +23,7 @@ impl Inner {
         for ((at, entry), crc) in entries.iter().enumerate().zip(first.into_iter().chain(others)) {
             if self.should_write_ahead(entry) {
                 self.append_ahead(&mut state, entry, crc)?;
-                // The lock was released.
+                // The lock was released, so revalidate the remaining entries.
                 state.admit(&entries[at + 1..])?;
             } else {
                 state.append(entry, crc);
@@ -41,7 +41,7 @@ impl Inner {
 
     fn append_ahead(&self, state: &mut Locked<'_>, entry: &Entry<'_>, crc: u32) -> Result<()> {
         let (segment, offset) = state.reserve(entry, crc);
-        // The segment has a file once its opening is written.
+        // The segment has no file until its opening batch is written.
         self.write_upto(state, (segment.seq, 1))?;
         let written = MutexGuard::unlocked(state, || write_ahead(&segment, offset, entry.payload));
         written.map_err(|e| self.poison(state, e))?;
@@ -78,7 +78,8 @@ impl Inner {
             self.sync_inherited_locked(state)?;
         }
         if self.kind == LogKind::FileEverySec || chunk.is_opening() {
-            // Readers find its entries there, and other writers wait.
+            // While the chunk is in `inflight`, readers find its entries there and other writers
+            // wait.
             let shared = Arc::clone(state.inflight.insert(Arc::new(chunk)));
             MutexGuard::unlocked(state, || write(&shared, &self.spares))?;
             state.inflight = None;

@@ -104,18 +104,18 @@ impl ShardLog {
         if self.last.is_none_or(|last| last.index <= upto.index) {
             self.last = Some(upto);
         }
-        // A burst must not hold its memory for ever.
+        // Release the memory that a burst left unused.
         if self.locs.capacity() > 1024 && self.locs.len() < self.locs.capacity() / 8 {
             self.locs.shrink_to(self.locs.len() * 2);
         }
     }
 
-    /// Index of the first entry held.
+    /// Returns the index of the first retained entry.
     pub(crate) fn first_held(&self) -> Option<LogIndex> {
         (!self.locs.is_empty()).then_some(LogIndex(self.first))
     }
 
-    /// The payload of a mark.
+    /// Encodes this state as the payload of a mark record.
     pub(crate) fn mark(&self) -> Vec<u8> {
         let mut b = vec![0u8; layout::MARK_BYTES];
         let mut put = |at: usize, value: u64| b[at..at + 8].copy_from_slice(&value.to_le_bytes());
@@ -164,7 +164,7 @@ impl ShardLog {
     }
 }
 
-/// Why `id` cannot follow `last`.
+/// Returns the reason why `id` cannot follow `last`, or `None` if it can.
 pub(crate) fn sequence_error(last: Option<LogId>, id: LogId) -> Option<String> {
     match last {
         Some(last) if id.index.0.checked_sub(1) != Some(last.index.0) => {

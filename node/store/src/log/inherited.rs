@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A file, with its directory for messages.
+/// A file and its path, for error messages.
 pub(crate) type NamedFile = (String, Arc<dyn LogFile>);
 
 /// The end of the newest segment, which no record declares durable.

@@ -51,7 +51,7 @@ pub trait LogMedium: Send + Sync {
     fn sync_dir(&self) -> io::Result<()>;
 }
 
-/// A segment file. Reads and writes of ranges that do not overlap may run at once.
+/// A segment file. Reads and writes of disjoint ranges may run concurrently.
 pub trait LogFile: Send + Sync {
     /// Its length in bytes, as the directory says.
     ///
@@ -90,7 +90,7 @@ pub trait LogFile: Send + Sync {
         self.write_at(0, bytes)?;
         self.persist()
     }
-    /// Gets ready for quick writes, for instance by touching the pages. May do nothing.
+    /// Prepares the file for fast writes, for example by prefaulting its pages. May be a no-op.
     fn warm(&self) {}
 }
 
@@ -112,19 +112,19 @@ pub(crate) fn replace_front_by_words(
 /// How files of a [`DirMedium`] are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Mapped; durable when stored.
+    /// Memory-mapped. Stores count as durable immediately.
     Mapped,
-    /// Mapped so that what is written back (with this instruction) is durable.
+    /// Mapped persistent memory. Stores are durable once written back with the given instruction.
     Dax(WriteBack, Sharing),
     /// Each write is durable when it returns (`O_DSYNC`).
     WriteThrough,
     /// Written to the page cache; durable when synced.
     PageCache,
-    /// Only read; nothing in the directory is changed.
+    /// Read-only. Nothing in the directory is modified.
     Look,
 }
 
-/// A real directory.
+/// A [`LogMedium`] backed by a file system directory.
 pub(crate) struct DirMedium {
     dir: PathBuf,
     access: Access,
@@ -172,7 +172,7 @@ impl LogMedium for DirMedium {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
-            // A name that is not UTF-8 is none of ours.
+            // Skip non-UTF-8 names, which cannot be segment files.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -193,7 +193,7 @@ impl LogMedium for DirMedium {
             left -= n as u64;
         }
         file.write_all_at(head, 0)?;
-        // A descriptor opened for O_DSYNC says nothing about what was written through this one.
+        // The O_DSYNC descriptor does not sync writes made through this one.
         cache_lines::asked(PersistOp::Sync);
         file.sync_all()?;
         self.adopt(&path)
@@ -262,13 +262,13 @@ impl LogFile for PlainFile {
     }
 }
 
-/// A file whose pages are memory: reads go through the descriptor until the first write maps it,
-/// so that an open does not fault in segments that are only looked at.
+/// A memory-backed file. It is read through its descriptor until the first write maps it, so that
+/// opening the log does not fault in segments that are only read.
 struct MappedFile {
     file: File,
     len: u64,
     map: OnceLock<Mapping>,
-    /// On DAX.
+    /// The cache line write-back instruction, if the file is on DAX.
     write_back: Option<WriteBack>,
     sharing: Sharing,
 }
@@ -325,18 +325,18 @@ impl LogFile for MappedFile {
     }
 
     fn replace_front(&self, bytes: &[u8]) -> io::Result<()> {
-        // On tmpfs too: a process can be killed between two stores.
+        // This is needed on tmpfs too, since a process can be killed between two stores.
         replace_front_by_words(self, bytes)
     }
 
     fn warm(&self) {
-        // Only speed is lost when it fails: the first write maps, and reports what is wrong.
+        // A failure only costs speed: the first write retries the mapping and reports any error.
         let _ = self.mapping(true);
     }
 }
 
-/// A whole file, mapped. Ranges that are read and written at once do not overlap, by the contract of
-/// [`LogFile`]; no reference to the mapped bytes is ever made.
+/// A mapping of a whole file. By [`LogFile`]'s contract, concurrent reads and writes do not
+/// overlap. No reference to the mapped bytes is ever created.
 struct Mapping {
     map: Map,
     len: usize,
@@ -389,9 +389,9 @@ impl Mapping {
     fn write(&self, offset: u64, bytes: &[u8], write_back: Option<WriteBack>) -> io::Result<()> {
         let start = self.offset(offset, bytes.len())?;
         let word = bytes.first_chunk::<8>().filter(|_| bytes.len() == 8 && start.is_multiple_of(8));
-        // SAFETY: as in `read`, with the roles changed: the mapping is writable, and neither reads
-        // nor other writes overlap the range. A word is stored in one piece: it is aligned, since
-        // the mapping begins at a page.
+        // SAFETY: as in `read`, with source and destination swapped: the mapping is writable, and
+        // no read or other write overlaps the range. A word is stored atomically: it is aligned,
+        // since the mapping is page-aligned.
         unsafe {
             let at = self.map.base().add(start);
             match word {

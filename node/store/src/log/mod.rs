@@ -65,11 +65,10 @@ use std::time::Duration;
 /// has failed. Callbacks run in submission order, with no log lock held.
 pub type Done = Box<dyn FnOnce(Result<()>) + Send>;
 
-/// When an append counts as durable.
+/// The durability mode, which determines when an append counts as durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogKind {
-    /// On a DAX file system: when its cache lines have been written back and fenced. Refused
-    /// elsewhere.
+    /// Durable once its cache lines are written back and fenced. Requires a DAX file system.
     Dax,
     /// On tmpfs: as soon as it is stored. Survives the process, not the machine.
     Memory,
@@ -80,12 +79,12 @@ pub enum LogKind {
     FileEverySec,
 }
 
-/// How to open a log.
+/// Options for opening a log.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
     /// The node's directory. Segments are in its `log/` subdirectory, which is created if missing.
     pub dir: PathBuf,
-    /// When an append counts as durable.
+    /// The durability mode.
     pub kind: LogKind,
     /// Segment length in bytes. An existing log keeps its own.
     pub segment_bytes: u64,
@@ -97,7 +96,7 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// A log in `dir/log`, with segments of the usual length.
+    /// Returns options for a log in `dir/log` with the default segment length.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>, kind: LogKind) -> Self {
         let (uuid, boot_id) = ([0; 16], [0; 16]);
@@ -108,15 +107,15 @@ impl LogOptions {
 /// The result of recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Every shard that the log knows.
+    /// The state of each shard in the log.
     pub shards: BTreeMap<ShardId, ShardState>,
-    /// The log's identity.
+    /// The log's UUID.
     pub uuid: [u8; 16],
-    /// The boot under which it was last written.
+    /// The machine's boot ID when the log was last written.
     pub boot_id: [u8; 16],
     /// Whether the log was newly created.
     pub created: bool,
-    /// Segments that are still needed.
+    /// Number of live segments.
     pub segments: usize,
     /// Bytes scanned during recovery.
     pub scanned_bytes: u64,
@@ -127,9 +126,9 @@ pub struct Recovered {
 /// The location of a dropped incomplete batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
-    /// The file, with its directory.
+    /// The file's path.
     pub file: String,
-    /// Where the batch began, in bytes.
+    /// Byte offset of the batch.
     pub offset: u64,
 }
 
@@ -140,20 +139,20 @@ pub struct ShardState {
     pub vote: Option<Vec<u8>>,
     /// The last entry purged.
     pub purged: Option<LogId>,
-    /// The first entry held.
+    /// The first retained entry.
     pub first: Option<LogIndex>,
-    /// The last entry, purged or held.
+    /// The last entry, even if it has been purged.
     pub last: Option<LogId>,
 }
 
 /// A segment file, as [`Log::inspect`] finds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// The file, with its directory.
+    /// The file's path.
     pub file: String,
     /// Its position in segment order; 0 if never used.
     pub generation: u64,
-    /// Its length in bytes.
+    /// The file's length.
     pub len_bytes: u64,
     /// Whether recovery needs it. Otherwise it is a spare.
     pub is_needed: bool,
@@ -171,22 +170,22 @@ pub struct LogUsage {
 /// An entry to append. Its payload is the concatenation of its parts.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry<'a> {
-    /// The shard whose log it belongs to.
+    /// The shard that the entry belongs to.
     pub shard: ShardId,
-    /// Term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its position: one more than the last one's. The first entry of a shard may have any.
+    /// The log index, which must follow the shard's last. A shard's first entry may have any index.
     pub index: LogIndex,
     /// The entry's kind.
     pub kind: EntryKind,
-    /// Its bytes, in parts.
+    /// The payload, as slices to concatenate.
     pub payload: &'a [&'a [u8]],
-    /// Their CRC-32, if the caller has it.
+    /// The payload's CRC-32, if already known.
     pub crc: Option<u32>,
 }
 
 impl Entry<'_> {
-    /// Term and index.
+    /// Returns the entry's term and index.
     #[must_use]
     pub fn log_id(&self) -> LogId {
         LogId::new(self.term, self.index)
@@ -202,33 +201,33 @@ impl Entry<'_> {
     }
 }
 
-/// An entry that was read.
+/// An entry read from the log, with an owned payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnedEntry {
-    /// Its shard.
+    /// The shard that the entry belongs to.
     pub shard: ShardId,
-    /// Term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its position.
+    /// The entry's log index.
     pub index: LogIndex,
     /// The entry's kind.
     pub kind: EntryKind,
-    /// Its bytes.
+    /// The entry's payload.
     pub payload: Vec<u8>,
 }
 
 /// An entry borrowed for the duration of a replay callback.
 #[derive(Debug, Clone, Copy)]
 pub struct EntryRef<'a> {
-    /// Its shard.
+    /// The shard that the entry belongs to.
     pub shard: ShardId,
-    /// Term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its position.
+    /// The entry's log index.
     pub index: LogIndex,
     /// The entry's kind.
     pub kind: EntryKind,
-    /// Its bytes.
+    /// The entry's payload.
     pub payload: &'a [u8],
 }
 
@@ -242,15 +241,15 @@ struct Inner {
     kind: LogKind,
     state: Mutex<State>,
     spares: Spares,
-    /// There are no threads.
+    /// Whether the log has no background threads and is stepped by its caller.
     by_hand: bool,
     /// Only the log's thread writes. Changed under the state lock.
     is_queued: AtomicBool,
-    /// Something was queued, or the log closes.
+    /// Signalled when work is queued or the log is closing.
     work: Condvar,
     /// Unsynced bytes exceed the threshold, or the log is closing.
     unsynced: Condvar,
-    /// Something became durable.
+    /// Signalled when more of the log becomes durable.
     progress: Condvar,
 }
 
@@ -282,7 +281,8 @@ impl Log {
         Self::open_with(options, &dir, access)
     }
 
-    /// As [`open`](Self::open) of a DAX log, on any file system that can be mapped: for tests.
+    /// Like [`open`](Self::open) for a DAX log, but on any file system that supports mapping. For
+    /// tests.
     #[cfg(test)]
     pub(crate) fn open_as_dax(options: &LogOptions) -> Result<(Self, Recovered)> {
         let write_back = WriteBack::of_this_cpu().expect("an instruction that writes back");
@@ -412,11 +412,11 @@ impl Log {
         self.inner.submit(append, done);
     }
 
-    /// Appends `entries`, durable when it returns. If another thread moves the end of their shard meanwhile, only
-    /// the first few may be appended.
+    /// Appends `entries` and returns once they are durable. If another thread concurrently changes
+    /// the end of their shard's log, only a prefix may be appended.
     ///
     /// # Errors
-    /// [`LogError::NotImmediate`] unless the log [is](Self::is_immediate); else as
+    /// [`LogError::NotImmediate`] unless the log [is immediate](Self::is_immediate). Otherwise, see
     /// [`append`](Self::append).
     pub fn append_now(&self, entries: &[Entry<'_>]) -> Result<()> {
         if !self.inner.immediate() {
@@ -425,19 +425,20 @@ impl Log {
         self.inner.append_now(entries)
     }
 
-    /// Saves a shard's vote, at most [`MAX_VOTE_BYTES`](layout::MAX_VOTE_BYTES) long. Synced at
-    /// once whatever the log's kind.
+    /// Saves a shard's vote of up to [`MAX_VOTE_BYTES`](layout::MAX_VOTE_BYTES). It is synced
+    /// immediately in every durability mode.
     ///
     /// # Errors
-    /// To `done`, as [`append`](Self::append).
+    /// Errors are passed to `done`. See [`append`](Self::append).
     pub fn save_vote(&self, shard: ShardId, vote: &[u8], done: Done) {
         self.inner.submit(|state| state.save_vote(shard, vote), done);
     }
 
-    /// Drops the entries after `keep`; `None` keeps none. Durable before any later append.
+    /// Discards the entries after `keep`, or all entries if it is `None`. This becomes durable
+    /// before any later append.
     ///
     /// # Errors
-    /// To `done`: [`LogError::OutOfOrder`] when `keep` is purged; else as
+    /// Errors are passed to `done`: [`LogError::OutOfOrder`] if `keep` has been purged, or those of
     /// [`append`](Self::append).
     pub fn truncate_after(&self, shard: ShardId, keep: Option<LogId>, done: Done) {
         self.inner.submit(|state| state.truncate(shard, keep), done);
@@ -527,19 +528,19 @@ impl Log {
         self.inner.state.lock().shards.keys().copied().collect()
     }
 
-    /// The last entry of `shard`, purged or held.
+    /// Returns the ID of `shard`'s last entry, even if it has been purged.
     #[must_use]
     pub fn last(&self, shard: ShardId) -> Option<LogId> {
         self.inner.state.lock().shards.get(&shard)?.last
     }
 
-    /// The last entry of `shard` that was purged.
+    /// Returns the ID of `shard`'s last purged entry.
     #[must_use]
     pub fn purged(&self, shard: ShardId) -> Option<LogId> {
         self.inner.state.lock().shards.get(&shard)?.purged
     }
 
-    /// The last vote of `shard`.
+    /// Returns `shard`'s last saved vote.
     #[must_use]
     pub fn vote(&self, shard: ShardId) -> Option<Vec<u8>> {
         self.inner.state.lock().shards.get(&shard)?.vote.clone()
@@ -662,7 +663,8 @@ impl Drop for Log {
         let _ = self.close();
         let me = std::thread::current().id();
         for thread in self.threads.drain(..) {
-            // A callback may drop the last handle: its thread ends by itself.
+            // A callback may drop the last handle. Its thread cannot join itself, and exits on its
+            // own.
             if thread.thread().id() != me {
                 let _ = thread.join();
             }
@@ -670,7 +672,7 @@ impl Drop for Log {
     }
 }
 
-/// An entry, and where it is to be read from.
+/// An entry's location and the source to read it from.
 struct LocatedEntry {
     shard: ShardId,
     index: u64,
@@ -679,9 +681,9 @@ struct LocatedEntry {
 }
 
 enum EntrySource {
-    /// Not yet written: its bytes.
+    /// A copy of a record that has not been written yet.
     Memory(Vec<u8>),
-    /// Written. Holding the segment keeps it from being reused.
+    /// The segment that contains the record. This reference prevents its reuse.
     Segment(Arc<Segment>),
 }
 
@@ -843,7 +845,7 @@ impl Inner {
         let Some(mut chunk) = state.close_next() else { return false };
         let dones = std::mem::take(&mut chunk.dones).take();
         let chunk = Arc::new(chunk);
-        // Until it is written, readers find its entries here.
+        // Readers find the chunk's entries here until it is written.
         state.inflight = Some(Arc::clone(&chunk));
         drop(state);
         let written = write(&chunk, &self.spares);
@@ -883,7 +885,7 @@ impl Inner {
         }
     }
 
-    /// The thread that syncs every second.
+    /// Runs the thread that syncs the log every second.
     fn run_syncer(&self) {
         let mut state = self.state.lock();
         while !state.closed {
@@ -978,8 +980,8 @@ impl Inner {
         self.spares.stop();
     }
 
-    /// Where the entries of `range` are: from its start, up to `max_bytes` but at least one, and up
-    /// to `max_entries`.
+    /// Locates up to `max_entries` entries from the start of `range`. Stops at `max_bytes`, but
+    /// always includes the first entry.
     fn locate(
         &self,
         shard: ShardId,
@@ -1032,10 +1034,10 @@ impl Inner {
     }
 }
 
-/// How many entries a replay looks up under one lock.
+/// Number of entries that a replay locates per lock acquisition.
 const REPLAY_ENTRIES: usize = 1024;
 
-/// Where the record at `loc` is to be read from.
+/// Returns the source from which to read the record at `loc`.
 fn source_of(state: &State, loc: Loc) -> Result<EntrySource> {
     if (loc.seq, loc.offset) < state.written {
         let segment = state.segment(loc.seq).ok_or(LogError::Closed)?;

@@ -1,19 +1,19 @@
-//! Records and segment headers as values: the only place that turns them to bytes and back.
+//! Encoding and decoding of record and segment headers. No other module serializes them.
 
 use crate::layout::log::{self as layout, header, record};
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 
-/// A position in a shard's log, with the term that put it there.
+/// Identifies an entry in a shard's log by term and index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
-    /// Term of the leader that made the entry.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Position.
+    /// The entry's log index.
     pub index: LogIndex,
 }
 
 impl LogId {
-    /// The log id of `index` in `term`.
+    /// Creates a log ID.
     #[must_use]
     pub fn new(term: Term, index: LogIndex) -> Self {
         Self { term, index }
@@ -23,9 +23,9 @@ impl LogId {
 /// The kind of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EntryKind {
-    /// Operations.
+    /// State machine operations.
     Normal,
-    /// A membership.
+    /// A membership change.
     Membership,
     /// A leader's initial no-op.
     Blank,
@@ -86,7 +86,8 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Reads a header that is exactly as long as one; `None` when its checksum is wrong.
+    /// Decodes the record header at the start of `b`, which must contain all of it. Returns `None`
+    /// if its checksum is wrong.
     pub(crate) fn decode(b: &[u8], salt: u32) -> Option<Self> {
         let crc = get_u32(b, record::CRC);
         if checksum(&b[record::PAYLOAD_CRC..layout::RECORD_BYTES], salt) != crc {
@@ -95,7 +96,7 @@ impl Record {
         Some(Self::fields(b))
     }
 
-    /// As [`decode`](Self::decode), of bytes that are not sealed yet.
+    /// Like [`decode`](Self::decode), but skips the checksum, for records that are not sealed yet.
     pub(crate) fn fields(b: &[u8]) -> Self {
         Self {
             crc: get_u32(b, record::CRC),
@@ -131,7 +132,7 @@ impl Record {
         b
     }
 
-    /// Length on media.
+    /// Returns the record's stored length, including its header and padding.
     pub(crate) fn bytes(&self) -> usize {
         layout::record_bytes(self.payload_len as usize)
     }
@@ -198,7 +199,7 @@ pub(crate) struct Header {
     pub differs: bool,
 }
 
-/// Why bytes are not a header.
+/// An error from decoding a segment header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BadHeader {
     Damaged(&'static str, usize),

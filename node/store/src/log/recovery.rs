@@ -217,7 +217,7 @@ pub(crate) fn candidate(
     Ok(Some(Candidate { file, path, header }))
 }
 
-/// The newest segment, scanned.
+/// The result of scanning the newest segment.
 struct Newest {
     at: Candidate,
     scan: Scan,
@@ -297,7 +297,7 @@ fn by_generation<'a>(
     })
 }
 
-/// The segments that are still needed, oldest first.
+/// Returns the live segments, oldest first.
 fn chain(candidates: &[Candidate], newest: &Newest) -> Result<Vec<Candidate>> {
     let mut chain = vec![newest.at.clone()];
     let mut at = &newest.at;
@@ -334,7 +334,7 @@ fn replay(
         })?;
         scanned += u64::from(end.end);
     }
-    // The opening batch of the newest is as long as its marks.
+    // The newest segment's opening batch consists of exactly its marks.
     let opening = newest.records.first().map_or(0, |(_, r)| r.batch_end);
     let split = newest.records.partition_point(|(offset, _)| *offset < opening);
     let (marks, rest) = newest.records.split_at(split);
@@ -442,9 +442,9 @@ impl ShardState {
 
 /// The result of scanning a segment.
 struct Scan {
-    /// End of the last whole batch.
+    /// End offset of the last complete batch.
     end: u32,
-    /// Checksum of the last record before that.
+    /// Checksum of the last record before `end`.
     chain: u32,
     /// Records of this generation exist past the end.
     leftovers: bool,
@@ -616,7 +616,7 @@ pub(crate) struct Window {
     len: usize,
 }
 
-/// How much a window reads at once.
+/// The size of each read into a window.
 const WINDOW_BYTES: usize = 512 << 10;
 
 impl Window {
@@ -630,7 +630,7 @@ impl Window {
         self.len = 0;
     }
 
-    /// `len` bytes at `offset` of the segment `at`.
+    /// Returns `len` bytes at `offset` in segment `at`.
     pub(crate) fn get(&mut self, at: &Candidate, offset: u32, len: usize) -> Result<&[u8]> {
         if !self.file.as_ref().is_some_and(|f| Arc::ptr_eq(f, &at.file.file)) {
             self.switch_to(&at.file.file);

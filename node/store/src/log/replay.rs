@@ -16,7 +16,7 @@ use std::ops::Range;
 /// One shard's replay state.
 #[derive(Debug, Default)]
 pub(crate) struct Replayed {
-    /// The shard without the entries in `marked`, which come right before those it holds.
+    /// The shard's log, excluding the `marked` entries, which directly precede its own.
     log: ShardLog,
     /// Indices claimed by the mark that have not been purged or truncated since.
     marked: Range<u64>,
@@ -31,7 +31,7 @@ impl Replayed {
         Some(Self { log, marked, met: BTreeMap::new() })
     }
 
-    /// Takes a vote.
+    /// Records a replayed vote.
     pub(crate) fn vote(&mut self, vote: Vec<u8>) {
         self.log.vote = Some(vote);
     }
@@ -152,7 +152,7 @@ mod tests {
         Loc { seq: 0, offset: index as u32, len: 0 }
     }
 
-    /// A replay that begins at the mark of a shard with entries `held`.
+    /// Starts a replay from a mark that claims the entries in `held`.
     fn marked(held: Range<u64>) -> Replayed {
         let mut log = ShardLog { last: Some(at(held.start - 1)), ..ShardLog::default() };
         log.push(at(held.start), loc(held.start));

@@ -18,11 +18,11 @@ use std::sync::Arc;
 /// A corrupt byte range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hole {
-    /// The file, with its directory.
+    /// The file's path.
     pub file: String,
-    /// Where it begins, in bytes.
+    /// Byte offset of the corrupt range.
     pub offset: u64,
-    /// Its length in bytes.
+    /// Length of the corrupt range.
     pub len_bytes: u64,
 }
 
@@ -39,7 +39,7 @@ pub struct Salvage {
     pub vote: Option<Vec<u8>>,
     /// The newest term of any entry that can be read.
     pub term: Term,
-    /// The last entry that can be read, kept or not.
+    /// The last readable entry, whether or not it is salvaged.
     pub last_seen: LogIndex,
 }
 
@@ -67,7 +67,7 @@ impl Salvage {
         let mut salvage =
             Salvage { shard, from, segments: Vec::new(), kept, holes, vote, term, last_seen };
         let mut window = Window::new();
-        // Whether records are missing between the last one kept and the one that is looked at.
+        // Whether records are missing between the last salvaged record and the current one.
         let mut is_torn = true;
         let mut chain = None;
         for (number, at) in segments.iter().enumerate() {
@@ -127,13 +127,13 @@ impl Salvage {
         }
     }
 
-    /// Forgets the entries from `index` on.
+    /// Discards the salvaged entries at and after `index`.
     fn truncate_from(&mut self, index: u64) {
         let keep = index.saturating_sub(self.from.index.0 + 1);
         self.kept.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
     }
 
-    /// The last entry that is kept, or else the pool's.
+    /// Returns the last salvaged entry, or the pool's last entry if there are none.
     #[must_use]
     pub fn last(&self) -> LogId {
         self.kept.last().map_or(self.from, |(_, _, record)| record.log_id())
@@ -196,7 +196,7 @@ impl Salvage {
     }
 }
 
-/// The segments whose headers can be read, in the order of their use, and the others.
+/// Returns the segments with readable headers, oldest first, and the others as holes.
 fn segments(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, Vec<Hole>)> {
     let failed = |e: &std::io::Error| LogError::io("listing", medium.location(), 0, e);
     let (mut found, mut holes) = (Vec::<Candidate>::new(), Vec::new());

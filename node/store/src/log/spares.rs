@@ -20,7 +20,7 @@ pub(crate) struct SegmentFile {
     pub file: Arc<dyn LogFile>,
 }
 
-/// The name of segment file `number`.
+/// Returns the name of segment file `number`.
 pub(crate) fn file_name(number: u32) -> String {
     format!("{number:06}.seg")
 }
@@ -28,7 +28,7 @@ pub(crate) fn file_name(number: u32) -> String {
 /// Name suffix of a file being created.
 pub(crate) const TEMP_SUFFIX: &str = "new.tmp";
 
-/// Unused segment files beyond this many are removed: a burst must not hold its space for ever.
+/// Maximum number of spare files. Extra files are deleted, to release space after a burst.
 const SPARES_MAX: usize = 3;
 /// Spares kept once the storage has been full.
 const SPARES_MAX_WHEN_FULL: usize = 1;
@@ -121,7 +121,7 @@ impl Spares {
         true
     }
 
-    /// Takes back a file whose segment is no longer needed.
+    /// Recycles the file of a segment that is no longer needed.
     pub(crate) fn put(&self, file: SegmentFile) {
         let mut shelf = self.shelf.lock();
         if shelf.files.len() < shelf.keep {
@@ -164,7 +164,7 @@ impl Spares {
         self.changed.notify_all();
     }
 
-    /// How many files there are.
+    /// Returns the number of spare files, including surplus ones.
     pub(crate) fn count(&self) -> usize {
         let shelf = self.shelf.lock();
         shelf.files.len() + shelf.surplus.len()
@@ -237,7 +237,7 @@ impl Spares {
         surplus.iter().for_each(|file| self.remove(&file.name));
     }
 
-    /// Ends [`run`](Self::run).
+    /// Signals [`run`](Self::run) to return.
     pub(crate) fn stop(&self) {
         self.shelf.lock().stop = true;
         self.changed.notify_all();
@@ -280,7 +280,7 @@ impl Spares {
             .create(unfinished, self.segment_bytes, &head.encode())
             .map_err(failed("making segment"))?;
         medium.rename(unfinished, name).map_err(failed("naming segment"))?;
-        // Without this, a power loss could take the whole file, and what was acknowledged in it.
+        // Without this, a power failure could lose the whole file, including acknowledged entries.
         medium.sync_dir().map_err(failed("syncing the directory of"))?;
         Ok(file)
     }

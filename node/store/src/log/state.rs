@@ -46,14 +46,14 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// Its file's name, for messages.
+    /// Returns the file's path, for error messages.
     pub(crate) fn path(&self) -> String {
         let name = self.file.get().map_or("(unnamed)", |f| &f.name);
         format!("{}/{name}", self.place)
     }
 
     pub(crate) fn log_file(&self) -> Result<&Arc<dyn LogFile>> {
-        // Only an opening that failed leaves it unset, and that poisons the log.
+        // The file is unset only if opening the segment failed, which poisons the log.
         self.file.get().map(|f| &f.file).ok_or(LogError::Closed)
     }
 }
@@ -108,7 +108,7 @@ pub(crate) struct Chunk {
 pub(crate) struct Callbacks(Mutex<Vec<Done>>);
 
 impl Callbacks {
-    /// All of them, in order.
+    /// Returns the callbacks, in order.
     pub(crate) fn take(self) -> Vec<Done> {
         self.0.into_inner()
     }
@@ -124,7 +124,7 @@ impl Chunk {
         self.base + self.buf.len() as u32 + self.ahead_bytes
     }
 
-    /// Whether it opens a segment.
+    /// Whether the chunk starts a new segment.
     pub(crate) fn is_opening(&self) -> bool {
         self.opening.is_some()
     }
@@ -146,7 +146,7 @@ pub(crate) struct LogConfig {
     pub segment_bytes: u32,
     pub max_payload: usize,
     pub place: String,
-    /// Writes return before they are durable, and a sync comes later.
+    /// Whether writes return before they are durable, and are synced later.
     pub lazy: bool,
 }
 
@@ -156,9 +156,9 @@ pub(crate) struct State {
     segments: VecDeque<LiveSegment>,
     /// Position of the next record.
     head: Position,
-    /// How far everything is written, and may be read from files.
+    /// The position up to which the log is written and can be read from its files.
     pub written: Position,
-    /// How far everything is durable.
+    /// The position up to which the log is durable.
     pub durable: Position,
     /// Checksum of the last record of the last closed chunk, and where that chunk ends.
     chain: u32,
@@ -172,9 +172,9 @@ pub(crate) struct State {
     retired: VecDeque<(Position, Arc<Segment>)>,
     /// Data from earlier runs that may not be durable yet.
     pub inherited: Option<Arc<Inherited>>,
-    /// Where it ends.
+    /// The end of the data inherited from earlier runs.
     inherited_to: Position,
-    /// A buffer to use again.
+    /// A spare buffer for the next chunk.
     buf: Vec<u8>,
     pub poison: Option<LogError>,
     pub closed: bool,
@@ -183,7 +183,7 @@ pub(crate) struct State {
 /// The recovered state from which writing continues.
 pub(crate) struct Resume {
     pub shards: BTreeMap<ShardId, ShardLog>,
-    /// The chain, oldest first; `seq` counts from 0.
+    /// The live segments, oldest first, with `seq` starting at 0.
     pub segments: Vec<Arc<Segment>>,
     pub end: u32,
     /// Bytes of the newest segment known to be durable.
@@ -194,7 +194,7 @@ pub(crate) struct Resume {
     pub must_rotate: bool,
 }
 
-/// A buffer that grew beyond this is not kept.
+/// Maximum capacity of a buffer kept for reuse.
 const RETAINED_BUFFER_BYTES: usize = 1 << 20;
 
 impl State {
@@ -227,7 +227,7 @@ impl State {
         }
     }
 
-    /// Fails when the log can no longer be used.
+    /// Fails if the log is poisoned or closed.
     pub(crate) fn check_usable(&self) -> Result<()> {
         match &self.poison {
             Some(e) => Err(e.clone()),
@@ -236,7 +236,7 @@ impl State {
         }
     }
 
-    /// Where the log ends once everything queued is written.
+    /// Returns the log's end position, including queued records.
     pub(crate) fn head(&self) -> Position {
         self.head
     }
@@ -248,19 +248,19 @@ impl State {
         !self.must_rotate && self.head.1 + longest + votes <= self.fixed.segment_bytes
     }
 
-    /// How many bytes of the newest segment are written, but not durable.
+    /// Returns the bytes of the newest segment that are written but not yet durable.
     pub(crate) fn dirty_bytes(&self) -> u32 {
         let durable = if self.durable.0 == self.written.0 { self.durable.1 } else { 0 };
         self.written.1 - durable
     }
 
-    /// The segment at `seq`, while it is in the chain.
+    /// Returns segment `seq`, if it is still in the chain.
     pub(crate) fn segment(&self, seq: u32) -> Option<&Arc<Segment>> {
         let front = self.segments.front()?.segment.seq;
         Some(&self.segments.get(seq.checked_sub(front)? as usize)?.segment)
     }
 
-    /// How many segments the chain has.
+    /// Returns the number of segments in the chain.
     pub(crate) fn chain_len(&self) -> usize {
         self.segments.len()
     }
@@ -291,7 +291,7 @@ impl State {
         (marks, log.last)
     }
 
-    /// Checks a whole append before any of it enters the log.
+    /// Validates all of `entries` before any is appended.
     pub(crate) fn admit(&self, entries: &[Entry<'_>]) -> Result<()> {
         self.check_usable()?;
         let mut at: Option<(ShardId, Option<LogId>)> = None;
@@ -300,7 +300,7 @@ impl State {
             if len > self.fixed.max_payload {
                 return Err(too_large("payload", len, self.fixed.max_payload));
             }
-            // The last one of this shard: usually the entry before; else look further back.
+            // Find this shard's previous entry, which usually comes directly before.
             let last = match at {
                 Some((shard, last)) if shard == entry.shard => last,
                 _ => match entries[..i].iter().rev().find(|e| e.shard == entry.shard) {
@@ -337,7 +337,8 @@ impl State {
         if len > max { Err(too_large("the set of shards", len, max)) } else { Ok(()) }
     }
 
-    /// Takes an admitted entry into the log, in memory and in the open chunk. `crc` is that of its payload.
+    /// Adds a validated entry to the in-memory index and the open chunk. `crc` is its payload's
+    /// checksum.
     pub(crate) fn append(&mut self, entry: &Entry<'_>, crc: u32) {
         let (kind, id) = (entry.kind.code(), entry.log_id());
         let loc = self.record_with_crc(entry.shard, (kind, 0), id, entry.payload, crc);
@@ -370,7 +371,7 @@ impl State {
         (segment, offset)
     }
 
-    /// Notes that the payload of the oldest chunk was written ahead, and returns where it ends.
+    /// Marks the oldest chunk's payload as written ahead, and returns the chunk's end position.
     pub(crate) fn mark_filled(&mut self) -> Position {
         let chunk = &mut self.queue[0];
         assert!(chunk.filling.take().is_some(), "all chunks before it are written");
@@ -527,8 +528,8 @@ impl State {
         Loc { seq, offset, len: len as u32 }
     }
 
-    /// Opens another segment unless a record with a payload of `len` bytes fits into this one.
-    /// Returns the record's length.
+    /// Starts a new segment if a payload of `len` bytes does not fit in the current one. Returns
+    /// the record's length.
     fn rotate_if_needed(&mut self, len: usize) -> u32 {
         let bytes = layout::record_bytes(len) as u32;
         if self.must_rotate || self.head.1 + bytes > self.fixed.segment_bytes {
@@ -537,7 +538,8 @@ impl State {
         bytes
     }
 
-    /// The chunk that records go into: the newest one, unless that opens a segment or has a long payload.
+    /// Returns the chunk to append records to. Starts a new one if the newest opens a segment or
+    /// has a payload written ahead.
     fn open_chunk(&mut self) -> &mut Chunk {
         let open =
             |c: &Chunk| c.segment.seq == self.head.0 && !c.is_opening() && c.ahead_bytes == 0;
@@ -635,7 +637,7 @@ impl State {
         }
     }
 
-    /// Hands retired segments over for reuse, as far as durability and readers allow.
+    /// Recycles the retired segments whose retirement is durable and that no reader holds.
     pub(crate) fn recycle(&mut self, spares: &Spares) {
         let durable = self.durable;
         let free = |(at, segment): &(Position, Arc<Segment>)| {
@@ -663,7 +665,7 @@ impl State {
             if self.inflight.is_none() && is_settled {
                 return Some(done);
             }
-            // An empty chunk keeps the order of completions.
+            // Queue an empty chunk, so that callbacks complete in order.
             self.open_chunk();
         }
         match self.queue.back_mut() {
@@ -695,7 +697,7 @@ impl State {
         Some(chunk)
     }
 
-    /// Notes that `chunk` was written.
+    /// Records that `chunk` has been written.
     pub(crate) fn mark_written(&mut self, chunk: &Chunk, spares: &Spares) {
         if chunk.buf.is_empty() {
             return;
@@ -706,7 +708,7 @@ impl State {
         }
     }
 
-    /// Notes that everything before `position` is durable.
+    /// Records that everything before `position` is durable.
     pub(crate) fn mark_synced(&mut self, position: Position, spares: &Spares) {
         if position > self.durable {
             self.durable = position;
@@ -723,7 +725,7 @@ impl State {
         }
     }
 
-    /// Takes a chunk's buffer back.
+    /// Keeps a written chunk's buffer for reuse.
     pub(crate) fn reuse(&mut self, mut buf: Vec<u8>) {
         if buf.capacity() <= RETAINED_BUFFER_BYTES && buf.capacity() > self.buf.capacity() {
             buf.clear();
@@ -739,7 +741,7 @@ impl State {
     }
 }
 
-/// Term and index of records that have none.
+/// The placeholder for records that have no term or index.
 const NO_LOG_ID: LogId = LogId { term: Term(0), index: LogIndex(0) };
 
 fn too_large(what: &'static str, len: usize, max: usize) -> LogError {
@@ -776,7 +778,7 @@ fn blank(generation: u64, shard: ShardId, kind: u8, flags: u8, id: LogId) -> Rec
     }
 }
 
-/// The checksum of a payload.
+/// Returns the CRC-32 of the concatenated parts.
 pub(crate) fn crc_of(payload: &[&[u8]]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     payload.iter().for_each(|part| crc.update(part));
@@ -809,7 +811,7 @@ pub(crate) fn write_ahead(segment: &Segment, offset: u32, payload: &[&[u8]]) -> 
     Ok(())
 }
 
-/// Writes a closed chunk, and returns once it is as durable as it has to be.
+/// Writes a closed chunk, and syncs it if required.
 pub(crate) fn write(chunk: &Chunk, spares: &Spares) -> Result<()> {
     if chunk.buf.is_empty() {
         return Ok(());
@@ -826,7 +828,7 @@ pub(crate) fn write(chunk: &Chunk, spares: &Spares) -> Result<()> {
 fn open_segment(chunk: &Chunk, opening: &Opening, spares: &Spares) -> Result<()> {
     let mut header = opening.header;
     if let Some(before) = &opening.before {
-        // The new header declares all of the segment before it durable.
+        // The new header declares the whole previous segment durable, so sync that first.
         before.log_file()?.persist().map_err(|e| io_error("syncing", chunk, &e))?;
         header.prev_file = before.file.get().map_or(0, |f| f.number);
     }

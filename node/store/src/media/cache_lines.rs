@@ -6,17 +6,17 @@
 //! before. The first two are ordered by `sfence` alone, and only within the *same thread*, so the
 //! thread that writes lines back must fence them.
 
-/// Bytes of a cache line.
+/// Cache line size, in bytes.
 pub(crate) const LINE: u64 = 64;
 
 /// The instruction that writes a cache line back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteBack {
-    /// Writes back, keeps the line.
+    /// Writes the line back and keeps it cached.
     Clwb,
-    /// Writes back and evicts.
+    /// Writes the line back and evicts it.
     ClflushOpt,
-    /// Writes back and evicts, one after the other.
+    /// Like `ClflushOpt`, but serialized with other flushes.
     Clflush,
 }
 
@@ -35,8 +35,8 @@ impl WriteBack {
         None
     }
 
-    /// Chooses by what CPUID says: leaf 1 has the line's length in EBX 15..8, in words of eight
-    /// bytes, and `clflush` in EDX 19; leaf 7 has `clflushopt` in EBX 23 and `clwb` in EBX 24.
+    /// Selects the instruction from CPUID. Leaf 1 has the line size in EBX 15..8, in 8-byte units,
+    /// and `clflush` in EDX 19. Leaf 7 has `clflushopt` in EBX 23 and `clwb` in EBX 24.
     #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
     fn choose(leaf1_ebx: u32, leaf1_edx: u32, leaf7_ebx: u32) -> Option<WriteBack> {
         let has = |bits: u32, bit: u32| bits >> bit & 1 == 1;
@@ -50,7 +50,7 @@ impl WriteBack {
         })
     }
 
-    /// Its name, for INFO.
+    /// Returns the instruction's name, for INFO.
     pub(crate) fn name(self) -> &'static str {
         match self {
             WriteBack::Clwb => "clwb",
@@ -59,11 +59,12 @@ impl WriteBack {
         }
     }
 
-    /// Writes back the lines of `len` bytes at `at`. Durable after [`fence`] on this thread.
+    /// Writes back the cache lines that cover `len` bytes at `at`. They are durable after a
+    /// [`fence`] on this thread.
     ///
     /// # Safety
-    /// The bytes must be mapped. Their contents are neither read nor changed, so it does not
-    /// matter who else reads or stores there.
+    /// The bytes must be mapped. Their contents are neither read nor changed, so concurrent access
+    /// is safe.
     pub(crate) unsafe fn write_back(self, at: *const u8, len: usize) {
         asked(PersistOp::Flush);
         let start = at.addr() as u64;
@@ -81,8 +82,8 @@ impl WriteBack {
     #[cfg(target_arch = "x86_64")]
     unsafe fn write_back_line(self, line: *const u8) {
         use std::arch::asm;
-        // SAFETY: the address is mapped (by contract) and the processor has the instruction (by
-        // `choose`). Without `nomem` the compiler keeps stores before it before it.
+        // SAFETY: the caller guarantees that the address is mapped, and `choose` that the CPU has
+        // the instruction. Omitting `nomem` stops the compiler from moving earlier stores past it.
         unsafe {
             match self {
                 WriteBack::Clwb => {
@@ -104,18 +105,18 @@ impl WriteBack {
     }
 }
 
-/// Returns once what this thread has written back is durable.
+/// Waits until this thread's write-backs are durable.
 pub(crate) fn fence() {
     asked(PersistOp::Fence);
-    // SAFETY: an instruction without operands, which every x86-64 has; without `nomem` the compiler
-    // moves no store across it.
+    // SAFETY: `sfence` has no operands and is available on every x86-64 CPU. Omitting `nomem` stops
+    // the compiler from moving stores across it.
     #[cfg(target_arch = "x86_64")]
     unsafe {
         std::arch::asm!("sfence", options(nostack, preserves_flags));
     }
 }
 
-/// Addresses of the lines that `len` bytes at `at` touch.
+/// Iterates over the addresses of the cache lines that cover `len` bytes at `at`.
 pub(crate) fn lines(at: u64, len: u64) -> impl Iterator<Item = u64> {
     let first = at / LINE * LINE;
     let end = if len == 0 { first } else { at + len };
@@ -222,7 +223,7 @@ mod tests {
         }
     }
 
-    /// Every instruction that this processor has leaves the bytes as they are.
+    /// Tests every write-back instruction that this CPU supports.
     #[test]
     #[cfg_attr(any(miri, not(target_arch = "x86_64")), ignore = "inline assembly of x86-64")]
     fn writing_back_changes_nothing() {

@@ -70,7 +70,7 @@ mod tests {
         let file = std::fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
         assert!(is_cached(&file).unwrap());
         file.sync_all().unwrap();
-        // SAFETY: advice about an open file.
+        // SAFETY: the descriptor is open, and the call is only advisory.
         let advised =
             unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
         let is_disk = super::super::medium_in(dir.path()).unwrap() == super::super::Medium::File;

@@ -13,14 +13,14 @@ use std::sync::{Mutex, OnceLock};
 /// The unit in which unflushed stores may or may not have reached the medium.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Granularity {
-    /// 64 bytes, torn between words of 8: DAX.
+    /// DAX: 64-byte cache lines, which can tear at 8-byte boundaries.
     CacheLine,
-    /// 4 KiB, torn between 512-byte sectors: page-cached files.
+    /// Page-cached files: 4 KiB pages, which can tear at 512-byte sector boundaries.
     Page,
 }
 
 impl Granularity {
-    /// Bytes of the unit that may or may not have reached the medium, whatever its neighbours did.
+    /// Returns the size in bytes of the units that persist independently of each other.
     pub fn unit(self) -> usize {
         match self {
             Granularity::CacheLine => 64,
@@ -31,11 +31,11 @@ impl Granularity {
 
 /// The pool file's contents after a crash.
 pub struct Image {
-    /// Which persist point it was taken at, counted from 0.
+    /// The zero-based persist point at which the image was taken.
     pub point: u64,
     /// The operation at that point: "flush", "fence" or "shrink".
     pub at: &'static str,
-    /// The bytes.
+    /// The file's contents.
     pub bytes: Vec<u8>,
 }
 
@@ -127,7 +127,7 @@ impl Recorder {
     }
 }
 
-/// The medium of the crash tests.
+/// An in-memory medium that simulates crashes.
 pub struct CrashMedia {
     heap: HeapMedia,
     granularity: Granularity,
@@ -137,7 +137,7 @@ pub struct CrashMedia {
 }
 
 impl CrashMedia {
-    /// An empty medium; `seed` decides which unflushed units its images contain.
+    /// Creates an empty medium. `seed` selects the unflushed units that its crash images contain.
     pub fn new(capacity_bytes: u64, granularity: Granularity, seed: u64) -> CrashMedia {
         CrashMedia::over(HeapMedia::new(capacity_bytes), granularity, seed)
     }
@@ -235,7 +235,7 @@ impl CrashMedia {
         }
     }
 
-    /// Takes no more images.
+    /// Stops generating crash images.
     pub fn stop(&self) {
         self.lock().hook = None;
     }
@@ -247,7 +247,7 @@ impl CrashMedia {
         state.drop_fence = Some((state.fences + which_of_two) % 2);
     }
 
-    /// Makes every `n`-th flush do nothing, likewise.
+    /// Skips every `n`th flush, injecting a bug that the crash tests must catch.
     pub fn skip_flush_every(&self, n: u64) {
         self.lock().drop_flush = Some(n);
     }
@@ -270,13 +270,13 @@ impl CrashMedia {
         (state.drop_fence, state.drop_flush) = (None, None);
     }
 
-    /// Flushes and fences so far.
+    /// Returns the numbers of flushes and fences so far.
     pub fn counts(&self) -> (u64, u64) {
         let state = self.lock();
         (state.flushes, state.fences)
     }
 
-    /// An image of a crash at this very moment.
+    /// Returns a crash image of the current state.
     pub fn crash(&self) -> Vec<u8> {
         let mut state = self.lock();
         self.image(&mut state)
@@ -290,15 +290,15 @@ impl CrashMedia {
 
     fn image(&self, state: &mut State) -> Vec<u8> {
         let now = self.current();
-        // Zeroed memory that is never touched costs nothing, so only other pages are copied.
+        // Copy only nonzero pages, since untouched zeroed memory costs nothing.
         let mut bytes = vec![0; now.len()];
         for (page, durable) in bytes.chunks_mut(4096).zip(state.durable.chunks(4096)) {
             if ![0; 4096].starts_with(durable) {
                 page[..durable.len()].copy_from_slice(durable);
             }
         }
-        // A third of the images keep everything, a third nothing, a third a random half: the
-        // extremes are where missing orders show first.
+        // Keep all, none or a random half of the unflushed units, with equal probability. The
+        // extremes expose ordering bugs soonest.
         let mode = next(&mut state.seed) % 3;
         for (at, unit) in changed_units(now, &state.durable, self.granularity.unit()) {
             let keep = match mode {
@@ -369,9 +369,9 @@ impl CrashMedia {
     }
 }
 
-/// Offsets and lengths of the units in which `now` differs from `then`.
+/// Returns the offset and length of each unit in which `now` differs from `then`.
 ///
-/// Bytes that `then` does not have yet count as zeros.
+/// Bytes past the end of `then` count as zeros.
 fn changed_units(now: &[u8], then: &[u8], unit: usize) -> Vec<(usize, usize)> {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut out = Vec::new();
@@ -390,7 +390,7 @@ fn changed_units(now: &[u8], then: &[u8], unit: usize) -> Vec<(usize, usize)> {
     out
 }
 
-/// xorshift64*: enough to choose units, and replayable.
+/// Advances an xorshift64* generator, which is reproducible and good enough for choosing units.
 fn next(state: &mut u64) -> u64 {
     *state ^= *state >> 12;
     *state ^= *state << 25;
@@ -398,7 +398,7 @@ fn next(state: &mut u64) -> u64 {
     state.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 16
 }
 
-// SAFETY: as the heap it wraps.
+// SAFETY: delegates to the wrapped `HeapMedia`, which upholds the contract.
 unsafe impl Media for CrashMedia {
     fn medium(&self) -> Medium {
         Medium::Crash

@@ -25,9 +25,9 @@ pub struct DeviceMedia {
     _file: File,
     path: PathBuf,
     map: Map,
-    /// The device's bytes.
+    /// The device's size.
     bytes: u64,
-    /// 0 until there is a pool on it, then all of it.
+    /// The length in use: 0 until the device holds a pool, then its full size.
     len: AtomicU64,
     write_back: WriteBack,
     map_sync: bool,
@@ -38,15 +38,15 @@ pub fn is_device(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|found| found.file_type().is_char_device())
 }
 
-/// Bytes of the devdax device at `path`.
+/// Returns the size of the devdax device at `path`.
 ///
 /// # Errors
-/// [`StoreError::Io`], naming it, when it is no such device.
+/// [`StoreError::Io`] if `path` is not a devdax device.
 pub fn device_bytes(path: &Path) -> Result<u64> {
     geometry_of(path).map(|(bytes, _)| bytes)
 }
 
-/// Size and alignment of the device at `path`, in bytes, as sysfs has them.
+/// Reads the device's size and alignment, in bytes, from sysfs.
 fn geometry_of(path: &Path) -> Result<(u64, u64)> {
     let fail = |e| {
         let doing = "asking sysfs for the size of the devdax device";
@@ -82,8 +82,8 @@ impl DeviceMedia {
     /// Maps the device at `path`.
     ///
     /// # Errors
-    /// [`StoreError::Io`] when it is none, or in use; [`StoreError::Corrupt`] when it holds neither
-    /// a pool nor zeros.
+    /// [`StoreError::Io`] if it is not a devdax device or is in use; [`StoreError::Corrupt`] if it
+    /// is neither zeroed nor a pool.
     pub fn open(path: &Path) -> Result<DeviceMedia> {
         DeviceMedia::map_exclusive(path, true, geometry_of(path)?, Sharing::Sync)
     }
@@ -178,9 +178,9 @@ fn lock(file: &File) -> io::Result<()> {
     })
 }
 
-// SAFETY: the mapping never moves and lives as long as `self`; all of the device is mapped,
-// read-write unless it was opened to be looked at, and `len` never passes it. The lock on the
-// device keeps other nodes away from its bytes.
+// SAFETY: the mapping never moves and lives as long as `self`. The whole device is mapped,
+// read-write unless opened for inspection, and `len` never exceeds its size. The device lock
+// excludes other nodes.
 unsafe impl Media for DeviceMedia {
     fn medium(&self) -> Medium {
         Medium::Dax

@@ -87,7 +87,7 @@ impl FileMedia {
         FileMedia::map(file, path, capacity_bytes, kind, Sharing::Shared).map(Some)
     }
 
-    /// Opens `path` as a page-cached file, whatever it is: for tests.
+    /// Opens `path` as a page-cached file, regardless of its file system. For tests.
     #[cfg(test)]
     pub(crate) fn open_as_file(path: &Path, capacity_bytes: u64) -> Result<FileMedia> {
         FileMedia::map(open_rw(path)?, path, capacity_bytes, FileKind::File, Sharing::Shared)
@@ -118,7 +118,7 @@ impl FileMedia {
         let (len_now, mapped, cuts) = <(AtomicU64, AtomicU64, AtomicU64)>::default();
         let seen = ResidencyCache::default();
         let media = FileMedia { file, path, map, sharing, len: len_now, mapped, cuts, kind, seen };
-        // Only whole pages are mapped; the pool itself refuses a file that is cut short.
+        // Map only whole pages. The pool itself rejects a truncated file.
         media.map_upto(len / PAGE * PAGE)?;
         Ok(media)
     }
@@ -129,8 +129,9 @@ impl FileMedia {
             self.map
                 .map(&self.file, mapped, len - mapped, self.sharing)
                 .map_err(|e| self.fail("mapping the pool", e))?;
-            // No read-ahead around a cold key. Large pages only where nothing is written back: kernels
-            // from 6.16 on give them to files too, and then write all 2 MiB for a byte that changed.
+            // Disable read-ahead around cold keys. Use huge pages only where there is no writeback:
+            // Linux 6.16 and later also grant them to files, and then write all 2 MiB when one byte
+            // changes.
             self.map.advise(mapped, len - mapped, libc::MADV_RANDOM);
             if !matches!(self.kind, FileKind::File) {
                 self.map.advise(mapped, len - mapped, libc::MADV_HUGEPAGE);
@@ -141,7 +142,7 @@ impl FileMedia {
         Ok(())
     }
 
-    /// Reads a range ahead and maps it.
+    /// Prefetches a range and faults it into the mapping.
     fn populate(&self, offset: u64, len: u64) {
         let mapped = self.len.load(Ordering::Acquire);
         if offset.checked_add(len).is_none_or(|end| end > mapped) {
@@ -299,7 +300,7 @@ pub(crate) fn free_bytes_in(dir: &Path) -> std::io::Result<u64> {
 }
 
 fn statfs(file: &File) -> std::io::Result<libc::statfs> {
-    // SAFETY: statfs is plain data, for which all-zero bytes are a value.
+    // SAFETY: `statfs` is plain data, for which all zeros is a valid value.
     let mut stat: libc::statfs = unsafe { std::mem::zeroed() };
     uninterrupted(|| {
         // SAFETY: the descriptor is open and `stat` is writable.
@@ -311,7 +312,7 @@ fn statfs(file: &File) -> std::io::Result<libc::statfs> {
     Ok(stat)
 }
 
-/// Tells DAX from tmpfs from page-cached files.
+/// Detects whether a file is on DAX, on tmpfs or page-cached.
 fn kind_of(file: &File) -> std::io::Result<FileKind> {
     let stat = statfs(file)?;
     if let TMPFS_MAGIC | RAMFS_MAGIC = stat.f_type as i64 {
@@ -434,7 +435,7 @@ unsafe impl Media for FileMedia {
 mod tests {
     use super::*;
 
-    /// How many pages of the file the kernel holds.
+    /// Returns the number of the file's pages in the page cache.
     fn resident(media: &FileMedia) -> usize {
         let len = media.len() as usize;
         let mut pages = vec![0u8; len / PAGE as usize];

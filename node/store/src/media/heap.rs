@@ -28,7 +28,7 @@ unsafe impl Send for HeapMedia {}
 unsafe impl Sync for HeapMedia {}
 
 impl HeapMedia {
-    /// A buffer that can grow to `capacity_bytes`.
+    /// Creates an empty buffer that can grow to `capacity_bytes`.
     pub fn new(capacity_bytes: u64) -> HeapMedia {
         let capacity = capacity_bytes.max(PAGE as u64);
         // With a larger alignment the allocator would zero every page explicitly.
@@ -45,12 +45,12 @@ impl HeapMedia {
         HeapMedia { base, capacity, allocated, layout, len: AtomicU64::new(0) }
     }
 
-    /// A buffer that holds `bytes` and can grow to `capacity_bytes`.
+    /// Creates a buffer that contains `bytes` and can grow to `capacity_bytes`.
     pub fn with_bytes(bytes: &[u8], capacity_bytes: u64) -> HeapMedia {
         HeapMedia::with_pages(&Pages::of(bytes), capacity_bytes)
     }
 
-    /// A buffer that holds `pages` and can grow to `capacity_bytes`.
+    /// Creates a buffer that contains `pages` and can grow to `capacity_bytes`.
     pub fn with_pages(pages: &Pages, capacity_bytes: u64) -> HeapMedia {
         let len = pages.len_bytes();
         let media = HeapMedia::new(capacity_bytes.max(len));
@@ -76,8 +76,8 @@ impl Drop for HeapMedia {
     }
 }
 
-// SAFETY: the buffer never moves, has `capacity` bytes from `base` on, which is aligned to a page, and
-// `len` never passes that.
+// SAFETY: the buffer never moves, `base` is page-aligned and valid for `capacity` bytes, and `len`
+// never exceeds `capacity`.
 unsafe impl Media for HeapMedia {
     fn medium(&self) -> Medium {
         Medium::Heap

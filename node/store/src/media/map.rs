@@ -1,4 +1,4 @@
-//! Reserved addresses, and files mapped into them: what file and device media have in common.
+//! Address space reservation and file mapping, shared by the file and device media.
 
 use super::sigbus::{self, Watched};
 use super::syscalls::uninterrupted;
@@ -17,7 +17,7 @@ pub(crate) enum Sharing {
     Sync,
     /// Stores go to private memory.
     Private,
-    /// No stores.
+    /// The mapping cannot be written.
     ReadOnly,
 }
 
@@ -43,21 +43,22 @@ pub(crate) struct Map {
     /// The whole reservation.
     start: *mut u8,
     start_bytes: usize,
-    /// The aligned part of it that is used.
+    /// The start of the aligned, usable part of the reservation.
     base: *mut u8,
     bytes: usize,
     /// SIGBUS registration, made at the first mapping and dropped before the unmap.
     watched: OnceLock<Watched>,
 }
 
-// SAFETY: plain addresses, owned until they are given back on drop; nothing about them belongs to
-// a thread, and access to the bytes is the owner's affair.
+// SAFETY: the address range is owned until it is unmapped on drop, and is not tied to a thread. The
+// owner synchronizes access to its contents.
 unsafe impl Send for Map {}
 // SAFETY: as for Send; the only field that changes is set once, under its own lock.
 unsafe impl Sync for Map {}
 
 impl Map {
-    /// Reserves `bytes` addresses from a multiple of `align`, itself a multiple of a page.
+    /// Reserves `bytes` of address space aligned to `align`, which is 1 or a multiple of the page
+    /// size.
     pub(crate) fn reserve(bytes: usize, align: usize) -> io::Result<Map> {
         let spare = align.saturating_sub(crate::layout::pool::PAGE as usize);
         let start_bytes = bytes.checked_add(spare).ok_or(io::ErrorKind::OutOfMemory)?;
@@ -80,7 +81,7 @@ impl Map {
         Ok(Map { start, start_bytes, base, bytes, watched: OnceLock::new() })
     }
 
-    /// The first address.
+    /// Returns the range's start address.
     pub(crate) fn base(&self) -> *mut u8 {
         self.base
     }
@@ -90,8 +91,8 @@ impl Map {
         self.bytes
     }
 
-    /// Maps `len` bytes of `file` at `offset` to the same offset of the range, where nothing was
-    /// mapped before.
+    /// Maps `len` bytes of `file` at `offset` to the same offset in the range, which must not be
+    /// mapped yet.
     pub(crate) fn map(&self, file: &File, offset: u64, len: u64, how: Sharing) -> io::Result<()> {
         let end = offset.checked_add(len).ok_or(io::ErrorKind::InvalidInput)?;
         assert!(end <= self.bytes as u64, "a mapping beyond its reservation");
@@ -137,8 +138,8 @@ impl Map {
         if offset.checked_add(len as u64).is_none_or(|end| end > self.bytes as u64) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        // SAFETY: the range lies inside the reservation (checked) and is not touched; `states` has a byte for each
-        // of its pages, since no machine has smaller ones.
+        // SAFETY: the range is inside the reservation (checked) and is not accessed. `states` has a
+        // byte for each page, since no platform's pages are smaller than `PAGE`.
         let failed = unsafe {
             libc::mincore(self.base.add(offset as usize).cast(), len, states.as_mut_ptr())
         };
@@ -152,8 +153,8 @@ impl Map {
         assert!(end <= self.bytes as u64, "a sync beyond the reservation");
         let start = offset / page * page;
         uninterrupted(|| {
-            // SAFETY: the range lies inside the reservation (asserted) and begins with a page; contents
-            // stay as they are.
+            // SAFETY: the range is inside the reservation (asserted) and page-aligned, and its
+            // contents are not modified.
             let failed = unsafe {
                 let at = self.base.add(start as usize).cast();
                 libc::msync(at, (end - start) as usize, libc::MS_SYNC)
@@ -166,7 +167,7 @@ impl Map {
 impl Drop for Map {
     fn drop(&mut self) {
         self.watched.take();
-        // SAFETY: the whole reservation was made in `reserve` and is given back once.
+        // SAFETY: this is the whole range mapped in `reserve`, and it is unmapped only once.
         unsafe { libc::munmap(self.start.cast(), self.start_bytes) };
     }
 }

@@ -111,17 +111,17 @@ pub struct Dax {
     pub instruction: &'static str,
 }
 
-/// Mapped bytes that outlive the process.
+/// Memory-mapped storage that outlives the process.
 ///
 /// # Safety
-/// `base` must stay valid for reads and writes of `len` bytes for as long as the medium lives,
-/// however `len` grows or shrinks, must be aligned to a page, and no one else may write those bytes.
+/// `base` must be page-aligned, and stay valid for reads and writes of `len` bytes for the medium's
+/// lifetime, even as `len` changes. Nothing else may write those bytes.
 pub unsafe trait Media: Send + Sync {
     /// The kind of storage.
     fn medium(&self) -> Medium;
-    /// The first mapped byte.
+    /// Returns the mapping's start address.
     fn base(&self) -> *mut u8;
-    /// Bytes that are mapped and backed by allocated space.
+    /// Returns the number of bytes that are mapped and backed by allocated space.
     fn len(&self) -> u64;
     /// Whether nothing is mapped yet.
     fn is_empty(&self) -> bool {
@@ -200,7 +200,7 @@ pub unsafe trait Media: Send + Sync {
     fn dax(&self) -> Option<Dax> {
         None
     }
-    /// The file behind it, for messages.
+    /// Returns the backing file's path, for error messages.
     fn path(&self) -> Option<&Path> {
         None
     }

@@ -11,7 +11,8 @@ use std::os::fd::AsRawFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The kernel reads no more for one piece of advice than it would read ahead: 128 KiB on most disks.
+/// Maximum pages per advice call. The kernel caps each at its read-ahead size, 128 KiB on most
+/// disks.
 const RUN_PAGES_MAX: usize = 32;
 
 /// A lazily allocated bitmap of pages recently seen resident, to save system calls.
@@ -21,7 +22,7 @@ pub(super) struct ResidencyCache {
     is_scarce: AtomicBool,
 }
 
-/// The kernel's cache of one shared mapping of a file. Pages are named by their numbers.
+/// A handle to the page cache of a shared file mapping. Pages are identified by number.
 #[derive(Clone, Copy)]
 pub struct PageCache<'a> {
     pub(super) file: &'a File,
@@ -31,7 +32,8 @@ pub struct PageCache<'a> {
 }
 
 impl PageCache<'_> {
-    /// Whether these bytes can be read without the disk. If not, their pages that are missing are added to `missing`.
+    /// Whether a byte range can be read without disk I/O. Appends its non-resident pages to
+    /// `missing`.
     pub(crate) fn is_resident(&self, offset: u64, len_bytes: u64, missing: &mut Vec<u64>) -> bool {
         let before = missing.len();
         missing
@@ -52,7 +54,7 @@ impl PageCache<'_> {
         state[0] & 1 == 1
     }
 
-    /// The pages of these bytes that are not in memory now.
+    /// Returns the non-resident pages of a byte range.
     pub fn missing(&self, offset: u64, len_bytes: u64) -> Vec<u64> {
         let pages = self.pages_of(offset, len_bytes);
         let mut states = vec![1; pages.clone().count()];
@@ -60,7 +62,7 @@ impl PageCache<'_> {
         pages.zip(states).filter(|(_, state)| state & 1 == 0).map(|(page, _)| page).collect()
     }
 
-    /// Reads pages and maps them. The disk gets all requests before any is waited for.
+    /// Reads and maps `pages`, issuing all requests before waiting for any.
     pub fn fetch(&self, mut pages: Vec<u64>) {
         pages.retain(|&page| page < self.len_bytes / PAGE);
         pages.sort_unstable();
@@ -68,7 +70,8 @@ impl PageCache<'_> {
         for run in runs(&pages) {
             self.map.advise(run.start, run.end - run.start, libc::MADV_WILLNEED);
         }
-        // The last request is mostly answered last, so this thread sleeps once and not for each.
+        // Wait in reverse order: the last request usually completes last, so this thread sleeps
+        // only once.
         for run in runs(&pages).rev() {
             self.map.advise(run.start, run.end - run.start, libc::MADV_POPULATE_READ);
         }
@@ -80,14 +83,14 @@ impl PageCache<'_> {
     /// Evicts pages, given in ascending order. The kernel keeps dirty ones.
     pub fn evict(&self, pages: &[u64]) {
         for run in runs(pages) {
-            // The mapping is shared, so a page that leaves it keeps its contents.
+            // The mapping is shared, so unmapped pages keep their contents.
             self.map.advise(run.start, run.end - run.start, libc::MADV_DONTNEED);
         }
         let (Some(first), Some(last)) = (pages.first(), pages.last()) else { return };
         let (offset, len) =
             ((first * PAGE) as libc::off_t, ((last + 1 - first) * PAGE) as libc::off_t);
-        // Pages in between stay as long as they are mapped.
-        // SAFETY: advice about an open file.
+        // Other pages in the range stay cached while they are mapped.
+        // SAFETY: the descriptor is open, and the call is only advisory.
         unsafe {
             libc::posix_fadvise(self.file.as_raw_fd(), offset, len, libc::POSIX_FADV_DONTNEED)
         };
@@ -109,7 +112,7 @@ impl PageCache<'_> {
         words.iter().take(used).for_each(|word| word.store(0, Ordering::Relaxed));
     }
 
-    /// The pages of a range, as far as the file goes.
+    /// Returns the page numbers of a byte range, clamped to the file's length.
     fn pages_of(&self, offset: u64, len_bytes: u64) -> Range<u64> {
         offset / PAGE..offset.saturating_add(len_bytes).min(self.len_bytes).div_ceil(PAGE)
     }

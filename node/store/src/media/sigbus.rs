@@ -12,7 +12,7 @@ use std::os::fd::RawFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
-/// How the process exits: `EX_IOERR` of sysexits.h.
+/// The process exit code after a fault: `EX_IOERR` from sysexits.h.
 pub const EXIT_CODE: i32 = 74;
 
 /// Timeout for standard error to become writable.
@@ -41,10 +41,10 @@ static TABLE: [Slot; SLOTS] = [const {
 
 /// The previous signal action. Set once, on installation.
 static PREVIOUS_ACTION: OnceLock<libc::sigaction> = OnceLock::new();
-/// Set by the first thread that reports, so that one message comes out whole.
+/// Set by the first thread to report a fault, so that messages do not interleave.
 static REPORTING: AtomicU64 = AtomicU64::new(0);
 
-/// A mapping that is watched until this is dropped.
+/// A guard that keeps a mapping registered with the SIGBUS handler.
 #[derive(Debug)]
 pub(super) struct Watched(Option<usize>);
 
@@ -73,23 +73,23 @@ impl Drop for Watched {
     }
 }
 
-/// Installs the handler, once a process.
+/// Installs the handler, once per process.
 fn install() {
     PREVIOUS_ACTION.get_or_init(|| {
         let mut before = MaybeUninit::<libc::sigaction>::zeroed();
         // SAFETY: only reads the present action into `before`, which is writable and of that type.
         let read = unsafe { libc::sigaction(libc::SIGBUS, std::ptr::null(), before.as_mut_ptr()) };
         assert_eq!(read, 0, "SIGBUS is a signal");
-        // SAFETY: zeroed to begin with, for which all-zero bytes are a value, and filled in by the
-        // call that succeeded.
+        // SAFETY: the struct was zeroed, which is a valid value, and the successful call filled it
+        // in.
         let before = unsafe { before.assume_init() };
         let mut ours = before;
         let handler: extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void) =
             on_sigbus;
         ours.sa_sigaction = handler as usize;
         ours.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
-        // SAFETY: the handler has the signature that SA_SIGINFO asks for and calls only what is safe
-        // in a handler; the mask was read from the system.
+        // SAFETY: the handler has the signature that SA_SIGINFO requires and is async-signal-safe.
+        // The mask was read from the system.
         let set = unsafe { libc::sigaction(libc::SIGBUS, &ours, std::ptr::null_mut()) };
         assert_eq!(set, 0, "SIGBUS can be handled");
         before
@@ -119,7 +119,8 @@ extern "C" fn on_sigbus(
 /// retried.
 fn restore_previous_handler() {
     if let Some(before) = PREVIOUS_ACTION.get() {
-        // SAFETY: puts back an action that the system gave us; sigaction is safe in a handler.
+        // SAFETY: this restores an action that the system returned, and `sigaction` is
+        // async-signal-safe.
         unsafe { libc::sigaction(libc::SIGBUS, before, std::ptr::null_mut()) };
     }
 }
@@ -142,8 +143,8 @@ fn report(slot: &Slot, offset: u64) -> ! {
     text.reason(slot.fd.load(Ordering::Relaxed), offset);
     // Exit even if standard error is closed or a blocked pipe.
     let mut stderr = libc::pollfd { fd: libc::STDERR_FILENO, events: libc::POLLOUT, revents: 0 };
-    // SAFETY: poll, write and _exit are safe in a handler; the one `pollfd` and the buffer are ours, and
-    // as long as said.
+    // SAFETY: `poll`, `write` and `_exit` are async-signal-safe. The `pollfd` and the buffer are
+    // local, and valid for the lengths passed.
     unsafe {
         if retry(|| libc::poll(&mut stderr, 1, STDERR_TIMEOUT_MS) as isize) > 0 {
             retry(|| libc::write(libc::STDERR_FILENO, text.bytes.as_ptr().cast(), text.len));
@@ -187,14 +188,15 @@ impl Text {
         self.put(&digits[at..]);
     }
 
-    /// The file's name as the system knows it now: a log's segment is renamed when it is ready.
+    /// Appends the file's current path. It is looked up, since log segments are renamed once they
+    /// are ready.
     fn name(&mut self, slot: &Slot) {
         let mut link = Text { bytes: [0; 1024], len: 0 };
         link.put(b"/proc/self/fd/");
         link.number(slot.fd.load(Ordering::Relaxed).max(0) as u64);
         let room = &mut self.bytes[self.len..];
-        // SAFETY: readlink is safe in a handler; the link's name ends with a zero, for its buffer is
-        // zeroed and much longer; no more is written than there is room for.
+        // SAFETY: `readlink` is async-signal-safe. The link's name is NUL-terminated, since its
+        // buffer is zeroed and much longer. At most `room.len()` bytes are written.
         let len = unsafe {
             libc::readlink(link.bytes.as_ptr().cast(), room.as_mut_ptr().cast(), room.len())
         };
@@ -228,8 +230,8 @@ impl Text {
 
 fn file_len(fd: RawFd) -> Option<u64> {
     let mut stat = MaybeUninit::<libc::stat>::zeroed();
-    // SAFETY: fstat is safe in a handler and writes only `stat`, for which zeros are a value; on a
-    // descriptor closed meanwhile it fails.
+    // SAFETY: `fstat` is async-signal-safe and writes only `stat`, for which all zeros is a valid
+    // value. It fails if the descriptor has been closed.
     let stat = unsafe { (libc::fstat(fd, stat.as_mut_ptr()) == 0).then(|| stat.assume_init()) };
     stat.map(|stat| stat.st_size as u64)
 }
@@ -248,7 +250,7 @@ mod tests {
     #[test]
     fn slots_are_released_on_drop() {
         for _ in 0..3 {
-            // Far from any mapping, so that no fault of another test is taken for theirs.
+            // Use addresses far from any mapping, so that they cannot match another test's fault.
             let held: Vec<Watched> = (0..SLOTS / 2)
                 .map(|number| watch(std::ptr::without_provenance(4096 + number), 1, -1))
                 .collect();

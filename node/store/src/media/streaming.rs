@@ -7,15 +7,16 @@ pub(crate) const THRESHOLD_BYTES: usize = 16 << 10;
 
 const LINE: usize = super::cache_lines::LINE as usize;
 
-/// Copies `bytes` to `to`. All of them are stored before any store that follows.
+/// Copies `bytes` to `to`. The copy is ordered before any later store.
 ///
 /// # Safety
 /// As [`std::ptr::copy_nonoverlapping`].
 pub(crate) unsafe fn copy(bytes: &[u8], to: *mut u8) {
-    // Only whole lines are streamed: the processor would have to read the others all the same.
+    // Stream only whole cache lines, since the CPU must read a partially written line anyway.
     let (head, rest) = bytes.split_at((to.addr().wrapping_neg() % LINE).min(bytes.len()));
     let (lines, tail) = rest.split_at(rest.len() / LINE * LINE);
-    // SAFETY: the three parts cover `bytes`, and so the range that the caller vouches for. The second begins at a line.
+    // SAFETY: the three parts cover exactly the range that the caller guarantees, and the second is
+    // aligned to a cache line.
     unsafe {
         std::ptr::copy_nonoverlapping(head.as_ptr(), to, head.len());
         stream(lines, to.add(head.len()));
@@ -24,10 +25,10 @@ pub(crate) unsafe fn copy(bytes: &[u8], to: *mut u8) {
     }
 }
 
-/// Copies whole lines. A [`fence`] must follow before anybody reads them.
+/// Copies whole cache lines. A [`fence`] is required before they are read.
 ///
 /// # Safety
-/// As [`std::ptr::copy_nonoverlapping`]; `to` is the beginning of a line.
+/// As [`std::ptr::copy_nonoverlapping`]. `to` must also be aligned to a cache line.
 #[inline]
 unsafe fn stream(lines: &[u8], to: *mut u8) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
@@ -35,12 +36,13 @@ unsafe fn stream(lines: &[u8], to: *mut u8) {
         use std::arch::x86_64::{__m128i, _mm_loadu_si128, _mm_stream_si128};
         let (from, to) = (lines.as_ptr().cast::<__m128i>(), to.cast::<__m128i>());
         for at in 0..lines.len() / size_of::<__m128i>() {
-            // SAFETY: the caller vouches for the range and its alignment. Every x86-64 has these instructions.
+            // SAFETY: the caller guarantees the range and its alignment. Every x86-64 CPU has these
+            // instructions.
             unsafe { _mm_stream_si128(to.add(at), _mm_loadu_si128(from.add(at))) };
         }
     }
     #[cfg(not(all(target_arch = "x86_64", not(miri))))]
-    // SAFETY: the caller vouches for it.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         std::ptr::copy_nonoverlapping(lines.as_ptr(), to, lines.len());
     }
@@ -65,7 +67,7 @@ mod tests {
         let bytes: Vec<u8> = (0..MOST).map(|at| (at % 251) as u8 + 1).collect();
         for (at, len) in (0..LINE).flat_map(|at| (0..=MOST).map(move |len| (at, len))) {
             let (mut found, mut wanted) = ([0; MOST + 100], [0; MOST + 100]);
-            // SAFETY: `found` has room for all bytes behind any of these places.
+            // SAFETY: `found` has at least `len` bytes after every offset tested.
             unsafe { copy(&bytes[..len], found.as_mut_ptr().add(at)) };
             wanted[at..at + len].copy_from_slice(&bytes[..len]);
             assert!(found == wanted, "{len} bytes at {at}");

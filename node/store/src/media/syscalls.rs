@@ -71,18 +71,18 @@ pub fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
     }
 }
 
-/// Fails if the file system has no space for the part of a range that the file may lack. Writing zeros would reserve
-/// nothing on NFS, and would race with stores through a mapping.
+/// Fails if the file system lacks space for the possibly unallocated part of a range. Writing zeros
+/// instead would reserve nothing on NFS, and would race with stores through a mapping.
 fn check_free_space(file: &File, offset: u64, len: u64) -> io::Result<()> {
     let allocated_bytes = uninterrupted(|| file.metadata())?.blocks() * 512;
     let lacking_bytes = (offset + len).saturating_sub(allocated_bytes).min(len);
     let mut found = MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: a plain system call on an owned descriptor, with memory for its result.
+    // SAFETY: the descriptor is open, and `found` is valid for writes.
     uninterrupted(|| match unsafe { libc::fstatvfs(file.as_raw_fd(), found.as_mut_ptr()) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     })?;
-    // SAFETY: the call has succeeded, and so filled it.
+    // SAFETY: the successful call initialized `found`.
     let found = unsafe { found.assume_init() };
     // Some file systems report no size at all.
     match found.f_blocks > 0 && found.f_bavail.saturating_mul(found.f_frsize) < lacking_bytes {

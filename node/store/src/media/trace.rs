@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::panic::Location;
 use std::sync::Arc;
 
-/// The line of code that asked for a flush or a fence.
+/// The call site of a flush or fence.
 pub type Site = &'static Location<'static>;
 
 const PAGE: usize = 4096;
-/// Bytes of a cache line, the piece in which stores are recorded.
+/// Cache line size in bytes: the granularity at which stores are recorded.
 pub(super) const LINE: usize = 64;
 
 /// A sparse copy of a medium, without its all-zero pages. Clones share unchanged pages.
@@ -34,12 +34,12 @@ impl Pages {
         pages
     }
 
-    /// Length of the medium in bytes.
+    /// Returns the medium's length.
     pub fn len_bytes(&self) -> u64 {
         self.len
     }
 
-    /// Offsets and bytes of the pages that are not all zeros.
+    /// Iterates over the offsets and contents of the nonzero pages.
     pub fn filled(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.pages.iter().map(|(number, page)| {
             let at = number * PAGE as u64;
@@ -84,7 +84,7 @@ impl Pages {
 /// An operation on a medium.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// These lines changed since the event before.
+    /// The cache lines that changed since the previous event.
     Stored(Vec<(u64, [u8; LINE])>),
     /// The medium grew to this length.
     Grew(u64),
@@ -120,7 +120,7 @@ pub enum Persist {
 pub type SkippedSite = (Persist, Site);
 
 impl Trace {
-    /// Every call site in it.
+    /// Returns the trace's distinct flush and fence call sites.
     pub fn sites(&self) -> Vec<SkippedSite> {
         let mut sites: Vec<SkippedSite> = self.events.iter().filter_map(Event::site).collect();
         sites.sort_by_key(|(kind, site)| (site.file(), site.line(), site.column(), *kind));
@@ -193,7 +193,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// The next event, before it has any effect.
+    /// Returns the next event without applying it.
     pub fn peek(&self) -> Option<&'a Event> {
         self.events.as_slice().first()
     }
@@ -329,7 +329,7 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// The compiler makes no promise that one line has one `Location`.
+/// Compares call sites by value, since the compiler may emit several `Location`s for one site.
 fn same_site(a: Site, b: Site) -> bool {
     (a.file(), a.line(), a.column()) == (b.file(), b.line(), b.column())
 }

@@ -1,10 +1,10 @@
-//! Whether any process can still write to a file.
+//! Detects whether any process can still write to a file.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// Linux's number for the request that chooses the signal of a broken lease.
+/// The Linux `fcntl` command that selects the signal sent when a lease is broken.
 const F_SETSIG: libc::c_int = 10;
 
 /// Whether any process has the file open or mapped for writing. `file` must be open read-only, and
@@ -20,7 +20,8 @@ pub fn has_writers(file: &File) -> io::Result<bool> {
             _ => Ok(()),
         }
     };
-    // An open for writing during the lease sends a signal. SIGIO would end the process, and SIGURG is ignored.
+    // Opening the file for writing during the lease raises a signal. The default, SIGIO, would kill
+    // the process, whereas SIGURG is ignored.
     request(F_SETSIG, libc::SIGURG)?;
     match request(libc::F_SETLEASE, libc::F_RDLCK) {
         Ok(()) => request(libc::F_SETLEASE, libc::F_UNLCK).map(|()| false),

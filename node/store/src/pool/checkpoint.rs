@@ -41,13 +41,13 @@ pub struct SealedEpoch {
 }
 
 impl SealedEpoch {
-    /// The last log entry in it.
+    /// Returns the last log entry that the epoch includes.
     pub fn applied(&self) -> (Term, LogIndex) {
         self.applied
     }
 }
 
-/// A durable epoch: to be handed to [`super::Store::release`].
+/// A checkpointed epoch, to be passed to [`super::Store::release`].
 pub struct DurableEpoch {
     /// Its superblock.
     pub(super) state: Superblock,
@@ -55,7 +55,7 @@ pub struct DurableEpoch {
     /// The last entry in the previous root. The log may be purged up to it and still cover a
     /// fallback after superblock corruption.
     pub purge_upto: (Term, LogIndex),
-    /// Entries up to here are in the durable root.
+    /// The last log entry that the durable root includes.
     pub applied: (Term, LogIndex),
 }
 
@@ -76,7 +76,7 @@ impl AsRef<SlabRecord> for SlabImage {
 pub struct Checkpointer {
     mem: Arc<Mem>,
     last: Superblock,
-    /// The copy `last` was written to.
+    /// The superblock copy (0 or 1) that holds `last`.
     copy: usize,
     committed: CheckpointedEpochs,
     /// Indexed by slab; set once a checkpoint has touched it.
@@ -85,7 +85,7 @@ pub struct Checkpointer {
     touched: Vec<u64>,
     /// Slab records below this extent may be from an interrupted checkpoint.
     unswept: u64,
-    /// The pool may be changed.
+    /// Whether the pool may be modified, which [`Checkpointer::begin`] enables.
     is_begun: bool,
 }
 
@@ -168,7 +168,7 @@ impl Checkpointer {
         // The next checkpoint may run on another thread.
         self.mem.drain();
         if self.unswept == 0 {
-            // Durable with the next superblock, which is written after the next fence.
+            // This becomes durable with the next superblock, which is written after the next fence.
             self.last.voids.clear();
         }
         Ok(self.unswept > 0)
@@ -262,7 +262,7 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Brings the images up to the end of the sealed epoch; returns the blocks that died, by
+    /// Applies the sealed epoch's events to the slab images. Returns the dead blocks, grouped by
     /// epoch.
     fn apply_events(&mut self, sealed: &SealedEpoch) -> Result<Vec<(u64, Vec<u64>)>> {
         let mut dead = Vec::new();
@@ -308,8 +308,7 @@ impl Checkpointer {
         Ok(dead)
     }
 
-    /// Fills in the CRCs that are missing and flushes every block of the epoch that is still
-    /// there.
+    /// Fills in missing CRCs and flushes each of the epoch's blocks that is still allocated.
     fn seal_blocks(&mut self, sealed: &SealedEpoch) -> Result<()> {
         let flushes = self.mem.needs_flushes();
         for (_, events) in &sealed.events {
@@ -339,7 +338,7 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Starts fetching a block that will get its checksum: another thread has written it.
+    /// Prefetches a block that will soon be checksummed, since another thread wrote it.
     #[inline]
     fn prefetch_block(&self, events: &[u64], number: usize) {
         if let Some(&what) = events.get(number + record::EVENTS_AHEAD)
@@ -350,7 +349,7 @@ impl Checkpointer {
         }
     }
 
-    /// A slab's image, and the list of those touched.
+    /// Returns a slab's image and the list of touched slabs.
     #[inline(always)]
     fn image(&mut self, slab: u64) -> Result<(&mut SlabImage, &mut Vec<u64>)> {
         let index = slab as usize;

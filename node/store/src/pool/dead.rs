@@ -33,7 +33,7 @@ pub(super) enum NextDead {
     Free(u64),
     /// A block that a pin may see.
     Held,
-    /// There is none for now.
+    /// No dead block is currently available.
     Nothing,
 }
 
@@ -114,7 +114,7 @@ impl DeadBlocks {
         !self.free.is_empty() || self.at.is_some()
     }
 
-    /// Whether a release with these epochs would free some.
+    /// Whether a release with these epochs would free any blocks.
     pub(super) fn would_free(&self, fallback_epoch: u64, pinned: &[u64]) -> bool {
         self.holds_upto(last_unseen(fallback_epoch, pinned))
     }

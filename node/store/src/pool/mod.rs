@@ -49,24 +49,25 @@ const RETAINED_BATCH: usize = 512;
 const LOW_SPACE_BYTES: u64 = 3 << 20;
 /// Prefetch distance for the slab state of dead blocks.
 const PREFETCH_DISTANCE: usize = 12;
-/// Address space reserved beyond the limit, so that `--memory` can be raised while running.
+/// Address space is reserved for this multiple of the capacity, so that `--memory` can be raised at
+/// run time.
 const RESERVE_FACTOR: u64 = 4;
 
-/// How to open a pool.
+/// Options for opening a pool.
 #[derive(Debug, Clone, Copy)]
 pub struct PoolOptions {
     /// Maximum storage for the pool, in bytes.
     pub capacity_bytes: u64,
-    /// Hash key of a pool that is created now.
+    /// The hash key to use if the pool is newly created.
     pub new_hash_key: [u64; 2],
-    /// Identity of a pool that is created now.
+    /// The UUID to use if the pool is newly created.
     pub new_uuid: [u8; 16],
 }
 
 /// The result of opening a pool.
 #[derive(Debug, Clone)]
 pub struct Opened {
-    /// The pool was created.
+    /// Whether the pool was newly created.
     pub created: bool,
     /// Epoch of the checkpointed root.
     pub epoch: Epoch,
@@ -78,7 +79,8 @@ pub struct Opened {
     pub read_only: Option<String>,
 }
 
-/// The pool of one shard: its writer's handle, and its readers' when shared.
+/// A handle to one shard's pool. The writer uses it exclusively, and readers through shared
+/// references.
 pub struct Store {
     pub(crate) heap: Heap,
     pub(crate) root: u64,
@@ -100,17 +102,17 @@ pub struct Store {
     uuid: [u8; 16],
     /// The last epoch that this run may use.
     pub(crate) ceiling: u64,
-    /// An entry is being applied.
+    /// Whether a log entry is being applied.
     pub(crate) is_amid_entry: bool,
     /// Events of the generations that ended since the last seal.
     pub(crate) sealed: Vec<(u64, Vec<u64>)>,
-    /// The state at the last seal, or at the open.
+    /// The state at the last seal, or when the pool was opened.
     pub(crate) last_seal: SealState,
     /// Dead blocks awaiting reuse.
     dead: DeadBlocks,
     /// Epoch of the previous checkpoint, the fallback for a corrupt superblock.
     fallback_epoch: u64,
-    /// The last log entry that it contains.
+    /// The last log entry that the fallback checkpoint includes.
     fallback_applied: (Term, LogIndex),
     /// The superblock of the last released checkpoint, or from the open.
     committed: Superblock,
@@ -132,24 +134,24 @@ pub struct Store {
     pub(crate) fruitless: Option<FutilePass>,
     /// The speculative execution in progress.
     pub(crate) trial: Option<Speculation>,
-    /// The database with a root block that is being changed.
+    /// The database currently being modified, if it has its own root block.
     pub(crate) entered: Option<ActiveDb>,
 }
 
-/// Epochs that readers hold.
+/// Reference counts of the epochs that readers have pinned.
 #[derive(Default)]
 struct Pins {
     held: parking_lot::Mutex<BTreeMap<u64, u32>>,
 }
 
 impl Pins {
-    /// The epochs, the oldest first.
+    /// Returns the pinned epochs, oldest first.
     fn epochs(&self) -> Vec<u64> {
         self.held.lock().keys().copied().collect()
     }
 }
 
-/// A reader's hold on a sealed epoch: until it is dropped no block of that epoch is reused.
+/// A guard that prevents reuse of a sealed epoch's blocks while a reader uses them.
 pub struct Pin {
     epoch: u64,
     root: u64,
@@ -353,7 +355,7 @@ impl Store {
         }
     }
 
-    /// The last log entry applied, and its term.
+    /// Returns the term and index of the last applied log entry.
     pub fn applied(&self) -> (Term, LogIndex) {
         self.applied
     }
@@ -363,7 +365,7 @@ impl Store {
         self.clock_ms
     }
 
-    /// Notes that the entry `index` of `term`, stamped `clock_ms`, has been applied.
+    /// Records that the entry at `term` and `index`, with timestamp `clock_ms`, has been applied.
     pub fn set_applied(&mut self, term: Term, index: LogIndex, clock_ms: u64) {
         self.applied = (term, index);
         self.clock_ms = self.clock_ms.max(clock_ms);
@@ -374,7 +376,7 @@ impl Store {
         self.clock_ms = clock_ms;
     }
 
-    /// The group's membership as of the applied entry: opaque bytes.
+    /// Returns the Raft membership as of the last applied entry, as opaque bytes.
     pub fn membership(&self) -> &[u8] {
         &self.membership
     }
@@ -406,17 +408,17 @@ impl Store {
         capacity_within(self.heap.mem.media().reserved())
     }
 
-    /// The pool's identity.
+    /// Returns the pool's UUID.
     pub fn uuid(&self) -> [u8; 16] {
         self.uuid
     }
 
-    /// The current epoch, in which writes are born.
+    /// Returns the current epoch, to which new writes belong.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.heap.epoch)
     }
 
-    /// The last epoch known to be durable.
+    /// Returns the last epoch known to be durable.
     pub fn checkpointed_epoch(&self) -> Epoch {
         Epoch(self.committed.epoch)
     }
@@ -432,7 +434,7 @@ impl Store {
         self.heap.alloc.usage()
     }
 
-    /// The mapped bytes.
+    /// Returns a shared handle to the pool's mapped memory.
     pub fn mem_arc(&self) -> Arc<Mem> {
         self.heap.mem.clone()
     }
@@ -442,7 +444,7 @@ impl Store {
         self.heap.alloc.epoch_dead_bytes()
     }
 
-    /// Operations on blocks, and bytes written, since the last seal.
+    /// Returns the number of allocator events and the bytes allocated since the last seal.
     pub fn epoch_load(&self) -> (usize, u64) {
         (self.heap.alloc.epoch_events(), self.heap.alloc.epoch_bytes())
     }
@@ -552,13 +554,13 @@ impl Store {
         self.heap.mem.set_current_epoch(self.heap.epoch);
     }
 
-    /// Whether the pool has held anything that only engine version 3 writes.
+    /// Whether the pool has ever held data that requires engine version 3.
     pub fn needs_engine_v3(&self) -> bool {
         use crate::layout::pool::{ARTIFACTS, DATABASES, DERIVED, JSON};
         self.features & (DERIVED | JSON | DATABASES | ARTIFACTS) != 0
     }
 
-    /// False if the pool has never held derived data.
+    /// Whether the pool may hold derived data.
     #[inline]
     pub fn may_have_derived(&self) -> bool {
         use crate::layout::pool::{DATABASES, DERIVED};
@@ -714,7 +716,7 @@ fn make_writable(mut pool: (Store, Checkpointer, Opened)) -> Result<(Store, Chec
     Ok(pool)
 }
 
-/// Address space for a pool that may take `capacity_bytes` now and more later.
+/// Returns the address space to reserve for a pool of `capacity_bytes`, allowing for growth.
 fn address_space(capacity_bytes: u64) -> u64 {
     let extents = capacity_bytes / EXTENT + 1;
     file_bytes(extents) * RESERVE_FACTOR
@@ -760,7 +762,7 @@ fn create(mem: &Arc<Mem>, options: &PoolOptions) -> Result<()> {
         hash_key: options.new_hash_key,
         ..Superblock::default()
     };
-    // One fence for both: the pool gets its name when they are durable, and not before.
+    // One fence suffices, since the pool gets its final name only after both copies are durable.
     first.put(mem, 0)?;
     Superblock { sequence: 2, ..first }.put(mem, 1)?;
     mem.fence()

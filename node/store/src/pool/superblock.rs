@@ -27,7 +27,7 @@ pub struct Superblock {
     pub live_bytes: u64,
     pub snapshots: u64,
     pub limit_bytes: u64,
-    /// Those of [`INCOMPAT`] that the pool makes use of.
+    /// The [`INCOMPAT`] features that the pool uses.
     pub features: u32,
     pub membership: Vec<u8>,
     pub voids: Vec<(u64, u64)>,
@@ -57,7 +57,7 @@ fn half(bytes: &[u8], at: usize) -> u32 {
 }
 
 impl Superblock {
-    /// The bytes of a copy.
+    /// Encodes the superblock.
     pub fn encode(&self) -> [u8; SUPERBLOCK] {
         let mut b = [0; SUPERBLOCK];
         b[..8].copy_from_slice(&MAGIC);
@@ -99,10 +99,10 @@ impl Superblock {
         b
     }
 
-    /// Reads a copy.
+    /// Decodes one superblock copy.
     ///
     /// # Errors
-    /// [`StoreError::Newer`] when it is whole but not of a format this build reads.
+    /// [`StoreError::Newer`] if it is intact but in a format that this build does not support.
     pub fn decode(b: &[u8], path: &Path) -> Result<SuperblockCopy> {
         if b.len() != SUPERBLOCK {
             return Ok(SuperblockCopy::Bad("it is cut short".into()));
@@ -207,7 +207,7 @@ pub struct SuperblockInfo {
     pub offset: u64,
     /// Its format version field, even if the copy is invalid.
     pub version: u32,
-    /// Its feature masks: compat, incompat, ro_compat.
+    /// The feature masks: compat, incompat and ro_compat.
     pub features: [u32; 3],
     /// Its decoded contents.
     pub content: SuperblockCopy,
@@ -272,21 +272,21 @@ impl SuperblockInfo {
     }
 }
 
-/// The newest good superblock, which copy it is, and what is wrong with the other, if anything.
+/// The newest valid superblock, and the status of the other copy.
 #[derive(Debug)]
 pub struct ChosenSuperblock {
-    /// Its contents.
+    /// The decoded superblock.
     pub superblock: Superblock,
-    /// 0 or 1.
+    /// The copy that it was read from: 0 or 1.
     pub copy: usize,
     /// Why the other copy is invalid, if it is: a torn checkpoint or corruption.
     pub other_is_bad: Option<String>,
 }
 
-/// Chooses between the two copies.
+/// Selects the newest valid superblock copy.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when neither is good; [`StoreError::Newer`].
+/// [`StoreError::Corrupt`] if neither is valid; [`StoreError::Newer`].
 pub fn choose_superblock(mem: &Mem) -> Result<ChosenSuperblock> {
     let path = mem.media().path().map_or_else(|| PathBuf::from("(memory)"), Into::into);
     let read = |copy: usize| match mem.bytes(SUPERBLOCK_AT[copy], SUPERBLOCK) {

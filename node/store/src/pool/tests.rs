@@ -137,7 +137,7 @@ fn fill_and_drop_tail(store: &mut Store, committer: &mut Checkpointer) -> u64 {
     let mut pass = Compaction::default();
     let cuts = (0..100).any(|_| {
         while store.compact(&mut pass, 1000, true).unwrap() == CompactionProgress::More {}
-        // Those at the very end were never used.
+        // The last extents were never used, so dropping only those does not count.
         let is_cut = store.heap.alloc.extents() < extents / 2;
         if !is_cut {
             write(store, committer, b"a");

@@ -15,7 +15,7 @@ use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use std::fmt;
 use std::io::{self, ErrorKind, Read};
 
-/// The bytes of an artifact that a reader holds at once.
+/// Maximum bytes of an artifact that a reader buffers at once.
 const ARTIFACT_CHUNK_BYTES: u64 = 1 << 20;
 
 /// A backup's header.
@@ -23,17 +23,17 @@ const ARTIFACT_CHUNK_BYTES: u64 = 1 << 20;
 pub struct BackupHeader {
     /// A unique random id.
     pub id: [u8; 16],
-    /// The build that wrote it.
+    /// The build that wrote the backup.
     pub written_by: String,
     /// Start time, in ms since the Unix epoch.
     pub begun_ms: u64,
-    /// The last log entry in it.
+    /// The last log entry that the backup includes.
     pub applied: (Term, LogIndex),
-    /// The shard's time then.
+    /// The shard's clock at that entry.
     pub clock_ms: u64,
-    /// Keys in all databases.
+    /// Number of keys in all databases.
     pub keys: u64,
-    /// Bytes that the live data take in a pool.
+    /// The size of the live data in a pool.
     pub live_bytes: u64,
     /// Number of chunks.
     pub chunks: u64,
@@ -62,7 +62,7 @@ impl BackupHeader {
         }
     }
 
-    /// The oldest format that can hold it.
+    /// Returns the oldest format version that can represent this backup.
     fn version(&self) -> u32 {
         match (self.shards, self.artifacts) {
             (0, 0) => SINGLE_SHARD,
@@ -71,7 +71,7 @@ impl BackupHeader {
         }
     }
 
-    /// The header's bytes.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; header::LEN] {
         let mut bytes = [0; header::LEN];
         bytes[..8].copy_from_slice(&header::MAGIC);
@@ -253,7 +253,7 @@ impl FrameWriter {
 pub enum BackupError {
     /// The input is not a backup.
     Other,
-    /// A newer build wrote it.
+    /// The backup was written by a newer build.
     Newer {
         /// The build that wrote it.
         written_by: String,
@@ -264,7 +264,7 @@ pub enum BackupError {
     },
     /// The backup is truncated.
     CutShort {
-        /// Where it ends.
+        /// The length at which the input ended.
         bytes: u64,
     },
     /// The backup is corrupt.
@@ -274,7 +274,7 @@ pub enum BackupError {
         /// Its byte offset.
         at: u64,
     },
-    /// The system could not read it.
+    /// An I/O error occurred while reading.
     Io(io::Error),
 }
 
@@ -316,13 +316,13 @@ impl std::error::Error for BackupError {
     }
 }
 
-/// Reads a backup, in order, once: chunk by chunk, and pool by pool where there are several.
+/// Reads a backup in one sequential pass, pool by pool and chunk by chunk.
 pub struct BackupReader<R> {
     source: Source<R>,
     about: BackupHeader,
     pool: Pool,
     chunk: Vec<u8>,
-    /// Pools that were begun.
+    /// Number of pools started so far.
     pools: u64,
 }
 
@@ -376,7 +376,7 @@ impl<R: Read> BackupReader<R> {
         self.pool.shard
     }
 
-    /// Bytes read so far.
+    /// Returns the number of bytes read so far.
     pub fn bytes(&self) -> u64 {
         self.source.bytes()
     }
@@ -499,7 +499,7 @@ fn read_inner_header<R: Read>(source: &mut Source<R>) -> Result<BackupHeader, Ba
     })
 }
 
-/// Reads the head of a pool whose header is at that byte.
+/// Reads the transfer head of the pool whose backup header is at offset `at`.
 fn read_head<R: Read>(
     source: &mut Source<R>,
     shard: ShardId,
@@ -520,7 +520,7 @@ fn read_head<R: Read>(
     Ok(Pool { shard, about, head, next: 0, is_over: false })
 }
 
-/// Begins the pool of the shard that follows `last` in a backup of several.
+/// Starts reading the pool after shard `last` in a multi-shard backup.
 fn read_pool<R: Read>(
     source: &mut Source<R>,
     whole: &BackupHeader,
@@ -598,12 +598,12 @@ impl<R: Read> Source<R> {
         self.frame.iter_mut().chain(&mut self.outer).for_each(|sum| sum.add(bytes));
     }
 
-    /// Makes sure that nothing follows the pools, unless artifacts do.
+    /// Checks that the input ends after the pools, unless the backup has artifacts.
     fn end_pools(&mut self) -> Result<(), BackupError> {
         if self.outer.is_some() { Ok(()) } else { self.expect_eof() }
     }
 
-    /// Makes sure that nothing follows.
+    /// Checks that the input has no trailing data.
     fn expect_eof(&mut self) -> Result<(), BackupError> {
         match self.read(&mut [0]) {
             Err(BackupError::CutShort { .. }) => Ok(()),

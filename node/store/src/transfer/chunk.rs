@@ -8,12 +8,12 @@ use crate::layout::transfer::{SLABS_PER_CHUNK, chunk};
 use crate::persist::crc_matches;
 use std::ops::Range;
 
-/// The slabs of a chunk.
+/// Returns the slabs that chunk `number` covers.
 pub(super) fn slabs_of(number: u64) -> Range<u64> {
     number * SLABS_PER_CHUNK..(number + 1) * SLABS_PER_CHUNK
 }
 
-/// A chunk that is being put together.
+/// A chunk under construction.
 pub(super) struct Builder {
     number: u64,
     slabs: u32,
@@ -28,7 +28,7 @@ impl Builder {
         Builder { number, slabs: 0, bytes }
     }
 
-    /// Adds the blocks of a slab; `block` yields each that `bits` names.
+    /// Adds the blocks of a slab that are set in `bits`, calling `block` to read each.
     pub(super) fn add<'a>(
         &mut self,
         slab: u64,
@@ -54,7 +54,7 @@ impl Builder {
         Ok(())
     }
 
-    /// The chunk as it is sent.
+    /// Finishes the chunk and returns its wire encoding.
     pub(super) fn finish(self, head_crc: u32) -> Vec<u8> {
         let mut bytes = self.bytes;
         bytes[chunk::HEAD_CRC..chunk::HEAD_CRC + 4].copy_from_slice(&head_crc.to_le_bytes());
@@ -83,9 +83,9 @@ fn block_offsets(slab: u64, class: u8, bits: &Bits) -> impl Iterator<Item = u64>
 
 /// A slab in a validated chunk.
 pub(super) struct Slab<'a> {
-    /// Which slab of the pool.
+    /// The slab's number in the pool.
     pub(super) slab: u64,
-    /// Its class.
+    /// The slab's size class.
     pub(super) class: u8,
     /// Bitmap of the received blocks.
     pub(super) bits: Bits,
@@ -105,7 +105,8 @@ impl<'a> Slab<'a> {
     }
 }
 
-/// Reads a chunk of the pool with this head's checksum, whose blocks were born up to `epoch`.
+/// Parses and validates chunk `number`. It must match `head_crc` and contain no block born after
+/// `epoch`.
 ///
 /// # Errors
 /// [`TransferError::Damaged`], naming the chunk.
@@ -141,7 +142,8 @@ pub(super) fn parse(bytes: &[u8], number: u64, head_crc: u32, epoch: u64) -> Res
     Ok(slabs)
 }
 
-/// The slab at the start of `bytes`, and what follows it; `None` when it cannot be one.
+/// Parses the slab at the start of `bytes`, and returns it with the remaining input. Returns `None`
+/// if it is invalid.
 fn parse_slab(bytes: &[u8], number: u64, epoch: u64) -> Option<(Slab<'_>, &[u8])> {
     let (fixed, rest) = bytes.split_at_checked(chunk::SLAB_BITMAP)?;
     let within = u64::from(u16::from_le_bytes(*fixed[chunk::SLAB_WITHIN..].first_chunk()?));

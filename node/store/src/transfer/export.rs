@@ -1,4 +1,4 @@
-//! The sender's side: a pinned root, and the chunks of what it reaches.
+//! The sender: pins a root and encodes its reachable blocks as chunks.
 
 use super::chunk::{self, Builder};
 use super::{Head, Result, TransferError};
@@ -42,7 +42,7 @@ impl Export {
         &self.head
     }
 
-    /// The data in it.
+    /// Returns a view of the exported data.
     pub fn view(&self) -> View<'_> {
         self.pin.view()
     }

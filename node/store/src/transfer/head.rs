@@ -27,7 +27,7 @@ impl Head {
         Head { state, crc }
     }
 
-    /// Its bytes; the same for the same pool and epoch.
+    /// Encodes the head. The result is identical for the same pool and epoch.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; head::SUPERBLOCK];
         bytes[..8].copy_from_slice(&head::MAGIC);
@@ -70,12 +70,12 @@ impl Head {
         Epoch(self.state.epoch)
     }
 
-    /// The last log entry in it.
+    /// Returns the last log entry that the pool includes.
     pub fn applied(&self) -> (Term, LogIndex) {
         self.state.applied
     }
 
-    /// The group's membership in it: opaque bytes.
+    /// Returns the pool's Raft membership, as opaque bytes.
     pub fn membership(&self) -> &[u8] {
         &self.state.membership
     }
@@ -85,7 +85,7 @@ impl Head {
         self.state.limit_bytes
     }
 
-    /// How many chunks it comes in.
+    /// Returns the number of chunks in the transfer.
     pub fn chunks(&self) -> u64 {
         self.state.extents * (SLABS_PER_EXTENT / SLABS_PER_CHUNK)
     }

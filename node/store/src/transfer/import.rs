@@ -82,7 +82,7 @@ impl Import {
         Import::begin(path, head, options)
     }
 
-    /// Begins on an empty medium, as [`Import::begin`].
+    /// Like [`Import::begin`], but on an empty medium.
     ///
     /// # Errors
     /// As [`Import::begin`].

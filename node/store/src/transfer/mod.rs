@@ -33,7 +33,7 @@ use std::path::PathBuf;
 pub enum TransferError {
     /// A head or chunk is corrupt.
     Damaged {
-        /// Which part, and what is wrong with it.
+        /// A description of the corrupt part and the problem.
         what: String,
     },
     /// A chunk arrived out of order.

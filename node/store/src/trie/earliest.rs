@@ -22,7 +22,7 @@ impl EarliestExpiry {
             .map_or(EarliestExpiry::NEVER, |ms| EarliestExpiry((ms >> TICK_BITS).min(NEVER - 1)))
     }
 
-    /// When its tick begins.
+    /// Returns the start of the tick in Unix milliseconds, or `None` if nothing expires.
     pub(crate) fn ms(self) -> Option<u64> {
         (self != EarliestExpiry::NEVER).then_some(self.0 << TICK_BITS)
     }
@@ -46,7 +46,7 @@ impl EarliestExpiry {
         EarliestExpiry::of(has_one.then(|| mem.word(at + HEADER as u64).ok()).flatten())
     }
 
-    /// Writes it into an owned node.
+    /// Stores this time in an owned node's header.
     #[inline]
     pub(crate) fn write(self, heap: &mut Heap, node: Offset) -> Result<()> {
         if EarliestExpiry::below(&heap.mem, node) == self {
@@ -143,7 +143,7 @@ pub(super) fn of_leaf(mem: &Mem, leaf: Offset, least: EarliestExpiry) -> Result<
     Ok(least.min_over(mem, leaf_words(mem, leaf)?, EarliestExpiry::of_blob))
 }
 
-/// The entries of a directory.
+/// Iterates over a directory's child pointers.
 #[inline]
 pub(crate) fn pointers(
     mem: &Mem,

@@ -7,8 +7,8 @@ use crate::layout::pool::trie::{LEAF_LEN, directory_len};
 use crate::layout::pool::{OFFSET_BITS, OFFSET_MASK};
 use crate::persist::Mem;
 
-/// Goes from `root` towards `hash`, as far as `may_touch` allows each node, given with its length. Returns the entry
-/// that most likely has the key, without touching it.
+/// Descends from `root` towards `hash`, as long as `may_touch` accepts each node's offset and
+/// length. Returns the entry most likely to hold the key, without reading it.
 ///
 /// # Errors
 /// As [`find`](super::find).

@@ -1,10 +1,10 @@
-//! The trie on a 64-bit hash that holds every keyed set: a slot's keys, and large hashes and sets.
+//! A trie on 64-bit hashes, used for a slot's keys and for large hashes and sets.
 //!
-//! Directories of 2^k pointers lead to leaves of 14 entries. A directory doubles until it has 64
-//! entries, as in extendible hashing (Fagin et al., 1979): a leaf whose keys share fewer bits than
-//! the directory tells apart is pointed to by several neighbouring entries. Beyond that, a full
-//! leaf becomes a directory of its own. A leaf entry carries 16 bits of its key's hash, taken from
-//! a window that moves with depth, so that splitting seldom needs the key itself.
+//! Directories of 2^k pointers lead to leaves of 14 entries. A directory doubles up to 64 entries,
+//! as in extendible hashing (Fagin et al., 1979): several adjacent entries point to a leaf whose
+//! local depth is below k. Beyond that size, a full leaf becomes a subdirectory. Each leaf entry
+//! caches 16 bits of its key's hash, from a window that moves with depth, so splits rarely need to
+//! read the key.
 
 pub(crate) mod earliest;
 mod guarded;
@@ -32,22 +32,22 @@ pub trait Entries {
     /// # Errors
     /// [`StoreError::Corrupt`] when the entry cannot be read.
     fn is_key(&self, mem: &Mem, entry: Offset) -> Result<bool>;
-    /// The hash of the entry's key.
+    /// Returns the hash of the entry's key.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the entry cannot be read.
+    /// [`StoreError::Corrupt`] if the entry cannot be read.
     fn hash_of(&self, mem: &Mem, entry: Offset) -> Result<u64>;
 }
 
-/// Bits of a hash.
+/// Hash width, in bits.
 pub(crate) const HASH_BITS: u32 = 64;
-/// Fewer entries than this in two sibling leaves, and they become one.
+/// Sibling leaves are merged when they have fewer entries than this in total.
 const MERGE_BELOW: usize = LEAF_ENTRIES / 2 + 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pointer {
     Nothing,
-    /// A leaf and the bits of its directory's index that its keys share.
+    /// A leaf and its local depth: the number of directory index bits that its keys share.
     Leaf(Offset, u32),
     /// A directory of 2^k entries.
     Directory(Offset, u32),
@@ -75,7 +75,7 @@ fn to_directory(directory: Offset, k: u32) -> u64 {
     directory | (TO_DIRECTORY | u64::from(k) << 2) << OFFSET_BITS
 }
 
-/// The hash bits that a leaf at `depth` keeps for each entry.
+/// Returns the 16 hash bits that a leaf at `depth` caches for an entry.
 #[inline]
 fn tag_at(hash: u64, depth: u32) -> u16 {
     (hash << (8 * window(depth)) >> 48) as u16
@@ -114,7 +114,7 @@ fn set_leaf_count(heap: &mut Heap, leaf: Offset, count: usize) -> Result<()> {
     heap.set_count(leaf, others | count as u32)
 }
 
-/// A directory of 2^k entries for the keys below the node `old`.
+/// Allocates a directory of 2^k entries to replace the node `old`.
 fn directory_for(heap: &mut Heap, old: Offset, k: u32) -> Result<Offset> {
     let old = head(&heap.mem, old)?;
     heap.make(kind::DIRECTORY, old.aux, old.count & !OWN_MASK, directory_len(k))
@@ -126,7 +126,7 @@ fn too_full(leaf: Offset, count: usize) -> StoreError {
     StoreError::corrupt(format!("a trie leaf of {count} entries"), leaf)
 }
 
-/// The words of a leaf's entries.
+/// Iterates over a leaf's entries as tagged words.
 #[inline(always)]
 fn leaf_words(mem: &Mem, leaf: Offset) -> Result<impl ExactSizeIterator<Item = u64> + Clone> {
     let count = leaf_count(mem, leaf)?;
@@ -134,7 +134,8 @@ fn leaf_words(mem: &Mem, leaf: Offset) -> Result<impl ExactSizeIterator<Item = u
     Ok(words.iter().map(|word| u64::from_le_bytes(*word)))
 }
 
-/// The index and offset of the entry with the key, in a leaf at `depth`; and how many the leaf has.
+/// Searches a leaf at `depth`. Returns the matching entry's index and offset, if any, and the
+/// leaf's entry count.
 #[inline(always)]
 fn find_in_leaf<E: Entries>(
     mem: &Mem,
@@ -224,7 +225,7 @@ pub struct PrefetchCursor {
 }
 
 impl PrefetchCursor {
-    /// The start of a descent from `root`, whose first line is being fetched.
+    /// Starts a descent from `root`, and prefetches its first cache line.
     #[inline]
     pub fn new(mem: &Mem, root: u64, hash: u64) -> PrefetchCursor {
         let step = PrefetchCursor { word: root, depth: 0, k: 0 };
@@ -246,12 +247,12 @@ impl PrefetchCursor {
     }
 }
 
-/// Where an entry is, or was put.
+/// The position of an existing or newly inserted leaf entry.
 #[derive(Debug, Clone, Copy)]
 pub struct EntryAt {
     word: Cell,
     tag: u16,
-    /// The entry that was there.
+    /// The previous entry at this position, if any.
     pub old: Option<Offset>,
 }
 
@@ -272,20 +273,20 @@ struct Branch {
     cell: Cell,
     /// Hash bits used above the directory that holds `cell`.
     depth: u32,
-    /// That directory, its k and the index of `cell`; none at the root.
+    /// The directory that holds `cell`, its k, and `cell`'s index in it. `None` at the root.
     parent: Option<(Offset, u32, usize)>,
     /// The cell that points to that directory; `cell` itself at the root.
     above: Cell,
 }
 
 impl Branch {
-    /// Bits that all keys of a leaf at `local` depth under this branch share.
+    /// Returns the number of hash bits shared by all keys of a leaf with local depth `local`.
     fn leaf_depth(&self, local: u32) -> u32 {
         self.depth + local
     }
 }
 
-/// Owns every directory on the way to `hash`; ends at the cell that holds a leaf or nothing.
+/// Makes every directory on the path to `hash` writable, stopping at a leaf or an empty cell.
 #[inline(always)]
 fn descend(heap: &mut Heap, root: Cell, hash: u64) -> Result<Branch> {
     let mut branch = Branch { cell: root, depth: 0, parent: None, above: root };
@@ -368,14 +369,14 @@ pub(crate) fn own_path(
     Ok(())
 }
 
-/// The entries of the directory that share a leaf of `local` depth with `index`.
+/// Returns the directory entries that share `index`'s leaf, whose local depth is `local`.
 fn sharers(k: u32, index: usize, local: u32) -> std::ops::Range<usize> {
     let span = 1 << (k - local);
     let first = index & !(span - 1);
     first..first + span
 }
 
-/// Points all the directory entries that `branch`'s leaf may have at `word`.
+/// Sets every directory entry that covers `branch`'s leaf to `word`.
 fn point(heap: &mut Heap, branch: Branch, local: u32, word: u64) -> Result<()> {
     let Some((directory, k, index)) = branch.parent else {
         return heap.set(branch.cell, word);
@@ -464,7 +465,7 @@ fn double(heap: &mut Heap, branch: Branch, old: Offset, k: u32, hash: u64) -> Re
     Ok(Branch { cell: directory_word(new, index), parent: Some((new, k + 1, index)), ..branch })
 }
 
-/// Divides a leaf's entries by the hash bit at `depth`; a side without entries is 0.
+/// Splits a leaf by the hash bit at `depth`. Returns the two leaves, with 0 for an empty one.
 fn divide<E: Entries>(
     heap: &mut Heap,
     leaf: Offset,
@@ -497,7 +498,7 @@ fn divide<E: Entries>(
     Ok(leaves)
 }
 
-/// The word of a leaf entry that moves from one depth to another.
+/// Recomputes a leaf entry's hash tag for a move from depth `from` to `to`.
 fn retag<E: Entries>(mem: &Mem, word: u64, from: u32, to: u32, entries: &E) -> Result<u64> {
     if window(from) == window(to) {
         return Ok(word);
@@ -514,11 +515,11 @@ fn fill_leaf(heap: &mut Heap, leaf: Offset, words: &[u64]) -> Result<()> {
     set_leaf_count(heap, leaf, words.len())
 }
 
-/// Removes a key below `root` (a cell of an owned block); returns its entry, which the caller
-/// frees.
+/// Removes a key and returns its entry, which the caller must free. `root` must be in an owned
+/// block.
 ///
 /// # Errors
-/// [`StoreError::Full`] when not even the reserve can hold the copies of the path.
+/// [`StoreError::Full`] if the path cannot be copied even using the reserve.
 pub fn remove<E: Entries>(
     heap: &mut Heap,
     root: Cell,
@@ -584,7 +585,7 @@ fn shrink_once<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) 
     halve(heap, branch, directory, k)
 }
 
-/// The local depth that an empty entry may be taken to have: its widest aligned empty range.
+/// Returns the local depth of the widest aligned range of empty entries around `index`.
 fn widest_empty_range(heap: &Heap, directory: Offset, k: u32, index: usize) -> Result<u32> {
     let mut local = k;
     while local > 0 {
@@ -598,7 +599,8 @@ fn widest_empty_range(heap: &Heap, directory: Offset, k: u32, index: usize) -> R
     Ok(0)
 }
 
-/// Joins a leaf (0: nothing) of `local` depth with its sibling when both are small.
+/// Merges a leaf of local depth `local` with its sibling, if both are small. `leaf` is 0 for an
+/// empty range.
 fn merge_leaves<E: Entries>(
     heap: &mut Heap,
     branch: Branch,
@@ -669,7 +671,8 @@ fn halve(heap: &mut Heap, branch: Branch, directory: Offset, k: u32) -> Result<b
     Ok(true)
 }
 
-/// Puts a leaf, or nothing, where a directory was: under a full directory it shares all 6 bits.
+/// Replaces a directory with a leaf or an empty cell. Under a full directory, the leaf's local
+/// depth is 6.
 fn replace_with_leaf(heap: &mut Heap, cell: Cell, depth: u32, word: u64) -> Result<bool> {
     let local = if depth == 0 { 0 } else { K_MAX };
     let word = match Pointer::of(word)? {

@@ -1,5 +1,5 @@
-//! Tries against std's maps. Hashes share long prefixes, so that few entries reach every depth,
-//! every window of hash bits, and directories below directories.
+//! Compares tries with std's maps. The hashes share long prefixes, so that even a few entries
+//! exercise every depth, every tag window and nested directories.
 
 use super::*;
 use crate::heap::testing::{Rng, heap, seeds};
@@ -50,7 +50,7 @@ fn random_tries_agree_with_a_map() {
             let hash = hash(&mut rng);
             let by = ByHash(hash);
             if rng.below(50) == 0 {
-                // A new epoch: everything is copied before it changes again.
+                // Start a new epoch, so that every block is copied before its next change.
                 heap.epoch += 1;
                 root = Cell::new(heap.own(root.at - 16, 64).unwrap(), 2);
             }

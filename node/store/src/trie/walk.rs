@@ -1,4 +1,4 @@
-//! Going through a trie: in hash order, or node by node.
+//! Trie traversal, in hash order or node by node.
 
 use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_words};
 use crate::error::Result;
@@ -7,15 +7,15 @@ use crate::layout::pool::trie::{LEAF_ENTRIES, LEAF_LEN, directory_len};
 use crate::layout::pool::{OFFSET_MASK, kind};
 use crate::persist::Mem;
 
-/// Entries of a directory whose nodes are fetched together.
+/// Number of a directory's children to prefetch at once.
 const PREFETCH_LEAVES: usize = 16;
 
 /// The position of a walk in hash order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
-    /// The next leaf holds hashes from this one on.
+    /// The next leaf's range starts at this hash.
     At(u64),
-    /// Everything was seen.
+    /// The walk is complete.
     End,
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn leaf_at(
     Ok((leaf, position_after(hash, depth)))
 }
 
-/// Starts fetching the leaf whose range contains `hash`, and some that follow it in its directory.
+/// Prefetches the leaf whose range contains `hash`, and the next few in its directory.
 pub(crate) fn prefetch_leaves(mem: &Mem, root: u64, hash: u64) {
     let (mut word, mut depth, mut last) = (root, 0, None);
     while let Ok(Pointer::Directory(directory, k)) = Pointer::of(word)
@@ -83,7 +83,7 @@ pub(crate) fn prefetch_leaves(mem: &Mem, root: u64, hash: u64) {
     }
 }
 
-/// Starts fetching a leaf, or as much of a directory.
+/// Prefetches a node's first two cache lines, which is the size of a leaf.
 #[inline]
 pub(crate) fn prefetch_node(mem: &Mem, pointer: u64) {
     mem.prefetch(pointer & OFFSET_MASK);
@@ -123,7 +123,7 @@ fn position_after(hash: u64, depth: u32) -> Position {
     (hash | rest).checked_add(1).map_or(Position::End, Position::At)
 }
 
-/// The entries of a leaf, in no order.
+/// Returns a leaf's entries, unordered, and their count.
 ///
 /// # Errors
 /// As [`leaf_at`].
@@ -170,15 +170,15 @@ fn locate(
     }
 }
 
-/// A node of a trie and what it points to.
+/// A trie node and its children.
 pub struct Node {
-    /// Its block.
+    /// The node's offset.
     pub at: Offset,
-    /// Its length in bytes.
+    /// The node's length, in bytes.
     pub len: usize,
-    /// Pointers to the nodes below it.
+    /// A directory's child pointers.
     pub nodes: Vec<u64>,
-    /// Its entries.
+    /// A leaf's entries.
     pub entries: Vec<Offset>,
 }
 
@@ -195,7 +195,7 @@ pub fn node(mem: &Mem, pointer: u64) -> Result<Option<Node>> {
             let mut nodes: Vec<u64> = Vec::new();
             for index in 0..1usize << k {
                 let word = mem.word(directory_word(at, index).at)?;
-                // Entries that share a leaf are neighbours.
+                // Entries that share a leaf are adjacent.
                 if word != 0 && nodes.last() != Some(&word) {
                     nodes.push(word);
                 }

@@ -22,7 +22,7 @@ fn text(deadline_ms: Option<u64>) -> Meta {
     Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms }
 }
 
-/// A pool with some of everything.
+/// Creates a pool with a variety of sample data.
 fn filled(path: &Path) -> (Store, Checkpointer) {
     let (mut store, mut committer, _) = Store::open_file(path, &SOURCE).unwrap();
     let put = |store: &mut Store, name: &[u8], meta, value: &[u8]| {
@@ -156,7 +156,7 @@ fn backup_round_trips() {
     assert_content(&dir.path().join("there"));
 }
 
-/// Backups are kept for years: this one was written by the first build that made any.
+/// Backups are kept for years. This fixture comes from the first build that supported them.
 // Promise: reference/guarantees.md#snapshots-and-backups
 #[test]
 fn v1_backup_stays_readable() {
@@ -188,7 +188,7 @@ fn multi_shard_backup_stays_readable() {
     }
 }
 
-/// To be run by hand, once for each format that is new.
+/// Run this manually, once for each new format version.
 #[test]
 #[ignore = "writes the fixture"]
 fn write_the_fixture() {

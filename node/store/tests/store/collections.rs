@@ -48,7 +48,8 @@ fn every_member_is_drawn_as_often_as_any_other() {
         assert_eq!(seen.len() as u64, members);
         let expected = 200.0;
         let chi: f64 = seen.values().map(|&n| (n as f64 - expected).powi(2) / expected).sum();
-        // Mean is members - 1, variance twice that; six standard deviations.
+        // Chi-squared has mean `members - 1` and twice that variance. Allow six standard
+        // deviations.
         let degrees = (members - 1) as f64;
         assert!(chi <= degrees + 6.0 * (2.0 * degrees).sqrt(), "{members} members: {chi}");
     }

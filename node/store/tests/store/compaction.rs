@@ -88,7 +88,7 @@ fn fill(byte: u64, len: usize) -> Vec<u8> {
     (0..len).map(|i| (byte as u8).wrapping_add(i as u8)).collect()
 }
 
-/// Sizes of one phase of the churn.
+/// Returns a value size for the given phase of the churn.
 fn size(phase: usize, rng: &mut Rng) -> usize {
     match phase {
         0 => 20,
@@ -246,7 +246,7 @@ fn a_quiet_pass_reaches_blocks_of_every_kind() {
     }
 }
 
-/// The tables of slots that once had keys and have none any more move too.
+/// Slot tables whose keys have all been deleted must be moved too.
 #[test]
 #[ignore = "slow"]
 fn a_pass_reaches_tables_of_empty_slots() {
@@ -273,12 +273,12 @@ fn snapshot_blocks_are_not_moved() {
     pool.assert_consistent();
 }
 
-/// Keys that fill many extents, of which one in twenty is kept.
+/// Fills many extents with keys, then deletes all but one in twenty.
 fn thin_out(pool: &mut Pool) {
     keep_one_in(20, 20_000, pool);
 }
 
-/// Of `keys` keys every `part`th is kept.
+/// Writes `keys` keys, then deletes all but every `part`th.
 fn keep_one_in(part: u64, keys: u64, pool: &mut Pool) {
     (0..keys).for_each(|n| put(pool, n));
     pool.checkpoint();

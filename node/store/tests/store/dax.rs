@@ -14,7 +14,7 @@ const OPTIONS: PoolOptions =
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 const ZSET: Meta = Meta { ty: Type::ZSet, encoding: Encoding::Skiplist, deadline_ms: None };
 
-/// A directory in memory, where there is one.
+/// Creates a temporary directory, on tmpfs if available.
 fn scratch() -> tempfile::TempDir {
     let shm = Path::new("/dev/shm");
     let made = if shm.is_dir() { tempfile::tempdir_in(shm) } else { tempfile::tempdir() };

@@ -294,7 +294,7 @@ fn first_field_ttl_sets_a_persistent_feature_bit() {
     put(&mut pool, b"b", Some(5000));
     assert!(is_marked(&pool));
     pool = pool.reopen();
-    // Both copies of the superblock are written again.
+    // Rewrite both superblock copies.
     put(&mut pool, b"c", None);
     put(&mut pool, b"d", None);
     assert!(is_marked(&pool), "a restart forgets it");

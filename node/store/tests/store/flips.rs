@@ -25,12 +25,12 @@ fn meta(ty: Type) -> Meta {
     Meta { ty, encoding: Encoding::Raw, deadline_ms: None }
 }
 
-/// A name that does not fit in a blob.
+/// Returns a name too long to fit in a blob.
 fn long_name() -> Vec<u8> {
     b"name".repeat(5000)
 }
 
-/// Names of members, one of them long.
+/// Returns the name of member `n`. Member 7 has an overflow name.
 fn member(n: u32) -> Vec<u8> {
     if n == 7 { long_name() } else { format!("member:{n}").into_bytes() }
 }
@@ -42,7 +42,7 @@ fn seeds() -> Option<u64> {
     std::env::var("CAIRN_SEEDS").ok().and_then(|n| n.parse().ok())
 }
 
-/// A pool of keys, collections and a snapshot, three epochs old.
+/// Builds a pool with keys, collections and a snapshot, over three epochs.
 fn fill() -> (Arc<Mem>, Store, Checkpointer) {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
@@ -96,7 +96,7 @@ fn closed(mem: &Mem, store: &Store, committer: &mut Checkpointer) -> (Vec<u8>, C
     (bytes, read_all(store).unwrap())
 }
 
-/// Everything there is, read the way commands read it: each key by name, each member by name.
+/// Reads all data as commands do, looking up each key and member by name.
 fn read_all(store: &Store) -> Result<Content, StoreError> {
     let mut out = Content::new();
     for n in 0..300 {
@@ -232,7 +232,7 @@ fn records_in_use(bytes: &[u8]) -> Vec<(u64, u64)> {
     slabs.map(|slab| (slab, newest(slab))).filter(|&(_, at)| word(bytes, at) != 0).collect()
 }
 
-/// Both superblocks, the records of slabs in use, and of each kind of block two that are needed.
+/// Locates both superblocks, the records of used slabs, and two needed blocks of each kind.
 fn structures(bytes: &[u8], is_needed: impl Fn(&(u64, usize)) -> bool) -> Vec<Structure> {
     let mut found: Vec<Structure> = Vec::new();
     for (copy, at) in layout::SUPERBLOCK_AT.into_iter().enumerate() {
@@ -256,7 +256,7 @@ fn structures(bytes: &[u8], is_needed: impl Fn(&(u64, usize)) -> bool) -> Vec<St
     let kinds: Vec<u8> = blocks.keys().copied().collect();
     assert_eq!(kinds, (layout::kind::ROOT..=layout::kind::DERIVED).collect::<Vec<u8>>());
     for (kind, mut places) in blocks {
-        // From either end, for blocks are taken in order.
+        // Take one from each end, since blocks are allocated in order.
         places.rotate_right(1);
         let needed = places.into_iter().filter(|place| is_needed(place)).take(2);
         let needed: Vec<_> = needed.collect();
@@ -267,7 +267,8 @@ fn structures(bytes: &[u8], is_needed: impl Fn(&(u64, usize)) -> bool) -> Vec<St
     found
 }
 
-/// Changes something everywhere: under the snapshot, in place, moved, dropped and reclaimed.
+/// Exercises every kind of change: copy-on-write under the snapshot, in-place updates, moves, drops
+/// and reclamation.
 fn change_all(store: &mut Store, committer: &mut Checkpointer) -> Result<(), StoreError> {
     for n in 0..300u64 {
         let name = format!("{{tag}}key:{n}").into_bytes();
@@ -333,13 +334,14 @@ fn check_flipped(pages: &Pages, wanted: &Content, changed: &Content) -> Result<D
     judged.unwrap_or_else(|_| Err("panics".into()))
 }
 
-/// Whether reading or writing everything is refused somewhere.
+/// Reads and modifies all data, and returns whether any step reported an error. Fails on wrong
+/// data.
 fn use_all(pages: &Pages, wanted: &Content, changed: &Content) -> Result<bool, String> {
     let Ok((mut store, mut committer)) = opened(pages) else { return Ok(true) };
     match read_all(&store) {
         Ok(found) if found != *wanted => return Err("is read wrong".into()),
         Ok(_) => {}
-        // Whatever else is written then may be refused, and must not panic.
+        // After a read error, writes may fail but must not panic.
         Err(_) => drop(change_all(&mut store, &mut committer)),
     }
     let Ok((mut store, mut committer)) = opened(pages) else { return Ok(true) };
@@ -422,7 +424,7 @@ fn corrupt_birth_epoch_does_not_bypass_verification() {
     assert!(matches!(read, Err(StoreError::Corrupt(_))), "{read:?}");
 }
 
-/// Blocks of a kind that are marked in use.
+/// Returns allocated blocks of the given kind.
 fn blocks_of(bytes: &[u8], kind: u8) -> Vec<(u64, usize)> {
     let name = format!("block of kind {kind}");
     let places = structures(bytes, |_| true).into_iter();
@@ -583,7 +585,7 @@ fn corrupt_slab_record_loses_only_its_slab() {
     assert!(met > 5, "of most slabs something dies: {met}");
 }
 
-/// A pool whose snapshots cannot be read opens for reading, and nothing of it is written over.
+/// A pool with unreadable snapshots opens read-only, and nothing in it is overwritten.
 #[test]
 fn corrupt_snapshots_leave_the_data_readable() {
     let (bytes, wanted) = pool_of_everything();

@@ -1,5 +1,5 @@
-//! A short run of the fuzz bodies from a seed. `CAIRN_SEED` repeats one, `CAIRN_ROUNDS` makes it
-//! longer; `tests/fuzz` runs the same bodies under a coverage-guided fuzzer.
+//! A short seeded run of the fuzz targets. `CAIRN_SEED` replays a seed, and `CAIRN_ROUNDS`
+//! lengthens the run. `tests/fuzz` runs the same targets under a coverage-guided fuzzer.
 
 use cairn_protocol::fuzzing::{Rng, rounds};
 use cairn_store::fuzzing;
@@ -18,7 +18,7 @@ fn no_pool_makes_its_reader_panic() {
 #[test]
 fn no_log_makes_its_reader_panic() {
     let dir = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
-    // Found by the fuzzer: a segment that says that the one before it ends inside its header.
+    // Found by the fuzzer: a segment claims that its predecessor ends within the header.
     let ends_early = [1, 0xde, 0, 1, 0xde, 0xff, 0x19, 0x59, 0, 0, 0, 0xb4, 0x3a, 0x2e];
     fuzzing::log(dir.path(), &ends_early);
     rounds(400, |rng| fuzzing::log(dir.path(), &edits(rng)));

@@ -31,7 +31,7 @@ fn open_again(mem: &Arc<Mem>) -> (Store, Checkpointer) {
     (store, committer)
 }
 
-/// A name that differs from others of its length in the last byte alone.
+/// Returns a name that differs from others of the same length only in its last byte.
 fn name(len: usize, last: u8) -> Vec<u8> {
     let mut name = vec![b'n'; len];
     name[len - 1] = last;
@@ -49,7 +49,7 @@ fn keys_of_any_length_are_found_changed_and_freed() {
             let name = name(len, last);
             store.put(DB, &store.key(&name), TEXT, &[last]).unwrap();
         }
-        // Tables of slots are not counted.
+        // Slot tables do not count as content.
         let (counted, grown) = (store.content_bytes(), store.usage().live_bytes - live);
         assert!(counted + (16 << 10) >= grown, "{len}: {counted} of {grown}");
         let (a, b) = (name(len, b'a'), name(len, b'b'));
@@ -57,7 +57,7 @@ fn keys_of_any_length_are_found_changed_and_freed() {
         assert_eq!((found.key_len(), found.value().to_vec().unwrap()), (len, vec![b'a']));
         assert!(*found.key().unwrap() == a[..] && !found.has_key(&b).unwrap());
         assert!(store.get(DB, &store.key(&name(len, b'c'))).unwrap().is_none());
-        // Each of these writes the blob again.
+        // Each of these operations rewrites the blob.
         assert!(store.set_expiry(DB, &store.key(&a), Some(7)).unwrap());
         assert_eq!(store.next_expired(7).unwrap(), Some((DB, a.clone())));
         store.append(DB, &store.key(&b), Encoding::Raw, &[1; 20_000]).unwrap();
@@ -73,7 +73,7 @@ fn keys_of_any_length_are_found_changed_and_freed() {
         assert_eq!(store.content_bytes(), 0);
         (0..3).for_each(|_| committer.checkpoint_now(&mut store).unwrap());
         while store.recycle_dead(1000) {}
-        // The root and tables of slots remain.
+        // Only the root and the slot tables remain.
         assert!(assert_consistent(&mem) < 20, "{len}");
     }
 }
@@ -171,7 +171,7 @@ fn overflow_keys_need_the_full_limit_and_set_a_feature_bit() {
     assert!(is_marked(&mem));
     drop((store, committer));
     let (mut store, mut committer) = open_again(&mem);
-    // Both copies of the superblock are written again.
+    // Rewrite both superblock copies.
     for last in [b'a', b'b'] {
         store.put(DB, &store.key(&[last]), TEXT, b"").unwrap();
         committer.checkpoint_now(&mut store).unwrap();

@@ -252,7 +252,7 @@ fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>
     }
 }
 
-/// Makes a key a sorted set.
+/// Stores a random sorted set at a key.
 fn build_zset(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let deadline_ms = random_expiry(rng);
     let mut members = BTreeMap::new();
@@ -296,7 +296,7 @@ fn edit_zset(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Ve
     }
 }
 
-/// Makes a key a list.
+/// Stores a random list at a key.
 fn build_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let deadline_ms = random_expiry(rng);
     let mut elements = Vec::new();
@@ -311,7 +311,7 @@ fn build_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, V
     model.insert(at, (ModelValue::List(elements), deadline_ms));
 }
 
-/// Changes a list element by element, and sometimes by much.
+/// Edits a list, usually one element at a time and occasionally in bulk.
 fn edit_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let key = store.key(&at.1);
     let Some((ModelValue::List(elements), _)) = model.get_mut(&at) else { return };
@@ -522,7 +522,7 @@ fn assert_next_expired(store: &Store, model: &Content) {
     }
 }
 
-/// Random histories with crashes and reopens among the operations, against std's maps.
+/// Checks random operations, interleaved with crashes and reopens, against std's maps.
 // Promise: reference/guarantees.md#durability
 #[test]
 fn histories_agree_with_a_map_and_survive_crashes() {
@@ -742,7 +742,7 @@ fn describe(found: Result<Content, String>, before: &Content, after: &Content) -
     }
 }
 
-/// The live data, and snapshots of it from the oldest on.
+/// The live data and its snapshots, oldest first.
 #[derive(Clone, Default, PartialEq)]
 struct History {
     live: Content,
@@ -759,7 +759,7 @@ fn history(store: &Store) -> History {
     History { live: content(store.view()), snapshots }
 }
 
-/// One random change to the snapshots of both.
+/// Applies one random snapshot operation to both the store and the model.
 fn step_snapshots(store: &mut Store, model: &mut History, rng: &mut Rng) {
     use SnapshotOutcome::{Done, Exists, Later, NoSuch};
     let name = format!("snapshot {}", rng.below(6)).into_bytes();
@@ -879,7 +879,7 @@ fn checkpoint_is_atomic_at_every_persist_point() {
 #[test]
 #[ignore = "slow"]
 fn a_lost_fence_or_flush_is_caught() {
-    // Seeds that have caught one before come first.
+    // Try the seeds known to catch a fault first.
     let caught = |break_it: fn(&CrashMedia)| {
         let mut seeds = [4, 16].into_iter().chain(5..64);
         seeds.any(|seed| crash_at_every_persist_point(seed, true, break_it).1 > 0)

@@ -13,7 +13,7 @@ const DB: Db = Db(0);
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: 32 << 20, new_hash_key: [7, 11], new_uuid: [3; 16] };
-/// Entries when the copies are made, and when the process ends.
+/// The number of entries applied when the files are copied, and when the process ends.
 const COPIED: u64 = 700;
 const ALL: u64 = 900;
 
@@ -29,7 +29,7 @@ impl Process {
         Process { store, committer }
     }
 
-    /// An entry writes a key and replaces another.
+    /// Applies entries that each add one key and overwrite another.
     fn apply(&mut self, entries: std::ops::RangeInclusive<u64>) {
         for index in entries {
             self.store.begin_entry();
@@ -76,24 +76,25 @@ fn try_resume(pool: &Path, last: (Term, LogIndex)) -> Option<u64> {
     resumed.then_some(index)
 }
 
-/// `cp` and `cat >`: the file is emptied first.
+/// Restores a file like `cp` or `cat >`, which truncate it first.
 fn rewrite(from: &Path, to: &Path) {
     fs::copy(from, to).unwrap();
 }
 
-/// `rsync --inplace`, and `cp -p`: the time of the copy is that of the file when it was copied.
+/// Restores a file in place and preserves the source's mtime, like `rsync --inplace` and `cp -p`.
 fn overwrite(from: &Path, to: &Path) {
     let mut file = OpenOptions::new().write(true).open(to).unwrap();
     file.write_all(&fs::read(from).unwrap()).unwrap();
     file.set_modified(File::open(from).unwrap().metadata().unwrap().modified().unwrap()).unwrap();
 }
 
-/// `mv`.
+/// Restores a file like `mv`.
 fn replace(from: &Path, to: &Path) {
     fs::rename(from, to).unwrap();
 }
 
-/// Pool, resume file and log, each alone and together, by `cp`, `rsync --inplace` and `mv`.
+/// Restores the pool, resume file and log, separately and together, as `cp`, `rsync --inplace` and
+/// `mv` would.
 // Promise: reference/guarantees.md#restart
 #[test]
 #[ignore = "slow"]
@@ -112,7 +113,7 @@ fn files_restored_from_a_copy_are_never_resumed() {
             assert!(report.is_clean(), "{which:?}: {report:?}");
         }
     }
-    // The log alone.
+    // Only the log is restored.
     for last in [(Term(2), LogIndex(ALL - 1)), (Term(1), LogIndex(ALL + 9))] {
         let dir = dir();
         assert_eq!(try_resume(&killed(dir.path()).0, last), None, "{last:?}");

@@ -204,7 +204,7 @@ fn snapshot_drop_cost_is_independent_of_the_backlog() {
                 drop_one(&mut pool, n - 10);
             }
             if n % 50 == 0 {
-                // Writers leave no time for more.
+                // Only checkpoint, as if writers left no time for other maintenance.
                 pool.checkpoint();
             }
         }

@@ -185,7 +185,7 @@ fn oversized_or_invalid_head_is_rejected_up_front() {
     assert!(error.to_string().contains("--memory"), "{error}");
     assert!(!incoming.exists());
 
-    // More than any file system here has, and more than there are addresses for.
+    // Claim a size beyond both the file system and the address space.
     let mut bytes = export.head().encode();
     let superblock = &mut bytes[head::SUPERBLOCK..];
     superblock[sb::EXTENTS..sb::EXTENTS + 8].copy_from_slice(&((1u64 << 26) - 1).to_le_bytes());
@@ -246,7 +246,7 @@ fn unknown_compat_feature_does_not_block_a_transfer() {
     assert_content(&dir.file("there"), &TARGET, 3000);
 }
 
-/// Changes some bytes of a chunk and makes its checksum fit again.
+/// Corrupts a few bytes of a chunk and recomputes its checksum.
 fn forge(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..1 + rng.below(3) {

@@ -70,7 +70,7 @@ pub fn is_amplifying_command(spec: &Spec, argv: Argv<'_>) -> bool {
         Count => argv.len() > 2,
         LastCount => argv.get(argv.len() - 1).and_then(parse_u64).is_some_and(|count| count > 1),
         Moved => moved_count(argv) > 1,
-        // More arguments name several fields.
+        // With extra arguments, the command may address several bit fields.
         Bits => argv.len() != 4 || parse_u64(&argv[2]).is_none_or(|bit| bit >= INLINE_BITS),
         Paths => !paths::name_whole_documents(spec.id, argv),
         Keys | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Expired
@@ -80,7 +80,7 @@ pub fn is_amplifying_command(spec: &Spec, argv: Argv<'_>) -> bool {
     is_wide && spec.is_write() || spec.id == CommandId::SnapshotRollback
 }
 
-/// Whether an operation gives its first key another name or another database.
+/// Whether an operation renames its first key or moves it to another database.
 pub(crate) fn renames(op: &OpRef<'_>) -> bool {
     matches!(op.command, CommandId::Rename | CommandId::RenameNx | CommandId::Move)
 }
@@ -106,12 +106,12 @@ impl Engine {
                 argv.iter().skip(3).map(|key| self.content_bytes(Db(op.db), key) * 4).sum()
             }
             (Effort::Payload, _) => argv.total_bytes() as u64 + self.staged_bytes(op),
-            // A range of a large set may be short.
+            // The range may be small even if the set is large.
             _ if spec.id == CommandId::ZRangeStore => 0,
             _ if matches!(spec.id, SInterStore | ZInterStore | SDiffStore | ZDiffStore) => {
                 let sources = keys_of(spec, argv).filter(|at| *at > 1);
                 let sizes = sources.map(|at| self.content_bytes(Db(op.db), &argv[at]));
-                // A difference goes through its first set, and an intersection through its smallest.
+                // A difference iterates over its first set, an intersection over its smallest.
                 let is_difference = matches!(spec.id, SDiffStore | ZDiffStore);
                 sizes.take(if is_difference { 1 } else { usize::MAX }).min().unwrap_or(0)
             }
@@ -172,7 +172,7 @@ impl Engine {
             }
             Effort::Keys => self.bytes_of_keys(op),
             Effort::Paths if paths::are_single(op) => self.bytes_of_keys(op),
-            // Each match may get all values.
+            // In the worst case, every value is written to every match.
             Effort::Paths => self.bytes_of_keys(op).saturating_mul(argv.total_bytes() as u64 / 8),
             Effort::Count => self.bytes_of_keys(op).min(elements(number(2).unwrap_or(0))),
             Effort::LastCount => {
@@ -306,7 +306,7 @@ impl Engine {
         }
     }
 
-    /// The bytes of the elements that a move takes from its list.
+    /// Returns the total size of the elements that a list move takes from its source.
     fn moved_bytes(&self, op: &OpRef<'_>) -> Option<u64> {
         let (argv, count) = (op.argv(), moved_count(op.argv()));
         let record = self.record(Db(op.db), argv.get(1)?)?;

@@ -22,7 +22,7 @@ pub(crate) fn name_whole_documents(command: Id, argv: Argv<'_>) -> bool {
         && paths(command, argv).all(Path::is_root_text)
 }
 
-/// Whether each path has one match at most.
+/// Whether every path can match at most one value.
 pub(crate) fn are_single(op: &OpRef<'_>) -> bool {
     paths(op.command, op.argv()).all(|path| Path::parse(path).is_ok_and(|path| path.is_static()))
 }

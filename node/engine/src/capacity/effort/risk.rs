@@ -14,13 +14,13 @@ const SHORT_COUNT: u64 = 1000;
 /// Maximum size of a fast command that does more than copy its arguments.
 const SHORT_BYTES: usize = 64 << 10;
 
-/// Whether a read goes through all of its database, or an index of it.
+/// Whether the command is a read that scans a whole database or index.
 #[inline]
 pub fn is_slow_read(spec: &Spec) -> bool {
     matches!(spec.effort, Effort::Long | Effort::Documents) && !spec.is_write()
 }
 
-/// A score that adds up over the operations of a transaction or a batch.
+/// A risk score, summed over the operations of a transaction or batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Risk(pub u64);
 
@@ -56,7 +56,7 @@ impl Risk {
             _ if compares_digest(op) => Risk::LONG,
             (AnsweredBy::Read, Effort::Short | Effort::Lent) => Risk::of_reply(op),
             (AnsweredBy::Read, _) => Risk::LONG,
-            // An element is popped only once.
+            // Each element can be popped only once, so replies cannot repeat a value.
             (_, Effort::Count | Effort::LastCount) if is_few() => Risk(0),
             _ if is_amplifying_command(spec, argv) && spec.id != CommandId::XAck => Risk::LONG,
             _ => Risk::of_reply(op),
@@ -70,7 +70,7 @@ impl Risk {
             _ if matches!(spec.reply, Reply::Simple | Reply::Integer) => false,
             _ => spec.keys.iter().any(|key| key.flags.contains(KeyFlags::ACCESS)),
         };
-        // Each argument may name the same value again.
+        // Repeated arguments can return the same value many times.
         let values = if spec.reply == Reply::Bulk || spec.id == CommandId::Set {
             1
         } else {
@@ -92,7 +92,7 @@ impl Risk {
     }
 }
 
-/// Whether a write hashes all of its key's value first.
+/// Whether a write must first hash its key's whole value, for IFDEQ or IFDNE.
 fn compares_digest(op: &OpRef<'_>) -> bool {
     let is_digest =
         |word: &[u8]| word.eq_ignore_ascii_case(b"ifdeq") || word.eq_ignore_ascii_case(b"ifdne");

@@ -25,7 +25,7 @@ const ROUND_KEYS: u64 = 128;
 const DATABASES_DRAWN: u64 = 128;
 /// Number of largest databases included in every round.
 const LARGEST_DATABASES: usize = 16;
-/// Slots of a database.
+/// Number of slots per database.
 const SLOTS: u64 = 1 << 14;
 /// Maximum keys sampled per round.
 const ROUND_DRAWS_MAX: u64 = 2048;
@@ -325,7 +325,8 @@ impl<'e> VictimSelector<'e, '_> {
         let (mut swept, each) = (0, self.samples() as u64 * SWEEP_FACTOR);
         let is_stale = self.now_ms.abs_diff(hand.sampled_ms) > SAMPLE_TTL_MS;
         if hand.keys_left == 0 || is_stale {
-            // Ahead of the hand twice as many keys are cold as anywhere, and behind it none.
+            // Cold keys are twice as dense as average just ahead of the clock hand, and absent just
+            // behind it.
             let part = 2 * self.samples();
             let (sample, is_all) = self.candidates((COLD_KEYS * part) as u64)?;
             let cold = sample.len() / part;
@@ -384,7 +385,7 @@ impl<'e> VictimSelector<'e, '_> {
             if self.is_sampled {
                 self.find_databases()?;
             }
-            // A round that has found nothing is followed by larger ones.
+            // Double the sample size after each round that finds nothing.
             let count = (wanted.max(ROUND_KEYS_MIN) * self.samples() as u64) << fruitless;
             let (candidates, all) = self.candidates(count.min(ROUND_DRAWS_MAX))?;
             for candidate in best(candidates, wanted as usize) {
@@ -509,7 +510,7 @@ impl<'e> VictimSelector<'e, '_> {
         Ok(())
     }
 
-    /// All keys of a database that can be read.
+    /// Collects candidates from all readable keys of `db` into `found`.
     fn scan(&mut self, db: Db, found: &mut Vec<Candidate<'e>>) -> Result<(), StoreError> {
         let (engine, mut slot, mut from) = (self.engine, 0, 0);
         loop {

@@ -103,7 +103,7 @@ impl Engine {
         ))
     }
 
-    /// Brings the sizes up to date. Only the first call looks at all tenants.
+    /// Refreshes and returns the tenants' sizes. Only the first call scans all tenants.
     fn tenant_sizes(&self) -> Result<MutexGuard<'_, TenantTracker>, StoreError> {
         let mut notes = self.room.tenants.lock();
         let resized = match notes.resized.take() {

@@ -216,7 +216,7 @@ fn the_limit_is_an_operation() {
     assert!(set(&mut bench, 10).starts_with(b"-OOM"));
 }
 
-/// A sample of five, or one window of the hand, would take the older of the warm keys too.
+/// A five-key sample, or a single window of the clock sweep, would also evict the older warm keys.
 #[test]
 #[ignore = "slow"]
 fn sweep_skips_warm_databases_and_slots() {

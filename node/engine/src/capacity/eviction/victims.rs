@@ -36,7 +36,7 @@ pub struct Victims {
     pub(super) names: Vec<(Db, Vec<u8>)>,
     /// Each victim's database, hash and size, parallel to `names`.
     counted: Vec<(Db, u64, u64)>,
-    /// Their databases and hashes.
+    /// Each victim's database and key hash.
     hashes: EvictingKeys,
     /// Total bytes freed.
     bytes: u64,
@@ -48,7 +48,7 @@ pub struct Victims {
 const KEYS_PER_OP: usize = 64;
 
 impl Victims {
-    /// Whether there are none.
+    /// Whether there are no victims.
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
@@ -68,7 +68,7 @@ impl Victims {
         self.idle.0 / self.idle.1.max(1)
     }
 
-    /// Databases and hashes of the keys.
+    /// Returns each victim's database and key hash.
     pub fn hashes(&self) -> &EvictingKeys {
         &self.hashes
     }
@@ -112,7 +112,7 @@ impl Victims {
         self.counted.sort_by_key(|(db, ..)| *db);
     }
 
-    /// Spares every other one.
+    /// Removes every second victim from the selection.
     pub fn halve(&mut self) {
         for (db, hash, bytes) in self.counted.iter().step_by(2) {
             self.hashes.remove(&(*db, *hash));
@@ -122,7 +122,7 @@ impl Victims {
         self.counted = every_second(std::mem::take(&mut self.counted));
     }
 
-    /// Calls `push` with each operation that deletes some of them.
+    /// Splits the victims into eviction operations and calls `push` with an encoder for each.
     pub fn encode(&self, mut push: impl FnMut(&dyn Fn(&mut Vec<u8>))) {
         for (db, names) in batch_key_names(&self.names, KEYS_PER_OP) {
             push(&|out| encode_evict(out, db, !self.of_all_keys.contains(&db), names.clone()));

@@ -42,7 +42,7 @@ pub(crate) fn bitop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// The values of the sources; the keys have been looked up.
+/// Returns the source keys' values. The caller has already looked up the keys.
 fn sources<'a>(cx: &'a WriteContext<'_>, argv: Argv<'_>) -> Outcome<Vec<Value<'a>>> {
     let view = cx.store.view();
     let value = |name| {
@@ -121,7 +121,7 @@ mod tests {
         let both = |n: usize| b.get(n).copied().unwrap_or(0);
         let xor: Vec<u8> = (0..len).map(|n| a[n] ^ both(n)).collect();
         let and: Vec<u8> = (0..len).map(|n| xor[n] & both(n)).collect();
-        // The second time the target is a source.
+        // The destination is also a source.
         for (command, wanted) in
             [("BITOP XOR a a b", xor.clone()), ("BITOP AND b a b", and.clone())]
         {

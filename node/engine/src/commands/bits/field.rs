@@ -122,7 +122,7 @@ struct PendingWrites {
     has_changed: bool,
 }
 
-/// Executes operations one after the other, and writes the reply.
+/// Executes the operations in order and writes the reply.
 fn execute(
     value: Value<'_>,
     operations: &[BitfieldOp],
@@ -170,7 +170,7 @@ fn write(
             while let Some((number, word)) =
                 words.next_if(|(number, _)| chunk(*number) == chunk(first))
             {
-                // The bytes between the two words stay as they are.
+                // Preserve the bytes between the two words.
                 let at = (number * WORD_BYTES - start) as usize;
                 if let Some(record) = string.record()? {
                     let between = start + bytes.len() as u64..start + at as u64;
@@ -251,7 +251,7 @@ mod tests {
             ("BITFIELD k GET u8 -1", OFFSET),
             ("BITFIELD k GET u8 #-1", OFFSET),
             ("BITFIELD k GET u8 4294967296", OFFSET),
-            // Times the width this is a multiple of 2^64.
+            // This offset times the width is a multiple of 2^64.
             ("BITFIELD k SET i64 #288230376151711744 1", OFFSET),
             ("BITFIELD k GET i64 #67108864", OFFSET),
             ("BITFIELD k SET u8 4294967295 1", OFFSET),
@@ -278,7 +278,7 @@ mod tests {
         let mut bench = TestEngine::new();
         let mut bytes: Vec<u8> = (0..100_000u32).map(|n| (n % 251) as u8).collect();
         bench.run(&[b"SET", b"k", &bytes]);
-        // The second lies across two chunks, the last beyond the end.
+        // The second field spans two chunks, and the last is past the end of the string.
         let places = [3, CHUNK_BYTES - 4, CHUNK_BYTES + 90, 2 * CHUNK_BYTES - 1, 99_999, 120_000];
         let mut command = "BITFIELD k".to_owned();
         for place in places {

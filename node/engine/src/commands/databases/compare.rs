@@ -14,7 +14,7 @@ use crate::values::typed::same_value;
 /// Tree nodes and keys visited per batch of a comparison.
 const BATCH_STEPS: u64 = 1000;
 
-/// Reads SNAPSHOT name, DB db or BASE.
+/// Parses `SNAPSHOT name`, `DB db` or `BASE`.
 pub(super) fn parse_comparison_target(cx: &ReadContext<'_>, args: &mut Args<'_>) -> Outcome<Db> {
     if let Some(name) = args.keyword_with_value("SNAPSHOT") {
         return snapshot_named(&cx.view, cx.db, name);
@@ -78,7 +78,7 @@ pub(super) fn differ<'a>(view: &View<'a>, new: &Record<'a>, old: &Record<'a>) ->
     Ok(new.deadline_ms() != old.deadline_ms() || !same_value(view, new, old)?)
 }
 
-/// Whether the database differs from another in a key or an index.
+/// Whether any key or index differs between the current database and `other`.
 pub(super) fn has_changed_since(cx: &ReadContext<'_>, other: Db) -> Outcome<bool> {
     let (view, mut cursor) = (cx.view, 0);
     loop {

@@ -12,7 +12,7 @@ use crate::keyspace::policy::EvictionPolicy;
 use crate::keyspace::rules::check_exists;
 use crate::keyspace::tenants::quota_usage_bytes;
 
-/// Begins the map that describes a database; `more` fields follow.
+/// Writes the start of the map that describes a database. The caller adds `more` fields.
 pub(super) fn describe(view: &View<'_>, db: Db, now_ms: u64, more: usize, w: &mut Writer<'_>) {
     w.map(3 + more);
     field(w, "db", db.0);

@@ -198,7 +198,7 @@ pub(crate) fn adopt(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     }
     cx.admit_replacements(&[(cx.db, from)])?;
     cx.fork(from, cx.db)?;
-    // Either of the two may be a branch of the other.
+    // Either database may be a branch of the other.
     cx.advance_merge_base(from, cx.db)?;
     cx.advance_merge_base(cx.db, from)?;
     w.ok();

@@ -14,7 +14,7 @@ use crate::keyspace::WriteContext;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::rules::db_expiry_ms;
 
-/// A change of one database.
+/// An internal change to one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DatabaseChange {
     /// Records a read access.
@@ -36,13 +36,13 @@ pub enum DatabaseChange {
     Weighed {
         /// The measured size.
         bytes: u64,
-        /// The family's count of replaced bytes at that moment.
+        /// The family's replaced-bytes counter at the time of measurement.
         at: u64,
     },
 }
 
 impl DatabaseChange {
-    /// Appends the operation.
+    /// Encodes the change as an operation, appending it to `out`.
     pub fn encode(&self, out: &mut Vec<u8>, db: Db) {
         let (numbers, name): (Vec<u64>, &[u8]) = match self {
             DatabaseChange::Use => (vec![1], b""),

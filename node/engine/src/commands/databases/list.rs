@@ -23,7 +23,8 @@ const STEPS_PER_DATABASE: u64 = 10;
 /// Bytes of names that can be searched in the time of one step.
 const NAME_BYTES_PER_STEP: usize = 256;
 
-/// A page that is being filled. Its methods return the cursor of the next page, if they know it.
+/// A page of results under construction. Its methods return the next page's cursor once it is
+/// known.
 struct Page<'a> {
     view: View<'a>,
     prefix: Option<&'a [u8]>,

@@ -37,7 +37,7 @@ use crate::base::failure::{Failure, Outcome};
 const COUNT_DEFAULT: u64 = 100;
 const COUNT_MAX: u64 = 10_000;
 
-/// The snapshots of a database, the newest first.
+/// Returns a database's snapshots, newest first.
 fn snapshots_of(view: &View<'_>, db: Db) -> Outcome<Vec<(Db, DbInfo)>> {
     let mut all = view.family(db)?;
     all.retain(|(_, facts)| facts.role == Role::Snapshot && facts.origin == db.member());

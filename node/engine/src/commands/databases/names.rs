@@ -15,12 +15,12 @@ use crate::keyspace::names::{Directory, Entry, branch_or_none, swept};
 use crate::keyspace::units::UnitState;
 use crate::keyspace::{ReadContext, WriteContext};
 
-/// The reply for a name without a number.
+/// The reply for a name that has no database number assigned.
 pub const UNKNOWN_NAME: i64 = 0;
 /// The reply for a name that needs [`NamesChange::Give`] before its number is used.
 pub const VACANT_NAME: i64 = -1;
 
-/// A change of one slot's names.
+/// A change to one slot's name directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamesChange<'a> {
     /// Assigns a number to the name unless it has one. Replies with the number.
@@ -32,7 +32,7 @@ pub enum NamesChange<'a> {
 }
 
 impl NamesChange<'_> {
-    /// Appends the operation for the slot of `db`.
+    /// Encodes the change as an operation on the slot of `db`, appending it to `out`.
     pub fn encode(self, out: &mut Vec<u8>, db: u64) {
         let argv: [&[u8]; 3] = match self {
             NamesChange::Give(name) => [b"_names", b"give", name],

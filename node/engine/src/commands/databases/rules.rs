@@ -13,7 +13,7 @@ use crate::base::version::ENGINE_V4;
 use crate::keyspace::WriteContext;
 use crate::keyspace::policy::EvictionPolicy;
 
-/// The longest period of a schedule, and the most snapshots that it keeps.
+/// Upper limits on a schedule's period and on the number of snapshots it retains.
 const SECONDS_MAX: u64 = 31 * 86_400;
 const SCHEDULED_MAX: u64 = 1000;
 

@@ -148,7 +148,7 @@ fn database_expires_only_when_idle() {
     let mut bench = bench();
     bench.check(&[("SET k v", "+OK"), ("CAIRN.DB SET TTL 1000", "+OK")]);
     let snapshot = create_db(&mut bench, "CAIRN.DB SNAPSHOT s");
-    // The first of these reads is too early to be noted.
+    // The first read comes too soon to be recorded as an access.
     for (db, pause_ms) in [(DB, 49), (DB, 1000), (snapshot, 1000), (DB, 1000)] {
         bench.advance_ms(pause_ms);
         tick(&mut bench);

@@ -38,11 +38,11 @@ impl DistanceUnit {
     }
 }
 
-/// Takes a longitude and a latitude.
+/// Parses a longitude and a latitude from `args`.
 fn take_position(args: &mut Args<'_>) -> Outcome<Position> {
     let (longitude, latitude) = (args.float()?, args.float()?);
     Position::new(longitude, latitude).ok_or_else(|| {
-        // Six digits after the point, as C prints doubles; std rounds them as C does.
+        // Six decimal places, like C's `%f`. Rust rounds the same way.
         let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
         WireError::Custom(text).into()
     })
@@ -60,7 +60,7 @@ fn reply_position(place: Position, w: &mut Writer<'_>) {
     }
 }
 
-/// Replies with a distance: four digits after the point, whatever the protocol.
+/// Replies with a distance to four decimal places, in both RESP2 and RESP3.
 fn reply_distance(distance: f64, w: &mut Writer<'_>) {
     let tens_of_thousands = (distance * 10_000.0).round_ties_even() as u64;
     let (whole, rest) = (tens_of_thousands / 10_000, tens_of_thousands % 10_000);

@@ -97,7 +97,7 @@ fn partition<T>(items: &mut [T], compare: &mut impl FnMut(&T, &T) -> Ordering) -
     (less, greater)
 }
 
-/// Exchanges the first `count` items with the last.
+/// Swaps the first `count` items with the last `count`.
 fn swap_ends<T>(items: &mut [T], count: usize) {
     let behind = items.len() - count;
     (0..count).for_each(|at| items.swap(at, behind + at));

@@ -24,7 +24,7 @@ pub(super) struct GeoQuery<'a, 'v> {
     pub(super) with: ReplyFields,
     /// The key to store the result in.
     pub(super) destination: Option<&'v [u8]>,
-    /// Distances become the scores.
+    /// Whether to store distances as the scores (STOREDIST).
     pub(super) stores_distances: bool,
 }
 
@@ -51,10 +51,10 @@ impl ReplyFields {
 /// A command's positional arguments and allowed options.
 #[derive(Clone, Copy)]
 struct CommandSyntax {
-    /// The argument that names the set.
+    /// Index of the source key argument.
     source: usize,
     centre: Centre,
-    /// STORE and STOREDIST name a key.
+    /// Whether the command accepts `STORE key` and `STOREDIST key`.
     may_store: bool,
 }
 
@@ -142,7 +142,7 @@ impl<'a, 'v> GeoQuery<'a, 'v> {
             set,
             area,
             unit: draft.unit.unwrap_or(DistanceUnit::METRE),
-            // To choose the nearest they must be sorted.
+            // COUNT without ANY returns the nearest matches, which requires sorting.
             order: order.or((count.is_some() && !any).then_some(Direction::Nearest)),
             count,
             any,
@@ -154,7 +154,7 @@ impl<'a, 'v> GeoQuery<'a, 'v> {
 }
 
 impl<'v> QueryBuilder<'v> {
-    /// Takes one option.
+    /// Parses the next option.
     fn take(
         &mut self,
         args: &mut Args<'v>,

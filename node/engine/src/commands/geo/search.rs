@@ -78,7 +78,7 @@ pub(crate) fn count_candidates(
     Ok(count_of(&spans))
 }
 
-/// A member in the area.
+/// A member inside the search area.
 struct GeoMatch<'a> {
     name: Cow<'a, [u8]>,
     score: f64,

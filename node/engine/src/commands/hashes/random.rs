@@ -77,7 +77,7 @@ mod tests {
 
     use crate::commands::test::TestEngine;
 
-    /// The bulk strings of a reply.
+    /// Returns the bulk strings in a reply.
     fn words(reply: &[u8]) -> Vec<String> {
         let text = String::from_utf8(reply.to_vec()).unwrap();
         let lines = text.split("\r\n").skip(1);

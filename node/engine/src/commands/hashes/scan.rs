@@ -51,7 +51,9 @@ pub(crate) fn hvals(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     hash.for_each(&mut |_, value| string::reply_value(value, w).map(|()| true))
 }
 
-/// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]: a listpack comes all at once, as in Redis
+/// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
+///
+/// A listpack is returned in a single call, as in Redis.
 pub(crate) fn hscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_cursor(&argv[2])?;
     let mut found = StringList::default();
@@ -223,7 +225,7 @@ mod tests {
     #[test]
     fn scan_of_large_listpack_is_deferred() {
         let mut bench = TestEngine::new();
-        // Hashes and sets of up to 5000 stay listpacks.
+        // Keep hashes and sets of up to 5000 members as listpacks.
         bench.internal(|out| encode_limits(out, &[(0, 5000), (3, 5000)]));
         for n in 0..1500 {
             let name = format!("name:{n}");

@@ -32,9 +32,9 @@ enum TtlOption {
 /// The options of HSETEX and HGETEX.
 struct Options<'a> {
     until: TtlOption,
-    /// Whether the key must exist, or must not.
+    /// Whether the key must exist (XX) or must not (NX).
     key_exists: Option<bool>,
-    /// Whether all fields must be there, or none of them.
+    /// Whether all fields must exist (FXX) or none may (FNX).
     all_there: Option<bool>,
     fields: FieldsClause<'a>,
 }

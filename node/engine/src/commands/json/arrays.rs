@@ -1,4 +1,4 @@
-//! Changes to arrays. An array that the path names twice is changed twice.
+//! Commands that modify JSON arrays. An array that the path matches twice is modified twice.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -45,7 +45,7 @@ fn insert(
             Ok(*len)
         })?;
         if index.is_some() && path.is_legacy() {
-            // Of all writes, only JSON.ARRINSERT answers for the first match.
+            // JSON.ARRINSERT is the only write that replies with the first match's result.
             results.reverse();
         }
         reply_each(w, &path, results, NO_ARRAY, reply_len)

@@ -146,7 +146,7 @@ fn check_print_budget(cx: &ReadContext<'_>, bytes: u64, layout: &Layout<'_>) -> 
     cx.check_copy_budget(bytes.saturating_mul(1 + layout.bytes() as u64))
 }
 
-/// Appends an array of the matches; for a legacy path the first of them.
+/// Serializes the matches as an array, or only the first match for a legacy path.
 fn print(
     nodes: &[Node<'_>],
     is_legacy: bool,

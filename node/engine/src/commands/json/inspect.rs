@@ -84,7 +84,9 @@ pub(crate) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     })
 }
 
-/// JSON.STRLEN key [path]: bytes, not characters
+/// JSON.STRLEN key [path]
+///
+/// The length is in bytes, not characters.
 pub(crate) fn strlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (kind, legacy) = (Some(JsonType::String), [None, Some(NO_PATH), Some(NO_STRING)]);
     let asked = InspectSpec { kind, reads_matches: true, no_key: Some(NO_KEY), legacy };
@@ -132,7 +134,9 @@ pub(crate) fn resp(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     asked.reply(cx, &argv[1], &path_at(argv, 2)?, w, nested::bracketed)
 }
 
-/// JSON.DEBUG MEMORY key [path]: bytes of the binary form
+/// JSON.DEBUG MEMORY key [path]
+///
+/// Reports the size of the binary encoding, in bytes.
 pub(crate) fn memory(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (path, document) = (path_at(argv, 3)?, cx.document(&argv[2])?);
     let nodes = document.as_ref().map_or(Ok(Vec::new()), |document| find(cx, document, &path))?;

@@ -1,7 +1,8 @@
-//! The commands on JSON documents. Source: the command reference of RedisJSON 8.8, and its recorded replies.
+//! JSON commands, based on RedisJSON 8.8's command reference and recorded replies.
 //!
-//! With a JSONPath most commands answer an array, with null for each match of another type. With a legacy path they
-//! answer one value: reads that of the first match, writes that of the last.
+//! With a JSONPath, most commands reply with an array that has null for each match of the wrong
+//! type. With a legacy path, they reply with a single result: the first match's for reads, the last
+//! match's for writes.
 
 mod arrays;
 mod get;

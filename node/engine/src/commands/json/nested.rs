@@ -5,14 +5,14 @@ use cairn_protocol::resp::Writer;
 use crate::base::failure::{Failure, Outcome};
 use crate::values::json::{JsonType, Node, Number};
 
-/// How a command answers with a value.
+/// The representation of a JSON value in a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplyFormat {
     /// As JSON text.
     Text,
-    /// Numbers, booleans and null as such, all else as text.
+    /// Numbers, booleans and null as native RESP types, everything else as text.
     Expand1,
-    /// Arrays, maps and scalars throughout.
+    /// Native RESP arrays, maps and scalars at every level.
     Expand,
 }
 
@@ -60,7 +60,8 @@ fn text(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
     Ok(())
 }
 
-/// The form of JSON.RESP: a container is an array that begins with its bracket.
+/// Writes a value in JSON.RESP format, where a container is an array that starts with its opening
+/// bracket.
 pub(super) fn bracketed(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
     match node.kind() {
         JsonType::Array => {
@@ -83,7 +84,7 @@ pub(super) fn bracketed(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
     Ok(())
 }
 
-/// A string, a number or null.
+/// Writes a string, number or null.
 fn scalar(node: &Node<'_>, w: &mut Writer<'_>) -> Outcome {
     match (node.string()?, node.number()) {
         (Some(string), _) => w.bulk(&string),

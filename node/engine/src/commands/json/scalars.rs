@@ -1,4 +1,5 @@
-//! Changes to numbers, booleans and strings. A value that the path names twice is changed twice.
+//! Commands that modify JSON numbers, booleans and strings. A value that the path matches twice is
+//! modified twice.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::values::json::{Document, JsonType, Number, Path, parse, print_number};
 
-/// An operation on two integers, which gives None on overflow, and the same on two floats.
+/// The integer and float versions of an arithmetic operation. The integer version returns `None` on
+/// overflow.
 type ArithmeticOp = (fn(i64, i64) -> Option<i64>, fn(f64, f64) -> f64);
 
 /// JSON.NUMINCRBY key path number
@@ -69,7 +71,8 @@ fn apply_arithmetic(
     }
 }
 
-/// Only the reply depends on the protocol. A legacy path without a number has changed nothing, error or not.
+/// Writes the results. The protocol affects only the reply: a legacy path that matches no number
+/// changes nothing, whether or not that is reported as an error.
 fn reply_numbers(path: &Path, results: &[Option<Number>], w: &mut Writer<'_>) -> Outcome {
     if w.proto() == Proto::Resp3 {
         w.array(results.len());

@@ -21,13 +21,13 @@ const ONLY_AT_ROOT: &str = "ERR new objects must be created at the root";
 /// to [`MATCHED_BYTES_MAX`].
 const FREE_PASSES: usize = 16;
 
-/// The way in which a value is written.
+/// How a write treats the existing value at its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WriteMode {
     Set,
-    /// NX
+    /// NX: write only if the path does not exist.
     Add,
-    /// XX
+    /// XX: write only if the path exists.
     Replace,
     Merge,
 }
@@ -73,7 +73,7 @@ pub(crate) fn mset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// The changes of JSON.MSET. All values of a key are planned together.
+/// Plans the changes for JSON.MSET, handling all values for the same key together.
 fn plan_by_key<'a>(
     cx: &mut WriteContext<'_>,
     argv: Argv<'a>,
@@ -146,7 +146,7 @@ fn plan_all(
             _ => plan(document, &last.0, last.1, WriteMode::Set)?,
         };
         match change {
-            // One value changes only the parts that it touches.
+            // With a single value, only the affected parts need rewriting.
             change if is_alone => return Ok(change),
             Some(change) => {
                 latest = Some(change.into_whole(document.unwrap_or(&Document::of(&[])))?)
@@ -157,7 +157,7 @@ fn plan_all(
     Ok(latest.map(DocumentChange::Whole))
 }
 
-/// The changes of JSON.MSET before engine version 4. Each value copies its document.
+/// Plans the changes for JSON.MSET before engine version 4, copying the document once per value.
 fn plan_one_by_one<'a>(
     cx: &mut WriteContext<'_>,
     argv: Argv<'a>,
@@ -269,7 +269,7 @@ fn plan(
     }
 }
 
-/// Adds the member that a path names, if its object exists.
+/// Adds a member at `path`, if the parent object exists.
 fn add(
     document: &Document<'_>,
     path: &Path,

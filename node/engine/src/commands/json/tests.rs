@@ -21,7 +21,7 @@ fn text_of(bench: &mut TestEngine, key: &str, path: &str) -> String {
     reply.split("\r\n").nth(1).expect("a bulk string").to_owned()
 }
 
-/// Asserts that a command answers an error with these words, and changes nothing.
+/// Asserts that a command fails with an error containing `why` and changes nothing.
 #[track_caller]
 fn assert_error(bench: &mut TestEngine, words: &[&str], why: &str) {
     let before = state_hash(bench.engine.store().view()).unwrap();
@@ -30,7 +30,7 @@ fn assert_error(bench: &mut TestEngine, words: &[&str], why: &str) {
     assert_eq!(state_hash(bench.engine.store().view()).unwrap(), before);
 }
 
-/// A document of some 200 KB with a flag in its middle.
+/// Returns a document of about 200 KB with a boolean flag in the middle.
 fn checkpoint() -> String {
     let message = |n| format!(r#"{{"id":{n},"content":"{}"}}"#, "word ".repeat(100));
     let messages = (0..200).map(message).collect::<Vec<_>>().join(",");
@@ -211,7 +211,7 @@ fn restore_requires_a_recent_engine_version() {
     bench.engine.begin_entry(ENGINE_VERSION);
     assert!(restore(&mut bench, b"[0.1,").starts_with(b"-ERR"));
     assert_eq!(restore(&mut bench, b"[0.1,0.2]"), b"+OK\r\n");
-    // Its digest does not depend on how it is packed.
+    // A document's digest does not depend on how it is packed.
     bench.check(&[
         ("JSON.SET packed $ [0.1,0.2] FPHA FP16", "+OK"),
         ("JSON.SET other $ [0.1,0.3]", "+OK"),

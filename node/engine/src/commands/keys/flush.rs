@@ -29,7 +29,7 @@ pub(crate) fn flushall(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     Ok(())
 }
 
-/// Checks the first `len` words.
+/// Validates the optional ASYNC or SYNC, considering only the first `len` arguments.
 fn check_mode(argv: Argv<'_>, len: usize) -> Outcome {
     let known =
         |mode: &[u8]| mode.eq_ignore_ascii_case(b"async") || mode.eq_ignore_ascii_case(b"sync");

@@ -27,7 +27,9 @@ use crate::keyspace::{ReadContext, Touch, WriteContext};
 /// Number of samples that RANDOMKEY tries before it falls back to the first live key.
 const SAMPLES_MAX: u64 = 32;
 
-/// DEL key [key ...], and UNLINK: both leave large values to be freed later
+/// DEL key [key ...]
+///
+/// Also handles UNLINK. Both free large values lazily.
 pub(super) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut deleted = 0;
     for name in argv.iter().skip(1) {

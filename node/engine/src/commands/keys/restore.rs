@@ -27,7 +27,7 @@ use crate::values::zset::{self, stored_score};
 use crate::values::{set, string};
 
 const BAD_FORMAT: &str = "ERR Bad data format";
-/// The engine version that restores JSON documents.
+/// The first engine version that can restore JSON documents.
 const JSON_RESTORE_VERSION: u16 = 3;
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
@@ -39,7 +39,7 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     }
     let deadline_ms = options.deadline_ms(&argv[2], cx.now_ms)?;
     let content = open(&argv[3], cx.store.uses_full_limit())?;
-    // Replicas of older builds refuse a module's value, or its newer forms.
+    // Replicas on older builds reject module values, or their newer encodings.
     if let [modules::KIND, value @ ..] = content
         && cx.version
             < if modules::is_cbor(value) || entries::are_entries(value) {
@@ -256,7 +256,7 @@ impl PayloadSummary {
         Ok(())
     }
 
-    /// Adds a part of a stream. Groups and what belongs to them are kept in trees.
+    /// Accounts for one part of a stream. Consumer groups and their state are stored in trees.
     fn add_to_stream(&mut self, part: StreamPart<'_>) -> Outcome {
         (self.ty, self.encoding) = (Type::Stream, Encoding::Stream);
         let (packed_bytes, cost) = match part {
@@ -277,7 +277,7 @@ impl PayloadSummary {
         Ok(())
     }
 
-    /// Whether it is kept in trees.
+    /// Whether the value is stored as a tree rather than packed.
     pub(crate) fn is_tree(&self) -> bool {
         self.ty != Type::String && self.packed_bytes > PACKED_BYTES_MAX
     }
@@ -444,7 +444,7 @@ mod tests {
         payload::seal(content.to_vec(), payload::VERSION)
     }
 
-    /// Keys of all types, small and large.
+    /// Returns an engine with small and large keys of every type, and the keys' names.
     fn filled() -> (TestEngine, Vec<String>) {
         let mut bench = TestEngine::new();
         let mut keys = Vec::new();
@@ -474,7 +474,7 @@ mod tests {
             let key = format!("XADD:{len}:{size}");
             for n in 0..len {
                 let (id, value) = (format!("{}-{n}", n / 7 + 1), format!("{n}").repeat(size));
-                // Every third entry has other fields.
+                // Every third entry uses a different field name.
                 let field = if n % 3 == 2 { "other" } else { "field" };
                 let mut words = vec!["XADD", &key, &id, field, &value];
                 words.extend(if n % 5 == 4 { &["more", "-5"][..] } else { &[] });

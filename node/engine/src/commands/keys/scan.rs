@@ -272,7 +272,7 @@ mod tests {
         }
     }
 
-    /// Cursor and names of a SCAN reply.
+    /// Parses a SCAN reply into its cursor and key names.
     fn parse(reply: &[u8]) -> (Vec<u8>, Vec<String>) {
         let text = String::from_utf8(reply.to_vec()).unwrap();
         let lines: Vec<&str> = text.split("\r\n").collect();

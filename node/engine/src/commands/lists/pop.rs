@@ -80,7 +80,7 @@ pub(super) fn pop_event(end: End) -> EventName {
     if end == End::Left { EventName::LPOP } else { EventName::RPOP }
 }
 
-/// Removes elements at an end.
+/// Removes `count` elements from one end of the list.
 pub(super) fn remove(cx: &mut WriteContext<'_>, key: &Key<'_>, end: End, count: u64) -> Outcome {
     if count == 0 {
         return Ok(());

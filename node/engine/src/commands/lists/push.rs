@@ -145,7 +145,7 @@ mod tests {
             ("OBJECT ENCODING l", "$9|quicklist"),
             ("RPOP l", "$14|12345678901234"),
             ("OBJECT ENCODING l", "$9|quicklist"),
-            // 340 elements make 4087 bytes.
+            // 340 elements take 4087 bytes.
             ("LTRIM l 0 340", "+OK"),
             ("OBJECT ENCODING l", "$9|quicklist"),
             ("LPOP l", "$10|element000"),

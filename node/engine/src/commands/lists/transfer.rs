@@ -72,12 +72,12 @@ pub(crate) fn lmovem(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         w.null_array();
         return Ok(());
     }
-    // Elements that are popped and pushed on the same side change their order.
+    // Popping and pushing at the same end reverses the elements.
     if keeps_order && from_end == to_end {
         elements.reverse();
     }
     transfer(cx, (&from, from_end), (&to, to_end), &elements)?;
-    // The reply has the order of the destination.
+    // Reply with the elements in destination order.
     if to_end == End::Left {
         elements.reverse();
     }
@@ -86,7 +86,7 @@ pub(crate) fn lmovem(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// Pushes `elements` one by one, and pops as many from the source.
+/// Pushes `elements` onto the destination one at a time, and pops the same number from the source.
 fn transfer(
     cx: &mut WriteContext<'_>,
     (from, from_end): (&Key<'_>, End),

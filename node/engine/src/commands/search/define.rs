@@ -17,7 +17,7 @@ use crate::query::text::words::TextVersion;
 
 /// Maximum number of keys that one `FT.DROPINDEX ... DD` deletes.
 pub(crate) const DELETED_MAX: usize = 10_000;
-/// The longest name of an index or alias.
+/// Maximum length of an index or alias name.
 const NAME_BYTES_MAX: usize = 1000;
 
 fn check_name(name: &[u8]) -> Outcome {

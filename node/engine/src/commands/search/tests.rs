@@ -26,7 +26,7 @@ pub(super) fn index_all(bench: &mut TestEngine) {
     }
 }
 
-/// The words of a command are separated by `~`, so that blanks may stand in them.
+/// Splits a command at `~`, so that arguments can contain spaces.
 fn words(command: &str) -> Vec<&[u8]> {
     command.split('~').map(str::as_bytes).collect()
 }
@@ -43,7 +43,7 @@ pub(super) fn check(bench: &mut TestEngine, rows: &[(&str, &str)]) {
     }
 }
 
-/// The keys that a query finds in the index `i`, best first.
+/// Returns the keys that match `query` in index `i`, best first.
 fn found(bench: &mut TestEngine, query: &str) -> String {
     let reply = run(bench, &format!("FT.SEARCH~i~{query}~NOCONTENT"));
     assert!(reply.starts_with('*'), "{query}: {reply}");

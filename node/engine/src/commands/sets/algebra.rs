@@ -90,7 +90,7 @@ fn count(
 fn parse_limit(mut args: Args<'_>, operation: SetOp) -> Outcome<u64> {
     let mut limit = 0;
     while !args.is_empty() {
-        // The exact count takes no memory here, so it serves as the estimate.
+        // An exact count needs no extra memory, so APPROX is ignored.
         if operation == SetOp::Union && args.keyword("APPROX") {
             continue;
         }
@@ -145,7 +145,7 @@ fn store(
     Ok(())
 }
 
-/// The sets of a command, in its order; a key that does not exist is an empty set.
+/// A command's source sets, in argument order. A missing key counts as an empty set.
 struct Sources<'a>(Vec<Option<Members<'a>>>);
 
 impl<'a> Sources<'a> {
@@ -250,7 +250,7 @@ impl<'a> Sources<'a> {
         Ok(encoding)
     }
 
-    /// Whether Redis finds it cheaper to go through the sets that are subtracted.
+    /// Whether Redis's cost model would iterate over the subtracted sets rather than the first set.
     fn subtracts_in_place(&self) -> bool {
         let sets = self.0.iter().flatten().count() as u64;
         let first = Self::len_of(&self.0[0]);

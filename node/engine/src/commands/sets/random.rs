@@ -170,7 +170,7 @@ mod tests {
         bench
     }
 
-    /// The members in a reply.
+    /// Returns the members in a reply.
     fn members(reply: &[u8]) -> Vec<String> {
         let text = String::from_utf8(reply.to_vec()).unwrap();
         text.split("\r\n").filter(|line| line.starts_with('m')).map(str::to_owned).collect()

@@ -29,7 +29,7 @@ struct SortOptions<'a> {
     keeps_order: bool,
     get: Vec<Pattern<'a>>,
     offset: i64,
-    /// Negative: all.
+    /// The count from LIMIT. Negative means unlimited.
     count: i64,
     descending: bool,
     alphabetic: bool,

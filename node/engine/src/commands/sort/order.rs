@@ -38,7 +38,7 @@ pub(super) fn sort_indexes(
                 Some(by) => scores_of(cx, elements, by)?,
             };
             places.sort_by(|&a, &b| {
-                // No score is NaN, and -0 is 0.
+                // Scores are never NaN, and -0 must compare equal to 0.
                 let by_score = scores[a as usize].partial_cmp(&scores[b as usize]);
                 let by_score = by_score.unwrap_or(Ordering::Equal);
                 directed(by_score.then_with(|| element(a).cmp(element(b))))

@@ -11,7 +11,7 @@ pub(super) struct Pattern<'a> {
     whole: &'a [u8],
     /// The prefix and suffix around `*`, if there is one.
     around: Option<(&'a [u8], &'a [u8])>,
-    /// The field of a hash.
+    /// The hash field after `->`, if any.
     field: Option<&'a [u8]>,
 }
 

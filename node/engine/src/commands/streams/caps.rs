@@ -1,6 +1,7 @@
-//! MAXCOUNT and MAXSIZE: caps on the entries of all streams in one reply.
+//! MAXCOUNT and MAXSIZE: limits on the entries in one reply, across all streams.
 //!
-//! Sizes are never taken from the reply. A follower writes none, and must deliver the same entries as its leader.
+//! Sizes are never measured from the actual reply, because a follower writes no reply but must
+//! deliver the same entries as its leader.
 
 use cairn_protocol::resp::{Proto, Writer};
 use cairn_store::Value;
@@ -30,7 +31,7 @@ impl ReplyBudget {
         self.entries.unwrap_or(u64::MAX).min(by_size)
     }
 
-    /// Counts an entry, and returns whether another may follow.
+    /// Charges an entry to the budget, and returns whether another may follow.
     pub(super) fn take(&mut self, value: Value<'_>) -> cairn_store::Result<bool> {
         let mut encoded = Vec::new();
         if self.bytes.is_some() {

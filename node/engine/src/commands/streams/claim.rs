@@ -63,7 +63,7 @@ impl Claim {
         }
     }
 
-    /// Reads XCLAIM's options; returns the id of `LASTID`.
+    /// Parses XCLAIM's options and returns the `LASTID` argument.
     fn parse(&mut self, mut args: Args<'_>) -> Outcome<StreamId> {
         let mut last = StreamId::MIN;
         while let Some(word) = args.peek() {
@@ -99,7 +99,7 @@ impl Claim {
         self.delivered_ms = at.unwrap_or(self.now_ms);
     }
 
-    /// Looks for up to `count` entries to claim, from an id on.
+    /// Finds up to `count` claimable entries, starting at ID `from`.
     fn find_candidates(
         &self,
         ledger: &GroupEdit<'_, '_, '_>,

@@ -42,7 +42,7 @@ fn int(text: &[u8]) -> Outcome<i64> {
     parse_i64(text).ok_or_else(|| WireError::NotInteger.into())
 }
 
-/// A name as C would print it.
+/// Converts a name to text, truncating it at the first NUL as C would.
 fn text(name: &[u8]) -> String {
     let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
     String::from_utf8_lossy(name).into_owned()
@@ -59,7 +59,7 @@ fn clamp_deliveries(deliveries: u64) -> i64 {
     i64::try_from(deliveries).unwrap_or(i64::MAX)
 }
 
-/// Whether a key has a stream with that group.
+/// Whether key `name` holds a stream with consumer group `group`.
 fn has_group(cx: &mut WriteContext<'_>, name: &[u8], group: &[u8]) -> Outcome<bool> {
     let key = cx.key(name);
     let found = cx.read_stream(&key, |stream| match stream.groups() {

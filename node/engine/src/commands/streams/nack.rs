@@ -33,7 +33,7 @@ struct NackRequest {
 }
 
 impl NackRequest {
-    /// Reads `<SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`.
+    /// Parses `<SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`.
     fn parse(argv: Argv<'_>) -> Outcome<NackRequest> {
         let is = |at: usize, option: &[u8]| argv[at].eq_ignore_ascii_case(option);
         let mode = match () {

@@ -50,7 +50,7 @@ struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Reads `[IDLE min-idle-time] start end count [consumer]`.
+    /// Parses `[IDLE min-idle-time] start end count [consumer]`.
     fn parse(argv: Argv<'a>) -> Outcome<Option<Filter<'a>>> {
         if argv.len() == 3 {
             return Ok(None);

@@ -25,7 +25,7 @@ pub(super) fn admit_consumer(
         let Some(group) = groups.group(group)? else { return Ok(None) };
         Ok(groups.consumer(group.number, consumer)?)
     })?;
-    // A worker that acknowledges its entries always gets one more.
+    // An existing consumer with no pending entries may always receive one more.
     let most = known.flatten().map(|known| u64::from(known.pending == 0));
     most.filter(|most| *most >= least).ok_or_else(|| gauge.oom_error().into())
 }

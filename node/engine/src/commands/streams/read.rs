@@ -35,7 +35,7 @@ pub(crate) enum ReadStart {
 /// A parsed XREAD or XREADGROUP.
 #[derive(Debug)]
 pub(crate) struct StreamReadRequest<'a> {
-    /// Group and consumer.
+    /// The group and consumer names, for XREADGROUP.
     group: Option<(&'a [u8], &'a [u8])>,
     /// Maximum number of entries per stream.
     pub(crate) count: u64,
@@ -261,7 +261,8 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     let Some((group, consumer)) = request.group else { return Err(WireError::Syntax.into()) };
     let mut caps = request.caps;
     if caps != ReplyBudget::default() && cx.version < ENGINE_V4 {
-        // An older leader logs the options that it does not know, and delivers nothing.
+        // An older leader logs the command without understanding these options, and delivers
+        // nothing.
         return Err(WireError::Syntax.into());
     }
     check_name(group)?;

@@ -56,7 +56,7 @@ enum DeleteResult {
 /// `[KEEPREF | DELREF | ACKED] IDS numids id [id ...]`
 struct DeleteRequest {
     references: RefPolicy,
-    /// Where the ids begin, and how many there are.
+    /// Argument index of the first ID, and the number of IDs.
     ids: (usize, usize),
 }
 

@@ -48,7 +48,7 @@ pub(super) struct Options {
     pub(super) is_for_existing: bool,
     /// Index of XADD's producer argument, and whether an idempotency ID follows it.
     pub(super) producer: Option<(usize, bool)>,
-    /// None for `*`.
+    /// XADD's ID argument, or `None` for `*`.
     pub(super) id: Option<IdArg>,
     /// Index of the first argument after the options: XADD's ID.
     pub(super) end: usize,
@@ -102,7 +102,7 @@ impl Options {
         Ok(options)
     }
 
-    /// Reads `IDMPAUTO producer` or `IDMP producer id`.
+    /// Parses `IDMPAUTO producer` or `IDMP producer id`.
     fn read_producer(&mut self, argv: Argv<'_>, has_id: bool) -> Outcome {
         let text = match (self.producer.is_some(), has_id) {
             (true, _) => "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
@@ -124,7 +124,7 @@ impl Options {
         Err(Failure::reply(text))
     }
 
-    /// Reads `MAXLEN [= | ~] count` or `MINID [= | ~] id`.
+    /// Parses `MAXLEN [= | ~] count` or `MINID [= | ~] id`.
     fn read_trim(&mut self, node: u64, argv: Argv<'_>, is_len: bool) -> Outcome {
         if self.trim.is_some() {
             return Err(Failure::reply(

@@ -372,7 +372,7 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
     };
     let long = "p".repeat(5000);
     for producer in ["p", &long] {
-        // redis-server 8.8 adds the same entries when it remembers as many ids.
+        // redis-server 8.8 adds the same entries when it retains the same number of IDs.
         let added = ["1", "2", "3", "2", "1", "3", "2"].map(|id| add(producer, id));
         assert_eq!(added, [true, true, true, false, true, false, true], "{}", producer.len());
     }

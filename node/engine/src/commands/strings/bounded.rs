@@ -1,4 +1,4 @@
-//! INCREX: a number that stays within bounds and may expire.
+//! INCREX: increments a number, with optional bounds and TTL.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{Args, CommandId};

@@ -30,7 +30,7 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Whether it is the same condition, whatever the arguments.
+    /// Whether both comparisons use the same keyword, ignoring their arguments.
     pub(super) fn is_like(&self, other: &Comparison<'_>) -> bool {
         self.word == other.word
     }
@@ -171,7 +171,7 @@ mod tests {
             ("SET s a IFNE v XX", "$-1"),
             ("SET s a IFEQ v XX", "+OK"),
             ("SET new a IFNE v NX", "+OK"),
-            // The last of several counts.
+            // If a condition is repeated, the last one wins.
             ("SET s b IFEQ x IFEQ a", "+OK"),
             ("SET s c IFEQ b IFEQ a", "$-1"),
             ("SET s a NX IFEQ v", "-ERR syntax error"),

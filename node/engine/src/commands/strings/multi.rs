@@ -80,7 +80,8 @@ pub(crate) fn msetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// Whether all keys at these positions exist, or none of them.
+/// Returns whether the keys at the given argument positions all exist or, if `exist` is false, are
+/// all missing.
 fn existence_matches(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
@@ -108,7 +109,7 @@ enum Lifetime {
     Kept,
 }
 
-/// Positions of the keys; each is followed by its value.
+/// Returns the argument positions of the keys. Each key is followed by its value.
 fn pairs(argv: Argv<'_>) -> impl ExactSizeIterator<Item = usize> + Clone {
     (1..argv.len()).step_by(2)
 }

@@ -49,7 +49,9 @@ pub(crate) fn strlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// GETRANGE key start end, and SUBSTR, its older name
+/// GETRANGE key start end
+///
+/// Also handles SUBSTR, its older name.
 pub(crate) fn getrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let start = parse_i64(&argv[2]).ok_or(WireError::NotInteger)?;
     let end = parse_i64(&argv[3]).ok_or(WireError::NotInteger)?;

@@ -147,7 +147,7 @@ pub(super) enum OptionSyntax {
 /// The options of SET, GETEX and MSETEX.
 #[derive(Default)]
 pub(super) struct Options<'a> {
-    /// `NX`: the key must be absent (`false`); `XX`: it must exist (`true`).
+    /// Whether the key must exist (`XX`) or must not (`NX`).
     pub(super) only_if: Option<bool>,
     comparison: Option<Comparison<'a>>,
     get: bool,

@@ -56,7 +56,7 @@ pub(crate) fn vadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// Every VADD must repeat the options that made its set, as in Redis.
+/// Checks that VADD repeats the options that the set was created with, as Redis requires.
 fn check_format(asked: VectorFormat, own: VectorFormat, given: usize) -> Outcome {
     let [reduces, is_reduced] = [asked, own].map(|format| format.input_dimensions > 0);
     let fits = if is_reduced {

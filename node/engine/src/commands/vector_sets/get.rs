@@ -13,7 +13,7 @@ use crate::commands::iterate::check_sample_count;
 use crate::keyspace::ReadContext;
 use crate::values::module::quantized::{Quantization, parts};
 
-/// The longest reply of VRANDMEMBER, which may repeat a long name.
+/// Maximum size of a VRANDMEMBER reply, which can repeat a long name many times.
 const SAMPLE_REPLY_BYTES_MAX: usize = 512 << 20;
 
 /// VCARD key

@@ -1,4 +1,4 @@
-//! The commands on vector sets.
+//! Vector set commands.
 
 mod edit;
 mod get;
@@ -36,7 +36,7 @@ fn element_at<'a>(
     Ok(set.get(name)?.map(|element| (set, element)))
 }
 
-/// `FP32 blob | VALUES count number ...`
+/// Parses `FP32 blob | VALUES count number ...`.
 fn parse_vector(args: &mut Args<'_>) -> Outcome<Vec<f32>> {
     let numbers: Option<Vec<f32>> = match args.keyword_with_value("FP32") {
         Some(blob) => (blob.len().is_multiple_of(4) && blob.len() <= 4 * DIMENSIONS_MAX)

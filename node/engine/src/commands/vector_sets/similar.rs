@@ -120,7 +120,7 @@ pub(crate) fn vsim(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         }
         None => {
             let numbers = parse_vector(&mut args)?;
-            // A query may have been reduced already, as the reply of VEMB is.
+            // The query vector may already be reduced, for example if it came from VEMB.
             let is_reduced =
                 numbers.len() == format.dimensions && numbers.len() != format.input_dimensions;
             encode(format, &numbers, format.input_dimensions > 0 && !is_reduced)?.into()

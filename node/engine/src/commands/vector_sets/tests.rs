@@ -49,7 +49,7 @@ fn replies_are_those_of_redis() {
     for stream in recorded("vectors").chunk_by(|a, b| a["stream"] == b["stream"]) {
         bench.run_line("FLUSHALL");
         bench.set_proto(if stream[0]["proto"] == 3 { Proto::Resp3 } else { Proto::Resp2 });
-        // Redis forgets to count the attributes that come with CAS.
+        // Redis does not count attributes that were added with CAS.
         let has_cas = stream.iter().any(|line| line["cmd"].to_string().contains("\"CAS\""));
         for line in stream.iter().filter(|line| !(has_cas && line["cmd"][0] == "VINFO")) {
             let words: Vec<_> = line["cmd"].as_array().expect("words").iter().map(bytes).collect();
@@ -130,7 +130,8 @@ fn a_large_set_finds_the_nearest_after_changes_and_in_its_copies() {
 
 #[test]
 fn restores_redis_dump_and_survives_corruption() {
-    // VADD v REDUCE 2 VALUES 3 1 2 4 a SETATTR {"n":1}, and 3 -2 1 as b, in redis-server 8.8.0.
+    // Dumped by redis-server 8.8.0 after `VADD v REDUCE 2 VALUES 3 1 2 4 a SETATTR {"n":1}` and
+    // adding `3 -2 1` as `b`.
     let hex = "0781bde72da2bb1eb400020202020250010203020305183acd133f3acd133f3acd133f3acd133f3acd13bf3acd133f05016205\
                0005022a7f0207020202800100000002010220020102813eae862c0000000002813f72dce94069b1e705016105077b226e223a\
                317d05027f360207020102800100000002010220020202813eae862c0000000002813f6b4d16408cb3f800";

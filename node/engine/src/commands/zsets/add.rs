@@ -32,7 +32,7 @@ pub(crate) struct ZAddOptions {
 }
 
 impl ZAddOptions {
-    /// Takes the options that come first.
+    /// Parses the leading options.
     fn parse(mut self, args: &mut Args<'_>) -> ZAddOptions {
         while let Some(chosen) = self.take_one(args) {
             *chosen = true;
@@ -89,7 +89,7 @@ impl ZAddOptions {
 }
 
 enum Decision {
-    /// The options exclude it.
+    /// The options rule out this addition or update.
     Skip,
     /// The member already has this score.
     Keep(f64),

@@ -1,5 +1,5 @@
-//! Unions, intersections and differences, of sorted sets and of plain sets whose members count as
-//! having score 1.
+//! Unions, intersections and differences of sorted sets. Plain sets are accepted too, with a score
+//! of 1 for each member.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{Args, CommandId};
@@ -128,11 +128,11 @@ fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// A key of the command, with the weight of its scores.
+/// A source set and the weight applied to its scores.
 struct Input<'a> {
     source: Source<'a>,
     weight: f64,
-    /// Each member counts as having score 1.
+    /// Whether every score is treated as 1 (AGGREGATE COUNT).
     is_counted: bool,
 }
 
@@ -168,7 +168,7 @@ impl<'a> Input<'a> {
         Ok(self.weighted(name)?.is_some())
     }
 
-    /// The member's score times the weight.
+    /// Returns the member's weighted score, if it is present.
     fn weighted(&self, name: &[u8]) -> Outcome<Option<f64>> {
         let score = match &self.source {
             Source::Nothing => None,
@@ -251,7 +251,7 @@ struct Options {
 }
 
 impl Options {
-    /// Reads the options, and the weights into the inputs.
+    /// Parses the options, storing the weights in `inputs`.
     fn parse(
         mut args: Args<'_>,
         operation: SetOp,
@@ -334,7 +334,7 @@ fn store(
     Ok(())
 }
 
-/// The members of the result, in any order.
+/// Applies `operation` to the inputs and returns the resulting members, unordered.
 fn combine(
     inputs: &mut [Input<'_>],
     operation: SetOp,
@@ -372,7 +372,7 @@ fn unite(inputs: &[Input<'_>], aggregate: Aggregate) -> Outcome<Vec<Member>> {
             Ok(true)
         })?;
     }
-    // Stable: the scores of a member stay in the order of the inputs.
+    // A stable sort keeps each member's scores in input order.
     members.sort_by(|a, b| {
         cairn_protocol::fuel::burn(1);
         a.0.cmp(&b.0)

@@ -30,7 +30,7 @@ use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
 use crate::values::zset::ZSet;
 
-/// The sorted set at a key, if there is one.
+/// Returns the sorted set at `key`, if any.
 pub(super) fn find<'a>(cx: &mut ReadContext<'a>, key: &[u8]) -> Outcome<Option<ZSet<'a>>> {
     match cx.find(key, Touch::Use)? {
         Some(record) => ZSet::of(&cx.view, &record).map(Some),
@@ -38,7 +38,7 @@ pub(super) fn find<'a>(cx: &mut ReadContext<'a>, key: &[u8]) -> Outcome<Option<Z
     }
 }
 
-/// Two ranks, counted from the end when negative.
+/// A range of ranks. Negative ranks count from the end.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RankRange {
     start: i64,
@@ -63,12 +63,12 @@ impl RankRange {
     }
 }
 
-/// The same span counted from the other end of a set of `len` members.
+/// Returns `span` as counted from the other end of a set of `len` members.
 fn mirrored(span: Range<u64>, len: u64) -> Range<u64> {
     len - span.end..len - span.start
 }
 
-/// Begins a reply of `count` members, which [`reply_member`] continues.
+/// Writes the array header for `count` members, each to be written with [`reply_member`].
 fn begin_members(count: u64, with_scores: bool, w: &mut Writer<'_>) {
     let flat = with_scores && w.proto() == Proto::Resp2;
     w.array(count as usize * if flat { 2 } else { 1 });
@@ -85,7 +85,7 @@ fn reply_member(name: &[u8], score: f64, with_scores: bool, w: &mut Writer<'_>) 
     }
 }
 
-/// The members of a span, as [`begin_members`] and [`reply_member`] write them.
+/// Replies with the members in `span`, using [`begin_members`] and [`reply_member`].
 fn reply_span(
     set: &ZSet<'_>,
     span: Range<u64>,

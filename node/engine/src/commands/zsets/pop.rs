@@ -11,7 +11,7 @@ use crate::keyspace::{WriteContext, ZSetPlan};
 use crate::observe::events::EventName;
 use crate::values::members::EditError;
 
-/// Which end of a set.
+/// The end of a sorted set to pop from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Lowest,
@@ -21,11 +21,11 @@ enum End {
 /// The structure of the reply.
 #[derive(Clone, Copy)]
 enum ReplyShape<'a> {
-    /// Members and scores in turn.
+    /// A flat array of alternating members and scores.
     Flat,
-    /// Pairs of member and score.
+    /// An array of (member, score) pairs.
     Pairs,
-    /// The key, and pairs.
+    /// The key name, followed by an array of pairs.
     Named(&'a [u8]),
 }
 

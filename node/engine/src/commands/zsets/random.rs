@@ -47,7 +47,7 @@ fn reply_sample(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) ->
     let (repeats, wanted) = (count < 0, count.unsigned_abs());
     if !repeats && wanted >= set.len() {
         cx.check_element_budget(set.len())?;
-        // From the highest, as Redis does.
+        // Highest score first, as in Redis.
         return reply_span(&set, 0..set.len(), true, with_scores, w);
     }
     check_sample_count(wanted)?;

@@ -159,7 +159,7 @@ impl<'a> RangeQuery<'a> {
         }
         let mut args = Args::new(argv, first);
         let (start, stop) = (args.take()?, args.take()?);
-        // A reverse range by score or member names its higher end first.
+        // A reverse BYSCORE or BYLEX range gives its upper bound first.
         let (min, max) = if reverse { (stop, start) } else { (start, stop) };
         let ends = match by {
             RangeType::Rank => QueryBounds::Rank(RankRange::parse(start, stop)?),
@@ -187,7 +187,7 @@ impl<'a> RangeQuery<'a> {
         }
     }
 
-    /// The ranks of the members asked for, counted from the lowest.
+    /// Returns the ranks of the selected members, counted from the lowest.
     fn select(&self, set: &ZSet<'_>) -> Outcome<Range<u64>> {
         let found = match &self.ends {
             QueryBounds::Rank(ranks) => {
@@ -376,7 +376,7 @@ mod tests {
             ("ZRANGESTORE d s 0 -1 REV", ":2"),
             ("ZSCORE d c", "$2|-0"),
         ]);
-        // More than a listpack takes.
+        // Too many members for a listpack.
         let many: String = (0..128).map(|number| format!(" 2 m{number}")).collect();
         bench.check(&[
             (&format!("ZADD s{many}"), ":128"),

@@ -106,7 +106,7 @@ impl Interpreter {
         {
             return Err(refusal.into());
         }
-        // Libraries that take too long to load can still be dropped.
+        // FUNCTION FLUSH skips loading, so that it can drop libraries that take too long to load.
         if asks.spec.id != CommandId::FunctionFlush {
             self.ensure_functions_loaded(stage, rehearsal)?;
         }
@@ -405,7 +405,7 @@ fn describe(function: &Function, w: &mut Writer<'_>) {
     function.flags.names().for_each(|name| w.simple(name));
 }
 
-/// The name of a library in the hidden database.
+/// Returns a library's key in the hidden database.
 fn library_key(name: &str) -> Vec<u8> {
     [LIBRARY, name.as_bytes()].concat()
 }

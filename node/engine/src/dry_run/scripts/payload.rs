@@ -22,7 +22,7 @@ pub(super) fn dump<'a>(libraries: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     payload::seal(out, payload::VERSION_MAX)
 }
 
-/// The code of each library in a payload.
+/// Decodes a payload into each library's source code.
 pub(super) fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, PayloadError> {
     let mut rest = payload::open(payload).ok_or(PayloadError::Footer)?;
     let (mut libraries, mut scratch) = (Vec::new(), Vec::new());

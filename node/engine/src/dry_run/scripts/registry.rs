@@ -58,7 +58,7 @@ pub(crate) struct Registry {
     pub(super) db: Db,
     /// Whether `scripts` has been loaded.
     is_found: bool,
-    /// Whether they are written to the hidden database.
+    /// Whether scripts are written to the hidden database.
     is_shared: bool,
     /// There are uncommitted changes.
     has_changed: bool,

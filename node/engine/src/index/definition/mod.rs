@@ -28,19 +28,19 @@ pub(crate) const FIELD_SEPARATOR: [&[u8]; 2] = [b"SCHEMA", b"ADD"];
 /// The first argument of a definition with synonyms. The second holds their lines.
 const SYNONYMS: &[u8] = b"SYNONYMS";
 
-/// An index as FT.CREATE and FT.ALTER have defined it.
+/// An index definition, from FT.CREATE and any later FT.ALTER.
 #[derive(Clone, Debug)]
 pub(crate) struct Definition {
     pub(crate) source: Source,
-    /// The prefixes of its keys' names. An empty prefix covers all keys.
+    /// Prefixes of the keys to index. An empty prefix matches all keys.
     pub(crate) prefixes: Vec<Vec<u8>>,
     pub(crate) analysis: Analysis,
-    /// The score of documents that have none of their own.
+    /// The default document score.
     pub(crate) score: f64,
     pub(crate) score_field: Option<rules::Property>,
     pub(crate) language_field: Option<rules::Property>,
     filter: Option<rules::Filter>,
-    /// The lines of its [`Synonyms`].
+    /// The index's [`Synonyms`], encoded as lines.
     synonyms: Vec<u8>,
     /// SKIPINITIALSCAN: existing keys are not indexed.
     pub(crate) skips_existing: bool,
@@ -65,10 +65,10 @@ impl Source {
     }
 }
 
-/// A field that can be searched, or sorted by.
+/// A searchable or sortable field of the schema.
 #[derive(Clone, Debug)]
 pub(crate) struct Field {
-    /// Where it is in the key: a hash's field, or a path in a document.
+    /// The hash field name or JSON path that holds the value.
     pub(crate) path: Vec<u8>,
     /// The parsed path.
     pub(crate) place: Locator,
@@ -78,7 +78,7 @@ pub(crate) struct Field {
     pub(crate) sortable: bool,
     /// SORTABLE UNF: values are not lowercased.
     pub(crate) unnormalised: bool,
-    /// NOINDEX: it can be returned and sorted by, not searched.
+    /// NOINDEX: the field can be returned and used for sorting, but not searched.
     pub(crate) unindexed: bool,
     pub(crate) missing: bool,
     pub(crate) empty: bool,
@@ -87,7 +87,7 @@ pub(crate) struct Field {
     pub(crate) described: vector::VectorAttributes,
 }
 
-/// The type as which a field is searched.
+/// A field's type, which determines how it is searched.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum FieldType {
     Text { weight: f64, stemmed: bool },
@@ -110,10 +110,10 @@ impl FieldType {
 }
 
 impl Definition {
-    /// Parses the arguments that follow the name in FT.CREATE.
+    /// Parses the FT.CREATE arguments after the index name.
     ///
     /// # Errors
-    /// A message that tells the command's author what is wrong.
+    /// Returns an error reply that describes the invalid argument.
     pub(crate) fn parse(arguments: Argv<'_>, version: TextVersion) -> Outcome<Definition> {
         options::definition(arguments, version)
     }
@@ -126,7 +126,7 @@ impl Definition {
         options::fields(self, arguments)
     }
 
-    /// Whether a key of this name belongs to the index, if it has the right type.
+    /// Whether a key name matches one of the index's prefixes. The key's type is not checked.
     #[inline]
     pub(crate) fn covers(&self, name: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| name.starts_with(prefix))

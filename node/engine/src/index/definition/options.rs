@@ -15,7 +15,7 @@ use crate::query::text::tags::TagRules;
 use crate::query::text::terms::Analysis;
 use crate::query::text::words::TextVersion;
 
-/// The byte that separates the tags of a hash's field unless SEPARATOR says otherwise.
+/// The default tag separator for hash fields.
 const SEPARATOR: u8 = b',';
 
 /// Unsupported options, with the reason.
@@ -176,7 +176,7 @@ fn field(args: &mut Args<'_>, definition: &Definition) -> Outcome<Field> {
     };
     while let Some(word) = args.peek() {
         if !option(&mut field, args)? {
-            // The next field begins, unless this was meant to be an option.
+            // This word starts the next field, unless it is a misplaced option.
             if is_option(word) {
                 return Err(Failure::text(format!(
                     "ERR field '{}' is {}, which has no option {}",

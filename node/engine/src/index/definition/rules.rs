@@ -18,10 +18,10 @@ use crate::query::text::language::Language;
 const ELEMENTS_MAX: u64 = 100_000;
 const STYLE: RenderStyle = RenderStyle { lists_matches: false, keeps_numbers: true };
 
-/// A value that each key may have.
+/// A hash field or JSON path that is read from each key.
 #[derive(Clone, Debug)]
 pub(crate) struct Property {
-    /// As FT.CREATE names it.
+    /// The name or path as given to FT.CREATE.
     path: Vec<u8>,
     place: Locator,
 }
@@ -72,7 +72,7 @@ impl Filter {
     }
 }
 
-/// A key as the row of a filter.
+/// Presents a key as a row for evaluating the filter.
 struct Candidate<'c>(&'c Filter, &'c View<'c>, &'c Record<'c>);
 
 impl Row for Candidate<'_> {
@@ -123,7 +123,7 @@ impl Definition {
         Ok(score.filter(|score| score.is_finite() && *score >= 0.0))
     }
 
-    /// The rules that it has, as FT.INFO lists them.
+    /// Returns the configured rules, as FT.INFO lists them.
     pub(crate) fn rules(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
         let all = [
             ("filter", self.filter.as_ref().map(|it| &it.text)),

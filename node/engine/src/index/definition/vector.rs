@@ -9,8 +9,9 @@ use crate::base::failure::{Failure, Outcome};
 use crate::index::vector::{DIMENSIONS_MAX, ElementType, Metric, VectorSpace};
 use crate::query::arguments::counted;
 
-/// An attribute that tunes an approximate index: its name, its name in FT.INFO, and its default if FT.INFO has one.
-/// Most describe a graph, and are only kept for clients that read a schema back.
+/// A tuning attribute of an approximate index: its name, its name in FT.INFO, and the default that
+/// FT.INFO shows, if any. Most are graph parameters, stored only for clients that read the schema
+/// back.
 type Tuning = (&'static str, &'static str, Option<&'static str>);
 
 const ALGORITHMS: [(&str, &[Tuning]); 3] = [
@@ -45,11 +46,11 @@ const APPROXIMATE: &str = "APPROXIMATE";
 /// A vector field's attributes, in addition to its space.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VectorAttributes {
-    /// All of them, as FT.INFO lists them.
+    /// All attributes, as FT.INFO lists them.
     pub(crate) listed: Vec<(&'static str, Vec<u8>)>,
     /// The value of APPROXIMATE, if given. Unknown to builds before engine version 4.
     pub(crate) is_approximate: Option<bool>,
-    /// EF_RUNTIME or SEARCH_WINDOW_SIZE, for queries that name neither.
+    /// The default EF_RUNTIME or SEARCH_WINDOW_SIZE for queries.
     pub(crate) ef_runtime: Option<u64>,
 }
 
@@ -73,7 +74,7 @@ pub fn with_approximation(argv: Argv<'_>) -> Vec<Vec<u8>> {
     words
 }
 
-/// `algorithm count attribute value ...`
+/// Parses `algorithm count attribute value ...`.
 pub(super) fn vector(
     args: &mut Args<'_>,
     field: &[u8],

@@ -1,12 +1,12 @@
-//! A block: up to 128 postings of one list, in the order of their documents.
+//! Posting blocks: up to 128 postings of one list, sorted by document ID.
 //!
 //! ```text
-//! one posting:  2 * document; its positions as differences
+//! one posting:  2 * document; its positions as deltas
 //! several:      2 * first document + 1; last - first; count u8; the width of each column in bits, 3 * u8;
 //!               the columns: the gap before each document, its frequency, and all positions
 //! ```
 //!
-//! Numbers outside the columns have seven bits a byte. A search reads only the columns that it needs.
+//! Numbers outside the columns are varints. A search reads only the columns that it needs.
 
 use crate::index::postings::{DocId, frequency, push_positions, read_positions};
 use crate::values::stream::bytes::{push_varint, take_varint};
@@ -151,7 +151,7 @@ fn unpack<T>(
     }
 }
 
-/// Postings that are being changed, or joined into one block.
+/// Decoded postings, for editing or for merging into one block.
 #[derive(Default)]
 pub(super) struct Unpacked {
     numbers: Vec<DocId>,
@@ -167,7 +167,7 @@ impl Unpacked {
         self.positions.clear();
     }
 
-    /// Adds postings of later documents.
+    /// Appends postings whose document IDs follow the existing ones.
     pub(super) fn push(&mut self, block: &Block<'_>) {
         let before = self.positions.len();
         if block.count == 1 {

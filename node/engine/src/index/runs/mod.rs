@@ -103,7 +103,7 @@ impl PostingLists {
         Ok(count - 1 - (tree.names_before(&[LENGTHS + 1])? - tree.names_before(&[LENGTHS])?))
     }
 
-    /// The value of the posting with this name.
+    /// Returns the value of the posting called `name`.
     pub(crate) fn get(&self, tree: &Tree<'_>, name: &[u8]) -> Result<Option<Vec<u8>>> {
         let (Some(segments), Some((list, number))) = (&self.0, split_posting(name)) else {
             return Ok(tree.named(name)?.map(<[u8]>::to_vec));

@@ -34,14 +34,14 @@ fn shared_len(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
-/// A page, or the rest of one.
+/// A page, or its unread remainder.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Page<'a> {
     pub(super) name: &'a [u8],
     pub(super) bytes: &'a [u8],
 }
 
-/// A block in a page. The name of its list is `shared` and then `rest`.
+/// A block in a page. Its list's name is `shared` followed by `rest`.
 #[derive(Clone, Copy)]
 pub(super) struct PageEntry<'a> {
     shared: &'a [u8],
@@ -156,7 +156,7 @@ impl<'a> Page<'a> {
     }
 }
 
-/// Fills new pages with blocks that come in order.
+/// Builds pages from blocks that are appended in sorted order.
 pub(super) struct PageWriter {
     run: Run,
     pages: Elements,
@@ -211,7 +211,7 @@ impl PageWriter {
     }
 }
 
-/// Pages that a merge reads.
+/// A cursor over the pages of one merge input.
 pub(super) struct MergeInput<'a> {
     later: std::vec::IntoIter<Page<'a>>,
     /// The current page, starting at the next block and at the one after it.
@@ -219,7 +219,7 @@ pub(super) struct MergeInput<'a> {
     ahead: Page<'a>,
     block: Option<Block<'a>>,
     list: Vec<u8>,
-    /// The list's first bytes, which decide most comparisons.
+    /// The first bytes of the list's name, which decide most comparisons.
     head: u64,
 }
 
@@ -247,8 +247,8 @@ impl<'a> MergeInput<'a> {
     }
 }
 
-/// Merges pages into new ones for a run, until it has read `most_bytes` of their blocks. Each input has later documents
-/// than the one before.
+/// Merges the inputs into new pages for run `into`, stopping after reading `most_bytes` of blocks.
+/// The inputs must be in ascending document order.
 pub(super) fn merge(
     inputs: &mut [MergeInput<'_>],
     into: Run,

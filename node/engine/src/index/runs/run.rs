@@ -10,10 +10,10 @@ use crate::index::postings::{DocId, Elements, RUN};
 pub(super) const RUN_BYTES: usize = 5;
 /// A smaller page is merged with a neighbour if their total is at most three times this.
 const SMALL_BYTES: usize = PAGE_BYTES / 4;
-/// No list's name begins with this byte or a later one.
+/// A sentinel that sorts after every list name.
 const END: &[u8] = &[0xff];
 
-/// A run, by its number.
+/// A run's ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run(pub(super) u32);
 
@@ -115,7 +115,7 @@ impl Run {
         })
     }
 
-    /// The list and the document of the last posting.
+    /// Returns the list name and document ID of the run's last posting.
     pub(super) fn last(self, tree: &Tree<'_>) -> Result<Option<(Vec<u8>, DocId)>> {
         let mut last = None;
         self.walk_back(tree, END, &mut |list, block| {

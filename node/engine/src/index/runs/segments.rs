@@ -1,14 +1,16 @@
-//! Segments: the runs that have the words, each for a range of documents.
+//! Segments: the runs that hold term postings, each for a range of documents.
 //!
-//! A text has many words, and each would change another page of a single run. So a new document begins a segment, and
-//! eight segments of a level are merged into one of the next. The writes that bring words do that, in short steps. A
-//! merge takes the least postings out of its inputs, so each posting lies in one place at any time.
+//! With a single run, each of a document's many terms would dirty a different page. Instead, a new
+//! document starts a segment, and eight segments of one level are merged into one of the next
+//! level. Writes that add terms advance the merges in small steps. A merge moves the lowest
+//! postings out of its inputs, so each posting is always in exactly one place.
 //!
-//! A change to an older document is made in its segment. So a deletion frees its bytes at once, and counts are exact.
+//! An older document is updated within its segment, so deletions free space immediately and counts
+//! are exact.
 //!
 //! ```text
-//! the last run that was begun, the last document, the bytes merged in advance: 3 * u32; the postings of all runs u64
-//! for each segment: its run u32, its first document u32, its level u8, whether the next eight are merged into it u8
+//! last run ID, last document, bytes merged in advance: 3 * u32; total postings u64
+//! per segment: run u32, first document u32, level u8, whether the next eight merge into it u8
 //! ```
 
 use cairn_store::{Edit, Result, Tree};
@@ -96,7 +98,7 @@ impl Segments {
         self.all.iter().rposition(|it| !it.is_merging && it.first <= number).or_else(first)
     }
 
-    /// The run that a segment is being merged into.
+    /// Returns the run that segment `at` is being merged into, if any.
     fn output_of(&self, at: usize) -> Option<Run> {
         self.all[at.saturating_sub(MERGE_FAN_IN)..at]
             .iter()
@@ -104,7 +106,7 @@ impl Segments {
             .map(|it| it.run)
     }
 
-    /// The runs that may have the words of a document.
+    /// Returns the runs that may hold a document's term postings.
     pub(super) fn runs_of(&self, number: DocId) -> [Option<Run>; 2] {
         self.segment_of(number).map_or([None; 2], |at| [Some(self.all[at].run), self.output_of(at)])
     }

@@ -13,7 +13,7 @@ const PARTITIONS: u8 = b'v';
 /// Maximum vectors per document and field, since one write inserts them all.
 const VECTORS_MAX: usize = 4096;
 
-/// An approximate field.
+/// A vector field with an approximate index.
 #[derive(Clone, Copy)]
 pub(crate) struct Approximate {
     field: usize,
@@ -87,7 +87,7 @@ pub(crate) fn maintenance_bytes(definition: &Definition, bytes: u64) -> (u64, u6
     Approximate::all(definition).fold((0, 0), |(added, copied), Approximate { partitions, .. }| {
         let vectors = match definition.source {
             Source::Hash => 1,
-            // A number of an array has a digit and a comma at least.
+            // Each number in an array takes at least two bytes: a digit and a comma.
             Source::Json => (bytes / 2 / partitions.dimensions as u64).clamp(1, VECTORS_MAX as u64),
         };
         (

@@ -18,9 +18,9 @@ use cairn_store::{Edit, SeekResult, Tree, Value};
 use super::{Metric, VectorSpace, sum};
 use crate::index::postings::DocId;
 
-/// Bytes of an element before its codes.
+/// Size of an element's header, which precedes its codes.
 const HEAD_BYTES: usize = 5;
-/// Bytes of a code before its dimensions.
+/// Size of a code's header (step, error and length), which precedes its components.
 const MEASURES_BYTES: usize = 12;
 /// Relative margin that amply covers all f32 rounding.
 const ROUNDING: f64 = 1e-6;
@@ -31,7 +31,7 @@ pub(crate) fn head(field: usize, number: DocId) -> [u8; HEAD_BYTES] {
     [field as u8, a, b, c, d]
 }
 
-/// An element's field, its document, and its codes.
+/// Splits an element into its field, document ID and codes.
 #[inline]
 pub(crate) fn split(element: &[u8]) -> Option<(usize, DocId, &[u8])> {
     let (&[field, a, b, c, d], codes) = element.split_first_chunk()?;
@@ -105,12 +105,12 @@ pub(crate) fn put(
     }
 }
 
-/// The bytes of one vector's code.
+/// Returns the size of one vector's code.
 pub(crate) fn code_bytes(dimensions: usize) -> usize {
     MEASURES_BYTES + dimensions
 }
 
-/// The element of a document's field, if it has vectors.
+/// Returns the element for a document's field, if the field has vectors.
 fn find<'a>(
     tree: &Tree<'a>,
     field: usize,
@@ -163,7 +163,7 @@ struct Quantized {
 }
 
 impl Quantized {
-    /// Rounds to at most `most` steps on each side of zero.
+    /// Quantizes each component to an integer number of steps in `-most..=most`.
     fn of(space: VectorSpace, mut numbers: Vec<f64>, most: f64) -> Quantized {
         let length_of = |numbers: &[f64]| sum(numbers, numbers, |a, b| a * b).sqrt();
         if space.metric == Metric::Cosine {
@@ -189,7 +189,7 @@ impl Quantized {
     }
 }
 
-/// Appends the code of a vector.
+/// Quantizes a vector and appends its code to `out`.
 pub(crate) fn push(space: VectorSpace, numbers: Vec<f64>, out: &mut Vec<u8>) {
     let Quantized { step, error, length, steps } = Quantized::of(space, numbers, i8::MAX.into());
     out.extend([step, error, length].into_iter().flat_map(f32::to_le_bytes));
@@ -211,7 +211,7 @@ impl Probe {
     /// Estimates the quantization error of a similar vector. `None` if it has no usable code.
     pub(crate) fn quantization_error(&self) -> Option<f32> {
         let step = self.rounded.step * f32::from(i16::MAX) / f32::from(i8::MAX);
-        // An error that is spread evenly over one step has a variance of a twelfth.
+        // An error distributed uniformly over one step has variance step^2 / 12.
         (step > 0.0).then(|| step * (self.space.dimensions as f32 / 12.0).sqrt())
     }
 

@@ -23,7 +23,7 @@ pub(crate) struct VectorSpace {
     pub(crate) metric: Metric,
 }
 
-/// The type of a vector's numbers.
+/// The numeric type of a vector's components.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ElementType {
     Float32,
@@ -95,12 +95,12 @@ impl Metric {
 }
 
 impl VectorSpace {
-    /// The length of a vector as clients send it.
+    /// Returns the size of a vector blob as clients send it.
     pub(crate) fn blob_bytes(self) -> usize {
         self.dimensions * self.element.len_bytes()
     }
 
-    /// The numbers of a blob, if it has the right length.
+    /// Decodes a blob into its components. Returns `None` if its length is wrong.
     pub(crate) fn numbers(self, blob: &[u8]) -> Option<Vec<f64>> {
         fn each<const N: usize>(blob: &[u8], read: impl Fn([u8; N]) -> f64) -> Vec<f64> {
             blob.as_chunks().0.iter().map(|bytes| read(*bytes)).collect()
@@ -135,7 +135,8 @@ impl VectorSpace {
     }
 }
 
-/// The sum of a term for each dimension. The number of lanes is fixed, so all processors add in the same order.
+/// Sums `term` over all dimensions. The lane count is fixed, so that every CPU adds in the same
+/// order.
 #[inline]
 fn sum(one: &[f64], other: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
     const LANES: usize = 8;

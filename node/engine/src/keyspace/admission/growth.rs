@@ -54,12 +54,13 @@ impl MemoryGauge {
 }
 
 impl WriteContext<'_> {
-    /// [`MemoryGauge::with_grace`]; None for keys that come from another shard.
+    /// Like [`MemoryGauge::with_grace`], but returns `None` for keys migrating in from another
+    /// shard.
     pub(crate) fn grace(&self, db: Db) -> Outcome<Option<MemoryGauge>> {
         Ok(MemoryGauge::with_grace(&self.store, db)?.filter(|_| !self.is_arriving))
     }
 
-    /// Makes sure that `bytes` more stay within the grace of a database's family.
+    /// Checks that `bytes` of growth fit within the grace allowance of `db`'s family.
     pub(crate) fn admit_growth(&self, db: Db, bytes: u64) -> Outcome {
         let short = self.grace(db)?.filter(|gauge| bytes > 0 && !gauge.fits(bytes, 0));
         short.map_or(Ok(()), |gauge| Err(gauge.oom_error().into()))
@@ -85,7 +86,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Makes sure that the family may have one more snapshot or branch of `from`.
+    /// Checks that the family may create another snapshot or branch of `from`.
     pub(crate) fn admit_fork(&self, from: Db, role: Role) -> Outcome {
         let Some(gauge) = self.grace(from)? else { return Ok(()) };
         // Inherited data is not charged, so each nested branch could otherwise add a whole limit.

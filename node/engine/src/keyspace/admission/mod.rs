@@ -90,7 +90,7 @@ impl MemoryGauge {
         Ok(Some(MemoryGauge { family: Some(db.family()), evicts, ..gauge }))
     }
 
-    /// The lower of the shard's limit and that of a database's family.
+    /// Returns the gauge with the lower limit: the shard's or that of `db`'s family.
     pub(crate) fn lowest(store: &Store, db: Option<Db>) -> Result<Option<MemoryGauge>, StoreError> {
         let family = db.map(|db| MemoryGauge::of_family(store, db)).transpose()?.flatten();
         Ok(family
@@ -151,7 +151,7 @@ impl MemoryGauge {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChargedLimits {
     pub(crate) to_shard: bool,
-    /// A database of the family.
+    /// A database in the family whose limit is charged, if any.
     pub(crate) to_family: Option<Db>,
 }
 
@@ -219,7 +219,7 @@ impl AdmissionState {
         self.ahead_bytes = 0;
     }
 
-    /// The shard's gauge; None without a limit.
+    /// Returns the shard's memory gauge, or `None` if there is no limit.
     pub(crate) fn gauge(&self, store: &Store) -> Option<MemoryGauge> {
         MemoryGauge::of_shard(store).map(|shard| shard.evicting(self.evicts_behind))
     }

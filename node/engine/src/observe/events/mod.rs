@@ -29,7 +29,7 @@ const EVENT_BYTES: usize = 72;
 pub struct EventClasses(u32);
 
 impl EventClasses {
-    /// None.
+    /// The empty set.
     pub const NONE: EventClasses = EventClasses(0);
     /// Type-independent events, such as deletion, renaming and setting a TTL.
     pub const GENERIC: EventClasses = EventClasses(1);
@@ -99,9 +99,9 @@ pub struct EventRecord {
     /// The entry that caused it. All replicas record the same events for an entry, in the same
     /// order.
     pub index: LogIndex,
-    /// Its kind.
+    /// The event's class.
     pub class: EventClasses,
-    /// The event itself.
+    /// The event's details.
     pub what: EventPayload,
 }
 
@@ -144,9 +144,9 @@ pub enum EventPayload {
     AllChanged(Option<Db>),
     /// A script has published a message.
     Published {
-        /// The tenant that has the channel.
+        /// The tenant that owns the channel, if any.
         tenant: Option<u64>,
-        /// To a shard channel.
+        /// Whether the channel is a shard channel (SPUBLISH).
         is_sharded: bool,
         /// The channel.
         channel: Box<[u8]>,
@@ -158,9 +158,9 @@ pub enum EventPayload {
 /// The queue of undelivered events.
 #[derive(Default)]
 pub struct Events {
-    /// Bits of [`EventClasses`].
+    /// The [`EventClasses`] to record, as a bit mask.
     wanted: AtomicU32,
-    /// The log entry whose operations are being executed.
+    /// Index of the log entry being applied.
     index: AtomicU64,
     pending: Mutex<Pending>,
     /// Total number of events ever queued.
@@ -305,7 +305,7 @@ impl Events {
         self.close();
     }
 
-    /// How many events the operation has had so far. The caller holds the lock.
+    /// Returns the number of events from the current operation. The caller must hold the lock.
     fn open_count(&self) -> usize {
         match self.open_from.load(Ordering::Relaxed) {
             0 => 0,
@@ -335,7 +335,7 @@ impl Events {
         }
     }
 
-    /// A message was published by an operation of the log.
+    /// Records a message published by a logged operation.
     pub(crate) fn record_published(&self, op: &OpRef<'_>) {
         let part = |at: usize| op.argv().get(at).unwrap_or_default().into();
         let is_sharded = op.command == CommandId::SPublish;
@@ -385,7 +385,7 @@ impl Events {
         }
     }
 
-    /// Any key may have changed: of one database, or of all.
+    /// Records that any key in `db` may have changed. `None` means all databases.
     pub(crate) fn record_all_changed(&self, db: Option<Db>) {
         let mut pending = self.pending.lock();
         let index = LogIndex(self.index.load(Ordering::Relaxed));
@@ -474,7 +474,7 @@ mod tests {
 
     const ALL: EventClasses = EventClasses(0x7fff_ffff);
 
-    /// The events of a command as `name key`.
+    /// Runs a command and returns its events, each formatted as `name key`.
     fn events(bench: &mut TestEngine, command: &str) -> String {
         bench.run(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         drain_events(bench)

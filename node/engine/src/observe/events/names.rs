@@ -53,7 +53,7 @@ impl EventName {
     pub(crate) const XTRIM: EventName = EventName::change(EventClasses::STREAM, "xtrim");
     pub(crate) const XGROUP_CREATECONSUMER: EventName =
         EventName::change(EventClasses::STREAM, "xgroup-createconsumer");
-    /// A change that has no name in Redis.
+    /// A change for which Redis has no keyspace event.
     const SILENT: EventName = EventName::change(EventClasses::UNNAMED, "");
     pub(crate) const ZINCR: EventName = EventName::change(EventClasses::ZSET, "zincr");
     pub(crate) const ZPOPMIN: EventName = EventName::removal(EventClasses::ZSET, "zpopmin");

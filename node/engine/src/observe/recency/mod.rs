@@ -32,7 +32,7 @@ const READ_DATABASES_MAX: usize = 1024;
 const UNREPORTED_MAX: usize = 1 << 18;
 /// Maximum stream consumers whose last poll is tracked: about 2 MiB.
 const POLLS_MAX: usize = 1 << 16;
-/// The buckets of a shard with few keys, or without eviction: a megabyte.
+/// Minimum bucket count (1 MiB), used for shards with few keys or no eviction.
 const BUCKETS_MIN: usize = 1 << 14;
 const CELLS_PER_BUCKET: u64 = 8;
 /// The table uses at most the memory limit divided by this, on top of the limit.
@@ -108,7 +108,7 @@ impl Recency {
         }
     }
 
-    /// Notes a poll of a [consumer](consumer_id) that may not be logged.
+    /// Records a poll by a [consumer](consumer_id), since the poll might not be logged.
     pub(crate) fn record_poll(&self, consumer: u64, now_ms: u64) {
         let mut polls_ms = self.lasting.polls_ms.lock();
         if polls_ms.len() >= POLLS_MAX {
@@ -173,7 +173,7 @@ impl Recency {
         }
     }
 
-    /// Starts fetching the bucket of the key with `hash`.
+    /// Prefetches the bucket for `hash`.
     #[inline]
     pub(crate) fn prefetch(&self, hash: u64) {
         prefetch(self.table.bucket(fingerprint_of(hash)));

@@ -1,6 +1,7 @@
 //! One key's access stamp and its meaning under each policy.
 
-/// Milliseconds are kept modulo 2^34 (198 days); Redis keeps seconds for 194.
+/// Width of the millisecond timestamp, which wraps after 198 days. Redis's counts seconds and wraps
+/// after 194.
 const TIME_BITS: u32 = 34;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 /// Width of a stamp.
@@ -9,9 +10,9 @@ pub(super) const STAMP_BITS: u32 = TIME_BITS + u8::BITS;
 pub(super) const IDLE_MS_MAX: u64 = TIME_MASK - (TIME_MASK >> 4);
 /// A new key's LFU counter, so that it is not evicted first.
 pub(super) const USES_INITIAL: u8 = 5;
-/// How hard the logarithmic counter is to raise (Redis's `lfu-log-factor`).
+/// Controls how slowly the logarithmic counter grows (Redis's `lfu-log-factor`).
 const USES_LOG_FACTOR: u32 = 10;
-/// The counter falls by one in this time (Redis's `lfu-decay-time`).
+/// Idle time per decrement of the counter (Redis's `lfu-decay-time`).
 const DECAY_MS: u64 = 60_000;
 /// Cap on LRFU's counter. A once-popular key stays at most 22 times as long as a new one.
 const BLENDED_USES_MAX: u8 = 15;
@@ -85,7 +86,7 @@ impl AccessStamp {
         if idle_ms > IDLE_MS_MAX { 0 } else { idle_ms }
     }
 
-    /// LFU's counter, decayed.
+    /// Returns the LFU counter, after decay.
     #[inline]
     pub(super) fn frequency(self, now_ms: u64) -> u8 {
         self.uses().saturating_sub(u8::try_from(self.idle_ms(now_ms) / DECAY_MS).unwrap_or(u8::MAX))
@@ -105,7 +106,8 @@ impl AccessStamp {
     }
 }
 
-/// Raises the counter with a probability that falls as it grows; `noise` decides.
+/// Increments the counter with a probability that falls as it grows. `noise` supplies the
+/// randomness.
 fn raised(uses: u8, noise: u64) -> u8 {
     let mixed = noise.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let odds = u32::from(uses.saturating_sub(USES_INITIAL)) * USES_LOG_FACTOR + 1;

@@ -26,9 +26,9 @@ pub(crate) struct UtcTime {
     /// Seconds since 1970.
     pub(super) seconds: i64,
     pub(super) year: i64,
-    /// 1 to 12.
+    /// Month, from 1 to 12.
     pub(super) month: i64,
-    /// 1 to 31.
+    /// Day of the month, from 1 to 31.
     pub(super) day: i64,
 }
 
@@ -48,18 +48,18 @@ impl UtcTime {
         self.seconds - self.seconds.rem_euclid(span)
     }
 
-    /// The beginning of its month.
+    /// Returns the Unix time of the start of the month.
     pub(super) fn month_begin(self) -> i64 {
         days(self.year, self.month, 1) * DAY_SECONDS
     }
 
-    /// The day of the week; Sunday is 0.
+    /// Returns the day of the week, with Sunday as 0.
     pub(super) fn weekday(self) -> i64 {
         // 1970 began on a Thursday.
         (self.seconds.div_euclid(DAY_SECONDS) + 4).rem_euclid(7)
     }
 
-    /// The day of the year; the first is 0.
+    /// Returns the zero-based day of the year.
     pub(super) fn yearday(self) -> i64 {
         days(self.year, self.month, self.day) - days(self.year, 1, 1)
     }
@@ -72,7 +72,7 @@ impl UtcTime {
         self.seconds.rem_euclid(3600) / 60
     }
 
-    /// The year and the number of its week as ISO 8601 counts them.
+    /// Returns the ISO 8601 year and week number.
     fn week(self) -> (i64, i64) {
         // A week belongs to the year of its Thursday.
         let thursday = self.seconds.div_euclid(DAY_SECONDS) - (self.weekday() + 6) % 7 + 3;
@@ -83,7 +83,7 @@ impl UtcTime {
 
 /// Returns the days from 1970 to a Gregorian date. Excess days roll into later months.
 fn days(year: i64, month: i64, day: i64) -> i64 {
-    // Years that begin in March have the leap day at their end.
+    // Count years from March, so that the leap day comes last.
     let (year, month) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
     let (era, of_era) = (year.div_euclid(400), year.rem_euclid(400));
     let of_year = (153 * month + 2) / 5 + day - 1;
@@ -92,7 +92,7 @@ fn days(year: i64, month: i64, day: i64) -> i64 {
 
 /// Converts days since 1970 to a date.
 fn date(day: i64) -> (i64, i64, i64) {
-    // 400 years have 146,097 days, so that this is the year or one of the two before.
+    // 400 years have 146,097 days, so this estimate is at most two years too low.
     let mut year = 1969 + (400 * day).div_euclid(146_097);
     while days(year + 1, 1, 1) <= day {
         year += 1;
@@ -167,7 +167,7 @@ fn field(moment: UtcTime, sign: u8) -> Option<String> {
     })
 }
 
-/// The parts of a time that were read so far.
+/// The date and time fields parsed so far.
 #[derive(Default)]
 struct ParsedTime {
     seconds: Option<i64>,
@@ -280,7 +280,7 @@ fn read_name(text: &mut &[u8], names: &[&str]) -> Option<i64> {
     i64::try_from(at).ok()
 }
 
-/// `+0130`, `-01:30` or `Z`, in seconds.
+/// Parses a UTC offset (`+0130`, `-01:30` or `Z`) into seconds.
 fn read_zone(text: &mut &[u8]) -> Option<i64> {
     let (sign, rest) = text.split_first()?;
     *text = rest;

@@ -11,7 +11,7 @@ use crate::query::budget::Budget;
 
 /// The row for which an expression is evaluated.
 pub(crate) trait Row {
-    /// The value of a property; `Null` if the row has none of this name.
+    /// Returns a property's value, or `Null` if the row lacks it.
     fn value(&self, name: &[u8], budget: &mut Budget) -> Outcome<Cow<'_, Value>>;
 }
 
@@ -44,7 +44,7 @@ impl Expression {
         Ok(Cow::Owned(made))
     }
 
-    /// Whether the expression holds for a row, as a condition.
+    /// Evaluates the expression as a condition on `row`.
     pub(crate) fn holds(&self, row: &dyn Row, budget: &mut Budget) -> Outcome<bool> {
         let before = budget.reserved_bytes();
         let holds = self.evaluate(row, budget)?.is_truthy();
@@ -138,11 +138,11 @@ fn arithmetic(operator: Operator, left: f64, right: f64) -> f64 {
 enum Comparison {
     /// Their order; `None` if either is NaN.
     Order(Option<Ordering>),
-    /// They cannot be compared.
+    /// The operands are not comparable.
     Foreign,
 }
 
-/// Two texts compare by their bytes, all else as numbers.
+/// Compares two strings bytewise, and any other values numerically.
 fn compare(left: &Value, right: &Value) -> Comparison {
     if let (Value::Text(left), Value::Text(right)) = (left, right) {
         return Comparison::Order(Some(left.cmp(right)));

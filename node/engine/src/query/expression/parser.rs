@@ -1,7 +1,7 @@
-//! Reads expressions.
+//! The expression parser.
 //!
 //! ```text
-//! binary  = unary (operator unary)*       `||`, then `&&`, comparisons, + -, * / %, ^ (binds most)
+//! binary  = unary (operator unary)*       `||`, then `&&`, comparisons, + -, * / %, ^ (tightest)
 //! unary   = ("!" | "-" | "+") unary | operand
 //! operand = number | text | NULL | @property | name "(" arguments ")" | "(" binary ")"
 //! ```
@@ -12,10 +12,10 @@ use super::functions;
 use super::tree::{Expression, Operator};
 use super::value::Value;
 
-/// The longest expression in bytes.
+/// Maximum expression length, in bytes.
 const MAX_LEN: usize = 1 << 16;
 
-/// How deep brackets, signs and functions may be nested.
+/// Maximum nesting depth of parentheses, unary operators and function calls.
 const MAX_DEPTH: usize = 100;
 
 /// Maximum number of binary operators.
@@ -114,7 +114,7 @@ impl Parser<'_> {
                 );
             }
             self.at += token.len();
-            // Powers bind from the right: 2^3^2 is 2^9.
+            // `^` is right-associative: 2^3^2 is 2^9.
             let right = self.binary(strength + u8::from(operator != Operator::Power))?;
             rest.push((operator, right));
         }

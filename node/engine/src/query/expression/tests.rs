@@ -1,4 +1,4 @@
-//! Tests of expressions as a whole.
+//! Tests of parsing and evaluating expressions.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use super::value::Value;
 /// An expression.
 #[derive(Clone, Debug)]
 pub(crate) enum Expression {
-    /// A number, a text or NULL.
+    /// A number, string or NULL.
     Literal(Value),
     /// `@name`: a property of the row.
     Property(Vec<u8>),
@@ -16,13 +16,13 @@ pub(crate) enum Expression {
     Minus(Box<Expression>),
     /// Binary operators applied left to right, as in `a + b - c`.
     Chain(Box<Expression>, Vec<(Operator, Expression)>),
-    /// `case(condition, then, otherwise)`: only one of the two is evaluated.
+    /// `case(condition, then, otherwise)`: only the selected branch is evaluated.
     Case(Box<[Expression; 3]>),
-    /// A function with its arguments, whose number was checked.
+    /// A function call, already checked for arity.
     Call(&'static Function, Vec<Expression>),
 }
 
-/// An operator between two operands.
+/// A binary operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operator {
     Or,
@@ -42,8 +42,8 @@ pub(crate) enum Operator {
 }
 
 impl Expression {
-    /// Calls `visit` with each property that the expression may need, as often as it names it. They
-    /// must be loaded first.
+    /// Calls `visit` for each property reference, including duplicates. These properties must be
+    /// loaded before evaluation.
     pub(crate) fn properties<'a>(&'a self, visit: &mut impl FnMut(&'a [u8])) {
         self.walk(&mut |part| {
             if let Self::Property(name) = part {
@@ -52,7 +52,7 @@ impl Expression {
         });
     }
 
-    /// Whether the expression calls the function of this name.
+    /// Whether the expression calls the function `name`.
     pub(crate) fn calls(&self, name: &str) -> bool {
         let mut is_called = false;
         self.walk(&mut |part| is_called |= matches!(part, Self::Call(it, _) if it.name == name));

@@ -2,10 +2,10 @@
 
 /// Memory overhead per value in a row or list.
 pub(crate) const VALUE_BYTES: u64 = 96;
-/// The longest text of a number.
+/// Maximum length of a formatted number.
 const NUMBER_BYTES_MAX: u64 = 24;
 
-/// A value.
+/// The value of a property or expression.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum Value {
     /// A missing property or an undefined result.
@@ -13,14 +13,14 @@ pub(crate) enum Value {
     Null,
     /// A number. Booleans are 1 or 0.
     Number(f64),
-    /// A text.
+    /// A byte string.
     Text(Vec<u8>),
-    /// Several values.
+    /// A list of values.
     List(Vec<Value>),
 }
 
 impl Value {
-    /// 1 or 0.
+    /// Converts a boolean to the number 1 or 0.
     pub(super) fn from_bool(truth: bool) -> Self {
         Self::Number(f64::from(u8::from(truth)))
     }
@@ -45,7 +45,7 @@ impl Value {
         }
     }
 
-    /// The memory that its text or its elements take.
+    /// Returns the memory used by the string or list elements.
     pub(crate) fn bytes(&self) -> u64 {
         match self {
             Self::Null | Self::Number(_) => 0,
@@ -63,7 +63,7 @@ impl Value {
         }
     }
 
-    /// The value as FT.AGGREGATE prints it within a text.
+    /// Formats the value as FT.AGGREGATE does inside a string.
     pub(crate) fn print(&self) -> Vec<u8> {
         let mut text = Vec::new();
         self.print_to(&mut text);

@@ -106,7 +106,7 @@ impl<'l> Groups<'l> {
         let mut chosen = Vec::new();
         for way in 0..ways {
             chosen.clear();
-            // The last property changes fastest.
+            // Enumerate the combinations, with the last property varying fastest.
             choices.iter().rev().fold(way as usize, |rest, each| {
                 chosen.push(&each[rest % each.len()]);
                 rest / each.len()
@@ -151,7 +151,8 @@ impl<'l> Groups<'l> {
     }
 }
 
-/// Bytes that are equal for equal values. Printed numbers would not do: they have only twelve digits.
+/// Returns a key that is equal for equal values. Printed numbers are unsuitable, since they have
+/// only twelve digits.
 fn identity(value: &Value) -> Option<Cow<'_, [u8]>> {
     Some(match value {
         Value::Null => return None,
@@ -161,7 +162,7 @@ fn identity(value: &Value) -> Option<Cow<'_, [u8]>> {
     })
 }
 
-/// The rows of one group, as a reducer reads them.
+/// A reducer's view of one group's rows.
 struct GroupRows<'l, 'b> {
     lines: &'l [&'l IndexedRow],
     numeric: &'l BTreeSet<Vec<u8>>,
@@ -169,7 +170,7 @@ struct GroupRows<'l, 'b> {
 }
 
 impl<'l> GroupRows<'l, '_> {
-    /// The values that the rows have of a property.
+    /// Returns the rows' values for property `name`.
     fn values(&mut self, name: &[u8]) -> Outcome<Vec<Cow<'l, Value>>> {
         self.budget.reserve((self.lines.len() * size_of::<Value>()) as u64)?;
         let mut values = Vec::with_capacity(self.lines.len());
@@ -207,7 +208,7 @@ impl<'l> GroupRows<'l, '_> {
         Ok(values)
     }
 
-    /// The first row in the order of a property.
+    /// Returns the row that sorts first by property `by`.
     fn first(&mut self, by: &[u8], descends: bool) -> Outcome<Option<&'l IndexedRow>> {
         let mut first: Option<(Cow<'l, Value>, &'l IndexedRow)> = None;
         for &line in self.lines {
@@ -294,7 +295,7 @@ impl ReducerKind {
     }
 }
 
-/// The standard deviation of a sample.
+/// Returns the sample standard deviation.
 fn deviation(numbers: &[f64]) -> f64 {
     if numbers.len() < 2 {
         return 0.0;

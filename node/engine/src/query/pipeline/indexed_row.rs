@@ -11,7 +11,7 @@ use crate::query::expression::{Row as Properties, VALUE_BYTES, Value};
 /// Number of leading properties searched linearly. Later ones are indexed.
 const LINEAR_SEARCH_MAX: usize = 128;
 
-/// A row, and an index of its later properties.
+/// A row with a name index for the properties beyond [`LINEAR_SEARCH_MAX`].
 #[derive(Debug, Default)]
 pub(super) struct IndexedRow {
     row: Row,

@@ -62,12 +62,12 @@ pub(crate) fn set(row: &mut Row, name: &[u8], number: f64, budget: &mut Budget) 
     Ok(())
 }
 
-/// The memory that a property takes.
+/// Returns a property's memory use.
 pub(crate) fn property_bytes(name: &[u8], value: &Value) -> u64 {
     VALUE_BYTES + name.len() as u64 + value.bytes()
 }
 
-/// The memory that a row takes.
+/// Returns a row's memory use.
 pub(crate) fn row_bytes(row: &[(Vec<u8>, Value)]) -> u64 {
     VALUE_BYTES + row.iter().map(|(name, value)| property_bytes(name, value)).sum::<u64>()
 }
@@ -123,7 +123,8 @@ pub(crate) fn required_properties(steps: &[PipelineStep]) -> Outcome<Vec<Vec<u8>
     Ok(needed)
 }
 
-/// The error for a property that no row can have. Without it a misspelt name would silently filter out all rows.
+/// Returns the error for a property that no row can have. Otherwise a misspelt name would silently
+/// filter out all rows.
 pub(crate) fn unknown_property(name: &[u8], remedy: &str) -> Failure {
     Failure::text(format!(
         "ERR Property `{}` not loaded nor in schema: {remedy}",

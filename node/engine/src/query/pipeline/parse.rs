@@ -71,7 +71,7 @@ fn sorted(words: &[&[u8]]) -> Outcome<Vec<(Vec<u8>, bool)>> {
     Ok(by)
 }
 
-/// `function count argument ... [AS name]`
+/// Parses `function count argument ... [AS name]`.
 fn reducer(args: &mut Args<'_>) -> Outcome<Reducer> {
     let function = String::from_utf8_lossy(args.take()?).to_ascii_uppercase();
     let words = counted(args, &function)?;
@@ -79,7 +79,7 @@ fn reducer(args: &mut Args<'_>) -> Outcome<Reducer> {
     let number = |word: &[u8]| std::str::from_utf8(word).ok()?.parse::<f64>().ok();
     let kind = match (function.as_str(), &words[..]) {
         ("COUNT", []) => ReducerKind::Count,
-        // The exact number is no worse than an estimate.
+        // COUNT_DISTINCTISH permits an estimate, so an exact count serves both.
         ("COUNT_DISTINCT" | "COUNT_DISTINCTISH", [of]) => ReducerKind::CountDistinct(name(of)),
         ("SUM", [of]) => ReducerKind::Sum(name(of)),
         ("MIN", [of]) => ReducerKind::Min(name(of)),

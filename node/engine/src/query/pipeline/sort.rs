@@ -40,7 +40,7 @@ pub(super) fn key<'l>(
     Ok(Cow::Owned(Value::Text(value.print())))
 }
 
-/// Sorts rows by one property after the other.
+/// Sorts rows by the properties in `by`, most significant first.
 pub(super) fn sort(
     lines: &mut Vec<IndexedRow>,
     numeric: &BTreeSet<Vec<u8>>,

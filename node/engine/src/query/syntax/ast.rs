@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub(crate) struct Query {
     /// The matching documents, or the pre-filter for `knn`.
     pub(crate) root: Node,
-    /// The search for the nearest vectors, if the query asks for one.
+    /// The nearest-neighbour clause, if any.
     pub(crate) knn: Option<Knn>,
     /// Hints on why the query may match nothing. FT.EXPLAIN prints them.
     pub(crate) notes: Vec<String>,
@@ -48,7 +48,7 @@ impl Node {
 pub(crate) enum NodeKind {
     /// `*`: every document.
     All,
-    /// No document, for instance because the query has nothing but stop words.
+    /// Matches nothing, for example because the query has only stop words.
     Nothing,
     /// Matches the word or, if `stem` is set, the stem and any word with that stem. An empty word
     /// matches an empty text (INDEXEMPTY).
@@ -64,24 +64,24 @@ pub(crate) enum NodeKind {
     Suffix(Vec<u8>),
     /// `*ell*`: words containing this.
     Infix(Vec<u8>),
-    /// `w'h?l*'`: words that fit the whole pattern; `?` is one character, `*` any number of them.
+    /// `w'h?l*'`: words that match the whole pattern. `?` matches one character, `*` any number.
     Wildcard(Vec<u8>),
     /// `%helo%`: words within Levenshtein `distance` (1 to 3).
     Fuzzy {
         /// The word, in lower case.
         word: Vec<u8>,
-        /// How many changes are allowed.
+        /// Maximum edit distance.
         distance: u8,
     },
     /// `"hello world"`: consecutive unstemmed words. At least one.
     Phrase(Vec<Vec<u8>>),
-    /// All of the parts. At least two.
+    /// The intersection of two or more clauses.
     And(Vec<Node>),
-    /// Any of the parts. At least two.
+    /// The union of two or more clauses.
     Or(Vec<Node>),
-    /// Documents that the part does not match.
+    /// Documents that the clause does not match.
     Not(Box<Node>),
-    /// Every document; those that the part matches score higher.
+    /// Matches every document, but those that match the clause score higher.
     Optional(Box<Node>),
     /// `@field:{a | b*}`: any of these tags.
     Tags {
@@ -107,7 +107,7 @@ pub(crate) enum NodeKind {
         lon: f64,
         /// Degrees north.
         lat: f64,
-        /// The greatest distance, in `unit`.
+        /// The radius, in `unit`.
         radius: f64,
         /// The unit of the distance.
         unit: DistanceUnit,
@@ -117,11 +117,11 @@ pub(crate) enum NodeKind {
         /// The name of the field.
         field: Vec<u8>,
     },
-    /// `@field:[VECTOR_RANGE 0.5 $blob]`: vectors at most this far away.
+    /// `@field:[VECTOR_RANGE 0.5 $blob]`: vectors within a radius of the query vector.
     VectorRange {
         /// The name of the field.
         field: Vec<u8>,
-        /// The greatest distance, in the metric of the field.
+        /// Maximum distance, in the field's metric.
         radius: f64,
         /// The vector as the client sent it.
         blob: Vec<u8>,
@@ -137,7 +137,7 @@ pub(crate) enum NodeKind {
 /// A tag pattern, lowercased unless the field is case-sensitive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TagValue {
-    /// This tag.
+    /// Exactly this tag.
     Exact(Vec<u8>),
     /// Tags with this prefix.
     Prefix(Vec<u8>),
@@ -145,16 +145,16 @@ pub(crate) enum TagValue {
     Suffix(Vec<u8>),
     /// Tags containing this.
     Infix(Vec<u8>),
-    /// Tags that fit the whole pattern.
+    /// Tags that match the whole pattern.
     Wildcard(Vec<u8>),
 }
 
-/// One end of a range of numbers; infinite where the range is open. Never NaN.
+/// One end of a numeric range. Infinite if that end is unbounded, and never NaN.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Bound {
-    /// The number.
+    /// The bound's value.
     pub(crate) value: f64,
-    /// Whether the number itself is part of the range.
+    /// Whether the range includes `value`.
     pub(crate) inclusive: bool,
 }
 
@@ -168,13 +168,13 @@ pub(crate) enum DistanceUnit {
 }
 
 impl DistanceUnit {
-    /// The unit of this abbreviation, in any case.
+    /// Parses a unit's abbreviation, ignoring case.
     pub(crate) fn named(name: &[u8]) -> Option<Self> {
         let all = [Self::Metres, Self::Kilometres, Self::Miles, Self::Feet];
         all.into_iter().find(|unit| name.eq_ignore_ascii_case(unit.name().as_bytes()))
     }
 
-    /// Its abbreviation.
+    /// Returns the unit's abbreviation.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Metres => "m",
@@ -200,7 +200,7 @@ impl DistanceUnit {
 pub(crate) struct Knn {
     /// The name of the field.
     pub(crate) field: Vec<u8>,
-    /// How many documents are wanted.
+    /// Number of nearest documents to return.
     pub(crate) k: u64,
     /// The vector as the client sent it.
     pub(crate) blob: Vec<u8>,
@@ -217,13 +217,13 @@ pub(crate) struct Knn {
 pub(crate) struct AnnOptions {
     /// `EF_RUNTIME`: how many candidates an HNSW index keeps.
     pub(crate) ef_runtime: Option<u64>,
-    /// `EPSILON`: how far beyond its bound a search by distance looks.
+    /// `EPSILON`: how far beyond its radius a range search looks.
     pub(crate) epsilon: Option<f64>,
     /// `SEARCH_WINDOW_SIZE`: how many candidates an SVS-VAMANA index keeps.
     pub(crate) search_window_size: Option<u64>,
-    /// `BATCH_SIZE`: how many vectors are taken at a time and then filtered.
+    /// `BATCH_SIZE`: the number of vectors fetched per batch before filtering.
     pub(crate) batch_size: Option<u64>,
-    /// `HYBRID_POLICY`: how filter and vectors are combined.
+    /// `HYBRID_POLICY`: how the filter is combined with the vector search.
     pub(crate) policy: Option<HybridPolicy>,
 }
 
@@ -232,6 +232,6 @@ pub(crate) struct AnnOptions {
 pub(crate) enum HybridPolicy {
     /// `ADHOC_BF`: compare the vectors of all documents that match the filter.
     AdHoc,
-    /// `BATCHES`: take near vectors in batches and filter them.
+    /// `BATCHES`: fetch the nearest vectors in batches and filter them.
     Batches,
 }

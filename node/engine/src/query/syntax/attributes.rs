@@ -37,7 +37,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `{$name: value; ...}`.
+    /// Parses `{$name: value; ...}`.
     pub(super) fn attribute_list(&mut self) -> Result<Vec<Attribute>, QueryError> {
         self.reader.at += 1;
         let mut attributes = Vec::new();

@@ -1,14 +1,14 @@
-//! The precedence of operators in dialect 1, the default of old clients.
+//! Operator precedence in dialect 1, the default for old clients.
 //!
-//! Words in a row bind first, then `|`, then blanks between other parts; a sign takes all that
-//! follows, up to the next sign. So `hello world | "goodbye" moon` means
-//! `((hello world) | "goodbye") moon`, and `-hello world` means `-(hello world)`.
+//! Consecutive words bind tightest, then `|`, then whitespace between other clauses. A prefix
+//! operator (`-` or `~`) applies to everything up to the next one. So `hello world | "goodbye"
+//! moon` means `((hello world) | "goodbye") moon`, and `-hello world` means `-(hello world)`.
 //!
 //! ```text
 //! sequence = union+
 //! union    = operand ("|" operand)*
 //! operand  = ("-" | "~") tail | word+ attributes* | part attributes*
-//! tail     = operand, and the unions behind it that do not begin with a sign
+//! tail     = operand, and the following unions that do not start with "-" or "~"
 //! ```
 
 use super::ast::Node;
@@ -16,7 +16,7 @@ use super::error::QueryError;
 use super::parser::{Group, Parser, all_of, any_of};
 
 impl Parser<'_> {
-    /// Unions that must all match.
+    /// Parses a sequence of unions, all of which must match.
     pub(super) fn sequence_1(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         let mut unions = Vec::new();
         loop {

@@ -1,4 +1,5 @@
-//! The precedence of operators in dialects 2, 3 and 4: signs bind their operand only, then come blanks, then `|`.
+//! Operator precedence in dialects 2, 3 and 4: `-` and `~` bind tightest, then whitespace, then
+//! `|`.
 //!
 //! ```text
 //! union    = sequence ("|" sequence)*
@@ -11,7 +12,7 @@ use super::error::QueryError;
 use super::parser::{Group, Parser, all_of, any_of};
 
 impl Parser<'_> {
-    /// Sequences with `|` between them.
+    /// Parses sequences separated by `|`.
     pub(super) fn union_2(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         let mut sequences = Vec::new();
         loop {
@@ -22,7 +23,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Operands that must all match.
+    /// Parses a sequence of operands, all of which must match.
     fn sequence_2(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         let mut operands = Vec::new();
         loop {
@@ -33,14 +34,14 @@ impl Parser<'_> {
         }
     }
 
-    /// One operand with its signs.
+    /// Parses one operand and counts it in `group`.
     fn operand_2(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         self.skip_ignored();
         group.operands += 1;
         self.signed_2(group)
     }
 
-    /// A part with the signs before it.
+    /// Parses a clause with any leading `-` or `~` operators.
     pub(super) fn signed_2(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         let Some(sign) = self.sign() else { return self.part(group) };
         let node = self.nested(|parser| {

@@ -1,4 +1,4 @@
-//! A parsed query as text, as FT.EXPLAIN prints it.
+//! Formats a parsed query for FT.EXPLAIN.
 
 use super::ast::{AnnOptions, Knn, Node, NodeKind, Query, TagValue};
 
@@ -47,9 +47,9 @@ impl Tree {
         self.text.push('\n');
     }
 
-    /// `name {`, what `inside` prints, and `}`.
+    /// Prints `name {`, the indented output of `inside`, and `}` followed by `behind`.
     fn block(&mut self, name: &str, behind: &str, inside: impl FnOnce(&mut Self)) {
-        // RediSearch prints these two without a blank.
+        // RediSearch prints no space before the brace for these two.
         let blank = if name.ends_with("NOT") || name.ends_with("OPTIONAL") { "" } else { " " };
         self.line(&format!("{name}{blank}{{"));
         self.depth += 1;
@@ -135,7 +135,7 @@ impl Tree {
     }
 }
 
-/// The text fields of a part: `@a|b:`.
+/// Formats a node's text fields as `@a|b:`.
 fn fields(node: &Node) -> String {
     match node.fields.as_deref() {
         None => String::new(),
@@ -147,7 +147,7 @@ fn fields(node: &Node) -> String {
     }
 }
 
-/// The attributes of a part: ` => { $weight: 2; }`.
+/// Formats a node's attributes as ` => { $weight: 2; }`.
 fn attributes(node: &Node) -> String {
     let mut text = String::new();
     if node.weight != 1.0 {

@@ -39,7 +39,7 @@ impl Parser<'_> {
         Ok(Some(Node::new(kind)))
     }
 
-    /// The name of a field. Punctuation in it needs a backslash.
+    /// Parses a field name, in which punctuation must be escaped with a backslash.
     pub(super) fn field_name(&mut self) -> Result<Vec<u8>, QueryError> {
         let (name, len) = take_word(self.reader.rest());
         if len == 0 {

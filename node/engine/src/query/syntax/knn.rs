@@ -117,7 +117,7 @@ impl Parser<'_> {
         Ok(NodeKind::VectorRange { field, radius, blob, param, distance_as: None, effort })
     }
 
-    /// Refuses a field that has no vectors.
+    /// Checks that `name` is a vector field.
     fn check_vector(&self, name: &[u8], at: usize) -> Result<(), QueryError> {
         let why = match self.request.schema.field(name) {
             None => format!("the index has no field `{}`", quote(name)),
@@ -129,7 +129,7 @@ impl Parser<'_> {
         Err(QueryError::syntax(self.reader.text, at, &why))
     }
 
-    /// The vector: the name of its parameter, and its bytes.
+    /// Parses the vector parameter, and returns its name and value.
     fn blob(&mut self) -> Result<(Vec<u8>, Vec<u8>), QueryError> {
         self.reader.skip_blanks();
         self.reader.expect("$", "expected the vector as a parameter: $name, with PARAMS")?;
@@ -137,7 +137,7 @@ impl Parser<'_> {
         Ok((ahead.take_name().to_vec(), self.param()?))
     }
 
-    /// Pairs of names and values up to the closing bracket.
+    /// Parses name-value pairs up to the closing bracket.
     fn options(&mut self) -> Result<Vec<Attribute>, QueryError> {
         let mut options = Vec::new();
         loop {

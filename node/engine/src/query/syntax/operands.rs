@@ -103,7 +103,7 @@ impl Parser<'_> {
         })
     }
 
-    /// `( ... )`.
+    /// Parses `( ... )`.
     pub(super) fn brackets(&mut self) -> Result<Option<Node>, QueryError> {
         let opened = self.reader.at;
         self.reader.at += 1;
@@ -125,12 +125,12 @@ impl Parser<'_> {
         }
     }
 
-    /// An ordinary word. `None` if it is a stop word.
+    /// Parses a plain word. Returns `None` for a stop word.
     pub(super) fn word(&mut self) -> Result<Option<Node>, QueryError> {
         self.count_part()?;
         let text = self.reader.rest();
         let signed = self.begins_number();
-        // A backslash before a digit keeps the sign before it from being part of the number.
+        // Escaping a digit stops a preceding sign from becoming part of the number.
         let marked = text[0] == b'\\' && text.get(1).is_some_and(u8::is_ascii_digit);
         let begin = usize::from(signed || marked);
         let (mut word, len) = take_word(&text[begin..]);
@@ -199,7 +199,7 @@ impl Parser<'_> {
         Ok(self.node(NodeKind::Word { word: Vec::new(), stem: None }))
     }
 
-    /// `pre*`, `*suf`, `*in*`, with a word or a parameter; or a parameter alone.
+    /// Parses `pre*`, `*suf` or `*in*` around a word or parameter, or a bare parameter.
     fn affixed(&mut self) -> Result<Option<Node>, QueryError> {
         let before = self.reader.eat("*");
         let word = self.word_or_param()?;
@@ -232,7 +232,7 @@ impl Parser<'_> {
         Ok(word)
     }
 
-    /// `%word%` to `%%%word%%%`.
+    /// Parses a fuzzy term, from `%word%` to `%%%word%%%`.
     fn fuzzy(&mut self) -> Result<Option<Node>, QueryError> {
         let signs = self.reader.rest().iter().take_while(|&&byte| byte == b'%').count();
         if signs > 3 {
@@ -255,7 +255,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `w'...'`.
+    /// Parses `w'...'`.
     fn wildcard(&mut self) -> Result<Node, QueryError> {
         let pattern = self.pattern()?;
         Ok(self.node(NodeKind::Wildcard(normal_form(&pattern))))
@@ -339,6 +339,7 @@ impl Parser<'_> {
     }
 }
 
-/// RediSearch's message for this case; client libraries look for it.
+/// RediSearch's error for querying an empty string without INDEXEMPTY. Client libraries match on
+/// it.
 pub(super) const NEEDS_INDEXEMPTY: &str =
     "Use `INDEXEMPTY` in field creation in order to index and query for empty strings";

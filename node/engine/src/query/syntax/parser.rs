@@ -9,10 +9,10 @@ use super::reader::Reader;
 use super::schema::Schema;
 use crate::query::text::terms::Analysis;
 
-/// The longest query in bytes. Vectors and long lists of values come as parameters.
+/// Maximum query length, in bytes. Vectors and long lists of values are passed as parameters.
 const MAX_LEN: usize = 1 << 20;
 
-/// How deep brackets and signs may be nested.
+/// Maximum nesting depth of parentheses and prefix operators.
 const MAX_DEPTH: usize = 100;
 
 /// Maximum clauses per query.
@@ -39,7 +39,7 @@ pub(crate) enum Dialect {
 }
 
 impl Dialect {
-    /// The dialect of this number, 1 to 4.
+    /// Returns the dialect for a number from 1 to 4.
     pub(crate) fn numbered(number: u64) -> Option<Self> {
         [Self::One, Self::Two, Self::Three, Self::Four]
             .get(number.checked_sub(1)? as usize)
@@ -50,14 +50,13 @@ impl Dialect {
 /// The options with which a query is parsed.
 #[derive(Clone, Copy)]
 pub(crate) struct ParseOptions<'a> {
-    /// DIALECT.
+    /// DIALECT: the query language version.
     pub(crate) dialect: Dialect,
     /// The fields of the index.
     pub(crate) schema: &'a dyn Schema,
-    /// The language and the stop words of the index, unless the command names others (LANGUAGE,
-    /// NOSTOPWORDS).
+    /// The index's language and stop words, unless overridden by LANGUAGE or NOSTOPWORDS.
     pub(crate) analysis: &'a Analysis,
-    /// PARAMS.
+    /// PARAMS: parameter values by name.
     pub(crate) params: &'a BTreeMap<Vec<u8>, Vec<u8>>,
     /// VERBATIM: disables stemming.
     pub(crate) verbatim: bool,
@@ -104,7 +103,7 @@ pub(super) struct Parser<'a> {
     pub(super) request: ParseOptions<'a>,
     /// The text fields in scope; `None` means all.
     pub(super) fields: Option<Arc<[Vec<u8>]>>,
-    /// The offset of the `@` that was read last.
+    /// Offset of the most recently parsed `@`.
     pub(super) field_at: usize,
     /// Whether the cursor is inside `@field:(...)`.
     pub(super) in_field: bool,
@@ -114,7 +113,7 @@ pub(super) struct Parser<'a> {
     pub(super) notes: Vec<String>,
 }
 
-/// The content of one pair of brackets, or of the whole query.
+/// Parser state for one parenthesized group, or for the whole query.
 #[derive(Default)]
 pub(super) struct Group {
     /// Number of operands, including stop words.
@@ -124,8 +123,8 @@ pub(super) struct Group {
 }
 
 impl Parser<'_> {
-    /// Parses the text between brackets, up to the closing one, or the whole query. `None` if there are only stop
-    /// words.
+    /// Parses up to the closing parenthesis or the end of the query. The node is `None` if there
+    /// are only stop words.
     pub(super) fn group(&mut self) -> Result<(Option<Node>, Group), QueryError> {
         let mut group = Group::default();
         let node = match self.request.dialect {
@@ -141,7 +140,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Reads something nested with `read`, unless it is nested too deep.
+    /// Calls `read` one nesting level deeper. Fails at the depth limit.
     pub(super) fn nested<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, QueryError>,

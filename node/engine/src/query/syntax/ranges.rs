@@ -9,7 +9,7 @@ use super::schema::FieldKind;
 const MAX_LATITUDE: f64 = 85.051_128_78;
 
 impl Parser<'_> {
-    /// The value of a field in square brackets.
+    /// Parses the `[...]` after a field name.
     pub(super) fn range(&mut self, field: Vec<u8>) -> Result<NodeKind, QueryError> {
         self.reader.at += 1;
         self.skip_between();

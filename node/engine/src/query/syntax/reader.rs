@@ -11,12 +11,12 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// The text that was not read yet.
+    /// Returns the unread text.
     pub(super) fn rest(&self) -> &'a [u8] {
         &self.text[self.at..]
     }
 
-    /// The next byte.
+    /// Returns the next byte without consuming it.
     pub(super) fn peek(&self) -> Option<u8> {
         self.text.get(self.at).copied()
     }
@@ -45,7 +45,7 @@ impl<'a> Reader<'a> {
         self.at += self.rest().iter().take_while(|&&byte| is_blank(byte)).count();
     }
 
-    /// Reads up to the next byte that ends a value: a blank, or one of `ends`.
+    /// Consumes bytes up to the next whitespace or any of `ends`.
     pub(super) fn take_until(&mut self, ends: &[u8]) -> &'a [u8] {
         let rest = self.rest();
         let ends = |byte: &u8| is_blank(*byte) || ends.contains(byte);
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether this byte is a blank or a control character.
+/// Whether `byte` is a space or a control character.
 pub(super) fn is_blank(byte: u8) -> bool {
     byte == b' ' || byte.is_ascii_control()
 }

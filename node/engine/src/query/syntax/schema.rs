@@ -3,15 +3,15 @@
 use crate::query::text::synonyms::Synonyms;
 use crate::query::text::tags::TagRules;
 
-/// The fields of an index, as queries name them.
+/// An index's fields, looked up by the names that queries use.
 pub(crate) trait Schema {
-    /// The field of this name, if the index has one.
+    /// Returns the field called `name`, if any.
     fn field(&self, name: &[u8]) -> Option<Field>;
 
     /// Whether unqualified words are stemmed, that is, whether any text field lacks NOSTEM.
     fn stems(&self) -> bool;
 
-    /// Its synonyms.
+    /// Returns the index's synonyms.
     fn synonyms(&self) -> Synonyms<'_> {
         Synonyms::default()
     }
@@ -20,20 +20,20 @@ pub(crate) trait Schema {
 /// A field of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Field {
-    /// The type of its values.
+    /// The field's type.
     pub(crate) kind: FieldKind,
-    /// INDEXEMPTY: whether empty texts and tags can be looked for.
+    /// INDEXEMPTY: whether empty strings and tags are searchable.
     pub(crate) indexes_empty: bool,
-    /// INDEXMISSING: whether documents without the field can be looked for.
+    /// INDEXMISSING: whether queries can find documents that lack the field.
     pub(crate) indexes_missing: bool,
 }
 
 /// The type of a field's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldKind {
-    /// Words. `stemmed` is false for NOSTEM.
+    /// A full-text field.
     Text {
-        /// Whether words are found by their stem, too.
+        /// Whether words also match by stem. False for NOSTEM.
         stemmed: bool,
     },
     /// Tags.
@@ -47,7 +47,7 @@ pub(crate) enum FieldKind {
 }
 
 impl FieldKind {
-    /// Its name in FT.CREATE.
+    /// Returns the type's keyword in FT.CREATE.
     pub(crate) fn name(self) -> &'static str {
         match self {
             FieldKind::Text { .. } => "TEXT",

@@ -16,7 +16,7 @@ use crate::query::text::words::is_escapable;
 const ANY: TagRules = TagRules { separator: None, case_sensitive: false };
 
 impl Parser<'_> {
-    /// The value of a field in braces.
+    /// Parses the `{...}` after a field name.
     pub(super) fn tags(&mut self, field: Vec<u8>) -> Result<NodeKind, QueryError> {
         self.reader.at += 1;
         self.expect_kind(&field, FieldKind::Tag(ANY))?;
@@ -71,7 +71,8 @@ impl Parser<'_> {
         })
     }
 
-    /// A tag in quotes, and whether a star follows. Other quotes are part of the tag: `'tis`.
+    /// Parses a quoted tag, and returns it with whether a `*` follows. Quotes that do not enclose
+    /// the tag are literal, as in `'tis`.
     fn quoted_tag(&mut self) -> Option<(Vec<u8>, bool)> {
         if !matches!(self.reader.peek(), Some(b'"' | b'\'')) {
             return None;
@@ -88,7 +89,7 @@ impl Parser<'_> {
         })
     }
 
-    /// A tag without quotes, or a parameter, and whether a star follows.
+    /// Parses an unquoted tag or a parameter, and returns it with whether a `*` follows.
     fn plain_tag(&mut self) -> Result<(Vec<u8>, bool), QueryError> {
         if self.reader.peek() == Some(b'$') && self.request.dialect > Dialect::One {
             self.reader.at += 1;
@@ -147,7 +148,7 @@ impl Parser<'_> {
 }
 
 impl TagValue {
-    /// The text that is looked for, without its stars.
+    /// Returns the text to match, without the `*` of a prefix, suffix or infix.
     pub(super) fn text(&self) -> &[u8] {
         match self {
             Self::Exact(text)
@@ -171,7 +172,7 @@ impl TagValue {
     }
 }
 
-/// The text without the backslashes before punctuation and blanks.
+/// Removes the backslashes that escape punctuation and whitespace.
 fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(text.len());
     let mut bytes = text.iter().copied().peekable();

@@ -14,13 +14,13 @@ pub(crate) struct Tags<'a> {
     pub(crate) close: &'a [u8],
 }
 
-/// The size of a summary.
+/// The options of SUMMARIZE.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Summary<'a> {
     pub(crate) fragments: usize,
     /// Words per fragment.
     pub(crate) words: usize,
-    /// Each fragment ends with this.
+    /// The text appended to each fragment.
     pub(crate) separator: &'a [u8],
 }
 
@@ -65,7 +65,7 @@ impl<'a> Marked<'a> {
         self.text.len() as u64 + (matches + 1).saturating_mul(beside as u64)
     }
 
-    /// The text with tags around its matches, or its summary, or both.
+    /// Returns the text, highlighted if `tags` is given and summarized if `summary` is.
     pub(crate) fn render(&self, tags: Option<Tags<'_>>, summary: Option<Summary<'_>>) -> Vec<u8> {
         let mut out = Vec::new();
         let Some(summary) = summary.filter(|_| !self.words.is_empty()) else {
@@ -80,7 +80,7 @@ impl<'a> Marked<'a> {
         out
     }
 
-    /// Appends a part of the text, which has these words.
+    /// Appends the byte range `part` of the text, highlighting the matches among its `words`.
     fn push(
         &self,
         part: Range<usize>,

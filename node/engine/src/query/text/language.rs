@@ -1,4 +1,4 @@
-//! Languages and the stems of their words.
+//! Supported languages and stemming.
 
 use snowball_stemmers_rs::{Algorithm, Stemmer};
 
@@ -7,7 +7,7 @@ use super::words::TextVersion;
 /// Shorter words are not stemmed.
 const MIN_STEMMED: usize = 4;
 
-/// A language whose words have stems.
+/// A stemming language.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Language {
     Arabic,
@@ -43,7 +43,7 @@ pub(crate) enum Language {
     Yiddish,
 }
 
-/// All languages with their names and rules.
+/// Each language with its name and stemming algorithm.
 const LANGUAGES: [(Language, &str, Algorithm); 30] = [
     (Language::Arabic, "arabic", Algorithm::Arabic),
     (Language::Armenian, "armenian", Algorithm::Armenian),
@@ -79,14 +79,14 @@ const LANGUAGES: [(Language, &str, Algorithm); 30] = [
 ];
 
 impl Language {
-    /// The language of this name, in any case.
+    /// Parses a language name, ignoring case.
     pub(crate) fn named(name: &[u8]) -> Option<Self> {
         let row =
             LANGUAGES.iter().find(|(_, other, _)| name.eq_ignore_ascii_case(other.as_bytes()));
         row.map(|&(language, ..)| language)
     }
 
-    /// Its name in English, in lower case.
+    /// Returns the language's English name, in lower case.
     pub(crate) fn name(self) -> &'static str {
         LANGUAGES[self as usize].1
     }
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(Language::English.stem(b"runn\xffing", TextVersion::Unicode), b"runn\xffing");
     }
 
-    /// Stemmers are written for words; documents hold anything.
+    /// Stemmers expect real words, but documents can contain anything.
     #[test]
     fn no_language_panics_on_odd_words() {
         let parts = [

@@ -17,7 +17,7 @@ pub(super) enum Role {
 
 use Role::{Separator, Syllable};
 
-/// The first and the last character of each run, in order. All others are letters.
+/// Sorted, inclusive code point ranges and their roles. All other characters are letters.
 const RUNS: &[(u32, u32, Role)] = &[
     // Latin-1, except its ordinals, its numbers, the soft hyphen and the micro sign.
     (0x80, 0xa9, Separator),
@@ -43,9 +43,9 @@ const RUNS: &[(u32, u32, Role)] = &[
     // Spaces, dashes, quotes and the ellipsis. Persian has the non-joiner, 200c, inside its words.
     (0x2000, 0x200b, Separator),
     (0x200d, 0x206f, Separator),
-    // Currencies, and the frames of keycaps.
+    // Currency symbols and combining marks such as keycaps.
     (0x20a0, 0x20ff, Separator),
-    // The signs for number, trade mark and information.
+    // The numero, trademark and information signs.
     (0x2116, 0x2117, Separator),
     (0x2120, 0x2122, Separator),
     (0x2139, 0x2139, Separator),
@@ -66,14 +66,14 @@ const RUNS: &[(u32, u32, Role)] = &[
     (0xfe00, 0xfe1f, Separator),
     (0xfe30, 0xfe6f, Separator),
     (0xfeff, 0xfeff, Separator),
-    // Punctuation of full width, and kana of half width.
+    // Fullwidth punctuation and halfwidth kana.
     (0xff01, 0xff0f, Separator),
     (0xff1a, 0xff20, Separator),
     (0xff3b, 0xff40, Separator),
     (0xff5b, 0xff65, Separator),
     (0xff66, 0xffdc, Syllable),
     (0xffe0, 0xffff, Separator),
-    // Emoji, rare ideographs, and the tags of flags.
+    // Emoji, rare ideographs, and the tag characters used in flags.
     (0x1f000, 0x1fbff, Separator),
     (0x20000, 0x3ffff, Syllable),
     (0xe0000, 0xe01ef, Separator),

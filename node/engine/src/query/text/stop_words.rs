@@ -16,12 +16,12 @@ pub(crate) const DEFAULT: [&str; 33] = [
 static HEADS: LazyLock<[u64; DEFAULT.len()]> =
     LazyLock::new(|| DEFAULT.map(|it| head_of(it.as_bytes())));
 
-/// The stop words of an index: the default ones, or those that FT.CREATE named.
+/// An index's stop words: the default list, or the one given to FT.CREATE.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StopWords(Option<BTreeSet<Vec<u8>>>);
 
 impl StopWords {
-    /// Only these words; `STOPWORDS 0` names none.
+    /// Creates a custom list, which is empty for `STOPWORDS 0`.
     pub(crate) fn only<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Self {
         Self(Some(words.into_iter().map(normal_form).collect()))
     }

@@ -27,7 +27,7 @@ impl<'a> Synonyms<'a> {
         lines.concat()
     }
 
-    /// Each term with each of its groups, in order.
+    /// Iterates over all (term, group) pairs in sorted order.
     pub(crate) fn pairs(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         self.lines_with_prefix(vec![BY_TERM]).filter_map(|line| {
             let tab = memchr::memchr(b'\t', line)?;

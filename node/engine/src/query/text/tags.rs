@@ -1,13 +1,13 @@
-//! The tags of a field.
+//! Splitting and normalizing the values of TAG fields.
 
 use super::case::lower_case;
 
 /// How a TAG field splits and normalizes its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TagRules {
-    /// The byte that separates the tags in a text; `None` makes each text one tag, as JSON has it by default.
+    /// The tag separator. With `None`, the default for JSON, each string is a single tag.
     pub(crate) separator: Option<u8>,
-    /// Whether `Red` and `red` are two tags.
+    /// Whether `Red` and `red` are distinct tags.
     pub(crate) case_sensitive: bool,
 }
 
@@ -22,7 +22,7 @@ impl TagRules {
         self.case(tag.trim_ascii())
     }
 
-    /// Lower case, unless the field distinguishes cases.
+    /// Lowercases `text`, unless the field is case-sensitive.
     pub(crate) fn case(self, text: &[u8]) -> Vec<u8> {
         if self.case_sensitive { text.to_vec() } else { lower_case(text) }
     }

@@ -5,8 +5,8 @@ use super::stems::StemCache;
 use super::stop_words::StopWords;
 use super::words::{TextVersion, head_of, read_word_at, spans, word_at};
 
-/// The first byte of a stem among the terms of an index. No word begins with it, since control
-/// characters separate words.
+/// The prefix that marks an index term as a stem. No word starts with it, since control characters
+/// separate words.
 pub(crate) const STEM_MARK: u8 = 1;
 
 /// Position gap between a field's values, such as a JSON array's strings, so that phrases do not
@@ -16,7 +16,7 @@ const POSITION_GAP: u32 = 100;
 /// An index's text analysis settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Analysis {
-    /// The language of the stems.
+    /// The stemming language.
     pub(crate) language: Language,
     /// Words that are not indexed.
     pub(crate) stop_words: StopWords,
@@ -50,7 +50,7 @@ pub(crate) struct Terms {
     occurrences: Vec<Occurrence>,
     /// The zero-terminated suffixes of long terms.
     rests: Vec<u8>,
-    /// How many words there are, without stop words.
+    /// Word count, excluding stop words.
     pub(crate) len: u32,
     /// The document's own language, if it has one.
     pub(crate) language: Option<Language>,
@@ -58,7 +58,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Adds a text. `stemmed` is false for a field with NOSTEM.
+    /// Tokenizes `text` and adds its terms. `stemmed` is false for a NOSTEM field.
     pub(crate) fn add(&mut self, text: &[u8], analysis: &Analysis, stemmed: bool) {
         if self.next > 0 {
             self.next = self.next.saturating_add(POSITION_GAP);
@@ -85,7 +85,7 @@ impl Terms {
         });
     }
 
-    /// Adds the term that stands for an empty text.
+    /// Adds the term that represents an empty string.
     pub(crate) fn add_empty(&mut self) {
         self.occurrences.push(Occurrence { head: 0, rest: 0, position: 0 });
     }

@@ -29,13 +29,13 @@ pub(crate) struct Pattern {
 /// State bit sets. In state `n`, the first `n` non-star symbols have matched.
 #[derive(Clone, Debug)]
 struct Masks {
-    /// The states that each character of the pattern leads into.
+    /// For each character in the pattern, the states that it can enter.
     named: BTreeMap<Character, Vec<u64>>,
-    /// The states that any other character leads into.
+    /// The states that any other character can enter.
     others: Vec<u64>,
     /// States followed by a star, which stay active on any character.
     starred: Vec<u64>,
-    /// The states that the text has reached.
+    /// The currently active states.
     reached: Vec<u64>,
 }
 
@@ -59,7 +59,7 @@ impl Masks {
         Masks { named, others, starred, reached: none }
     }
 
-    /// Reads one character; false if no state is left.
+    /// Advances by one character. Returns false if no state remains active.
     fn read(&mut self, character: Character) -> bool {
         let entered = self.named.get(&character).unwrap_or(&self.others);
         let (mut carry, mut left) = (0, 0);
@@ -72,7 +72,7 @@ impl Masks {
 }
 
 impl Pattern {
-    /// Reads a pattern.
+    /// Parses a pattern.
     pub(crate) fn new(pattern: &[u8]) -> Self {
         let mut places = Vec::new();
         let mut characters = characters(pattern).peekable();

@@ -12,7 +12,7 @@ use super::scripts::{Role, first_role};
 /// The tokenizer version. It is fixed for an index's lifetime, and its number is persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum TextVersion {
-    /// Only ASCII separates words, and a word needs four characters for a stem.
+    /// Splits only at ASCII separators, and stems words of four or more characters.
     Ascii = 1,
     /// Also splits by the [`scripts`](super::scripts) table, and stems words of four bytes or more.
     #[default]
@@ -73,7 +73,7 @@ fn split(
     })
 }
 
-/// Whether a word is a character of Chinese, Japanese or Korean.
+/// Whether a word is a CJK character.
 pub(crate) fn is_syllable(word: &[u8]) -> bool {
     first_role(word).0 == Role::Syllable
 }

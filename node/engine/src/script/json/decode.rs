@@ -21,7 +21,7 @@ pub(super) fn decode(call: &Call<'_>, mark: &Table, settings: Settings) -> mlua:
     call.context.check_if_large(text.len())?;
     let mut decoder =
         Decoder { call, lua: call.lua, settings, mark, text: &text, at: 0, unasked: 0 };
-    // An empty list takes two bytes in JSON, and some 80 in Lua.
+    // An empty array takes two bytes in JSON, but about 80 in Lua.
     call.context.without_memory_limit(call.lua, 40 * text.len() + 1024, || {
         let token = decoder.next();
         let value = decoder.value(token, 0)?;

@@ -14,7 +14,7 @@ use super::native::{Call, native};
 /// Hard limit on nesting depth, regardless of the settings. Bounds stack use.
 const MAX_DEPTH: usize = 1000;
 
-/// The settings of one module. As in Redis, they outlast the script that changes them.
+/// The settings of one `cjson` instance. As in Redis, changes persist after the script ends.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
     /// Encode excessively sparse arrays as objects instead of failing.

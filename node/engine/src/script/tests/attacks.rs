@@ -15,7 +15,7 @@ fn hostile_scripts_terminate() {
 }
 
 fn run_attacks() {
-    // Each with the beginning of its reply.
+    // Each row is a script and the expected prefix of its reply.
     let rows = [
         // Infinite loops, and attempts to catch the abort.
         ("while true do end", KILLED),
@@ -116,7 +116,7 @@ fn run_attacks() {
             "$-1",
         ),
         ("local t = {} for i = 0, 29 do t[2 ^ i] = 1 end return t", "*2"),
-        // Code.
+        // Loading code.
         ("return loadstring(string.dump(function() return 1 end))", "$-1"),
         ("return loadstring('\\27Lua')", "$-1"),
         ("return loadstring(('('):rep(1e6))", "$-1"),

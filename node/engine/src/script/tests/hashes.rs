@@ -4,7 +4,7 @@ use super::eval_fresh;
 
 #[test]
 fn strings_that_differ_in_a_few_bytes_do_not_collide() {
-    // Lua's own hash reads none of the first four bytes of these.
+    // At these lengths, stock Lua's hash skips the first four bytes.
     for len in [128, 256, 288, 4096] {
         let script = format!(
             "local t, tail, neighbours, last = {{}}, ('x'):rep({len} - 4), 0, 0

@@ -1,4 +1,4 @@
-//! Libraries of functions, as redis-server 7.0.15 loads and calls them.
+//! Tests that function libraries load and run as in redis-server 7.0.15.
 
 use cairn_protocol::resp::{Argv, Proto};
 

@@ -5,7 +5,7 @@ use cairn_protocol::resp::{Argv, Proto};
 use super::super::{LuaVm, Script};
 use super::{MEMORY_LIMIT_BYTES, TestHost, escaped};
 
-/// A small generator, so that a failure can be run again.
+/// A small seeded PRNG, so that failures are reproducible.
 struct Lcg(u64);
 
 impl Lcg {
@@ -28,7 +28,7 @@ impl Lcg {
         bytes
     }
 
-    /// A Lua expression for a value.
+    /// Generates a Lua expression for a random value.
     fn value(&mut self, depth: usize) -> String {
         match self.next(if depth < 4 { 8 } else { 5 }) {
             0 => "true".to_owned(),

@@ -29,7 +29,7 @@ pub(crate) struct ReplyContext {
     pub(crate) elapsed_ms: f64,
 }
 
-/// Writes the reply. For a cursor nothing is written: its rows are returned, to be taken page by page.
+/// Writes the reply. For a cursor query, returns the rows for paging instead.
 pub(crate) fn answer(
     request: &Request<'_>,
     (definition, bodies): (&[u8], Vec<ResultBody>),

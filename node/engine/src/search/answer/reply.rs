@@ -1,4 +1,4 @@
-//! The shapes of replies, in both protocols.
+//! Encodes search replies in RESP2 and RESP3.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use crate::query::pipeline::{Row, row_bytes};
 use crate::search::part::{Hit, SearchHits};
 use crate::search::request::{Listing, Paging};
 
-/// The reply to FT.SEARCH.
+/// Writes the reply to FT.SEARCH.
 pub(super) fn listing(listing: &Listing<'_>, all: &SearchHits, w: &mut Writer<'_>) {
     let is_mapped = w.proto() == Proto::Resp3;
     let has =
@@ -149,12 +149,12 @@ impl Pages {
         Pages { rows: rows.into(), total, paging }
     }
 
-    /// The memory that the rows take.
+    /// Returns the rows' memory use.
     pub fn bytes(&self) -> u64 {
         self.rows.iter().map(|row| row_bytes(row)).sum()
     }
 
-    /// The time for which the rows are kept after each page.
+    /// Returns the cursor's idle timeout.
     pub fn idle_ms(&self) -> u64 {
         self.paging.map_or(0, |paging| paging.idle_ms)
     }
@@ -176,7 +176,7 @@ impl Pages {
         w.int(if is_last { 0 } else { cursor });
     }
 
-    /// Writes all rows; as one page, if the aggregation asked for a cursor.
+    /// Writes all rows, as a single page if the aggregation requested a cursor.
     pub(crate) fn write_all(&mut self, w: &mut Writer<'_>) {
         match self.paging {
             Some(_) => self.write_page(Some(usize::MAX), 0, w),
@@ -200,7 +200,7 @@ impl Pages {
         }
     }
 
-    /// The reply to FT.HYBRID.
+    /// Writes the reply to FT.HYBRID.
     pub(super) fn write_fused(&self, elapsed_ms: f64, w: &mut Writer<'_>) {
         w.map(4);
         w.simple("total_results");

@@ -10,7 +10,7 @@ const WAITING_MAX: usize = 1 << 13;
 /// A bitmap beats sorting or searching if at least one in this many IDs is present.
 const SPREAD_MAX: usize = 256;
 
-/// Gathers documents that come in any order.
+/// Accumulates a document set from unordered postings.
 #[derive(Default)]
 pub(crate) struct Union<'a> {
     all: RoaringBitmap,

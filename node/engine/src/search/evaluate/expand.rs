@@ -49,7 +49,7 @@ impl TermMatcher<'_> {
     }
 }
 
-/// Words, each with its blocks if they were asked for.
+/// Matching terms, each with its posting blocks if they were requested.
 type MatchingTerms<'a> = BTreeMap<Vec<u8>, Vec<(u8, Block<'a>)>>;
 
 impl<'a> Evaluation<'a> {
@@ -89,7 +89,8 @@ impl<'a> Evaluation<'a> {
             _ => return Ok(Vec::new()),
         };
         beginning.insert(0, TERM);
-        // A search for each term in each segment would cost many times this walk.
+        // Keep the blocks, since looking up each term in each segment would cost far more than this
+        // scan.
         let keeps_blocks = self.lists.are_packed();
         let found = self.scan_terms(&beginning, keeps_blocks, &mut |word, budget| {
             let is_word = word.first().is_some_and(|&first| first >= FIRST_OF_WORDS);

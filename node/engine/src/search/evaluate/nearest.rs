@@ -17,19 +17,19 @@ use crate::index::postings::DocId;
 use crate::index::vector::codes::{self, Probe};
 use crate::query::syntax::ast::{AnnOptions, HybridPolicy};
 
-/// Candidates that are gathered before their vectors are read, the most promising first.
+/// Number of candidates to collect before reading their vectors, most promising first.
 const BATCH: usize = 4096;
-/// Keys that are fetched together from memory, and from a disk.
+/// Number of keys to prefetch at once from memory and from disk, respectively.
 const PREFETCH_KEYS: usize = 8;
 const DISK_PREFETCH_KEYS: usize = 64;
 /// Cost of a disk read, in elements. It exceeds the budget under the shard's lock.
 const DISK_WORK: u64 = 1024;
 /// Cost of seeking one code, in scanned codes.
 const SEEK_COST: u64 = 64;
-/// Dimensions that count as one element of an index.
+/// Number of dimensions charged to the work budget as one index element.
 const DIMENSIONS_PER_ELEMENT: usize = 128;
 
-/// The documents that a search may find.
+/// Restricts the documents that a vector search may return.
 #[derive(Clone, Copy)]
 pub(crate) enum DocFilter<'a> {
     These(&'a RoaringBitmap),
@@ -46,7 +46,7 @@ impl DocFilter<'_> {
     }
 }
 
-/// How many documents are wanted, and how far away they may be.
+/// Limits on the number and distance of a vector search's results.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KnnLimits {
     count: u64,
@@ -68,7 +68,7 @@ impl KnnLimits {
     }
 }
 
-/// A document and its distance. The older of two equally near ones comes first.
+/// A document and its distance. Ordered by distance, then by age, oldest first.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Neighbour {
     pub(crate) distance: f64,
@@ -100,7 +100,7 @@ struct KnnSearch<'a> {
     field: &'a Field,
     probe: &'a Probe,
     reach: KnnLimits,
-    /// The nearest so far, the farthest of them on top.
+    /// The nearest documents so far, as a max-heap by distance.
     best: BinaryHeap<Neighbour>,
     /// Documents that may be nearer, each with a lower bound on its distance.
     candidates: Vec<Neighbour>,
@@ -152,7 +152,7 @@ fn with_bytes<T>(element: Element<'_>, visit: impl FnOnce(&[u8]) -> T) -> cairn_
 }
 
 impl<'a> Evaluation<'a> {
-    /// The documents within reach of a vector, the nearest first.
+    /// Returns the documents nearest to a vector, within the limits of `reach`, nearest first.
     pub(crate) fn nearest(
         &mut self,
         (field, blob): (&[u8], &[u8]),
@@ -163,7 +163,7 @@ impl<'a> Evaluation<'a> {
         if reach.count == 0 {
             return Ok(Vec::new());
         }
-        // Expired vectors would take the places of an approximate search's candidates.
+        // Exclude expired vectors, which would displace live candidates in an approximate search.
         let adjusted;
         let among = match among {
             _ if !self.expired.exist() => among,
@@ -211,7 +211,7 @@ impl<'a> Evaluation<'a> {
         Ok((at, field, Probe::new(*space, numbers)))
     }
 
-    /// Goes through all codes of a field.
+    /// Scans all of a field's quantized codes.
     fn scan_codes(
         &mut self,
         at: usize,
@@ -315,7 +315,7 @@ impl<'a> Evaluation<'a> {
         Ok(())
     }
 
-    /// The distance of a key's nearest vector.
+    /// Returns the distance to the nearest of a key's vectors.
     fn distance(&mut self, key: &[u8], search: &KnnSearch<'_>) -> Outcome<Option<f64>> {
         let Some(record) = self.view.get(self.db, &self.view.key(key))? else { return Ok(None) };
         let (values, space) = (values_of(&self.view, &record, search.field)?, search.probe.space);

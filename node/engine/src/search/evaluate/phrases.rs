@@ -139,7 +139,7 @@ impl Evaluation<'_> {
             NodeKind::And(parts) | NodeKind::Or(parts) => {
                 let parts: Vec<&Node> = parts.iter().filter(|part| has_words(part)).collect();
                 match parts[..] {
-                    // The others are filters.
+                    // Only one clause has words. The others are filters.
                     [part] => return self.spans(part, found),
                     _ => self.words_of(root, parts.into_iter())?,
                 }
@@ -194,7 +194,7 @@ impl Evaluation<'_> {
         Ok(all)
     }
 
-    /// The words of these parts of a query.
+    /// Returns the words in the given query clauses.
     fn words_of<'n>(
         &mut self,
         node: &Node,
@@ -218,8 +218,8 @@ impl Evaluation<'_> {
     }
 }
 
-/// The root of the summed squares of the least distances between neighbouring words, rounded down as in RediSearch.
-/// Words that share no field count as next to each other.
+/// Returns the Euclidean norm of the minimum distances between consecutive words, rounded down as
+/// in RediSearch. Words with no field in common count as adjacent.
 fn span(words: &[FieldPositions]) -> u32 {
     let square = |pair: &[FieldPositions]| {
         let shared = pair[0].iter().filter_map(|(field, one)| Some((one, pair[1].get(field)?)));

@@ -15,10 +15,10 @@ pub(crate) const POSTINGS_PER_ELEMENT: u64 = 8;
 /// Memory per cached block.
 pub(super) const BLOCK_BYTES: u64 = size_of::<(u8, Block<'_>)>() as u64;
 
-/// The blocks of a term with their fields, in the order of fields and documents.
+/// A term's posting blocks with their fields, sorted by field and document.
 pub(crate) type Blocks<'a> = Rc<Vec<(u8, Block<'a>)>>;
 
-/// The work of unpacking a block.
+/// Returns the budget cost of decoding a block.
 pub(crate) fn work_of(block: &Block<'_>) -> u64 {
     (block.len() as u64).div_ceil(POSTINGS_PER_ELEMENT)
 }
@@ -103,7 +103,7 @@ impl<'a> Evaluation<'a> {
         all
     }
 
-    /// The documents that have one of the terms in one of the fields.
+    /// Returns the documents that contain any of `terms` in any of `fields`.
     pub(crate) fn with_terms(
         &mut self,
         terms: &[impl AsRef<[u8]>],
@@ -139,7 +139,7 @@ impl<'a> Evaluation<'a> {
 /// Reads the positions of a term in one field, for documents in ascending order.
 pub(super) struct Positions<'a> {
     term: &'a [u8],
-    /// The blocks that are left.
+    /// The remaining blocks.
     blocks: &'a [(u8, Block<'a>)],
     /// Once the first block is decoded: the next posting's index, the document IDs, and each
     /// posting's end offset in the positions.
@@ -149,7 +149,7 @@ pub(super) struct Positions<'a> {
 }
 
 impl<'a> Positions<'a> {
-    /// `None` if no document has the term in the field.
+    /// Creates a reader, or returns `None` if no document has the term in `field`.
     pub(super) fn new(
         term: &'a [u8],
         all: &'a [(u8, Block<'a>)],

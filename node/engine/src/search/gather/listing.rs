@@ -1,4 +1,4 @@
-//! FT.SEARCH: the first documents in the order that was asked for.
+//! FT.SEARCH: selects the top documents in the requested order.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::search::part::{Hit, SearchHits};
 use crate::search::request::{ForFields, Listing};
 use crate::search::score::Scores;
 
-/// Whether scores are shown, or decide the order.
+/// Whether scores are needed, either for the reply or for ordering.
 pub(super) fn is_scored(listing: &Listing<'_>, query: &Query, definition: &Definition) -> bool {
     let differ = has_words(&query.root) || definition.score_field.is_some();
     let decide = listing.sort_by.is_none() && query.knn.is_none() && differ;
@@ -79,7 +79,7 @@ impl ShardSearch<'_> {
             Some(returned) => returned.clone(),
             None => {
                 let mut loads: Vec<Load> = self.yielded().collect();
-                // RediSearch shows the field that it sorts by beside a whole document.
+                // RediSearch returns the sort field alongside a whole JSON document.
                 if let Some(SortedBy::Field(field)) = sorted_by
                     && self.evaluation.definition.source == Source::Json
                 {

@@ -54,7 +54,7 @@ pub(crate) fn gather(
     Ok((index.kept, body))
 }
 
-/// Whether a pattern of a user's keys matches all names that begin with a prefix.
+/// Whether an ACL key pattern matches every name that starts with `prefix`.
 fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
     // The second name distinguishes a trailing wildcard from an escaped `*`.
     let names = [prefix.to_vec(), [prefix, b"\0\xff"].concat()];
@@ -165,7 +165,7 @@ impl ShardSearch<'_> {
         })
     }
 
-    /// The documents that a filter matches, and that clients may see.
+    /// Returns the documents that match `filter` and are visible to clients.
     fn filtered(&mut self, filter: &Node) -> Outcome<RoaringBitmap> {
         let evaluation = &mut self.evaluation;
         let found = match &self.matching.in_keys {
@@ -197,7 +197,7 @@ impl ShardSearch<'_> {
         self.evaluation.nearest(vector, DocFilter::These(&found), reach)
     }
 
-    /// The scores of at least the `most` best.
+    /// Returns the scores of at least the top `most` documents.
     fn scores(&mut self, found: &RoaringBitmap, most: usize) -> Outcome<Scores> {
         self.evaluation.scores((&self.query.root, found), most, (self.matching.scorer, self.counts))
     }

@@ -1,4 +1,4 @@
-//! SORTBY: which of the documents that match come first.
+//! Orders matching documents for SORTBY.
 
 use cairn_protocol::number::parse_f64;
 use roaring::RoaringBitmap;
@@ -74,7 +74,7 @@ impl<'a> ShardSearch<'a> {
         })
     }
 
-    /// The first `most` of the documents in an order.
+    /// Returns the first `most` documents of `found`, sorted by `by`.
     pub(super) fn sorted(
         &mut self,
         found: &RoaringBitmap,

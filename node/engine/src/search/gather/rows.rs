@@ -21,7 +21,7 @@ use crate::search::part::{Hit, SearchHits};
 use crate::search::request::Aggregation;
 use crate::search::score::Scores;
 
-/// Properties that a query may take from each document by name.
+/// Maximum number of properties that a query may load by name.
 const PROPERTIES_MAX: usize = 2048;
 
 fn check_count(loads: &[Load]) -> Outcome {
@@ -34,7 +34,8 @@ fn check_count(loads: &[Load]) -> Outcome {
     }
 }
 
-/// Whether rows are grouped by a tag that RediSearch takes from its sort keys, which are in lower case.
+/// Whether a GROUPBY tag must be lowercased, because RediSearch would read it from its lowercased
+/// sort keys.
 fn is_folded(definition: &Definition, asked: &Aggregation, name: &Vec<u8>) -> bool {
     let has_sort_key = definition.field(name).is_some_and(|(_, field)| {
         field.sortable
@@ -49,7 +50,7 @@ fn is_folded(definition: &Definition, asked: &Aggregation, name: &Vec<u8>) -> bo
             .any(|step| matches!(step, PipelineStep::Group(by, _) if by.contains(name)))
 }
 
-/// The origin of a property.
+/// The source of a property's value.
 enum Origin {
     Key,
     /// Filled in by the merging node, since it may depend on other shards.
@@ -59,13 +60,13 @@ enum Origin {
     Locator(Locator),
 }
 
-/// The properties that each row gets.
+/// The properties to load into each row.
 pub(super) struct Columns {
     named: Vec<(Vec<u8>, Origin)>,
     /// Also load all of the key's content, after the named properties.
     has_all: bool,
     style: RenderStyle,
-    /// The properties that are put in lower case.
+    /// The properties to lowercase.
     folded: Vec<Vec<u8>>,
 }
 
@@ -95,12 +96,12 @@ impl ShardSearch<'_> {
         Ok(Columns { named, has_all, style, folded: Vec::new() })
     }
 
-    /// The distances that the query yields, each as if it had been asked for.
+    /// Returns an implicit load for each distance that the query yields.
     pub(super) fn yielded(&self) -> impl Iterator<Item = Load> {
         self.evaluation.distances.iter().map(|(name, _)| Load::of(name))
     }
 
-    /// A document with its key and its properties; `None` if the key is gone.
+    /// Loads a document's key and properties. Returns `None` if the key no longer exists.
     pub(super) fn hit(&mut self, number: DocId, columns: &Columns) -> Outcome<Option<Hit>> {
         let Some((key, record)) = self.evaluation.key_of(number)? else { return Ok(None) };
         let properties = self.properties((number, key, &record), columns)?;
@@ -184,7 +185,7 @@ impl ShardSearch<'_> {
         Ok(Columns { folded, ..self.columns(&loads, loads_all, true)? })
     }
 
-    /// FT.AGGREGATE: all documents that match.
+    /// Returns a row for every matching document, for FT.AGGREGATE.
     pub(super) fn rows(&mut self, asked: &Aggregation) -> Outcome<SearchHits> {
         let matches = self.matches()?;
         let scores = if asked.adds_scores {
@@ -213,7 +214,8 @@ impl ShardSearch<'_> {
 }
 
 impl Matches {
-    /// The documents with their distances, the nearest first; without a KNN the oldest first.
+    /// Iterates over the documents and their distances: nearest first for a KNN query, otherwise
+    /// oldest first.
     pub(super) fn in_order(&self) -> Box<dyn Iterator<Item = (DocId, f64)> + '_> {
         match &self.nearest {
             Some(nearest) => Box::new(nearest.iter().map(|near| (near.number, near.distance))),

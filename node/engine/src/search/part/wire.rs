@@ -24,7 +24,7 @@ pub(crate) fn decode<T: Wire>(bytes: &[u8]) -> Option<T> {
     T::take(&mut rest).filter(|_| rest.is_empty())
 }
 
-/// A type that has a form on the wire.
+/// A type with a wire encoding.
 pub(crate) trait Wire: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn take(rest: &mut &[u8]) -> Option<Self>;

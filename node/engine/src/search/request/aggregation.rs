@@ -1,4 +1,4 @@
-//! The options of FT.AGGREGATE: the properties that rows get, and the steps that they go through.
+//! FT.AGGREGATE options: the properties to load and the pipeline steps.
 
 use cairn_protocol::command::Args;
 
@@ -7,12 +7,12 @@ use crate::base::failure::{Failure, Outcome};
 use crate::query::arguments::{Load, loads, property_name, size, unknown};
 use crate::query::pipeline::{self, KEY, PipelineStep, SCORE};
 
-/// Rows that FT.HYBRID answers unless LIMIT says otherwise.
+/// Default number of rows that FT.HYBRID returns.
 const FUSED_ROWS: usize = 10;
 /// Maximum idle time of a cursor.
 const IDLE_MS_MAX: u64 = 300_000;
 
-/// Options that FT.HYBRID lacks, each with the reason.
+/// Options that FT.HYBRID does not support, with the reason.
 const UNSUPPORTED_IN_HYBRID: [(&str, &str); 2] = [
     ("WITHCURSOR", "FT.HYBRID answers all rows at once; LIMIT takes them page by page"),
     ("EXPLAINSCORE", "YIELD_SCORE_AS gives the scores of the text and of the vector"),
@@ -22,19 +22,19 @@ const UNSUPPORTED_IN_HYBRID: [(&str, &str); 2] = [
 #[derive(Debug, Default)]
 pub(crate) struct Aggregation {
     pub(crate) loads: Vec<Load>,
-    /// `LOAD *`: all that a document has.
+    /// `LOAD *`: whether to load all of each document's fields.
     pub(crate) loads_all: bool,
-    /// `LOAD 1 *`, which loads nothing in FT.AGGREGATE of RediSearch.
+    /// Whether `LOAD 1 *` was given, which loads nothing in RediSearch's FT.AGGREGATE.
     pub(crate) names_star: bool,
     pub(crate) steps: Vec<PipelineStep>,
     pub(crate) adds_scores: bool,
     pub(crate) paging: Option<Paging>,
 }
 
-/// WITHCURSOR
+/// The options of WITHCURSOR.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Paging {
-    /// Rows of one page.
+    /// Number of rows per page.
     pub(crate) count: usize,
     pub(crate) idle_ms: u64,
 }
@@ -65,7 +65,7 @@ impl Aggregation {
     ) -> Outcome<Aggregation> {
         let mut read = Aggregation::default();
         while let Some(word) = args.peek() {
-            // Fusing sorts the rows anyway.
+            // NOSORT is ignored, since fusion sorts the rows anyway.
             if !(args.keyword("NOSORT") || read.take(&mut args)? || matching.take(&mut args)?) {
                 return Err(unknown("FT.HYBRID", word, &UNSUPPORTED_IN_HYBRID));
             }
@@ -110,7 +110,7 @@ impl Aggregation {
     }
 }
 
-/// `[COUNT rows] [MAXIDLE ms]`
+/// Parses `[COUNT rows] [MAXIDLE ms]`.
 fn paging(args: &mut Args<'_>) -> Outcome<Paging> {
     let mut paging = Paging { count: 1000, idle_ms: IDLE_MS_MAX };
     let positive = |args: &mut Args<'_>| {

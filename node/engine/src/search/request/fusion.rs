@@ -1,4 +1,4 @@
-//! The options of FT.HYBRID: a search by text, a search by vector, and how their results become one list.
+//! FT.HYBRID options: a text search, a vector search, and the method for fusing their results.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::number::{parse_f64, parse_u64};
@@ -12,7 +12,7 @@ use crate::search::score::Scorer;
 
 /// Default K.
 const NEIGHBOURS: u64 = 10;
-/// Options that tune an approximate search, and mean nothing to an exact one.
+/// Options that tune approximate search. Exact search ignores them.
 const ANN_OPTIONS: [&str; 6] =
     ["EF_RUNTIME", "EPSILON", "SEARCH_WINDOW_SIZE", "SHARD_K_RATIO", "POLICY", "BATCH_SIZE"];
 
@@ -26,7 +26,7 @@ pub(crate) struct Fusion<'a> {
     pub(crate) filter: Option<&'a [u8]>,
     pub(crate) neighbours: u64,
     pub(crate) radius: Option<f64>,
-    /// Options with their values, which may be parameters.
+    /// Approximate search options as name-value pairs. Values may be parameters.
     efforts: Vec<[&'a [u8]; 2]>,
     pub(crate) method: Method,
     /// Number of top results fused from each search.
@@ -40,7 +40,7 @@ pub(crate) struct Fusion<'a> {
 /// The score fusion method.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Method {
-    /// RRF: each list gives `1 / (constant + rank)`.
+    /// Reciprocal rank fusion (RRF): each list contributes `1 / (constant + rank)`.
     Ranks { constant: f64 },
     /// LINEAR: a weighted sum.
     Linear { alpha: f64, beta: f64 },
@@ -84,12 +84,12 @@ impl<'a> Fusion<'a> {
         Ok(fusion)
     }
 
-    /// The vector as the client sent it.
+    /// Returns the query vector's bytes, resolving a parameter if needed.
     pub(crate) fn blob<'m>(&'m self, matching: &'m MatchOptions<'_>) -> Outcome<&'m [u8]> {
         resolved(self.vector, matching)
     }
 
-    /// The options of an approximate search.
+    /// Resolves and parses the approximate search options.
     pub(crate) fn ann_options(&self, matching: &MatchOptions<'_>) -> Outcome<AnnOptions> {
         let mut effort = AnnOptions::default();
         for [name, value] in &self.efforts {
@@ -120,7 +120,8 @@ impl<'a> Fusion<'a> {
                 }
             }
         } else if self.filter.is_none() && args.keyword("FILTER") {
-            // A second FILTER is a step for the fused rows. Newer clients count the arguments of the clause.
+            // A second FILTER is a pipeline step on the fused rows. Newer clients start the clause
+            // with an argument count.
             let is_counted = args.peek().and_then(parse_u64).is_some();
             let words = if is_counted { counted(args, "FILTER")? } else { vec![args.take()?] };
             self.filter = words.first().copied();
@@ -175,7 +176,7 @@ fn is_ann_option(word: &[u8]) -> bool {
     ANN_OPTIONS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// `count name value ...`, or nothing.
+/// Parses an optional `count name value ...`.
 fn pairs<'a>(args: &mut Args<'a>, clause: &str) -> Outcome<Vec<[&'a [u8]; 2]>> {
     if args.peek().and_then(parse_u64).is_none() {
         return Ok(Vec::new());

@@ -1,4 +1,4 @@
-//! The options of FT.SEARCH: which of the documents that match are listed, and with which fields.
+//! FT.SEARCH options that select which matching documents and fields to return.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_f64;
@@ -9,7 +9,7 @@ use crate::query::arguments::{Load, counted, loads, size, unknown};
 use crate::query::syntax::ast::{Bound, DistanceUnit, Node, NodeKind};
 use crate::query::text::excerpt::{Summary, Tags};
 
-/// Documents that one reply may have, as in RediSearch.
+/// Maximum number of documents per reply, as in RediSearch.
 pub(crate) const RESULTS_MAX: u64 = 1_000_000;
 
 /// Unsupported options, with the reason.
@@ -22,15 +22,15 @@ const UNSUPPORTED_OPTIONS: [(&str, &str); 3] = [
 /// A display option and the text fields it applies to; an empty list means all.
 pub(crate) type ForFields<'a, T> = (Vec<&'a [u8]>, T);
 
-/// The form of a reply to FT.SEARCH.
+/// The options that shape an FT.SEARCH reply.
 #[derive(Debug, Default)]
 pub(crate) struct Listing<'a> {
     pub(crate) with_scores: bool,
-    /// No document has a payload, so each is null.
+    /// WITHPAYLOADS. Payloads are not stored, so they are always null.
     pub(crate) with_payloads: bool,
     pub(crate) with_sort_keys: bool,
     no_content: bool,
-    /// `None` returns all fields.
+    /// The fields given to RETURN, or `None` for all fields.
     pub(crate) returned: Option<Vec<Load>>,
     /// The sort field, and whether the order is descending.
     pub(crate) sort_by: Option<(&'a [u8], bool)>,
@@ -57,7 +57,7 @@ impl<'a> Listing<'a> {
         Ok(listing)
     }
 
-    /// Whether documents come with fields.
+    /// Whether the reply includes document fields.
     pub(crate) fn has_content(&self) -> bool {
         !self.no_content && self.returned.as_ref().is_none_or(|fields| !fields.is_empty())
     }

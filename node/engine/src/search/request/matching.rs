@@ -13,10 +13,10 @@ use crate::query::text::language::Language;
 use crate::query::text::stop_words::StopWords;
 use crate::search::score::Scorer;
 
-/// Options that all queries may have.
+/// Options common to all query commands.
 #[derive(Debug, Default)]
 pub(crate) struct MatchOptions<'a> {
-    /// None stands for the command's default.
+    /// The query dialect, or `None` for the command's default.
     pub(crate) dialect: Option<Dialect>,
     pub(crate) params: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) scorer: Scorer,
@@ -41,10 +41,11 @@ impl<'a> MatchOptions<'a> {
         } else if args.keyword("INORDER") {
             self.in_order = true;
         } else if args.keyword("SLOP") {
-            // A negative number stands for none.
+            // A negative slop means no limit.
             self.slop = u32::try_from(args.int()?).ok();
         } else if args.keyword("TIMEOUT") {
-            // A query is bounded by its work, which is the same on every node.
+            // The value is ignored: queries are limited by a work budget, which is the same on
+            // every node.
             args.uint()
                 .map_err(|_| Failure::reply("ERR TIMEOUT requires a non negative integer"))?;
         } else if args.keyword("LANGUAGE") {
@@ -75,7 +76,7 @@ impl<'a> MatchOptions<'a> {
         Ok(true)
     }
 
-    /// Whether a path into a document yields the list of all its matches, not the first.
+    /// Whether a JSON path yields all its matches rather than only the first.
     pub(crate) fn lists_matches(&self) -> bool {
         matches!(self.dialect, Some(Dialect::Three | Dialect::Four))
     }
@@ -111,7 +112,7 @@ impl<'a> MatchOptions<'a> {
     }
 }
 
-/// Refuses a FILTER or a GEOFILTER whose field the index lacks, or has with another type.
+/// Checks that the field of a FILTER or GEOFILTER exists in the index and has the right type.
 fn check_field(definition: &Definition, filter: &Node) -> Outcome {
     let (name, wanted) = match &filter.kind {
         NodeKind::Range { field, .. } => (field, "NUMERIC"),

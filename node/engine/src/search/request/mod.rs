@@ -27,12 +27,12 @@ pub(crate) struct Request<'a> {
 pub(crate) enum RequestKind<'a> {
     /// FT.INFO
     Facts,
-    /// FT.TAGVALS, of this field.
+    /// FT.TAGVALS for the given field.
     Tags(&'a [u8]),
     Documents(Box<Search<'a>>),
 }
 
-/// A query, and the form of its reply.
+/// A query and its reply options.
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
     pub(crate) query: &'a [u8],
@@ -42,7 +42,7 @@ pub(crate) struct Search<'a> {
     pub(crate) is_profiled: bool,
 }
 
-/// The forms of a reply.
+/// The command-specific reply options.
 #[derive(Debug)]
 pub(crate) enum ReplyForm<'a> {
     /// FT.SEARCH
@@ -54,7 +54,7 @@ pub(crate) enum ReplyForm<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Reads a command, whose arity was checked.
+    /// Parses a command whose arity has already been checked.
     pub(crate) fn parse(command: CommandId, argv: Argv<'a>) -> Outcome<Request<'a>> {
         let mut args = Args::new(argv, 1);
         let index = args.take()?;
@@ -72,7 +72,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// `SEARCH | AGGREGATE | HYBRID [LIMITED] QUERY`
+/// Parses `SEARCH | AGGREGATE | HYBRID [LIMITED] QUERY`.
 fn profiled(args: &mut Args<'_>) -> Outcome<CommandId> {
     let commands = [
         ("SEARCH", CommandId::FtSearch),

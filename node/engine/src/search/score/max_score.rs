@@ -25,7 +25,7 @@ const SPREAD_MAX: u64 = 64;
 const TERMS_MAX: usize = 64;
 /// An estimate is at least this fraction of the exact score.
 const ROUNDING: f32 = 0.9999;
-/// Estimates that are compared at once.
+/// Number of score estimates compared at once.
 const LANES: usize = 32;
 
 struct Term<'a> {
@@ -117,7 +117,7 @@ impl<'a> Evaluation<'a> {
         let parts = match &node.kind {
             NodeKind::And(parts) | NodeKind::Or(parts) => &parts[..],
             NodeKind::Optional(part) => std::slice::from_ref(&**part),
-            // An f32 loses the digits of extreme weights.
+            // Extreme weights would lose precision in an f32.
             NodeKind::Word { .. } | NodeKind::Phrase(_) if (1e-9..1e9).contains(&weight) => {
                 for name in self.terms_in(node)? {
                     terms.push(self.term(&name, (node, weight), shared)?);
@@ -161,7 +161,8 @@ impl<'a> Evaluation<'a> {
 }
 
 impl Window<'_> {
-    /// Adds the scores of a term, at least for the documents that have `needed` so far. Returns the work.
+    /// Adds a term's scores, possibly skipping documents whose estimate is below `needed`. Returns
+    /// the work done.
     fn add(&mut self, term: &mut Term<'_>, needed: f32) -> u64 {
         let (first, last) = (self.first, self.first + (WINDOW as DocId - 1));
         let (is_whole, mut work) = (is_in_one_field(&term.blocks), term.lists.len() as u64);

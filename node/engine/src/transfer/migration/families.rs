@@ -92,7 +92,7 @@ impl<'a> Sender<'a, '_> {
         Ok(())
     }
 
-    /// Sends the directories of names that have changed.
+    /// Sends the name directories that have changed.
     fn names(&mut self, run: UnitRange) -> Result<(), StoreError> {
         for slot in run.units().filter_map(|unit| SlotId::new(unit.get())) {
             let now = Directory::of(&self.view, slot)?;
@@ -122,7 +122,8 @@ impl<'a> Sender<'a, '_> {
         let (mut sent, pushed_before) = (Vec::<Db>::new(), self.pushed);
         for &db in first.iter().chain(relatives.iter().rev()) {
             let facts = self.view.db_info(db)?.unwrap_or_default();
-            // The nearest is its base, its origin's last snapshot that was sent, or else the origin itself.
+            // Fork from the closest relative: its merge base, its origin's most recently sent
+            // snapshot, or else the origin.
             let is_near = |other: &&Db| match self.view.db_info(**other) {
                 Ok(Some(it)) if it.role == Role::Snapshot => it.origin == facts.origin,
                 Ok(Some(it)) if it.role == Role::Base => other.member() == db.member() + 1,

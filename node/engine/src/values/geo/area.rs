@@ -4,10 +4,11 @@ use super::cell::Bounds;
 use super::window::Window;
 use super::{Cell, EARTH_RADIUS_M, Position, degrees, radians};
 
-/// Half of the equator on Mercator's map: a search that reaches as far covers all.
+/// Half the equator's length in the Mercator projection. A search with this radius covers the whole
+/// map.
 const HALF_EQUATOR_M: f64 = 20_037_726.37;
 
-/// Lengths in metres.
+/// The shape of a search area. Lengths are in metres.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Shape {
     Circle {
@@ -30,7 +31,7 @@ pub(crate) struct Area {
 }
 
 impl Area {
-    /// The area between these vertices.
+    /// Creates the area enclosed by `vertices`.
     pub(crate) fn polygon(vertices: Vec<Position>) -> Area {
         // The centre is the vertices' 3D centroid, projected onto the sphere.
         let mut sum = [0.0; 3];
@@ -48,7 +49,7 @@ impl Area {
         Area { centre, shape: Shape::Polygon(vertices) }
     }
 
-    /// Metres from the centre to a place in the area; `None` for one outside.
+    /// Returns the distance from the centre to `place`, or `None` if it is outside the area.
     pub(crate) fn distance_m(&self, place: Position) -> Option<f64> {
         match self.shape {
             Shape::Polygon(ref vertices) => {
@@ -59,7 +60,7 @@ impl Area {
                 (distance <= radius).then_some(distance)
             }
             Shape::Box { width, height } => {
-                // The side that costs less to compute comes first.
+                // Check the latitude first, since it is cheaper.
                 if self.centre.latitude_distance_m(place) > height / 2.0 {
                     return None;
                 }
@@ -83,7 +84,7 @@ impl Area {
         let middle = Cell::of(self.centre, step);
         let inner = middle.bounds();
         let is_reached = |(east, north): (i32, i32)| {
-            // On the coarsest grid each neighbour lies on both sides.
+            // The coarsest grid wraps around, so opposite neighbours are the same cell.
             step < 2
                 || !(north < 0 && inner.south < reach.south
                     || north > 0 && inner.north > reach.north
@@ -126,8 +127,8 @@ impl Area {
         }
     }
 
-    /// The finest grid on which a cell and its neighbours are surely larger than the area; near the poles,
-    /// where cells are narrow, a coarser one.
+    /// Returns the finest grid step at which a cell and its neighbours are certain to be larger
+    /// than the area. Near the poles, cells are narrow and the step is coarser.
     fn step(&self) -> u32 {
         let mut reach = match self.shape {
             Shape::Polygon(ref vertices) => {
@@ -190,7 +191,7 @@ fn polygon_contains(vertices: &[Position], place: Position) -> bool {
     is_inside
 }
 
-/// Whether the neighbours of a cell reach as far as the bounds.
+/// Whether a cell and its neighbours cover `reach`.
 fn covers(cell: Cell, reach: &Bounds) -> bool {
     let ends = |east, north| cell.neighbour(east, north).bounds();
     !(ends(0, 1).north < reach.north
@@ -205,7 +206,7 @@ mod tests {
     use crate::base::seed::SeededRng;
     use crate::values::geo::Side;
 
-    /// A number between -1 and 1.
+    /// Returns a random number between -1 and 1.
     fn part(draws: &mut SeededRng) -> f64 {
         draws.below(2_000_001) as f64 / 1_000_000.0 - 1.0
     }
@@ -215,7 +216,7 @@ mod tests {
         let mut found = 0;
         for seed in 0..200_000 {
             let mut draws = SeededRng::new(seed);
-            // Where Mercator's cells get narrow, Redis misses some too.
+            // Avoid high latitudes, where cells are narrow and Redis also misses some points.
             let (longitude, latitude) = (part(&mut draws) * 179.0, part(&mut draws) * 60.0);
             let size = libm::pow(10.0, 3.5 + 2.5 * part(&mut draws));
             let centre = Position { longitude, latitude };

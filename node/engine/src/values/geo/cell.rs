@@ -4,7 +4,7 @@ use super::Position;
 
 /// Bits per coordinate in the finest grid.
 const STEPS: u32 = 26;
-/// The latitude of the poles, to which geohashes reach.
+/// The latitude of the poles, which bounds standard geohashes.
 const POLE: f64 = 90.0;
 
 /// A cell of the grid with `step` bits per coordinate.
@@ -13,9 +13,9 @@ const POLE: f64 = 90.0;
 /// nearby numbers, and a cell's subcells are numbered consecutively.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cell {
-    /// From the west.
+    /// Column, counted from the west.
     x: u32,
-    /// From the south.
+    /// Row, counted from the south.
     y: u32,
     step: u32,
 }
@@ -30,7 +30,8 @@ pub(super) struct Bounds {
 }
 
 impl Cell {
-    /// The cell of a position. One on the map's northern or eastern edge lies just outside of the grid.
+    /// Returns the cell that contains `place`. Positions on the map's northern or eastern edge fall
+    /// just outside the grid.
     pub(super) fn of(place: Position, step: u32) -> Cell {
         Cell::on_map(place, Position::LATITUDE_MAX, step)
     }
@@ -39,7 +40,7 @@ impl Cell {
         Cell::of(place, STEPS)
     }
 
-    /// The cell in the grid of geohashes, which covers the poles.
+    /// Returns the cell in the standard geohash grid, which extends to the poles.
     pub(super) fn of_globe(place: Position) -> Cell {
         Cell::on_map(place, POLE, STEPS)
     }

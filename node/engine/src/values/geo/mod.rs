@@ -19,7 +19,7 @@ use std::f64::consts::PI;
 /// Radius of the sphere that approximates the earth.
 const EARTH_RADIUS_M: f64 = 6_372_797.560856;
 
-/// A place on the earth, in degrees.
+/// A geographic position, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Position {
     pub(crate) longitude: f64,
@@ -28,7 +28,7 @@ pub(crate) struct Position {
 
 impl Position {
     pub(crate) const LONGITUDE_MAX: f64 = 180.0;
-    /// Where Web Mercator's square map of the world ends.
+    /// The latitude limit of the Web Mercator projection.
     pub(crate) const LATITUDE_MAX: f64 = 85.05112878;
 
     /// Returns `None` if the coordinates are out of range.
@@ -43,7 +43,7 @@ impl Position {
         Cell::of_score(score).centre()
     }
 
-    /// The score of a member at this position.
+    /// Returns the sorted set score that encodes this position.
     pub(crate) fn score(self) -> f64 {
         Cell::finest(self).number() as f64
     }
@@ -73,7 +73,7 @@ impl Position {
         2.0 * EARTH_RADIUS_M * libm::asin(libm::sqrt(square).min(1.0))
     }
 
-    /// Metres between the two circles of latitude.
+    /// Returns the north-south distance to `other`.
     fn latitude_distance_m(self, other: Position) -> f64 {
         EARTH_RADIUS_M * (radians(other.latitude) - radians(self.latitude)).abs()
     }

@@ -6,7 +6,7 @@ use super::{EARTH_RADIUS_M, Position, radians};
 
 /// A generous margin for rounding errors, in degrees.
 const MARGIN: f64 = 1e-6;
-/// The same in metres, for the radius of a circle.
+/// The margin for rounding errors in a circle's radius, in metres.
 const MARGIN_M: f64 = 0.001;
 /// Maximum half-width, in degrees, at which a window filters by longitude.
 const WINDOW_MAX: f64 = 34.0;
@@ -31,10 +31,10 @@ pub(crate) struct Window {
     circle: Option<Ellipses>,
 }
 
-/// Two ellipses around the centre of a circle: one lies inside of it, and the other one around it.
+/// Inner and outer bounding ellipses, concentric with a search circle.
 ///
-/// The haversine of a distance is `sin²(north / 2) + cos(one latitude) cos(the other) sin²(east / 2)`. Within a narrow
-/// window the cosine changes little, and a sine is nearly its angle. So that has a bound on either side.
+/// The haversine of a distance is `sin²(Δlat / 2) + cos(lat1) cos(lat2) sin²(Δlon / 2)`. Within a
+/// narrow window the cosine varies little and `sin x ≈ x`, which gives a lower and an upper bound.
 #[derive(Debug, Clone, Copy)]
 struct Ellipses {
     latitude: f64,
@@ -44,20 +44,21 @@ struct Ellipses {
 
 #[derive(Debug, Clone, Copy)]
 struct Ellipse {
-    /// The weight of a squared degree of longitude, where one of latitude has 1.
+    /// The weight of a squared degree of longitude, relative to one of latitude.
     east_weight: f64,
-    /// The sum of both at its edge.
+    /// The weighted sum of the squared offsets on the ellipse's boundary.
     edge: f64,
 }
 
 impl Window {
-    /// The window of an area with these bounds. Centre and radius are given if it is a circle.
+    /// Creates the window for an area with `bounds`. `circle` is its centre and radius, if it is
+    /// circular.
     pub(super) fn new(bounds: Bounds, circle: Option<(Position, f64)>) -> Window {
         let Bounds { west, east, south, north } = bounds;
         let half = (east - west) / 2.0;
-        // The bounds say nothing of longitudes if the area is wide, endless, or reaches over a pole.
+        // The longitude bounds are unreliable if the area is wide, infinite or crosses a pole.
         let is_narrow = half.abs() < WINDOW_MAX && south > -90.0 && north < 90.0;
-        // A narrow area may still reach a tenth beyond its bounds, since they take sines for angles.
+        // The bounds assume `sin x ≈ x`, so even a narrow area can exceed them by 10%.
         let (middle, reach) =
             if is_narrow { (west + half, half.abs() * 1.1 + MARGIN) } else { (0.0, 360.0) };
         let (south, north) = (south - MARGIN, north + MARGIN);

@@ -22,7 +22,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts registers with the same value, which has six bits.
+    /// Records that `registers` more registers hold the six-bit `value`.
     #[inline]
     pub(super) fn add(&mut self, value: u8, registers: usize) {
         self.0[usize::from(value & 0x3f)] += registers as u32;

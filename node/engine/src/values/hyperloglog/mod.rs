@@ -25,7 +25,7 @@ pub(crate) use self::sparse::Run;
 use super::string;
 use crate::base::failure::{Failure, Outcome};
 
-/// Bits of a hash that choose the register.
+/// Number of hash bits that select the register.
 const INDEX_BITS: u32 = 14;
 pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
 /// The remaining hash bits. A register holds the position of the first set bit among them.
@@ -40,7 +40,8 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 /// Size of a dense sketch, the largest encoding.
 pub(crate) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS / 4 * 3;
-/// A sparse one that would be longer becomes dense: `hll-sparse-max-bytes`. Replicas must agree on it.
+/// A sparse sketch above this size becomes dense (`hll-sparse-max-bytes`). It must be the same on
+/// all replicas.
 const SPARSE_BYTES_MAX: usize = 3000;
 
 /// All registers, a byte each.
@@ -55,7 +56,7 @@ pub(crate) struct Sketch<'a>(Cow<'a, [u8]>);
 pub(crate) enum Patch {
     /// The register is unchanged.
     Nothing,
-    /// These bytes go to this offset of the string.
+    /// Write these bytes at this offset in the string.
     At(u64, [u8; 3]),
 }
 
@@ -71,7 +72,7 @@ impl Sketch<'static> {
 }
 
 impl<'a> Sketch<'a> {
-    /// The sketch that a key holds.
+    /// Reads and validates the sketch stored in `record`.
     pub(crate) fn of(record: &Record<'a>) -> Outcome<Sketch<'a>> {
         string::require(record)?;
         // For a chunked string, read only the header first.
@@ -146,7 +147,8 @@ impl<'a> Sketch<'a> {
         self.raise(index, rank)
     }
 
-    /// The change that an element brings to a dense sketch whose count is stale already. None for other sketches.
+    /// Returns the patch that adds `element`, or `None` unless the sketch is dense and its cached
+    /// count is already stale.
     pub(crate) fn patch_for(&self, element: &[u8]) -> Option<Patch> {
         if !self.is_dense() || self.0[STALE_AT] & STALE == 0 {
             return None;
@@ -226,7 +228,7 @@ fn group(index: usize) -> (usize, usize) {
     (HEADER_BYTES + index / 4 * 3, index % 4 * 6)
 }
 
-/// A register of a dense sketch; 0 beyond the last.
+/// Returns register `index` of a dense sketch, or 0 if it is out of range.
 fn dense(bytes: &[u8], index: usize) -> u8 {
     let (at, shift) = group(index);
     let Some(&[a, b, c]) = bytes.get(at..).and_then(|rest| rest.first_chunk()) else { return 0 };

@@ -20,7 +20,7 @@ const VALUE_MAX: u8 = 32;
 /// Runs checked for merging after an update, starting with the preceding one.
 const MERGE_WINDOW_RUNS: usize = 5;
 
-/// Some registers with the same value.
+/// Consecutive registers with the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) value: u8,
@@ -80,7 +80,7 @@ pub(super) struct Edit {
     at: usize,
     replaced: usize,
     new: Vec<u8>,
-    /// Where the run before it begins, if there is one.
+    /// Offset of the preceding run, if there is one.
     before: usize,
 }
 

@@ -30,12 +30,12 @@ impl Splice<'_> {
     }
 }
 
-/// A new state of a document. It borrows nothing from the store.
+/// An update to a document. It owns its data and does not borrow from the store.
 pub(crate) enum DocumentChange {
-    /// All its bytes.
+    /// A replacement for the entire encoded document.
     Whole(Vec<u8>),
     Parts {
-        /// In the order of the document.
+        /// The replacements, in document order.
         runs: Vec<ChunkRun>,
         /// The new lengths of all chunks, if any changed.
         lengths: Option<Vec<u8>>,
@@ -65,7 +65,7 @@ impl DocumentChange {
         }
     }
 
-    /// The change that leaves a document as it is.
+    /// Returns a change that leaves `document` unmodified.
     pub(crate) fn noop(document: &Document<'_>) -> DocumentChange {
         match document {
             Document::Whole(bytes) => DocumentChange::Whole(bytes.to_vec()),
@@ -92,7 +92,7 @@ impl DocumentChange {
         }
     }
 
-    /// The bytes that the change may add to the content.
+    /// Returns an upper bound on the content bytes that the change adds.
     pub(crate) fn cost(&self, key_len: usize) -> u64 {
         match self {
             DocumentChange::Whole(bytes) => {

@@ -27,7 +27,7 @@ pub(crate) struct DocumentChunks<'a> {
 }
 
 impl<'a> Document<'a> {
-    /// The document of a key; None if the key has another type.
+    /// Opens the document in `record`. Returns `None` if the key has another type.
     #[inline]
     pub(crate) fn open(view: &View<'a>, record: &Record<'a>) -> Result<Option<Document<'a>>> {
         if record.ty() != Type::Json {
@@ -57,13 +57,13 @@ impl<'a> Document<'a> {
         Document::Whole(Cow::Borrowed(bytes))
     }
 
-    /// The outermost value.
+    /// Returns the root value.
     #[inline]
     pub(crate) fn root(&self) -> Result<Node<'_>> {
         Node::root(self.start())
     }
 
-    /// Bytes of the binary form.
+    /// Returns the size of the binary encoding.
     pub(crate) fn len_bytes(&self) -> usize {
         match self {
             Document::Whole(bytes) => bytes.len(),
@@ -71,7 +71,7 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// The whole document as compact text.
+    /// Serializes the whole document as compact JSON.
     pub(crate) fn text(&self) -> Result<Vec<u8>> {
         let mut text = Vec::new();
         self.root()?.print(&mut text)?;
@@ -155,7 +155,7 @@ impl<'d> Cursor<'d> {
         Ok(Cow::Owned(bytes))
     }
 
-    /// Appends the next bytes to `out`.
+    /// Copies the next `len` bytes to `out`.
     pub(super) fn copy(&mut self, mut len: usize, out: &mut Vec<u8>) -> Result<()> {
         out.reserve(len.min(self.document_bytes()));
         while len > 0 {

@@ -23,7 +23,7 @@ struct Edit<'v> {
     more: isize,
 }
 
-/// Edits that are made together.
+/// A batch of edits to one document.
 #[derive(Default)]
 pub(crate) struct Edits<'v> {
     /// Keyed by the offset of the value whose body they change.
@@ -57,7 +57,7 @@ impl<'v> Edits<'v> {
         }
     }
 
-    /// Takes a node out of its container.
+    /// Removes a node from its parent.
     pub(crate) fn remove(&mut self, node: &Node<'_>) -> Outcome {
         self.add(node.parent(), node.range_with_name(), Cow::Borrowed(&[]), -1)
     }
@@ -118,7 +118,7 @@ impl<'v> Edits<'v> {
         }
     }
 
-    /// Appends the text of the string `more` to a string.
+    /// Appends the JSON string `more` to `string`.
     pub(crate) fn append(&mut self, string: &Node<'_>, more: &'v EncodedValue) -> Outcome {
         let (end, text) = (string.range().end, Header::split(&mut &more.bytes[..])?.1);
         self.add(string.offset(), end..end, Cow::Borrowed(text), 0)
@@ -156,7 +156,7 @@ impl<'v> Edits<'v> {
         Ok(())
     }
 
-    /// The change that writes these edits; None if there are none.
+    /// Converts the edits into a document change, or returns `None` if there are no edits.
     pub(crate) fn finish(mut self, document: &Document<'_>) -> Outcome<Option<DocumentChange>> {
         if let Some(bytes) = self.root {
             return Ok(Some(DocumentChange::Whole(bytes.into_owned())));

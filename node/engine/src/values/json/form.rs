@@ -47,13 +47,13 @@ pub(crate) enum JsonType {
     Object,
 }
 
-/// A number, of the type that its text had.
+/// A JSON number, which stays an integer or a float as it was written.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Number {
     Signed(i64),
     /// Greater than `i64::MAX`.
     Unsigned(u64),
-    /// Finite.
+    /// A finite float.
     Float(f64),
 }
 
@@ -66,7 +66,7 @@ impl Number {
         }
     }
 
-    /// Integers are compared exactly.
+    /// Compares two numbers, exactly if both are integers.
     pub(super) fn compare(self, other: Number) -> Option<Ordering> {
         let whole = |number| match number {
             Number::Signed(value) => Some(i128::from(value)),
@@ -150,7 +150,7 @@ impl Header {
         }
     }
 
-    /// Appends its shortest form.
+    /// Appends the header in its shortest encoding.
     #[inline(always)]
     pub(super) fn write(self, out: &mut Vec<u8>) {
         match self {

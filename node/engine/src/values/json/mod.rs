@@ -84,7 +84,7 @@ fn too_long() -> Failure {
     Failure::reply("ERR a JSON document may take 64 MiB at most")
 }
 
-/// The error of a write to an element that does not exist.
+/// Returns the error for a write to an out-of-range array index.
 pub(crate) fn out_of_range() -> Failure {
     Failure::reply("ERR array index out of range")
 }

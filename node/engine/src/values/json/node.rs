@@ -62,7 +62,7 @@ impl<'d> Node<'d> {
         self.number().map(Number::as_f64)
     }
 
-    /// The text of a string, without escapes.
+    /// Returns the unescaped text, if the node is a string.
     pub(crate) fn string(&self) -> Result<Option<Cow<'d, [u8]>>> {
         match self.head {
             Header::String { .. } => Ok(Some(text::unescape(self.body_bytes()?))),
@@ -79,23 +79,23 @@ impl<'d> Node<'d> {
         }
     }
 
-    /// The elements of an array, or the values of an object's members.
+    /// Iterates over an array's elements or an object's values.
     pub(crate) fn children(&self) -> Children<'d> {
         Children { of: *self, next: self.body, left: self.len() }
     }
 
-    /// The members of an object.
+    /// Iterates over an object's members, with names still escaped.
     pub(super) fn members(&self) -> impl Iterator<Item = Result<Member<'d>>> + use<'d> {
         let mut children = self.children();
         std::iter::from_fn(move || children.next_member())
     }
 
-    /// The members of an object, their names without escapes.
+    /// Iterates over an object's members, with names unescaped.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Result<Member<'d>>> + use<'d> {
         self.members().map(|member| member.map(|(name, value)| (text::unescape(name), value)))
     }
 
-    /// The members of several objects, matched by name, in the order in which they first appear.
+    /// Matches up the members of several objects by name, in order of first appearance.
     pub(crate) fn zip_members<const N: usize>(
         objects: [Option<Node<'d>>; N],
     ) -> Result<Vec<Matched<'d, N>>> {
@@ -140,7 +140,7 @@ impl<'d> Node<'d> {
         print::compact(self.head, &body, self.depth(), out)
     }
 
-    /// Whether both are the same value. The order of members does not count, and 1 equals 1.0.
+    /// Compares two values for equality. Member order is ignored, and 1 equals 1.0.
     pub(crate) fn equals(&self, other: &Node<'_>) -> Result<bool> {
         if let (Some(one), Some(other)) = (self.number(), other.number()) {
             return Ok(one.compare(other).is_some_and(|order| order.is_eq()));
@@ -206,7 +206,7 @@ impl<'d> Node<'d> {
         { self.body }.take(self.head.body_bytes())
     }
 
-    /// Appends its binary form.
+    /// Appends the node's binary encoding.
     pub(super) fn write(&self, out: &mut Vec<u8>) -> Result<()> {
         self.head.write(out);
         { self.body }.copy(self.head.body_bytes(), out)
@@ -218,7 +218,7 @@ pub(crate) fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> u64
     nodes.into_iter().map(|node| node.range().len() as u64).sum()
 }
 
-/// The values directly within a container.
+/// An iterator over a container's direct children.
 #[derive(Clone)]
 pub(crate) struct Children<'d> {
     of: Node<'d>,
@@ -227,7 +227,7 @@ pub(crate) struct Children<'d> {
 }
 
 impl<'d> Children<'d> {
-    /// The next child with its name, which is empty in an array.
+    /// Returns the next child and its name, which is empty for an array element.
     #[inline]
     fn next_member(&mut self) -> Option<Result<Member<'d>>> {
         self.left = self.left.checked_sub(1)?;

@@ -10,7 +10,7 @@ use super::form::{Header, Number};
 /// Maximum length of a packed array. It bounds the cost of an edit, which rewrites the whole array.
 pub(super) const COUNT_MAX: usize = 4096;
 
-/// The type of the numbers in a packed array. The order is part of the format.
+/// The element type of a packed array. The variant order is part of the storage format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PackedType {
     I8,
@@ -18,7 +18,7 @@ pub(super) enum PackedType {
     I32,
     I64,
     F64,
-    /// Doubles that lose nothing in 32 bits, as those of most embeddings do.
+    /// Doubles that are exactly representable as f32, as in most embeddings.
     Narrowed,
     /// This and the next two types are lossy. A value represents the shortest decimal that rounds
     /// to it.
@@ -74,7 +74,7 @@ impl PackedType {
         }
     }
 
-    /// The value of the bits, without the search for a short decimal.
+    /// Decodes an element exactly, without searching for the shortest decimal.
     #[inline]
     pub(super) fn exact(self, bytes: &[u8]) -> f64 {
         let bits = signed(bytes);
@@ -105,7 +105,7 @@ impl PackedType {
         bits.to_le_bytes()
     }
 
-    /// The nearest value, which is infinite beyond the type's range.
+    /// Rounds to the nearest value of this type, or to infinity if out of range.
     pub(super) fn round(self, value: f64) -> f64 {
         self.exact(&self.bits(Number::Float(value))[..self.width()])
     }
@@ -118,12 +118,12 @@ impl PackedType {
         tried.into_iter().find(|short| self.round(*short) == exact).unwrap_or(exact)
     }
 
-    /// The number as an array of this type would show it.
+    /// Returns `number` as it would be read back from an array of this type.
     pub(super) fn rounded(self, number: Number) -> Number {
         self.number(&self.bits(number)[..self.width()])
     }
 
-    /// The narrowest type that holds these numbers unchanged.
+    /// Returns the narrowest type that stores `numbers` losslessly.
     pub(super) fn narrowest_for(numbers: &[Number]) -> Option<PackedType> {
         if !(2..=COUNT_MAX).contains(&numbers.len()) {
             return None;

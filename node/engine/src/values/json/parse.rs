@@ -13,7 +13,7 @@ use crate::base::failure::{Failure, Outcome};
 /// Up to this many members, duplicate names are found by pairwise comparison instead of sorting.
 const FEW_MEMBERS: usize = 16;
 
-/// A value in its binary form.
+/// A JSON value in the binary encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EncodedValue {
     pub(crate) bytes: Vec<u8>,
@@ -122,7 +122,7 @@ impl<'t> Parser<'t> {
         WireError::Custom(format!("ERR {what} at line {line} column {column}")).into()
     }
 
-    /// Reads a value that has `depth` containers around it.
+    /// Parses a value at nesting depth `depth`.
     fn value(&mut self, depth: usize) -> Outcome {
         match self.next() {
             Some(b'"') => self.string()?,

@@ -70,9 +70,9 @@ fn quoted(printed: &[u8], out: &mut Vec<u8>) {
 /// The INDENT, NEWLINE and SPACE options of JSON.GET.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Layout<'l> {
-    /// Before an element, once for each container around it.
+    /// Written before each element, once per nesting level.
     pub(crate) indent: &'l [u8],
-    /// At the end of each line.
+    /// Written at the end of each line.
     pub(crate) newline: &'l [u8],
     /// After a colon.
     pub(crate) space: &'l [u8],
@@ -84,7 +84,7 @@ impl Layout<'_> {
         self.indent.len() + self.newline.len() + self.space.len()
     }
 
-    /// Appends a value whose line is indented `level` times.
+    /// Appends a value at indentation `level`.
     pub(crate) fn value(&self, node: &Node<'_>, level: usize, out: &mut Vec<u8>) -> Outcome {
         match node.kind() {
             _ if self.bytes() == 0 => Ok(node.print(out)?),
@@ -109,7 +109,7 @@ impl Layout<'_> {
         out.extend_from_slice(self.space);
     }
 
-    /// Appends brackets, and between them what `each` appends for the items.
+    /// Appends a bracketed container, calling `each` to write every item.
     pub(crate) fn container<T>(
         &self,
         [opening, closing]: [u8; 2],

@@ -15,7 +15,7 @@ use super::path::{Path, StaticStep, clamped};
 use super::{DEPTH_MAX, out_of_range, too_deep};
 use crate::base::failure::Outcome;
 
-/// A value and its path.
+/// An assignment of a value to a path.
 #[derive(Clone, Copy)]
 struct Set<'s> {
     path: &'s Path,
@@ -42,7 +42,7 @@ fn set_at(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: usize
     if replacing.is_empty() {
         return set_within(edits, node, within, depth);
     }
-    // Sets that a later one overwrites may still fail.
+    // Assignments that a later one overwrites must still be checked for errors.
     set_within(&mut Edits::default(), node, within, depth)?;
     edits.replace(node, last_value(replacing, depth)?.into())
 }

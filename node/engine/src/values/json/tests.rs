@@ -19,7 +19,7 @@ const PATHS: [&str; 5] = [
     r#"[?(@ =~ "^é.*(bytes){1,2}$")]"#,
 ];
 
-/// One of the texts, with a few bytes changed.
+/// Picks one of `texts` and randomly changes a few bytes.
 fn mutate(draws: &mut SeededRng, texts: &[&str]) -> Vec<u8> {
     let mut pick = || texts[draws.below(texts.len() as u64) as usize].as_bytes();
     let (mut text, other) = (pick().to_vec(), pick());

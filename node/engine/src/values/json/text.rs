@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-/// Bytes before the first quote, backslash or control character.
+/// Returns the number of bytes before the first quote, backslash or control character.
 #[inline]
 pub(super) fn plain_len(text: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;

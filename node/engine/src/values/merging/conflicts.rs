@@ -1,4 +1,4 @@
-//! The conflicts of a merge, and the side that wins them.
+//! Recording and resolving merge conflicts.
 
 /// Limits on the conflicts listed in a reply: their number, and the total size of their names.
 const LISTED_MAX: usize = 1000;
@@ -37,7 +37,7 @@ pub(crate) struct Conflicts {
     /// ALLOWEQUAL: changes with the same result do not conflict.
     pub(crate) allows_equal: bool,
     pub(crate) count: u64,
-    /// The first ones.
+    /// The first conflicts found, up to the reply's limits.
     pub(crate) listed: Vec<Conflict>,
     listed_bytes: usize,
 }

@@ -1,4 +1,4 @@
-//! JSON documents merge by the members of their objects. An array is one value.
+//! Merges JSON objects member by member. Arrays are treated as single values.
 
 use cairn_store::View;
 
@@ -9,7 +9,7 @@ use crate::values::json::{Document, Edits, JsonType, Node, push_step};
 
 type Nodes<'d> = [Option<Node<'d>>; 3];
 
-/// Merges documents that are objects; None for others.
+/// Merges documents whose roots are objects. Returns `None` otherwise.
 pub(super) fn merge<'a>(
     view: &View<'a>,
     key: &[u8],
@@ -35,7 +35,8 @@ struct Merger<'m> {
 }
 
 impl Merger<'_> {
-    /// Merges the members of objects; false if the nodes are something else. The base may lack the object.
+    /// Merges objects member by member. Returns false if the nodes are not objects. The base may be
+    /// missing.
     fn objects(&mut self, nodes: Nodes<'_>) -> Outcome<bool> {
         let are_objects = nodes.iter().flatten().all(|node| node.kind() == JsonType::Object);
         let (true, [_, Some(object), Some(_)]) = (are_objects, nodes) else { return Ok(false) };

@@ -19,7 +19,7 @@ use super::stream::StreamMeta;
 use super::typed::same_value;
 use crate::base::failure::Outcome;
 
-/// A key on the three sides, where it exists.
+/// A key's record in the base, ours and theirs, or `None` where it is missing.
 pub(crate) type Sides<'r, 'a> = [Option<&'r Record<'a>>; 3];
 
 /// The change that a merge makes to our value.

@@ -1,4 +1,4 @@
-//! Lists and streams merge where the branch has only appended.
+//! Merges lists and streams to which the branch has only appended.
 
 use cairn_store::{Result, View};
 

@@ -73,7 +73,7 @@ impl ModuleType {
         }
     }
 
-    /// Removes an entry, if it is there.
+    /// Removes an entry, if it exists.
     pub(crate) fn remove(self, edit: &mut Edit<'_>, name: &[u8]) -> Result<()> {
         match self {
             ModuleType::Vectors(format) => vector_set::remove(edit, format, name),
@@ -97,7 +97,7 @@ impl ModuleType {
     }
 }
 
-/// A value of one of these types. It has at least one entry.
+/// A vector set or suggestion dictionary. It is never empty.
 #[derive(Clone, Copy)]
 pub(crate) struct ModuleValue<'a> {
     pub(crate) shape: ModuleType,
@@ -134,7 +134,7 @@ impl<'a> ModuleValue<'a> {
         self.tree.len()
     }
 
-    /// The body of an entry.
+    /// Returns the body of the entry called `name`.
     pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Vec<u8>>> {
         match self.shape {
             ModuleType::Vectors(format) => {

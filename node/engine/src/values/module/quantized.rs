@@ -6,9 +6,9 @@
 
 /// Maximum number of dimensions.
 pub(crate) const DIMENSIONS_MAX: usize = 65_536;
-/// The bytes before the codes.
+/// Size of the header that precedes the codes.
 const HEAD_BYTES: usize = 8;
-/// The code of the greatest magnitude.
+/// The code for the component with the largest magnitude.
 const CODE_MAX: f32 = 127.0;
 
 /// The encoding of one component. The discriminants match Redis's dumps.
@@ -26,14 +26,14 @@ impl Quantization {
     }
 }
 
-/// The form of all vectors of a set.
+/// The format shared by all vectors in a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VectorFormat {
     pub(crate) dimensions: usize,
-    /// The dimensions before REDUCE; 0 without it.
+    /// Number of dimensions before REDUCE, or 0 if the set is not reduced.
     pub(crate) input_dimensions: usize,
     pub(crate) quantization: Quantization,
-    /// M, which sizes the graph in Redis.
+    /// The M parameter, which sets the number of HNSW links in Redis.
     pub(crate) links: u16,
 }
 

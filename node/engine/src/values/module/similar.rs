@@ -22,7 +22,7 @@ struct Nearest {
 }
 
 impl Nearest {
-    /// The distance beyond which an element does not count.
+    /// Returns the distance beyond which an element cannot enter the results.
     fn limit(&self) -> f32 {
         let farthest = self.heap.peek().filter(|_| self.heap.len() as u64 >= self.count);
         farthest.map_or(f32::INFINITY, |(bits, _)| f32::from_bits(*bits))

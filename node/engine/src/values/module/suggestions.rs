@@ -1,4 +1,4 @@
-//! A dictionary of suggestions: a list in the order of its strings in lower case.
+//! Suggestion dictionaries, stored as a list sorted by lowercased string.
 //!
 //! ```text
 //! element: the string in lower case | 0 | the string | 0 | body
@@ -21,7 +21,7 @@ pub(crate) fn body(score: f32, payload: &[u8]) -> Vec<u8> {
     [&score.to_le_bytes()[..], payload].concat()
 }
 
-/// The score and the payload of a body.
+/// Splits an entry's body into its score and payload.
 pub(crate) fn split(body: &[u8]) -> (f32, &[u8]) {
     body.split_first_chunk()
         .map_or((f32::NAN, body), |(score, rest)| (f32::from_le_bytes(*score), rest))
@@ -38,7 +38,7 @@ fn head(string: &[u8]) -> Vec<u8> {
     [&lower_case(string)[..], b"\0", string, b"\0"].concat()
 }
 
-/// The string in lower case, the string and the body.
+/// Splits an element into its lowercased string, original string and body.
 fn parts(element: &[u8]) -> Result<[&[u8]; 3]> {
     let mut parts = element.splitn(3, |byte| *byte == 0);
     let mut next = || parts.next().ok_or_else(corrupt_value);
@@ -75,7 +75,7 @@ impl Suggestions<'_> {
         self.0.len()
     }
 
-    /// The body of a string.
+    /// Returns the body stored for `string`.
     pub(crate) fn get(&self, string: &[u8]) -> Result<Option<Vec<u8>>> {
         let SeekResult { place, is_there } = seek(&self.0, &head(string))?;
         let element = self.0.element(place)?.filter(|_| is_there && !string.contains(&0));

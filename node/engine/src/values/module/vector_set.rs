@@ -38,7 +38,7 @@ pub(crate) fn body(mut vector: Vec<u8>, attributes: Option<&[u8]>) -> Vec<u8> {
     vector
 }
 
-/// The vector and the attributes of a body.
+/// Splits an element's body into its vector and attributes.
 pub(super) fn split(format: VectorFormat, body: &[u8]) -> (&[u8], Option<&[u8]>) {
     let (vector, rest) = body.split_at(format.vector_bytes().min(body.len()));
     (vector, rest.get(1..))
@@ -119,7 +119,7 @@ impl<'a> VectorSet<'a> {
         self.tree.len()
     }
 
-    /// The number of elements with attributes.
+    /// Returns the number of elements that have attributes.
     pub(crate) fn attribute_count(&self) -> Result<u64> {
         Ok(self.tree.words()?[4])
     }

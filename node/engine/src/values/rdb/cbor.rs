@@ -1,7 +1,8 @@
-//! JSON documents in CBOR (RFC 8949), as RedisJSON writes them since 8.8.
+//! JSON documents in CBOR (RFC 8949), as written by RedisJSON 8.8 and later.
 //!
-//! An array of numbers of one type is a tag and a string of little-endian numbers (RFC 8746). RedisJSON picks a short
-//! type by itself where that loses nothing, so a float becomes the text of its exact value, not of a shorter decimal.
+//! A homogeneous numeric array is a tag followed by a byte string of little-endian numbers (RFC
+//! 8746). RedisJSON narrows the type automatically when that is lossless, so floats are converted
+//! to their exact value rather than a shorter decimal.
 
 use half::{bf16, f16};
 
@@ -54,7 +55,7 @@ fn head(bytes: &mut &[u8]) -> Result<Head, RdbError> {
     Ok(Head { major, info, argument })
 }
 
-/// The bytes of a string, which must be of this major type.
+/// Reads a string's bytes, checking that its major type is `major`.
 fn string<'b>(bytes: &mut &'b [u8], head: &Head, major: u8) -> Result<&'b [u8], RdbError> {
     let len = usize::try_from(head.argument).ok().filter(|_| head.major == major);
     split(bytes, len.ok_or(RdbError::Malformed)?)
@@ -67,7 +68,7 @@ fn text(bytes: &mut &[u8], head: &Head, out: &mut Vec<u8>) -> Result<(), RdbErro
     Ok(())
 }
 
-/// Appends a value that has `depth` containers around it.
+/// Converts one value at nesting depth `depth` to JSON, appending it to `out`.
 fn value(bytes: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result<(), RdbError> {
     let first = head(bytes)?;
     let bits = first.argument;
@@ -136,7 +137,7 @@ fn separate(is_later: bool, out: &mut Vec<u8>) -> Result<(), RdbError> {
     if out.len() as u64 <= STRING_BYTES_MAX { Ok(()) } else { Err(RdbError::Malformed) }
 }
 
-/// The float of `width` bytes that has these bits.
+/// Interprets `bits` as an IEEE 754 float of `width` bytes.
 fn ieee(bits: u64, width: usize) -> f64 {
     match width {
         2 => f16::from_bits(bits as u16).to_f64(),
@@ -145,7 +146,7 @@ fn ieee(bits: u64, width: usize) -> f64 {
     }
 }
 
-/// JSON has no infinity: RedisJSON reads it as null, too.
+/// Appends a float. JSON has no non-finite numbers, so they become null, as in RedisJSON.
 fn float(value: f64, out: &mut Vec<u8>) {
     match value.is_finite() {
         true => print_number(Number::Float(value), out),

@@ -1,8 +1,8 @@
-//! CRC-64 as Redis has it: Jones's polynomial, all bits reflected, nothing inverted.
+//! Redis's CRC-64: the Jones polynomial, reflected, with no initial or final inversion.
 
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
 
-/// `TABLES[n][b]`: what byte `b` does to the sum when `n` more bytes follow it.
+/// `TABLES[n][b]` is the CRC contribution of byte `b` when `n` more bytes follow it.
 static TABLES: [[u64; 256]; 8] = tables();
 
 const fn tables() -> [[u64; 256]; 8] {
@@ -34,7 +34,7 @@ const fn tables() -> [[u64; 256]; 8] {
 pub struct Crc64(u64);
 
 impl Crc64 {
-    /// The checksum of these bytes.
+    /// Returns the checksum of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> u64 {
         let mut sum = Crc64::default();
@@ -55,7 +55,7 @@ impl Crc64 {
         }
     }
 
-    /// The checksum so far.
+    /// Returns the checksum of the bytes added so far.
     #[must_use]
     pub fn value(self) -> u64 {
         self.0

@@ -65,7 +65,7 @@ pub(crate) fn write(
     put(&[END as u8])
 }
 
-/// Reads a value to its end. Its entries are not checked.
+/// Reads a whole module value, without validating its entries.
 pub(super) fn read<E: From<RdbError>>(
     module: &ModuleId,
     source: &mut impl Source,

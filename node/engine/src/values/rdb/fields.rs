@@ -37,7 +37,7 @@ pub const fn is_kind(kind: u8) -> bool {
     matches!(kind, KIND | KIND_PACKED | EARLY_KIND | EARLY_KIND_PACKED)
 }
 
-/// Reads a hash of any of these kinds.
+/// Reads a hash with field TTLs, of RDB type `kind`.
 pub(super) fn read<E: From<RdbError>>(
     kind: u8,
     source: &mut impl Source,

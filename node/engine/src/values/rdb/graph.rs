@@ -26,10 +26,10 @@ const EFFORT: u64 = 20;
 /// Maximum number of entries in the REDUCE matrix.
 const MATRIX_MAX: usize = 1 << 24;
 
-/// The distances and numbers of each element's neighbours.
+/// Builds the graph, and returns each element's neighbours as (distance, number) pairs.
 ///
-/// Each element in turn is linked with the nearest before it (a navigable small world). In a random
-/// order the first links are long, so one level is enough.
+/// Each element is linked to its nearest predecessors, forming a navigable small world. With a
+/// random insertion order the early links are long-range, so one level suffices.
 fn links(set: &VectorSet<'_>, order: &[u32]) -> Outcome<Vec<Vec<(f32, u32)>>> {
     let mut all: Vec<Vec<_>> = vec![Vec::new(); order.len()];
     for &number in order {
@@ -115,7 +115,7 @@ pub(super) fn read<E: From<RdbError>>(
     Ok(())
 }
 
-/// The matrix that [`VectorFormat::reduce`] multiplies by, row after row.
+/// Returns the matrix that [`VectorFormat::reduce`] applies, in row-major order.
 fn hadamard(format: VectorFormat) -> impl Iterator<Item = f32> {
     let width = format.input_dimensions;
     let scale = (1.0 / (width as f64).sqrt()) as f32;

@@ -6,7 +6,7 @@
 
 use super::{Entry, RdbError, array};
 
-/// The members.
+/// Iterates over an intset's members.
 pub(super) fn entries(
     mut bytes: &[u8],
 ) -> Result<impl Iterator<Item = Result<Entry<'_>, RdbError>>, RdbError> {

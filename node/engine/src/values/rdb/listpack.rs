@@ -19,26 +19,27 @@ use super::{Entry, RdbError, array, i24, split};
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 const COUNT_UNKNOWN: u16 = u16::MAX;
-/// The head of a text of 4096 bytes or more.
+/// Header size of a string entry of 4096 bytes or more.
 const LARGE_HEAD_BYTES: usize = 5;
-/// The lengths of entries whose back length has two forms.
+/// The entry lengths whose back length is encoded differently by different servers.
 pub(super) const AMBIGUOUS_BYTES: [usize; 3] = [(1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1];
 
-/// The form of the back length of such an entry.
+/// The back length encoding for an entry with one of the [`AMBIGUOUS_BYTES`] lengths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BackLength {
     /// With a leading zero byte, as before Redis 8.8 and Valkey 9.1. [`entries`] reads only this form.
     Wide,
-    /// Without it.
+    /// Without the leading zero byte.
     Narrow,
 }
 
-/// Whether the entry of a text has an ambiguous length.
+/// Whether the entry for `text` would have an ambiguous back length.
 pub(super) fn is_ambiguous(text: &[u8]) -> bool {
     AMBIGUOUS_BYTES.contains(&(text.len() + LARGE_HEAD_BYTES))
 }
 
-/// The same listpack with wide back lengths. None if it has no narrow one, or is malformed.
+/// Rewrites a listpack with wide back lengths. Returns `None` if it has no narrow ones or is
+/// malformed.
 pub(super) fn widened(bytes: &[u8]) -> Option<Vec<u8>> {
     let (mut rest, mut narrow_at) = (bytes.get(HEADER_BYTES..)?, Vec::new());
     while rest != [END] {
@@ -105,7 +106,7 @@ fn head_and_text<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, RdbError> {
         0x80..=0xbf => Entry::Text(split(rest, usize::from(head & 0x3f))?),
         0xc0..=0xdf => {
             let [low] = array(rest)?;
-            // The sign is the highest of thirteen bits.
+            // Sign-extend the 13-bit integer.
             let value = i16::from_be_bytes([head << 3 | low >> 5, low << 3]) >> 3;
             Entry::number(value.into())
         }
@@ -147,7 +148,7 @@ fn check_length(len: usize, form: BackLength, rest: &mut &[u8]) -> Result<(), Rd
     if is_right { Ok(()) } else { Err(RdbError::Malformed) }
 }
 
-/// A listpack that is being written.
+/// A listpack under construction.
 pub(crate) struct Builder {
     bytes: Vec<u8>,
     count: u64,
@@ -160,17 +161,17 @@ impl Builder {
         Builder { bytes: vec![0; HEADER_BYTES], count: 0, form }
     }
 
-    /// Bytes so far.
+    /// Returns the current size in bytes.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Changes the first entry from one number under 128 to another.
+    /// Overwrites the first entry. The old and new values must both be integers below 128.
     pub(crate) fn set_first(&mut self, number: u8) {
         self.bytes[HEADER_BYTES] = number;
     }
 
-    /// Adds a number.
+    /// Appends an integer entry.
     pub(crate) fn push_number(&mut self, value: i64) {
         let start = self.bytes.len();
         let wide = value.to_le_bytes();

@@ -45,7 +45,7 @@ mod tests {
         let rows: [(&[u8], &[u8]); 4] = [
             (b"", b""),
             (b"\x02abc", b"abc"),
-            // Three bytes from three back, and nine and two from one back.
+            // Back references of length 3 at distance 3, and of length 9 + 2 at distance 1.
             (b"\x02abc\x20\x02", b"abcabc"),
             (b"\x00a\xe0\x02\x00", b"aaaaaaaaaaaa"),
         ];

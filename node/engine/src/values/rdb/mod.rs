@@ -52,16 +52,17 @@ use cairn_protocol::number::IntText;
 /// Maximum string length, compressed or not.
 const STRING_BYTES_MAX: u64 = 512 << 20;
 
-/// The server that a value is written for. It matters only for a stream with a string of 16,378, 2,097,146 or
-/// 268,435,450 bytes: servers disagree on its encoding, and crash on the one that is not theirs.
+/// The server that will load a value. This matters only for a stream with a string of 16,378,
+/// 2,097,146 or 268,435,450 bytes: servers encode it differently, and crash on each other's
+/// encoding.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Target {
     /// Redis 8.8 and later. Such a stream gets an RDB type that all other servers reject.
     #[default]
     Redis,
-    /// Valkey since 9.1.
+    /// Valkey 9.1 and later.
     Valkey,
-    /// Earlier versions of both, and the log.
+    /// Earlier versions of Redis and Valkey. Also used in Cairn's log.
     Older,
 }
 
@@ -125,7 +126,7 @@ fn array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], RdbError> {
     Ok(*head)
 }
 
-/// A little-endian integer of three bytes.
+/// Decodes a signed 24-bit little-endian integer.
 fn i24([low, middle, high]: [u8; 3]) -> i64 {
     i64::from(i32::from_le_bytes([0, low, middle, high]) >> 8)
 }

@@ -27,10 +27,11 @@ pub(super) const KEY_DATA: u8 = 243;
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const JSON: &str = "ReJSON-RL";
 const INDEXES: &str = "ft_index0";
-/// RediSearch's dictionaries for spell checks. It writes their count even if there are none.
+/// The type name of RediSearch's spellcheck dictionaries. Their count is written even if it is
+/// zero.
 const DICTIONARIES: &str = "scdtype00";
 
-/// The version of documents that RedisJSON writes since 8.8.
+/// The encoding version that RedisJSON 8.8 and later write.
 const CBOR: u64 = 4;
 
 pub(super) const END: u64 = 0;
@@ -71,12 +72,12 @@ impl ModuleId {
         Ok(ModuleId { name: (0..9).rev().map(letter).collect(), version: id & 1023 })
     }
 
-    /// Whether its values are documents in a version that is known.
+    /// Whether this is RedisJSON's type, in a supported encoding version.
     pub(super) fn is_json(&self) -> bool {
         self.name == JSON && matches!(self.version, 0 | 2 | 3 | CBOR)
     }
 
-    /// Reads a document to its end; returns its text.
+    /// Reads a whole document and returns it as JSON text.
     pub(super) fn read_json(&self, source: &mut impl Source) -> Result<Vec<u8>, RdbError> {
         let mut text = Vec::new();
         match self.version {
@@ -102,7 +103,7 @@ impl ModuleId {
     }
 }
 
-/// The bytes that follow [`KIND`] for the document with this text.
+/// Serializes JSON text as a module value, excluding the leading [`KIND`] byte.
 #[must_use]
 pub fn json(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() + 20);
@@ -178,7 +179,7 @@ pub(super) fn integer(source: &mut impl Source) -> Result<u64, RdbError> {
     }
 }
 
-/// Appends the text of a value of version 0, which has `depth` containers around it.
+/// Converts a version 0 value at nesting depth `depth` to JSON, appending it to `out`.
 fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Result<(), RdbError> {
     const MEMBER: u64 = 0x80;
     let quoted = |text: Vec<u8>, out: &mut Vec<u8>| {

@@ -22,7 +22,7 @@ use super::{
     RdbError, Source, fields, payload, read_length, read_string, skip_string, templates, write,
 };
 
-/// The newest version of Redis's format that is read: that of Redis 8.10.
+/// The newest supported RDB version, that of Redis 8.10.
 pub const REDIS_MAX: u16 = 15;
 /// The RDB version of Redis 8.8, which has [`STREAM_WITH_NACKS`].
 pub(crate) const NACK_VERSION: u16 = 14;
@@ -37,9 +37,9 @@ pub(super) const VALKEY_HASH: u8 = 22;
 pub(super) const STREAM_WITH_PRODUCERS: u8 = 26;
 /// A stream that can also have NACKed entries.
 pub(crate) const STREAM_WITH_NACKS: u8 = 27;
-/// An array.
+/// The RDB type of arrays.
 pub(super) const ARRAY: u8 = 28;
-/// A stream as Redis 7.2 has it.
+/// The RDB type of Redis 7.2 streams.
 const STREAM: u8 = 21;
 
 const ID_BYTES: u64 = 16;
@@ -75,7 +75,8 @@ pub fn downgrade_payload(given: &[u8]) -> Option<Vec<u8>> {
 #[inline]
 pub fn is_newer(given: &[u8]) -> bool {
     match (version_of(given), given) {
-        // Redis 8.0 has vector sets, and a change to listpacks needs no new version of the format.
+        // These versions can need conversion too: Redis 8.0 has vector sets, and listpacks can
+        // change without a new RDB version.
         (Some(payload::VERSION_MAX..=fields::VERSION), [kind, value @ ..]) => {
             may_apply(*kind, value)
         }

@@ -1,5 +1,5 @@
-//! Rewrites what some servers dump and RESTORE refuses. RESTORE is applied from the log and its rules are frozen, so
-//! this happens before the log.
+//! Rewrites payloads that some servers produce but RESTORE rejects. RESTORE is replayed from the
+//! log, so its rules are frozen and payloads must be normalized before logging.
 //!
 //! - Redis 8.8 and Valkey 9.1 write narrower back lengths in [listpacks](super::listpack).
 //! - Redis leaves the range of a vector uninitialized unless the vector is quantized to bytes.
@@ -42,9 +42,9 @@ pub(super) fn normalized(kind: u8, value: &[u8]) -> Option<Vec<u8>> {
 
 /// A pass over a value that copies nothing until a part has to be replaced.
 struct Rewrite<'v> {
-    /// The value from the end of the last replaced part on.
+    /// The input after the last replaced part.
     uncopied: &'v [u8],
-    /// The value from the current position on.
+    /// The unread input.
     rest: &'v [u8],
     out: Vec<u8>,
 }
@@ -122,7 +122,7 @@ impl Rewrite<'_> {
     }
 }
 
-/// The uncompressed length of the string that `bytes` begin with.
+/// Returns the uncompressed length of the string at the start of `bytes`.
 fn string_len(mut bytes: &[u8]) -> Result<u64, RdbError> {
     if bytes.first() == Some(&COMPRESSED) {
         byte(&mut bytes)?;
@@ -150,7 +150,8 @@ mod tests {
         out
     }
 
-    /// The bytes before the listpack of each type, and its entries after the first.
+    /// For each RDB type: the bytes before its listpack, and the listpack's entries after the
+    /// first.
     const TYPES: [(&[u8], &[&str]); 6] = [
         (&[16], &["value"]),
         (&[17], &["1.5"]),
@@ -185,7 +186,7 @@ mod tests {
         assert_eq!(reply, b"-ERR Bad data format\r\n");
     }
 
-    /// A vector set of one dimension, whose elements have these ranges.
+    /// Serializes a one-dimensional vector set whose elements have the given ranges.
     fn vector_set(quantization: Quantization, ranges: &[f32]) -> Vec<u8> {
         let id = write::length(modules::id(VECTORS, 0));
         let mut out = [&[modules::KIND], id.as_bytes()].concat();

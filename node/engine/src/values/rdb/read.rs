@@ -169,7 +169,8 @@ fn pairs<'b, E: From<RdbError>>(
     Ok(())
 }
 
-/// Whether a node of a list is a single element, which was too long for a listpack.
+/// Reads a quicklist node's type, and returns whether it is a single element too large for a
+/// listpack.
 fn is_plain_node(source: &mut impl Source) -> Result<bool, RdbError> {
     match read_length(source)? {
         1 => Ok(true),

@@ -62,9 +62,9 @@ pub enum StreamPart<'p> {
     Group {
         /// The group name.
         name: &'p [u8],
-        /// The last id that was delivered.
+        /// The last delivered ID.
         last: EntryId,
-        /// How many entries it has read.
+        /// Number of entries that the group has read.
         read: EntriesRead,
     },
     /// A consumer of the preceding group.
@@ -287,7 +287,7 @@ impl NodeWriter {
     }
 }
 
-/// A node that is being written.
+/// A stream node under construction.
 struct Node {
     first: EntryId,
     names: Vec<Vec<u8>>,

@@ -78,7 +78,7 @@ impl Strings {
 pub(super) struct Templates(BTreeMap<u64, Strings>);
 
 impl Templates {
-    /// Reads a definition.
+    /// Reads and stores a template definition.
     pub(super) fn add(&mut self, source: &mut impl Source) -> Result<(), RdbError> {
         let (number, count) = (read_length(source)?, read_length(source)?);
         self.0.insert(number, Strings::read(source, count)?);

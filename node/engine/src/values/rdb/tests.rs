@@ -66,7 +66,7 @@ pub(crate) const PAYLOADS: &[(&[u8], &str)] = &[
          \\\xe4k\x85\xe7",
         "1-0:[f=v] last=1-0 added=1 deleted=0-0",
     ),
-    // The example of the RESTORE page: a ziplist of Redis 2.6.
+    // The example from Redis's RESTORE documentation: a Redis 2.6 ziplist.
     (
         b"\x0a\x17\x17\x00\x00\x00\x12\x00\x00\x00\x03\x00\x00\xc0\x01\x00\x04\xc0\x02\x00\x04\xc0\
           \x03\x00\xff\x04\x00u#<\xc0;.\xe9\xdd",
@@ -92,7 +92,7 @@ pub(crate) const CONTENTS: &[(&[u8], &str)] = &[
         "[-5] [-8388608] [65536] []",
     ),
     (b"\x14\x0d\x0d\x00\x00\x00\x02\x00\x81a\x02\x81b\x02\xff", "{a} {b}"),
-    // A plain node, and an empty one beside it.
+    // An empty node followed by a plain node.
     (b"\x12\x02\x02\x07\x07\x00\x00\x00\x00\x00\xff\x01\x03abc", "[abc]"),
     // Streams: Redis 5 and 7.2; a pending entry without a consumer, missing from the group's PEL,
     // or duplicated; truncated; wrong length; last ID too small; empty.
@@ -207,7 +207,8 @@ fn render_stream_part(part: StreamPart<'_>) -> String {
     }
 }
 
-/// Reads content as text: `[element]`, `{member}`, `field=value`, `member:score`.
+/// Decodes a value and renders its parts as `[element]`, `{member}`, `field=value` or
+/// `member:score`.
 fn render_value(content: &[u8]) -> Result<String, RdbError> {
     let (kind, mut rest) = content.split_first().ok_or(RdbError::Malformed)?;
     let mut parts = Vec::new();

@@ -56,7 +56,7 @@ pub(super) fn take_varints<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]
     Some(numbers)
 }
 
-/// Bytes that [`push_varint`] writes.
+/// Returns the number of bytes that [`push_varint`] writes for `number`.
 pub(super) fn varint_len(number: u64) -> usize {
     (64 - number.leading_zeros() as usize).div_ceil(7).max(1)
 }

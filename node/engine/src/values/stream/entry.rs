@@ -66,7 +66,7 @@ pub(crate) fn open(mut entry: &[u8]) -> cairn_store::Result<(StreamId, Strings<'
     Ok((id, Strings { rest: entry, left }))
 }
 
-/// All bytes of an entry.
+/// Returns an entry's bytes contiguously, copying only if needed.
 pub(crate) fn bytes(entry: Value<'_>) -> cairn_store::Result<Cow<'_, [u8]>> {
     entry
         .as_inline()

@@ -35,19 +35,19 @@ pub(crate) const ELEMENT_BYTES_MAX: u64 = 2 + 9 + 9 + 18 + 40;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Group {
     pub(crate) number: u64,
-    /// The last id that was delivered.
+    /// The last delivered ID.
     pub(crate) last: StreamId,
-    /// How many entries the group has read, of all that were ever added; `None` when that is not known.
+    /// The group's logical read counter over all entries ever added, or `None` if unknown.
     pub(crate) entries_read: Option<u64>,
     pub(crate) consumers: u64,
-    /// The number that the next consumer gets.
+    /// The number to assign to the next consumer.
     pub(crate) next_consumer: u64,
     pub(crate) pending: u64,
     /// Number of pending entries that were NACKed and belong to [`NO_CONSUMER`].
     pub(crate) returned: u64,
 }
 
-/// A consumer.
+/// The stored state of a consumer in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Consumer {
     pub(crate) number: u64,
@@ -58,7 +58,7 @@ pub(crate) struct Consumer {
     pub(crate) pending: u64,
 }
 
-/// An entry that was delivered and is not acknowledged.
+/// An entry that has been delivered but not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pending {
     /// The consumer's number.
@@ -200,7 +200,7 @@ impl<'a> Groups<'a> {
         self.0.named(&pending_name(group, id))?.map(Pending::decode).transpose()
     }
 
-    /// The name of the consumer of that number.
+    /// Returns the name of the consumer numbered `consumer`.
     pub(crate) fn name_of(&self, group: u64, consumer: u64) -> cairn_store::Result<&'a [u8]> {
         if consumer == NO_CONSUMER {
             return Ok(b"");
@@ -271,7 +271,7 @@ impl<'a> Groups<'a> {
         })
     }
 
-    /// The last id that is pending for a group.
+    /// Returns a group's highest pending ID.
     pub(crate) fn last_pending(&self, group: u64) -> cairn_store::Result<Option<StreamId>> {
         let (prefix, mut last) = (section_prefix(group, PENDING), None);
         self.0.named_from(&section_prefix(group, CONSUMER_PEL), true, &mut |name, _| {

@@ -9,7 +9,7 @@ use super::bytes::{push_ordered, take_ordered};
 /// Maximum length of an ID in text form.
 const TEXT_BYTES_MAX: usize = 127;
 
-/// The id of an entry.
+/// A stream entry ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct StreamId {
     pub(crate) ms: u64,
@@ -145,13 +145,13 @@ impl RangeEnd {
         }
     }
 
-    /// The first id of a range that begins here.
+    /// Returns the first included ID when this is the start of a range.
     pub(crate) fn first(self) -> Result<StreamId, WireError> {
         const REFUSAL: WireError = WireError::Static("ERR invalid start ID for the interval");
         if self.is_excluded { self.id.next().ok_or(REFUSAL) } else { Ok(self.id) }
     }
 
-    /// The last id of a range that ends here.
+    /// Returns the last included ID when this is the end of a range.
     pub(crate) fn last(self) -> Result<StreamId, WireError> {
         const REFUSAL: WireError = WireError::Static("ERR invalid end ID for the interval");
         if self.is_excluded { self.id.prev().ok_or(REFUSAL) } else { Ok(self.id) }

@@ -37,7 +37,7 @@ pub(crate) struct StreamMeta {
     /// The greatest ID deleted individually, rather than by trimming.
     pub(crate) deleted: StreamId,
     pub(crate) groups: u64,
-    /// The number that the next group gets.
+    /// The number to assign to the next group.
     pub(crate) next_group: u64,
 }
 
@@ -82,7 +82,7 @@ pub(crate) enum Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    /// The stream at a key.
+    /// Opens the stream in `record`.
     pub(crate) fn of(view: &View<'a>, record: &Record<'a>) -> Outcome<Stream<'a>> {
         require(record, Type::Stream)?;
         Ok(match view.tree(record) {
@@ -304,7 +304,7 @@ impl StreamEdit<'_, '_> {
     }
 }
 
-/// A packed stream without entries.
+/// Returns an empty packed stream.
 pub(crate) fn empty() -> PackedBuf {
     let mut buf = PackedBuf::new();
     buf.push(&[]);

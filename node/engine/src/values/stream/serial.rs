@@ -37,7 +37,7 @@ pub(crate) struct SerializedStream {
     pub(crate) kind: u8,
     /// The bytes after the type byte.
     pub(crate) bytes: Vec<u8>,
-    /// Only its [`Target`] can read it.
+    /// Whether only the chosen [`Target`] can load it.
     pub(crate) is_specific: bool,
 }
 

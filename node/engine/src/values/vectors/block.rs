@@ -1,7 +1,8 @@
-//! Codes of one bit a dimension in blocks of 32, and the distances that are estimated from them.
+//! Binary codes (one bit per dimension) in blocks of 32, and distance estimation from them.
 //!
-//! A member's residual `r` is its point less the centre `c`. Its code `s` has the signs of `r`, and `scale * s` stands in
-//! for `r` in dot products. A block has, with zeros for unused lanes:
+//! A member's residual `r` is its point minus the centroid `c`. Its code `s` holds the signs of
+//! `r`, and `scale * s` approximates `r` in dot products. A block has this layout, with unused
+//! lanes zeroed:
 //!
 //! ```text
 //! count    u8
@@ -53,7 +54,7 @@ impl Code {
         Code { member, signs, measures: [scale, square + 2.0 * scale * along, square] }
     }
 
-    /// The content of an unused lane.
+    /// Returns the all-zero code that fills unused lanes.
     pub(super) fn none(width: usize) -> Code {
         Code { member: 0, signs: vec![0; width / 8], measures: [0.0; 3] }
     }
@@ -69,7 +70,7 @@ impl Code {
     }
 }
 
-/// A block, read in place.
+/// A zero-copy view of a block.
 #[derive(Clone, Copy)]
 pub(super) struct Block<'a> {
     pub(super) bytes: &'a [u8],
@@ -112,7 +113,7 @@ impl<'a> Block<'a> {
         self.measure(SCALES, lane)
     }
 
-    /// A member's squared distance from its centre.
+    /// Returns a member's squared distance from its centroid.
     pub(super) fn square(&self, lane: usize) -> f32 {
         self.measure(SQUARES, lane)
     }
@@ -126,7 +127,7 @@ impl<'a> Block<'a> {
     }
 }
 
-/// The value by which points are ranked. The nearest has the lowest.
+/// The measure by which points are ranked. Lower is nearer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rank {
     SquaredDistance,
@@ -140,7 +141,7 @@ pub(super) struct Probe<'p> {
     pub(super) rank: Rank,
     pub(super) length: f32,
     terms: Vec<Terms>,
-    /// The point's product with a code is `lowest + step * sum of terms`.
+    /// The point's dot product with a code is `lowest + step * sum of terms`.
     lowest: f32,
     step: f32,
 }
@@ -167,9 +168,10 @@ impl<'p> Probe<'p> {
         Probe { point, rank, length, terms, lowest, step: 2.0 * unit }
     }
 
-    /// The standard deviation of an estimate for each unit of a member's scale, in a partition whose centre has this rank.
+    /// Returns an estimate's standard deviation per unit of member scale, for a partition whose
+    /// centroid has rank `of_centre`.
     pub(super) fn deviation(&self, of_centre: f32) -> f32 {
-        /// Twice the sine of the usual angle between a residual and its signs.
+        /// Twice the sine of the typical angle between a residual and its sign vector.
         const OF_SIGNS: f32 = 1.2;
         /// Error contributed by rounding the terms.
         const OF_TERMS: f32 = 0.04;

@@ -10,10 +10,11 @@ use super::point::Rotation;
 use super::{Partitions, VectorSource, corrupt_vector_index};
 
 impl Partitions {
-    /// Computes every code anew, follows every link in both directions, and returns the number of vectors.
+    /// Recomputes every code, checks every link in both directions, and returns the number of
+    /// vectors.
     ///
     /// # Errors
-    /// [`cairn_store::StoreError::Corrupt`] with the first fault.
+    /// [`cairn_store::StoreError::Corrupt`] for the first inconsistency.
     pub(crate) fn check(self, tree: &Tree<'_>, source: VectorSource<'_>) -> Result<u64> {
         let require =
             |holds: bool, fault| if holds { Ok(()) } else { Err(corrupt_vector_index(fault)) };

@@ -1,4 +1,4 @@
-//! Divides points into two groups of neighbours, by a few rounds of k-means.
+//! Splits points into two clusters with a few rounds of k-means.
 
 use super::point::{dot, scale, squared_distance};
 
@@ -60,7 +60,7 @@ impl Halves {
     }
 }
 
-/// Returns the number of points.
+/// Sets `centre` to the mean of `points`, and returns their count.
 pub(super) fn set_to_mean<'p>(
     centre: &mut [f32],
     points: impl Iterator<Item = &'p Vec<f32>>,

@@ -36,7 +36,7 @@ pub(super) struct State {
     pub(super) top: u8,
     /// The highest partition ID ever allocated.
     pub(super) last: PartitionId,
-    /// The first free partition, or 0.
+    /// The head of the free partition list, or 0 if it is empty.
     pub(super) free: PartitionId,
 }
 
@@ -53,7 +53,7 @@ impl Partitions {
         }
     }
 
-    /// A partition with fewer members is dissolved, unless it is the root.
+    /// Returns the size below which a non-root partition is dissolved.
     pub(super) fn members_min(self) -> usize {
         self.members_max() / 8
     }
@@ -153,7 +153,7 @@ impl Partitions {
         Ok(count)
     }
 
-    /// Empties a partition, or makes the elements of a new one.
+    /// Writes partition `id` as an empty free-list entry, creating its elements if it is new.
     pub(super) fn put_free(
         self,
         edit: &mut Edit<'_>,
@@ -226,7 +226,7 @@ impl<'a> PartitionView<'a> {
         Ok(steps.iter().map(|steps| number(step, *steps)).collect())
     }
 
-    /// The exact rank of its centre.
+    /// Returns the exact rank of the partition's centroid.
     pub(super) fn rank(&self, probe: &Probe<'_>) -> Result<f32> {
         let (step, steps) = self.steps()?;
         Ok(match probe.rank {

@@ -1,4 +1,5 @@
-//! Points: vectors after a fixed rotation, which spreads their length evenly over the dimensions.
+//! Points: vectors after a fixed rotation, which spreads their magnitude evenly over the
+//! dimensions.
 
 use std::array::from_fn;
 
@@ -17,7 +18,7 @@ pub(super) const NUMBER_MAX: f32 = 1e14;
 const ROUNDS: usize = 2;
 
 impl Partitions {
-    /// The dimensions of a point.
+    /// Returns the number of dimensions in a point.
     pub(super) fn width(self) -> usize {
         self.dimensions.next_multiple_of(WIDTH_STEP).min(WIDTH_MAX)
     }
@@ -122,7 +123,8 @@ pub(super) fn scale(point: &mut [f32], factor: f32) {
     point.iter_mut().for_each(|number| *number *= factor);
 }
 
-/// The sum of a term for each dimension. The number of lanes is fixed, so all processors add in the same order.
+/// Sums `term` over all dimensions. The lane count is fixed, so that every CPU adds in the same
+/// order.
 #[inline]
 pub(super) fn sum<T: Copy>(one: &[f32], other: &[T], term: impl Fn(f32, T) -> f32) -> f32 {
     const LANES: usize = 16;

@@ -1,4 +1,4 @@
-//! Finds the vectors that may be nearest to a query.
+//! Finds candidates for a query's nearest neighbours.
 
 use cairn_store::{Result, Tree};
 
@@ -8,7 +8,7 @@ use super::point::{NUMBER_MAX, Rotation, WIDTH_MAX};
 use super::walk::Walk;
 use super::{Metric, Partitions, VectorId};
 
-/// The effort that gives a recall above 0.95 for embeddings of texts.
+/// The default search effort, which gives a recall above 0.95 on text embeddings.
 pub(crate) const DEFAULT_EFFORT: u64 = 100;
 /// At the default effort, a top-10 search scans this many codes times the square root of the vector
 /// count.
@@ -61,7 +61,7 @@ impl Query<'_> {
         self.effort.max(1) as f64 / DEFAULT_EFFORT as f64
     }
 
-    /// The standard deviations by which an estimate may be too high.
+    /// Returns the allowed overestimate, in standard deviations.
     fn deviations(&self) -> f32 {
         DEVIATIONS * self.relative_effort().sqrt().sqrt().sqrt() as f32
     }
@@ -71,9 +71,9 @@ impl Query<'_> {
 struct Shortlist {
     candidates: Vec<Candidate>,
     count: usize,
-    /// Enough candidates are likely nearer than this.
+    /// The pruning threshold: enough candidates are probably nearer than this.
     limit: f32,
-    /// The length at which the limit is computed again.
+    /// The candidate count at which `limit` is recomputed.
     prune_at: usize,
     /// The list may contain duplicate numbers.
     has_parts: bool,
@@ -144,7 +144,7 @@ impl Partitions {
             partition.blocks(next.as_ref().map(|next| &next.0), |block| {
                 scanned += block.len() as u64;
                 let estimates = probe.estimates(&block, rank - slack, margin);
-                // Most blocks end here, after a few vector instructions.
+                // A few SIMD instructions reject most blocks here.
                 if !estimates.iter().fold(false, |any, least| any | (*least <= list.limit)) {
                     return Ok(());
                 }
@@ -181,7 +181,8 @@ impl Partitions {
         })
     }
 
-    /// The standard deviation by which the rank of a point differs from that of its vector.
+    /// Returns the standard deviation of the difference between a point's rank and its original
+    /// vector's.
     fn deviation_of_points(self, probe: &Probe<'_>, rank: f32, blur: f32) -> f32 {
         let share = if self.dimensions > WIDTH_MAX { 1.0 / 40.0 } else { 1e-6 };
         share * rank.abs() + self.deviation_of_blur(probe, rank, blur)

@@ -111,7 +111,7 @@ fn an_index_grows_is_replaced_and_shrinks_to_nothing() {
     }
 }
 
-/// A change of these digests changes what log entries do: it needs a new version of the engine.
+/// If these digests change, log entries apply differently, which requires a new engine version.
 #[test]
 #[ignore = "slow"]
 fn duplicate_huge_and_nan_vectors_are_deterministic() {

@@ -54,7 +54,7 @@ struct Level<'w> {
 pub(super) struct Walk<'w> {
     reader: &'w Reader<'w>,
     probe: &'w Probe<'w>,
-    /// From the level that is walked up to the root's.
+    /// The state of each level, from the one being walked up to the root.
     levels: Vec<Level<'w>>,
 }
 
@@ -67,7 +67,7 @@ impl<'w> Walk<'w> {
         Walk { reader, probe, levels }
     }
 
-    /// The next partition, and the rank of its centre.
+    /// Returns the next partition and the rank of its centroid.
     pub(super) fn next(&mut self) -> Result<Option<(PartitionView<'w>, f32)>> {
         next(self.reader, self.probe, &mut self.levels)
     }
@@ -91,7 +91,7 @@ fn next<'w>(
         })?;
     }
     let wanted = MEASURED_FIRST + level.given + level.given / 4;
-    // One more is opened, so that its centre is in the cache by the next call.
+    // Open one extra partition, so that its centroid is cached by the next call.
     while level.opened.len() <= wanted
         && let Some((id, _)) = level.estimated.pop()
     {

@@ -106,7 +106,7 @@ impl<'w, 's> Writer<'w, 's> {
         self.index.put_free(self.edit, id, std::mem::replace(&mut self.state.free, id))
     }
 
-    /// Up to `count` partitions of a level, the nearest first.
+    /// Returns up to `count` partitions of `level`, nearest first.
     pub(super) fn nearest(&self, level: u8, point: &[f32], count: usize) -> Result<Vec<Partition>> {
         let (reader, probe) = (self.reader()?, Probe::new(point, Rank::SquaredDistance));
         let mut walk = Walk::new(&reader, &probe, level);
@@ -127,7 +127,7 @@ impl<'w, 's> Writer<'w, 's> {
         }
     }
 
-    /// Adds a member to a partition, which the caller saves.
+    /// Adds a member to `home`, which the caller must save.
     pub(super) fn join(
         &mut self,
         level: u8,
@@ -139,7 +139,7 @@ impl<'w, 's> Writer<'w, 's> {
         self.index.set_partition_of(self.edit, level, member, Some(home.id))
     }
 
-    /// The partition of a member, without that member. The caller saves it.
+    /// Loads a member's partition and removes the member from it. The caller must save the result.
     pub(super) fn without(&self, level: u8, member: Member) -> Result<Partition> {
         let reader = self.reader()?;
         let home = self.index.partition_of(&reader.tree, level, member)?;

@@ -17,7 +17,7 @@ pub(crate) struct ZSetEdit<'e, 's> {
     pub(crate) encoding: Encoding,
     /// The encoding has changed.
     pub(crate) recoded: bool,
-    /// Members have changed.
+    /// Whether any member has changed.
     pub(crate) changed: bool,
 }
 
@@ -35,7 +35,7 @@ impl<'e, 's> ZSetEdit<'e, 's> {
         ZSetEdit { form, limit, encoding, recoded: false, changed: false }
     }
 
-    /// The set as it is now.
+    /// Returns a read-only view of the set's current state.
     pub(crate) fn view(&self) -> Outcome<ZSet<'_>> {
         Ok(match &self.form {
             ZSetStorage::Packed(buf) => ZSet::Packed(buf.view()),
@@ -129,7 +129,7 @@ fn put_packed(buf: &mut PackedBuf, name: &[u8], score: f64, is_new: bool) -> Res
         }
         spot = pairs.spot();
     }
-    // The score first: the member is put before it.
+    // Insert the score first, then the member in front of it.
     if buf.insert(spot, &score.to_le_bytes()) && buf.insert(spot, name) {
         Ok(())
     } else {
@@ -158,7 +158,7 @@ pub(crate) fn member_cost(name: &[u8]) -> u64 {
     Store::zset_member_cost(name.len())
 }
 
-/// Puts members into a tree.
+/// Inserts `members` into a tree-backed sorted set.
 pub(crate) fn put_all(edit: &mut Edit<'_>, members: &[Member]) -> Outcome {
     for (name, score) in members {
         edit.zset_put(name, *score)?;

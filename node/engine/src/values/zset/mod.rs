@@ -55,7 +55,7 @@ impl<'a> ZSet<'a> {
         }
     }
 
-    /// The member's score.
+    /// Returns a member's score.
     pub(crate) fn score(&self, name: &[u8]) -> Outcome<Option<f64>> {
         match self {
             ZSet::Packed(packed) => Ok(find_packed(packed, name)?.map(|(_, score)| score)),
@@ -63,7 +63,7 @@ impl<'a> ZSet<'a> {
         }
     }
 
-    /// The member's rank from the lowest, and its score.
+    /// Returns a member's ascending rank and its score.
     pub(crate) fn rank(&self, name: &[u8]) -> Outcome<Option<(u64, f64)>> {
         match self {
             ZSet::Packed(packed) => find_packed(packed, name),
@@ -77,7 +77,7 @@ impl<'a> ZSet<'a> {
         }
     }
 
-    /// The ranks of the members whose scores lie in the range.
+    /// Returns the ranks of the members whose scores are in `range`.
     pub(crate) fn span_by_score(&self, range: &ScoreRange) -> Outcome<Range<u64>> {
         let (from, to) = match self {
             ZSet::Packed(packed) => {
@@ -242,7 +242,7 @@ fn require(record: &Record<'_>) -> Outcome {
     if record.ty() == Type::ZSet { Ok(()) } else { Err(WireError::WrongType.into()) }
 }
 
-/// All members, copied.
+/// Returns a copy of all members and scores.
 pub(crate) fn copy_of(set: &ZSet<'_>) -> Outcome<Vec<Member>> {
     let mut members = Vec::with_capacity(set.len() as usize);
     set.visit(0..set.len(), false, &mut |name, score| members.push((name.to_vec(), score)))?;
@@ -273,7 +273,7 @@ pub(crate) fn push_scanned_score(out: &mut Vec<u8>, score: f64, encoding: Encodi
     }
 }
 
-/// Order by score, then by member. Scores are never NaN, and both zeros are the same.
+/// Orders by score, then by member. Scores are never NaN, and -0 equals 0.
 fn order(a: (f64, &[u8]), b: (f64, &[u8])) -> Ordering {
     a.0.partial_cmp(&b.0).unwrap_or(Ordering::Equal).then_with(|| a.1.cmp(b.1))
 }
@@ -286,7 +286,7 @@ pub(crate) fn sort(members: &mut [Member]) {
     });
 }
 
-/// Members and scores of a packed set, in order.
+/// An ordered iterator over a packed set's members and scores.
 struct Pairs<'p>(Entries<'p>);
 
 impl<'p> Pairs<'p> {
@@ -367,7 +367,7 @@ fn visit_packed(
     Ok(())
 }
 
-/// The score of a member of a tree.
+/// Decodes the score from a tree member's record.
 fn score_of(member: &Record<'_>) -> Result<f64, StoreError> {
     let bytes = member.value().as_inline().and_then(|bytes| bytes.try_into().ok());
     match bytes {

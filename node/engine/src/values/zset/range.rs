@@ -19,7 +19,7 @@ pub(crate) struct ScoreBound {
 }
 
 impl ScoreRange {
-    /// Reads `1.5`, `(1.5` and infinities. Source: the ZRANGEBYSCORE page.
+    /// Parses bounds such as `1.5`, `(1.5` and `-inf`, as documented for ZRANGEBYSCORE.
     pub(crate) fn parse(min: &[u8], max: &[u8]) -> Result<ScoreRange, WireError> {
         match (ScoreBound::parse(min), ScoreBound::parse(max)) {
             (Some(min), Some(max)) => Ok(ScoreRange { min, max }),
@@ -69,7 +69,7 @@ pub(crate) enum LexBound<'a> {
 }
 
 impl<'a> LexRange<'a> {
-    /// Reads `-`, `+`, `[member` and `(member`. Source: the ZRANGEBYLEX page.
+    /// Parses the bounds `-`, `+`, `[member` and `(member`, as documented for ZRANGEBYLEX.
     pub(crate) fn parse(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, WireError> {
         match (LexBound::parse(min), LexBound::parse(max)) {
             (Some(min), Some(max)) => Ok(LexRange { min, max }),

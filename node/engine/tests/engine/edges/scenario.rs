@@ -31,16 +31,16 @@ const BUGS: [&str; 2] = [PANICKED, "The script met an error of the server"];
 pub type Words = Vec<Vec<u8>>;
 
 thread_local! {
-    /// Replicas that were checked and emptied. A new one costs as much as a thousand requests.
+    /// Checked and emptied replicas for reuse. Creating one costs as much as a thousand requests.
     static EMPTIED: RefCell<Vec<Replica>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The initial state of a request's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// A few elements in one piece.
+    /// A few elements, stored inline.
     Small,
-    /// Trees, chunks and parts.
+    /// Values large enough to be stored in trees or chunks.
     Large,
     /// Numbers, TTLs and producers; hashes and documents are indexed.
     Special,
@@ -91,7 +91,7 @@ pub struct Scenario {
     pub form: Form,
     /// Created lazily for the next request.
     held: Option<Fixture>,
-    /// Requests so far.
+    /// Number of requests run so far.
     asked: u64,
     /// The last request that changed something.
     last: Words,
@@ -206,7 +206,7 @@ impl Scenario {
     }
 }
 
-/// Whether a command changes no keys but those that it names.
+/// Whether a command changes only the keys in its arguments.
 fn names_its_keys(spec: &Spec) -> bool {
     !spec.keys.is_empty() && spec.answered_by != AnsweredBy::Script
 }
@@ -222,7 +222,7 @@ fn keys_of(words: &Words) -> Words {
     keys_and_flags(spec, argv).map(|(at, _)| words[at].clone()).collect()
 }
 
-/// The commands that give `KEY` a value of that type and form.
+/// Returns the commands that populate `KEY` with a value of the given type and form.
 fn filling(ty: &[u8], form: Form) -> Vec<String> {
     let is_large = form == Form::Large;
     let each = |part: &dyn Fn(u64) -> String| {
@@ -340,7 +340,7 @@ impl Fixture {
         assert!(!reply.starts_with(b"-"), "{}: {}", words[0].escape_ascii(), reply.escape_ascii());
     }
 
-    /// Gives the keys that a request names their values, by the type that each name begins with.
+    /// Populates a request's keys. Each key's name prefix determines its type.
     fn fill_keys(&mut self, words: &Words, form: Form) {
         for key in keys_of(words) {
             if self.filled.contains(&key) || key.len() > cairn_store::layout::pool::blob::KEY_MAX {
@@ -388,7 +388,8 @@ impl Fixture {
             let reply = self.replica.propose(|out| slice.encode(out), 0);
             assert!(!reply.starts_with(b"-"), "indexing: {}", reply.escape_ascii());
         }
-        // Snapshots and branches may pile up, and scripts change only their keys here.
+        // The replica can be reused if the command only adds snapshots and branches, or is a script
+        // that changes only its keys.
         spec.group != Group::Cairn
             && (spec.answered_by != AnsweredBy::Script || spec.keys.is_empty())
     }

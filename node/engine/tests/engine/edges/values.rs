@@ -9,32 +9,33 @@ use crate::harness::Rng;
 /// The maximum length of each representation.
 const LIMITS: [usize; 14] = [
     0,
-    // The longest `embstr`, and the longest element of a listpack.
+    // The maximum lengths of an `embstr` and of a listpack element.
     44,
     64,
-    // Lengths of one byte; names of snapshots, fields and words.
+    // The limits of one-byte lengths, snapshot names, field names and words.
     253,
     255,
     list::INLINE_MAX,
     blob::PACKED_MAX,
     4080,
-    // The longest tag, and the longest key that an index takes.
+    // The maximum lengths of a tag and of an indexed key.
     4096,
     14_000,
     blob::KEY_INLINE_MAX,
-    // Also the longest document in one piece.
+    // Also the maximum size of an unchunked JSON document.
     named::ELEMENT_MAX,
     CHUNK_BYTES,
     u16::MAX as usize,
 ];
 
-/// More of them, for the thorough run.
+/// Additional length limits, tested only in the thorough run.
 const RARE_LIMITS: [usize; 8] = [32, 127, 900, list::CAPACITY, 3000, 5119, 8192, 2 * CHUNK_BYTES];
 
-/// Lengths for numbers: none, the most of an id and of a long double, and more than a block holds.
+/// Lengths for numeric arguments: empty, at and above the limits for a stream ID and a long double,
+/// and larger than a chunk.
 const DIGITS: [usize; 6] = [0, 127, 128, 5119, 5120, CHUNK_BYTES + 1];
 
-/// Numbers at the ends of types, and at limits of counts, offsets and times.
+/// Boundary values of the numeric types, and of counts, offsets and times.
 pub const NUMBERS: [&str; 50] = [
     "0",
     "1",
@@ -88,7 +89,7 @@ pub const NUMBERS: [&str; 50] = [
     "nan",
 ];
 
-/// How often a part of a text is repeated: depths and counts.
+/// Repetition counts that probe the limits on nesting depth and element count.
 pub const REPEATS: [usize; 14] =
     [0, 31, 33, 99, 101, 126, 127, 128, 201, 256, 900, 1001, 4096, 4097];
 
@@ -99,7 +100,8 @@ pub fn is_thorough() -> bool {
     *IS_THOROUGH
 }
 
-/// A header or a key's name may count against a limit, so the thorough run has the lengths below each, too.
+/// Returns the lengths to test. Headers and key names may count towards a limit, so the thorough
+/// run adds the lengths just below each one.
 pub fn lengths() -> Vec<usize> {
     if !is_thorough() {
         return LIMITS.iter().flat_map(|limit| [*limit, limit + 1]).collect();
@@ -118,15 +120,15 @@ pub enum ArgKind {
     Number,
     /// A bound of a score, rank or member range.
     Bound,
-    /// The id of a stream's entry.
+    /// A stream entry ID.
     Id,
-    /// A value of a document.
+    /// A JSON value.
     Json,
     /// A part that may repeat any number of times.
     Repeated,
 }
 
-/// Whether an argument of that name is the id of an entry, in a command on streams.
+/// Whether the stream command argument called `name` is an entry ID.
 pub fn is_id(name: &str) -> bool {
     matches!(name, "start" | "end" | "threshold")
         || name.ends_with("id") && !matches!(name, "pid" | "iid")
@@ -139,7 +141,7 @@ impl ArgKind {
         if is_number { ArgKind::Number } else { ArgKind::Text }
     }
 
-    /// The ways to write a number here, `#` standing for it.
+    /// Returns the templates for a number in this kind of argument, with `#` as the placeholder.
     fn shapes(self) -> &'static [&'static str] {
         match self {
             ArgKind::Number | ArgKind::Json => &["#"],

@@ -1,4 +1,4 @@
-//! Examples of all that the model leaves out: indexes, groups, limits, values in diffs and schedules.
+//! Tests of what the model omits: indexes, consumer groups, limits, values in diffs, and schedules.
 
 use cairn_engine::{DatabaseChange, check_indexes};
 use cairn_store::Db;

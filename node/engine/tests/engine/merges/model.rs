@@ -14,15 +14,15 @@ type Parts = BTreeMap<String, (String, u64)>;
 #[derive(Clone, Debug, PartialEq)]
 pub enum ModelValue {
     Text(String),
-    /// A hash, a set or a sorted set, by the name of its type.
+    /// A hash, set or sorted set, tagged with its type name.
     Named(String, Parts),
     List(Vec<String>),
-    /// Each entry begins with its id, and all ids are equally long.
+    /// Stream entries, each starting with a fixed-width ID.
     Stream(Vec<String>),
     Document(Json),
 }
 
-/// A state without the keys and fields that have expired.
+/// Returns `state` without the keys and fields that have expired by `now_ms`.
 pub fn at(state: &State, now_ms: u64) -> State {
     let mut state = state.clone();
     state.retain(|_, (held, deadline_ms)| {
@@ -33,7 +33,7 @@ pub fn at(state: &State, now_ms: u64) -> State {
     state
 }
 
-/// The keys that were added, changed and removed.
+/// Returns the numbers of added, changed and removed keys.
 pub fn counts(old: &State, new: &State) -> [usize; 3] {
     let only = |a: &State, b: &State| a.keys().filter(|key| !b.contains_key(*key)).count();
     let changed = new.iter().filter(|(key, is)| old.get(*key).is_some_and(|was| was != *is));
@@ -51,7 +51,7 @@ impl Rules {
         Rules { theirs_win, allows_equal, conflicts: BTreeSet::new() }
     }
 
-    /// `stored` is the base with its expired keys.
+    /// Merges the three sides. `stored` is the base including its expired keys.
     pub fn merge(&mut self, sides: &[State; 3], stored: &State, now_ms: u64) -> State {
         let (mut sides, mut lapsed) = (sides.clone(), stored.clone());
         lapsed.retain(|key, (held, _)| {
@@ -93,7 +93,7 @@ impl Rules {
         if base == ours { theirs } else { ours }.cloned()
     }
 
-    /// None where a key merges only as a whole.
+    /// Merges a key element by element. Returns `None` if it can only be merged as a whole.
     fn parts(&mut self, key: &str, sides: [Option<&ModelValue>; 3]) -> Option<Option<ModelValue>> {
         let empty = match sides.into_iter().flatten().next()? {
             ModelValue::Text(_) => return None,

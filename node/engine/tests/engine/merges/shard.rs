@@ -21,7 +21,7 @@ impl Shard {
         Shard(Replica::new(1_700_000_000_000))
     }
 
-    /// The strings and numbers of a reply, without its nesting.
+    /// Runs a command and returns its reply's strings and numbers, flattened.
     pub fn words(&mut self, db: Db, line: &str) -> Vec<String> {
         self.0.db = db;
         let reply = self.0.run(&line.split(' ').map(Vec::from).collect::<Vec<_>>());

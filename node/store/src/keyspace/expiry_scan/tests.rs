@@ -33,7 +33,7 @@ fn assert_found(view: View<'_>, db: Db, model: &Model, upto_ms: u64) {
     assert_eq!(seen.len() as u64 + view.listed(db, upto_ms).unwrap(), wanted.len() as u64);
 }
 
-/// Tries grow and shrink while their keys are unlisted, and afterwards.
+/// Tries grow and shrink both during and after their keys' removal from the expiry tree.
 #[test]
 fn expiry_search_works_across_the_engine_v4_switch() {
     for seed in seeds(6) {

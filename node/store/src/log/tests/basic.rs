@@ -43,7 +43,7 @@ pub(super) fn dirs(name: &str) -> Vec<(Dir, LogKind)> {
     ]
 }
 
-/// Opens a log; a DAX one on whatever file system there is.
+/// Opens a log, emulating DAX on any file system.
 pub(super) fn open(options: &LogOptions) -> Result<(Log, Recovered)> {
     match options.kind {
         LogKind::Dax => Log::open_as_dax(options),

@@ -7,12 +7,12 @@ use crate::layout::log as layout;
 use crate::log::crash_disk::{CrashDisk, DiskSnapshot, Unit};
 use crate::log::*;
 
-/// A log of several segments, an unused one among them, and where its last batch begins.
+/// A log with several segments, including a spare, and the offset of its last batch.
 struct Sample {
     stash: DiskSnapshot,
     state: Model,
     before_last: Model,
-    /// Live segments, oldest first: name, and where each ends.
+    /// The name and end offset of each live segment, oldest first.
     live: Vec<(String, usize)>,
     last_batch: usize,
 }
@@ -105,7 +105,7 @@ fn any_bit_before_the_last_batch_is_an_error_that_says_where() {
                     assert!(*offset as usize <= near, "byte {at}: {error}");
                     assert!(at < header || at - *offset as usize <= 400, "byte {at}: {error}");
                 }
-                // A flipped bit in the version makes it a newer one.
+                // Flipping a version bit makes the format look newer.
                 LogError::Newer { file, .. } if (8..10).contains(&at) => {
                     assert_eq!(file, &format!("disk/{name}"));
                 }
@@ -235,7 +235,7 @@ fn records_after_a_torn_batch_never_reappear() {
         let parts: [&[u8]; 1] = [&payload];
         rig.append(&[Entry { shard, ..super::basic::entry(1, index, &parts) }]);
     };
-    // The first fills up a sector, so that the next two have one each.
+    // The first entry ends at a sector boundary, so that the next two each fill one sector.
     append(&mut rig, 1, 1024 - 512 - 2 * layout::RECORD_BYTES);
     rig.settle();
     append(&mut rig, 2, 512 - layout::RECORD_BYTES);
@@ -310,7 +310,7 @@ fn salvaged_log_reopens() {
     for entry in entries.expect("all are there") {
         assert_eq!(entry.payload, vec![entry.index.0 as u8; 300]);
     }
-    // A segment whose header is gone, and a log of which nothing is left.
+    // Test a segment with a corrupt header, then a missing log.
     let disk = sample.stash.after_kill();
     disk.tamper(&sample.live[0].0, |bytes| bytes[100] ^= 1);
     assert_eq!(salvaged(&disk, 50).holes[0].len_bytes, super::model::SEGMENT_BYTES);

@@ -45,7 +45,7 @@ fn script(rig: &mut Rig) {
         if round % 2 == 1 {
             rig.log.relocate(1000).expect("relocates");
         }
-        // Every other one is long, and is written ahead in memory.
+        // Every second entry is large enough for an in-memory log to write it ahead.
         append(rig, B, term, 4 + round..5 + round, if round % 2 == 0 { 30 } else { 203 });
     }
     rig.settle();
@@ -296,7 +296,8 @@ fn copied_and_unsynced_data_becomes_durable() {
     }
 }
 
-/// A log on which one sync may have failed, and what it holds.
+/// Returns a disk on which a sync has failed if `failing` is set, and the states that it may
+/// recover to.
 fn unsynced(kind: LogKind, failing: bool) -> (CrashDisk, Vec<Model>) {
     let disk = CrashDisk::new(None, Unit::of(kind));
     let mut rig = Rig::open(disk, kind, &[Model::new()]).expect("opens");
@@ -312,7 +313,8 @@ fn unsynced(kind: LogKind, failing: bool) -> (CrashDisk, Vec<Model>) {
     } else if failing && kind == LogKind::FileEverySec {
         rig.log.inner.sync();
     }
-    // On DAX each long entry has its own write, so a failed append may leave its first.
+    // On DAX each large entry is written separately, so the first entry of a failed append may
+    // survive.
     let mut first = rig.now();
     let shard = first.get_mut(&A).expect("it has entries");
     shard.entries.retain(|index, _| *index <= 3);

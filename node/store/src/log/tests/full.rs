@@ -39,7 +39,7 @@ impl LogMedium for Disk {
     }
 }
 
-/// Waits for ten seconds at most; the store reads no clock.
+/// Polls `what` for up to about ten seconds. Counts sleeps, since the store must not read a clock.
 fn eventually(what: impl Fn() -> bool) -> bool {
     (0..2000).any(|_| {
         let holds = what();

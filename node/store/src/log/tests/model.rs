@@ -66,13 +66,13 @@ pub struct Rig {
     pub disk: CrashDisk,
     pub log: Log,
     kind: LogKind,
-    /// The state before anything, then after each single step; never empty.
+    /// The initial state, followed by the state after each step. Never empty.
     pub history: Vec<Model>,
 }
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        // No thread is there to write what is queued; the log's own drop must not wait for it.
+        // There is no thread to write the queue, so fail the log to keep its drop from blocking.
         drop(self.log.inner.state.lock().fail(&LogError::Closed));
     }
 }
@@ -88,7 +88,7 @@ pub fn open(disk: &CrashDisk, kind: LogKind) -> Result<(Log, Recovered)> {
 }
 
 impl Rig {
-    /// Opens what is on `disk`; it must be one of `allowed`.
+    /// Opens the log on `disk`, and checks that its state is one of `allowed`.
     pub fn open(
         disk: CrashDisk,
         kind: LogKind,
@@ -137,8 +137,8 @@ impl Rig {
         self.disk.progress(|p| p.submitted = submitted);
     }
 
-    /// A callback that counts everything so far as acknowledged. Under every-second syncs only
-    /// votes are.
+    /// Returns a callback that marks all steps so far as acknowledged. With `FileEverySec`, only
+    /// votes count.
     fn done(&self, synced: bool) -> Done {
         let (disk, at) = (self.disk.clone(), self.history.len() - 1);
         let counts = synced || self.kind != LogKind::FileEverySec;
@@ -157,7 +157,8 @@ impl Rig {
             model.entry(entry.shard).or_default().append(entry);
             self.push_state(model.clone());
         }
-        // A node appends so too, and only then is a long payload written ahead of its header.
+        // Use `append_now` where a node would. Only that path writes a large payload ahead of its
+        // header.
         match self.log.is_immediate() {
             true => self.done(false)(self.log.append_now(entries)),
             false => self.log.append(entries, self.done(false)),
@@ -186,7 +187,7 @@ impl Rig {
         assert!(purged.is_ok() || self.has_failed(), "{purged:?}");
     }
 
-    /// Lets everything queued become durable.
+    /// Writes and syncs everything queued.
     pub fn settle(&mut self) {
         while self.log.inner.step() {}
         if self.kind == LogKind::FileEverySec {
@@ -203,7 +204,7 @@ impl Rig {
         &self.history[stash.progress.acknowledged..=stash.progress.submitted]
     }
 
-    /// One random operation.
+    /// Performs one random operation.
     pub fn random(&mut self, rng: &mut Rng) {
         let shard = ShardId(rng.below(u64::from(SHARDS)) as u32);
         let held = self.now().remove(&shard).unwrap_or_default();
@@ -360,7 +361,7 @@ pub fn outcome(seed: u64, ignored: Option<SyncKind>) -> std::result::Result<(), 
     run.unwrap_or_else(|_| Err("panicked".to_owned()))
 }
 
-/// Random histories with crashes and reopens among the operations.
+/// Runs random operations interleaved with crashes and reopens.
 // Promise: reference/guarantees.md#durability
 #[test]
 fn random_histories_match_the_model() {

@@ -207,7 +207,7 @@ fn image(replay: &Replay<'_>, rng: &mut Rng) -> Pages {
     image
 }
 
-/// Opens both as a node does, and applies what the pool does not hold.
+/// Opens the pool and log as a node does, and replays the entries that the pool lacks.
 fn recover(
     pool: &Pages,
     log: &CrashDisk,

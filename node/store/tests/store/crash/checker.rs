@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-/// How many of the possible images are looked at.
+/// Controls how many of the possible crash images are checked.
 #[derive(Clone, Copy)]
 pub struct Effort {
     /// With at most this many dirty units, try every subset.
@@ -29,7 +29,7 @@ pub struct Effort {
 /// The result of checking a scenario.
 #[derive(Default)]
 pub struct Outcome {
-    /// Flushes and fences passed.
+    /// Number of flushes and fences replayed.
     pub points: u64,
     /// Distinct images checked.
     pub images: u64,
@@ -37,7 +37,7 @@ pub struct Outcome {
     pub wrong: Vec<String>,
 }
 
-/// Images that are known to be good for the states that were allowed.
+/// The images already verified, each with its range of allowed states.
 pub type CheckedImages = HashSet<(u64, usize, usize)>;
 
 /// Checks the crash images of a whole scenario.
@@ -53,7 +53,7 @@ pub struct CrashChecker<'a> {
     pub outcome: Outcome,
 }
 
-/// A version of a unit, and which of its words.
+/// A unit's offset, the version that persists, and a mask of the words that persist.
 type Choice = (u64, usize, u64);
 
 /// Selects a unit's latest version.
@@ -162,7 +162,7 @@ impl<'a> CrashChecker<'a> {
         }
     }
 
-    /// Any units in any version; lines may be torn between words.
+    /// Chooses random units in random versions. Cache lines may be torn between words.
     fn at_random(&mut self, units: &[(u64, usize)]) -> Vec<Choice> {
         // Include few, half or nearly all units.
         let odds = [4, 32, 60][self.next() as usize % 3];

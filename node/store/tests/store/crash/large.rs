@@ -8,7 +8,7 @@ use cairn_store::{Compaction, Db, SnapshotOutcome, StoreError, Type};
 /// Checkpoints per history, and operations per checkpoint.
 const CHECKPOINTS: u64 = 16;
 const OPERATIONS: u64 = 70;
-/// Keys that are written over and over.
+/// Number of keys that are repeatedly overwritten.
 const KEYS: u64 = 250;
 
 struct Writer {
@@ -107,7 +107,7 @@ impl Writer {
         }
     }
 
-    /// Puts an element into a collection, if it is there.
+    /// Adds an element to a random collection, if that collection exists.
     fn edit(&mut self, n: u64) {
         let kind = ["h", "z", "l"][self.below(3) as usize];
         let name = format!("{kind}:{}", n % 6);

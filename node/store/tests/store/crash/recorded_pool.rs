@@ -51,7 +51,7 @@ pub fn meta(ty: Type) -> Meta {
 }
 
 impl RecordedPool {
-    /// A pool made on an empty medium.
+    /// Creates a pool on an empty medium.
     pub fn create(stride: u64) -> RecordedPool {
         let media = Arc::new(CrashMedia::new(CAPACITY, Granularity::CacheLine, 1));
         media.record(stride);
@@ -98,7 +98,7 @@ impl RecordedPool {
         assert!(self.store.remove(Db(0), &self.store.key(name.as_bytes())).unwrap());
     }
 
-    /// Makes `name` a collection of `count` elements.
+    /// Creates a collection of `count` elements at key `name`.
     pub fn build(&mut self, name: &str, ty: Type, count: u32) {
         let key = self.store.key(name.as_bytes());
         let done = self.store.build(Db(1), &key, meta(ty), |edit| -> Result<(), StoreError> {
@@ -190,7 +190,7 @@ impl RecordedPool {
 }
 
 impl RecordedPool {
-    /// Dies now, with everything stored.
+    /// Simulates an immediate kill, in which all stores survive.
     pub fn die_at_once(self) -> Pages {
         let mem = self.store.mem_arc();
         Pages::of(mem.bytes(0, mem.media().len() as usize).unwrap())

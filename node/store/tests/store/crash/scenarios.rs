@@ -1,4 +1,4 @@
-//! Short histories, each with one thing that must survive a crash at any moment of it.
+//! Short crash scenarios, each testing one operation against a crash at any point.
 
 use super::recorded_pool::{RecordedPool, Scenario, meta};
 use cairn_store::media::Pages;
@@ -106,7 +106,7 @@ fn long_value() -> Scenario {
     life.end("a value in chunks")
 }
 
-/// More than an extent.
+/// Writes more than one extent of data.
 fn fill(life: &mut RecordedPool, byte: u8) {
     for n in 0..140 {
         life.put(&format!("big:{n}"), &[byte; 15_000]);
@@ -229,7 +229,8 @@ fn died_growing() -> Pages {
     life.die_in_last_checkpoint()
 }
 
-/// Two epochs are durable, and a third one's superblock is only stored when the next process comes.
+/// The next process starts when earlier epochs are durable, but the last superblock is written and
+/// not yet synced.
 fn killed() -> Scenario {
     let mut life = RecordedPool::create(1);
     for n in 0..3 {

@@ -1,4 +1,4 @@
-//! Forks of databases among the operations of a history: branches of branches, rollbacks, and drops in any order.
+//! Database forks within random histories: nested branches, rollbacks and drops, in any order.
 
 use cairn_store::{DbInfo, Role};
 
@@ -21,7 +21,7 @@ pub const DATABASES: [Db; 12] = [
     Db(77),
 ];
 
-/// Most changes go to a few of them, so that those grow.
+/// Picks a random database, favouring two so that they grow large.
 pub fn any(rng: &mut Rng) -> Db {
     match rng.below(4) {
         0 => Db(0),

@@ -1,4 +1,4 @@
-//! Streams against a vector and a map.
+//! Checks streams against a model made of a vector and a map.
 
 use super::*;
 use cairn_store::STREAM_WORDS;
@@ -53,7 +53,7 @@ fn put(edit: &mut cairn_store::Edit<'_>, model: &mut StreamModel, rng: &mut Rng)
     assert_eq!(edit.put_named(&name, &value).unwrap(), is_new);
 }
 
-/// Makes a key a stream, which may be empty.
+/// Stores a random, possibly empty stream at a key.
 pub fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let (deadline_ms, mut kept) = (random_expiry(rng), StreamModel::default());
     let (entries, named) = ([0, 3, 200][rng.below(3) as usize], [0, 3, 300][rng.below(3) as usize]);
@@ -109,7 +109,7 @@ pub fn edit(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec
     assert!(done.unwrap().is_some(), "an empty stream stays");
 }
 
-/// Looks for one entry and one name.
+/// Checks the lookup of one random entry and one random name against the model.
 fn check_lookups(tree: &Tree<'_>, kept: &StreamModel, rng: &mut Rng) -> Result<(), StoreError> {
     let number = rng.below(2 * kept.entries.len() as u64 + 3) as u32;
     let found = tree.seek(|entry| Ok(entry[..4].cmp(&number.to_be_bytes())))?;

@@ -107,7 +107,7 @@ impl Sender {
     }
 }
 
-/// A chunk, gathered while the store is changed between its slabs.
+/// Gathers a chunk, modifying the store between slabs.
 fn gather(export: &Export, sender: &mut Sender, number: u64, rng: &mut Rng) -> Vec<u8> {
     let mut chunk = export.begin(number).expect("there are so many");
     while export.gather(&sender.store, &mut chunk).unwrap() {
@@ -198,7 +198,7 @@ fn transfer_delivers_the_last_checkpoint() {
         drop(import.finish(&mut |_, _| {}).unwrap());
         let (store, committer) = assert_arrived(mem.clone(), &expected, &sent);
         exercise_pool(mem, store, committer, expected, &mut rng);
-        // Nor has sending harmed the sender.
+        // The transfer must not have affected the sender.
         sender.checkpoint(&mut rng);
         assert!(history(&sender.store) == sender.model);
         sender.checkpoint(&mut rng);

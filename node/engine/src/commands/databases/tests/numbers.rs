@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{ENGINE_V4, encode_upgrade};
 
-/// Families that share their slot with [`DB`].
+/// Returns the `number`th family in the same slot as [`DB`].
 fn neighbour(number: u64) -> Db {
     Db(DB.0 + number * u64::from(SLOTS))
 }

@@ -28,7 +28,7 @@ fn any_name(draws: &mut SeededRng) -> String {
 }
 
 impl Model {
-    /// A value of about `bytes` at most.
+    /// Generates a random value of up to roughly `bytes` bytes.
     fn any(draws: &mut SeededRng, bytes: u64) -> Model {
         let count = draws.below(bytes.min(60) / 6 + 1);
         match draws.below(if bytes > 500 { 5 } else { 10 }) {
@@ -84,7 +84,7 @@ impl Model {
         }
     }
 
-    /// The member of that name, which is added if there is none.
+    /// Returns the member called `name`, inserting it if it is missing.
     fn member(&mut self, name: &str) -> &mut Model {
         let Model::Object(members) = self else { panic!("no object") };
         let at = members.iter().position(|(own, _)| own == name).unwrap_or_else(|| {
@@ -144,7 +144,7 @@ impl Model {
     }
 }
 
-/// Changes one value of the model; returns the command that does the same, without its key.
+/// Changes a random value in the model and returns the equivalent command, without the key.
 fn change_one(model: &mut Model, draws: &mut SeededRng, bytes: u64) -> Vec<String> {
     let mut path = "$".to_owned();
     let place = model.random_descendant(draws, &mut path);

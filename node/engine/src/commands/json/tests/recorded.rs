@@ -112,9 +112,9 @@ impl Session<'_> {
 /// The differences that a comparison tolerates.
 #[derive(Clone, Copy, Default)]
 struct Leniency {
-    /// The order of members, and of matches.
+    /// Whether to ignore the order of members and matches.
     order: bool,
-    /// Half a percent of a number.
+    /// Whether numbers may differ by up to 0.5%.
     digits: bool,
 }
 
@@ -187,7 +187,7 @@ impl StreamHistory {
         }
     }
 
-    /// Why two replies differ; None if nothing explains it.
+    /// Returns the known reason why two replies differ, or `None` if there is none.
     fn explain(&mut self, command: &str, ours: &Value, theirs: &Value) -> Option<&'static str> {
         let exact = Leniency::default();
         if exact.same(ours, theirs) {

@@ -39,7 +39,7 @@ fn batched_sets_match_sequential_sets() {
     assert!(done > 500, "{done}");
 }
 
-/// One by one these would step over billions of members.
+/// Setting these values one at a time would traverse billions of members.
 // Promise: reference/json.md#update-cost
 #[test]
 #[ignore = "slow"]

@@ -3,7 +3,7 @@
 use crate::commands::test::TestEngine;
 use crate::{ExpiryCursor, state_hash};
 
-/// Names that differ in their last letter alone.
+/// Returns three long names that differ only in their last letter.
 fn names() -> [String; 3] {
     ["a", "b", "c"].map(|last| "n".repeat(40_000) + last)
 }
@@ -12,7 +12,8 @@ fn bulk(text: &str) -> String {
     format!("${}|{text}", text.len())
 }
 
-/// Runs commands in which `A`, `B` and `C` stand for long names, in replies as bulk strings.
+/// Runs commands and checks their replies. `A`, `B` and `C` expand to the long names, which are
+/// bulk strings in replies.
 #[track_caller]
 fn check(bench: &mut TestEngine, rows: &[(&str, &str)]) {
     let names = names();

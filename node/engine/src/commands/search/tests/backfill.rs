@@ -19,7 +19,7 @@ pub(super) fn reply_text(bench: &mut TestEngine, line: &str) -> String {
     String::from_utf8_lossy(&bench.run_line(line)).trim_end().replace("\r\n", "|")
 }
 
-/// The slice that a leader would choose now.
+/// Returns the backfill batch that a leader would propose next.
 fn next_slice(bench: &TestEngine) -> Option<BackfillBatch> {
     let engine = &bench.engine;
     let due = engine.due_databases(bench.now_ms(), usize::MAX);
@@ -117,7 +117,8 @@ fn a_new_field_may_have_the_name_of_an_option() {
         backfill_all(&mut bench);
         assert_eq!(count(&mut bench, "red"), "*1|:3", "{field}");
     }
-    // Such a definition of an earlier build cannot be read. It is found, and can be dropped.
+    // The same definition written by an earlier build is unreadable. The check reports it, and it
+    // can still be dropped.
     let mut bench = with_keys(false, Db(0), 3);
     let alter = ("FT.ALTER i SCHEMA ADD weight NUMERIC", "+OK");
     bench.check(&[("FT.CREATE i SCHEMA t TEXT", "+OK"), alter]);
@@ -258,7 +259,8 @@ fn run_speculatively(bench: &mut TestEngine, db: Db, lines: &[String]) {
     bench.engine.end_speculation().expect("sound");
 }
 
-/// A leader whose slices are applied late, and a replica that has to read all definitions anew for each operation.
+/// Uses a leader whose backfill batches are applied late, and a replica that reloads all
+/// definitions for each operation.
 // Promise: reference/search.md#index-consistency
 #[test]
 fn indexes_stay_consistent_during_backfill() {
@@ -326,7 +328,7 @@ fn with_wide_index(db: Db, limit_bytes: u64, tags: &[u32]) -> TestEngine {
     bench
 }
 
-/// The shard's limit for database 0, and else the database's own.
+/// Sets the selected database's memory limit, or the shard's if that is database 0.
 fn set_limit(bench: &mut TestEngine, bytes: u64) {
     match bench.db {
         Db(0) => bench.engine.store_mut().set_limit_bytes(bytes),

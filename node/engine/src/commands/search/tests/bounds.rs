@@ -51,7 +51,7 @@ fn estimate_covers_all_fields_of_a_newly_indexed_hash() {
     assert!(growth(&bench) < 10_000, "a document that stays one is weighed by what changes");
 }
 
-/// An index of one hash whose field `t` has this text, and is not indexed.
+/// Returns an engine with one indexed hash, whose unindexed field `t` contains `text`.
 fn with_text(text: &str) -> TestEngine {
     let mut bench = TestEngine::new();
     let set = format!("HSET~h~n~1~t~{text}");
@@ -68,7 +68,7 @@ fn freed_memory_returns_to_the_query_budget() {
     check(&mut bench, &[(&query, &format!("*2|:1|*2|$1|t|$10|{}", 300 * ((4u64 << 20) - 1)))]);
 }
 
-/// In quadratic time each of these would take billions of steps.
+/// A quadratic algorithm would take billions of steps on each of these queries.
 // Promise: reference/search.md#limits
 #[test]
 #[ignore = "slow"]

@@ -1,4 +1,4 @@
-//! The commands that client libraries send, word for word.
+//! Tests with the exact commands that client libraries send.
 
 use super::{check, run};
 use crate::commands::test::TestEngine;
@@ -50,7 +50,7 @@ fn a_history_of_messages_is_kept_and_found() {
     );
 }
 
-/// redisvl's SearchIndex: its filters.
+/// The filters of redisvl's SearchIndex.
 #[test]
 fn filters_of_an_index_are_combined() {
     let mut bench = TestEngine::new();

@@ -301,7 +301,7 @@ fn definitions_change_as_on_one_shard_while_keys_move() {
                     }
                 }
                 (_, None) => {
-                    // DD deletes the documents that an index has by then.
+                    // DD deletes only the documents that have been indexed so far.
                     cluster.shards.iter_mut().chain([&mut whole]).for_each(backfill_all);
                     client = Some(Client::new(db, any_definition(&mut draws)));
                 }

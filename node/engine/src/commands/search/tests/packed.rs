@@ -22,7 +22,7 @@ fn with_both() -> TestEngine {
     bench
 }
 
-/// Few words are frequent, and many are rare.
+/// Returns a random word from a skewed distribution: a few are frequent, most are rare.
 fn word(draws: &mut SeededRng) -> String {
     let end = 1 << draws.below(12);
     let letters = draws

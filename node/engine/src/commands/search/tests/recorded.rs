@@ -54,7 +54,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Keys with their fields, in the order of the reply.
+/// Returns each key with its fields, in reply order.
 fn rows(reply: &Value) -> Vec<(String, BTreeMap<String, String>)> {
     let mut rows: Vec<(String, BTreeMap<String, String>)> = Vec::new();
     for part in reply.as_array().into_iter().flatten().skip(1) {

@@ -17,7 +17,7 @@ fn with_texts() -> TestEngine {
     bench
 }
 
-/// BM25STD by its formula, for three documents of 6, 4 and 2 words.
+/// Computes the expected BM25STD score in a corpus of three documents of 6, 4 and 2 words.
 fn bm25(with_term: f64, frequency: f64, len: f64) -> f64 {
     let rarity = (1.0 + (3.0 - with_term + 0.5) / (with_term + 0.5)).ln();
     rarity * frequency * 2.2 / (frequency + 1.2 * (0.25 + 0.75 * len / 4.0))

@@ -20,7 +20,7 @@ fn give_away(shard: &mut TestEngine, (first, last): (u16, u16)) {
     assert!(reply.starts_with(b":"), "{}", reply.escape_ascii());
 }
 
-/// One shard with all documents, and three with a third each.
+/// Returns one shard with all the documents, and three shards with a third each.
 fn benches() -> (TestEngine, [TestEngine; 3]) {
     let (mut whole, mut shards) =
         (TestEngine::new(), [TestEngine::new(), TestEngine::new(), TestEngine::new()]);

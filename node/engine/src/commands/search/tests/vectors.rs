@@ -11,7 +11,7 @@ use crate::base::seed::SeededRng;
 use crate::commands::test::TestEngine;
 use crate::index::vector::{ElementType, Metric, VectorSpace};
 
-/// The keys with their tag and vector, and the index on them.
+/// A model of each key's tag and vector, with the engine that indexes them.
 struct Model {
     bench: TestEngine,
     space: VectorSpace,
@@ -175,7 +175,7 @@ fn distances_are_yielded_and_wrong_vectors_are_named() {
 #[test]
 fn text_and_vector_are_fused_by_their_ranks() {
     let hybrid = "FT.HYBRID~i~SEARCH~red~VSIM~@v~$v~KNN~2~K~2~COMBINE~RRF~2~CONSTANT~1~LIMIT~0~2~PARAMS~2~v~7";
-    // The second in both lists has 1/3 + 1/3, the first in one 1/2.
+    // Ranking second in both lists scores 1/3 + 1/3. Ranking first in only one scores 1/2.
     let wanted = "*8|+total_results|:3|+results|*2|*4|$7|__score|$14|0.666666666667|$5|__key|$1|b\
                   |*4|$7|__score|$3|0.5|$5|__key|$1|a|+warnings|*0|+execution_time|$1|0";
     check(&mut with_points(), &[(hybrid, wanted)]);

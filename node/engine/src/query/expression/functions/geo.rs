@@ -3,7 +3,7 @@
 use super::Value;
 use crate::values::geo::Position;
 
-/// `geodistance(a, b)` in metres. Each of the two is `"longitude,latitude"` or two numbers.
+/// `geodistance(a, b)`, in metres. Each point is either `"longitude,latitude"` or two numbers.
 pub(super) fn distance(values: &[&Value]) -> Value {
     let mut rest = values;
     match (take_point(&mut rest), take_point(&mut rest)) {

@@ -1,4 +1,4 @@
-//! The functions of expressions.
+//! Built-in functions for expressions.
 
 mod geo;
 mod numbers;
@@ -14,9 +14,9 @@ use super::value::Value;
 #[derive(Debug)]
 pub(crate) struct Function {
     pub(super) name: &'static str,
-    /// How many arguments it takes.
+    /// The allowed number of arguments.
     arguments: RangeInclusive<usize>,
-    /// Computes its value. The number of the arguments was checked.
+    /// Evaluates the function. The argument count has already been checked.
     pub(super) call: fn(&[&Value]) -> Value,
     /// Returns a call's cost without allocating.
     pub(super) cost: fn(&[&Value]) -> Cost,
@@ -27,7 +27,7 @@ pub(crate) struct Function {
 pub(super) struct Cost {
     /// Size of the result.
     pub(super) bytes: u64,
-    /// Small steps, as the budget counts them.
+    /// Number of steps to charge to the budget.
     pub(super) steps: u64,
 }
 

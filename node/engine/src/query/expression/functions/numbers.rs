@@ -10,7 +10,7 @@ pub(super) fn of_one(values: &[&Value], compute: fn(f64) -> f64) -> Value {
     }
 }
 
-/// `pow(a, b)`, as `a^b`.
+/// `pow(a, b)`, equivalent to `a^b`.
 pub(super) fn pow(values: &[&Value]) -> Value {
     match (values[0].number(), values[1].number()) {
         (Some(base), Some(exponent)) => Value::Number(libm::pow(base, exponent)),
@@ -18,7 +18,7 @@ pub(super) fn pow(values: &[&Value]) -> Value {
     }
 }
 
-/// The smallest or the greatest of the arguments that are numbers.
+/// Returns the minimum or maximum of the numeric arguments, as chosen by `better`.
 pub(super) fn best(values: &[&Value], better: fn(f64, f64) -> f64) -> Value {
     values
         .iter()

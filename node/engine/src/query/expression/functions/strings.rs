@@ -91,7 +91,7 @@ pub(super) fn cost_of_contains(values: &[&Value]) -> Cost {
     Cost { bytes: 0, steps: values[0].bytes() / values[1].bytes().max(BYTES_PER_STEP) }
 }
 
-/// No argument is printed twice.
+/// Returns the cost of printing each argument at most once.
 pub(super) fn cost_of_printing(values: &[&Value]) -> Cost {
     let bytes = values.iter().map(|value| value.printed_bytes()).sum();
     Cost { bytes, steps: values[0].bytes() / BYTES_PER_STEP }
@@ -118,8 +118,8 @@ pub(super) fn format(values: &[&Value]) -> Value {
     Value::Text(text)
 }
 
-/// `split(text, separators, strip)`: the parts between any of the separators, without the
-/// characters to strip at their ends. Empty parts are left out.
+/// `split(text, separators, strip)`: splits at any of the separators, trims the `strip` characters
+/// from each part, and drops empty parts.
 pub(super) fn split(values: &[&Value]) -> Value {
     let Some(parts) = parts_of(values) else { return Value::Null };
     Value::List(parts.map(|part| Value::Text(part.to_vec())).collect())

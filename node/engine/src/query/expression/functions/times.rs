@@ -17,7 +17,7 @@ pub(super) fn of_moment(values: &[&Value], compute: impl FnOnce(UtcTime) -> i64)
     }
 }
 
-/// `timefmt(time, format)`: the time as `strftime` prints it.
+/// `timefmt(time, format)`: formats a time like `strftime`.
 pub(super) fn timefmt(values: &[&Value]) -> Value {
     let pattern = match values.get(1) {
         None => DEFAULT_FORMAT,
@@ -37,7 +37,7 @@ pub(super) fn cost_of_parsetime(values: &[&Value]) -> Cost {
     Cost { bytes: 0, steps: values[1].bytes() }
 }
 
-/// `parsetime(text, format)`: the time that `strptime` reads.
+/// `parsetime(text, format)`: parses a time like `strptime`.
 pub(super) fn parsetime(values: &[&Value]) -> Value {
     let [Value::Text(text), Value::Text(pattern)] = values else { return Value::Null };
     parse(text, pattern).map_or(Value::Null, |seconds| Value::Number(seconds as f64))

@@ -4,7 +4,7 @@ use super::super::Dialect::{One, Two};
 use super::super::ast::{Bound, Node, NodeKind, TagValue};
 use super::*;
 
-/// Reads a query to an index with the fields that the libraries define.
+/// Parses a query against the fields that the libraries define.
 fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
     let tag = FieldKind::Tag(TagRules { separator: Some(b','), case_sensitive: false });
     let kinds: [(&str, FieldKind); 4] = [
@@ -36,7 +36,8 @@ fn filters_have_the_tree_that_their_writers_expect() {
     let history = read(Two, "@content:(a) AND @session_id:{s}").unwrap().root;
     assert_eq!(history, tag("session_id", "s"));
 
-    // Without DIALECT: the store's namespaces have their dots escaped, in documents as well.
+    // These queries have no DIALECT. The store escapes the dots in namespaces, in both queries and
+    // documents.
     for query in [r"@t:user\.1 @key:{k1}", r#"(@t:("user\.1") @key:{k1})"#] {
         let NodeKind::And(parts) = read(One, query).unwrap().root.kind else { panic!("{query}") };
         assert!(

@@ -1,4 +1,4 @@
-//! Tests of the query language as a whole.
+//! Tests of the query parser.
 
 mod dialects;
 mod errors;
@@ -14,7 +14,7 @@ use super::{Dialect, ParseOptions, parse};
 use crate::query::text::tags::TagRules;
 use crate::query::text::terms::Analysis;
 
-/// Fields by their names.
+/// A test schema that maps names to fields.
 #[derive(Default)]
 struct Fields(BTreeMap<Vec<u8>, Field>);
 
@@ -88,7 +88,7 @@ fn read_with(fields: &Fields, dialect: Dialect, text: &str) -> Result<Query, Str
     parse(text.as_bytes(), request).map_err(|error| error.to_string())
 }
 
-/// A parsed query as text, on one line and without its notes.
+/// Parses a query and formats its tree on one line, without notes.
 fn tree(dialect: Dialect, text: &str) -> String {
     let query = read(dialect, text).unwrap_or_else(|error| panic!("{text}: {error}"));
     let printed = explain(&Query { notes: Vec::new(), ..query });

@@ -28,7 +28,7 @@ struct Data {
 }
 
 impl Data {
-    /// An index from the commands that define and fill it.
+    /// Builds an index from the commands that define and populate it.
     fn load(commands: &[Value]) -> Self {
         let mut data = Self::default();
         for command in commands {
@@ -69,7 +69,7 @@ impl Data {
     }
 }
 
-/// The fields of an FT.CREATE.
+/// Parses the schema of an FT.CREATE command.
 fn define(words: &[&str]) -> Fields {
     let mut fields = Fields::default();
     let schema = words.iter().position(|word| *word == "SCHEMA").unwrap();

@@ -15,7 +15,7 @@ const EXACT_DOCUMENTS_MAX: u64 = 2000;
 const EXACT_RESULT_DIVISOR: u64 = 32;
 /// A radius search's initial neighbour count, and its growth factor whenever that many are found.
 const WIDENING: u64 = 10;
-/// Codes of partitions that count as one element of an index.
+/// Number of partition codes charged to the work budget as one index element.
 const CODES_PER_ELEMENT: u64 = 2;
 
 impl Evaluation<'_> {

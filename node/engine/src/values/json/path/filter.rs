@@ -1,4 +1,4 @@
-//! The conditions in `[?(..)]`.
+//! JSONPath filter expressions: `[?(..)]`.
 
 use std::cmp::Ordering;
 
@@ -29,11 +29,11 @@ pub(super) enum Filter {
 
 #[derive(Clone, Debug)]
 pub(super) enum Term {
-    /// A value in its binary form.
+    /// A literal, in the binary encoding.
     Value(Vec<u8>),
-    /// Steps from `@`.
+    /// A path from the current value, `@`.
     Current(Vec<PathStep>),
-    /// Steps from `$`.
+    /// A path from the root, `$`.
     Root(Vec<PathStep>),
 }
 
@@ -51,7 +51,7 @@ pub(super) enum Comparison {
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
     regex: Regex,
-    /// States that a byte of text may pass through, roughly.
+    /// Approximate number of automaton states visited per input byte.
     states: usize,
 }
 
@@ -153,7 +153,7 @@ impl Comparison {
     }
 }
 
-/// None for values that have no order between them.
+/// Orders two values, or returns `None` if they are not comparable.
 fn order(left: &Node<'_>, right: &Node<'_>) -> Outcome<Option<Ordering>> {
     Ok(match (left.kind(), right.kind()) {
         (JsonType::String, JsonType::String) => Some(left.string()?.cmp(&right.string()?)),

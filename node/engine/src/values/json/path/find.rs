@@ -23,12 +23,12 @@ pub(crate) struct PathBudget {
 }
 
 impl PathBudget {
-    /// The bound for one command on a document. It is the same on every replica.
+    /// Returns the budget for one command on a document. It is the same on every replica.
     pub(crate) fn for_document(root: &Node<'_>) -> PathBudget {
         PathBudget { left: VISITS_MIN + VISITS_PER_BYTE * root.range().len() as u64, defers: false }
     }
 
-    /// The bound for a reader that holds the shard's lock.
+    /// Returns the budget for a read that holds the shard's lock.
     pub(crate) fn under_lock() -> PathBudget {
         PathBudget { left: VISITS_UNDER_LOCK, defers: true }
     }
@@ -157,7 +157,8 @@ impl<'d> Search<'d, '_> {
     }
 }
 
-/// An index before the beginning stands for the first element, as in RedisJSON.
+/// Resolves a possibly negative index, clamping it to `0..=len`. As in RedisJSON, an index before
+/// the start means the first element.
 pub(crate) fn clamped(index: i64, len: usize) -> usize {
     let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX).min(len);
     if index < 0 { len - distance } else { distance }

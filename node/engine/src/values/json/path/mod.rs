@@ -1,7 +1,8 @@
-//! Paths in RedisJSON's dialect, which is not RFC 9535.
+//! Paths in RedisJSON's dialect, which differs from RFC 9535.
 //!
-//! A path that is `$`, or begins with `$.` or `$[`, is a JSONPath. Any other is a legacy path: it has the same steps
-//! without the `$`, and commands answer for one of its matches only. Source: the "Path" page of Redis's documentation.
+//! A path that is `$`, or starts with `$.` or `$[`, is a JSONPath. Any other is a legacy path: it
+//! has the same steps without the `$`, and commands reply with the result of only one match. See
+//! the "Path" page of Redis's documentation.
 
 mod filter;
 mod find;
@@ -14,7 +15,7 @@ use super::node::Node;
 use crate::base::failure::Outcome;
 use filter::Filter;
 
-/// A path that was parsed.
+/// A parsed path.
 #[derive(Clone, Debug)]
 pub(crate) struct Path {
     steps: Vec<PathStep>,
@@ -35,7 +36,7 @@ enum PathStep {
     },
     /// All elements or members.
     Children,
-    /// The value, and all values within it.
+    /// The value and all its descendants.
     Descendants,
     Filter(Filter),
 }
@@ -57,12 +58,12 @@ impl Path {
         Ok(Path { steps, is_legacy })
     }
 
-    /// Whether a text is one of the two usual paths for the whole document.
+    /// Whether `text` is `$` or `.`, the usual spellings of the root path.
     pub(crate) fn is_root_text(text: &[u8]) -> bool {
         matches!(text, b"$" | b".")
     }
 
-    /// Whether a text is taken for a legacy path.
+    /// Whether `text` is interpreted as a legacy path.
     pub(crate) fn is_legacy_text(text: &[u8]) -> bool {
         !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
     }

@@ -1,4 +1,4 @@
-//! From the text of a path to its steps.
+//! The path parser.
 //!
 //! ```text
 //! steps   = { "." name | ".*" | [ "." ] "[" bracket "]" | ".." ( name | "*" | "[" bracket "]" ) }
@@ -8,7 +8,7 @@
 //! term    = "@" steps | "$" steps | string | number | "true" | "false" | "null"
 //! ```
 //!
-//! Blanks may stand between all of these.
+//! Whitespace is allowed between tokens.
 
 use cairn_protocol::WireError;
 
@@ -210,7 +210,7 @@ impl<'t> Parser<'t> {
         }
         let left = self.term()?;
         if self.takes("!=") {
-            // It also holds where a term has no value.
+            // `!=` is also true if an operand is missing.
             return Ok(Filter::Not(Box::new(Filter::Compare(left, Equal, self.term()?))));
         }
         let operators = [

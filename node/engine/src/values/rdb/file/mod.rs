@@ -226,7 +226,7 @@ impl<S: Source> FileReader<S> {
         }
     }
 
-    /// Bytes read so far.
+    /// Returns the number of bytes read so far.
     pub fn offset(&self) -> u64 {
         self.source.at
     }
@@ -236,7 +236,7 @@ impl<S: Source> FileReader<S> {
         self.source.source
     }
 
-    /// The source.
+    /// Returns the underlying source.
     pub fn source(&self) -> &S {
         &self.source.source
     }
@@ -489,7 +489,7 @@ impl FileWriter {
         self.field(DATABASE_NUMBER, db.to_string().as_bytes(), out);
     }
 
-    /// Appends a library of the tenant that was named last. Redis skips it.
+    /// Appends a function library for the most recently named tenant. Redis skips it.
     pub fn tenant_library(&mut self, code: &[u8], out: &mut Vec<u8>) {
         self.field(TENANT_LIBRARY, code, out);
     }

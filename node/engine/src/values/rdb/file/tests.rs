@@ -48,7 +48,7 @@ fn keys(items: &[Item]) -> Vec<String> {
     shown
 }
 
-/// `SAVE` of redis-server 8.8.0 and of valkey-server 9.1: a key of each type.
+/// Files saved by redis-server 8.8.0 and valkey-server 9.1, with one key of each type.
 const REDIS_8: &[u8] = include_bytes!("redis-8.8.rdb");
 const VALKEY_9: &[u8] = include_bytes!("valkey-9.1.rdb");
 
@@ -106,7 +106,7 @@ fn a_file_of_redis_is_read() {
     assert!(items.contains(&Item::Sizes { keys: 9 }));
 }
 
-/// As Redis 4 to 6 write them for their replicas.
+/// Redis 4 to 6 send scripts to their replicas in these aux fields.
 #[test]
 fn reads_lua_aux_fields() {
     let file = b"REDIS0009\xfa\x03lua\x08return 1\xfa\x01a\x01b\xff\0\0\0\0\0\0\0\0";
@@ -139,7 +139,7 @@ fn skipped_and_invalid_records() {
         file.extend([&[END][..], &[0; 8]].concat());
         file
     };
-    // "MBbloom--" with version 3, as six bits a letter.
+    // The module ID of "MBbloom--" version 3, encoded with six bits per character.
     let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let letter = |name: u8| letters.iter().position(|letter| *letter == name).expect("a letter");
     let id = b"MBbloom--".iter().fold(0, |id, name| id << 6 | letter(*name) as u64) << 10 | 3;

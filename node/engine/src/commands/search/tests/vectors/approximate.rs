@@ -66,7 +66,7 @@ fn most_neighbours_are_found_whatever_happens_to_the_keys() {
     let (probe, knn) = (any(draws, 0.0), "*=>[KNN 10 @v $v EF_RUNTIME 1]");
     let before = keys(bench, knn, &probe);
     reply_text(bench, "CAIRN.DB SNAPSHOT s");
-    // Many near vectors of one document crowd no other document out.
+    // A document with many nearby vectors must not crowd out other documents.
     put(bench, 0, &vec![probe.clone(); 50]);
     run(bench, &format!("JSON.ARRAPPEND~k0~$.v~{probe:?}"));
     (100..400).for_each(|n| drop(reply_text(bench, &format!("DEL k{n}"))));
