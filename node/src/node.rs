@@ -47,7 +47,7 @@ pub use takeover::Loader;
 
 /// How long a graceful shutdown waits for requests forwarded by other nodes.
 const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a leader that stops waits to hear from its successor.
+/// How long a stopping leader waits to hear from its successor.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// Environment variables that configure Redis and Valkey images, including the password.
 const REDIS_IMAGE_VARIABLES: [&str; 5] =
@@ -151,7 +151,7 @@ impl Node {
         http.into_iter().for_each(PortThread::stop);
         runtime.block_on(async {
             if redirect_clients(&self.shared).await {
-                // The node may have been given a shard to lead meanwhile.
+                // The node may have become a shard's leader in the meantime.
                 self.transfer_leadership().await;
             }
         });
@@ -337,7 +337,7 @@ mod tests {
     use crate::background::expiry;
     use crate::ops::config::{Invocation, parse_command_line};
 
-    /// A long write may take the engine right after the periodic work has found it free.
+    /// A slow write may lock the engine right after housekeeping has found it unlocked.
     #[test]
     fn a_client_gets_in_while_the_periodic_work_waits_for_the_engine() {
         let dir = tempfile::tempdir().unwrap();

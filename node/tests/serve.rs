@@ -64,7 +64,7 @@ impl Client {
         self.reader.get_mut().write_all(bytes).expect("the node reads");
     }
 
-    /// One line, or one bulk string's content.
+    /// Reads a reply: one line, or the contents of a bulk string.
     fn reply(&mut self) -> String {
         let mut line = String::new();
         self.reader.read_line(&mut line).expect("a reply");
@@ -285,7 +285,7 @@ fn a_client_that_reads_nothing_is_bounded_then_closed() {
     let value = vec![b'v'; 1 << 20];
     greedy.send(&bulk(&[b"SET", b"k", &value]));
     assert_eq!(greedy.reply(), "+OK");
-    // Far more replies than the kernel's buffers take.
+    // Far more reply data than the kernel's buffers can hold.
     greedy.send(&b"GET k\r\n".repeat(200));
     let start = Instant::now();
     let mut other = node.connect();

@@ -13,7 +13,7 @@ use cairn_store::{BackupHeader, FrameWriter};
 
 use super::{Artifacts, strip_error_code};
 
-/// The artifacts of a backup. No node removes their files while this lives.
+/// The artifacts pinned by a backup. No node removes their files until this is dropped.
 #[derive(Debug)]
 pub(super) struct PinnedArtifacts(pub(super) Vec<Artifact>);
 

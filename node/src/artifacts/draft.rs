@@ -130,10 +130,10 @@ impl Draft {
         Ok((sealed?, AdoptedFile { path, file, before }))
     }
 
-    /// A descriptor for a client that writes in place.
+    /// Opens a descriptor for a client that writes the file directly.
     ///
     /// # Errors
-    /// The reply for the client.
+    /// Returns the error reply for the client.
     pub fn writer(&self) -> Result<File, String> {
         self.is_shared.store(true, Ordering::Relaxed);
         OpenOptions::new()
@@ -143,10 +143,10 @@ impl Draft {
             .map_err(|error| write_error_reply(&self.path, &error))
     }
 
-    /// Writes bytes from `offset` on.
+    /// Writes `bytes` at `offset`.
     ///
     /// # Errors
-    /// The reply for the client.
+    /// Returns the error reply for the client.
     pub fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
         if offset.saturating_add(bytes.len() as u64) > self.len_bytes {
             return Err(format!(

@@ -42,7 +42,7 @@ pub(super) struct FileEntry {
     checks: Arc<VerificationState>,
 }
 
-/// On whose behalf a file is opened.
+/// The party on whose behalf a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requester {
     /// A client read, which counts for tier placement.
@@ -86,12 +86,12 @@ impl Index {
     }
 }
 
-/// The files and bytes of a tier.
+/// The space usage of one tier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TierUsage {
-    /// Sealed files.
+    /// Number of sealed files.
     pub files: u64,
-    /// Their bytes.
+    /// Total size of the sealed files.
     pub bytes: u64,
 }
 
@@ -100,9 +100,9 @@ pub struct TierUsage {
 pub struct Usage {
     /// The tier in the node's directory.
     pub hot: TierUsage,
-    /// All further tiers.
+    /// All cold tiers combined.
     pub cold: TierUsage,
-    /// Files that are being written or fetched.
+    /// Total size of the files being written or fetched.
     pub draft_bytes: u64,
     /// Artifacts whose corrupt files have not been replaced.
     pub damaged: u64,
@@ -122,18 +122,18 @@ pub struct HotTierLimits {
 /// Guard of [`FileStore::naming`].
 pub(super) type NamingGuard<'s> = MutexGuard<'s, ()>;
 
-/// All files of a node's artifacts.
+/// Stores a node's artifact files.
 #[derive(Debug)]
 pub struct FileStore {
     /// The directory of each tier, the hot one first.
     pub(super) tiers: Vec<PathBuf>,
     pub(super) bounds: HotTierLimits,
-    /// Threads that serve clients take it, so it is never held during a call to the file system.
+    /// Never held across a file system call, because I/O threads take this lock.
     pub(super) index: Mutex<Index>,
     /// Held while a file is opened through its index entry, or that entry is moved or removed.
     /// Acquired before `index`.
     pub(super) naming: Mutex<()>,
-    /// Held by the thread that moves files between tiers, which takes long. It is taken before the other locks.
+    /// Held while moving files between tiers, which is slow. Acquired before the other locks.
     pub(super) arranging: Mutex<()>,
     /// Held from the free-space check until the reservation is recorded. Acquired before `index`.
     pub(super) reserving: Mutex<()>,
@@ -185,7 +185,7 @@ impl FileStore {
         self.tiers[tier].join(id.to_string())
     }
 
-    /// The tier that has the file, 0 being the hot one.
+    /// Returns the tier that holds the file; 0 is the hot tier.
     pub fn tier_of(&self, id: ArtifactId) -> Option<usize> {
         self.index.lock().files.get(&id).map(|entry| entry.tier)
     }
@@ -345,7 +345,7 @@ impl FileStore {
         abandoned.iter().for_each(|path| remove_file(path));
     }
 
-    /// Whether there is no file at all.
+    /// Whether the store has no sealed, abandoned or quarantined files.
     pub(super) fn is_empty(&self) -> bool {
         let index = self.index.lock();
         index.files.is_empty() && index.abandoned.is_empty() && index.damaged.is_empty()
@@ -408,13 +408,14 @@ fn remove_file(path: &Path) {
     }
 }
 
-/// The name of a new unfinished file in a tier.
+/// Returns a random path for a new draft in `tier`.
 pub fn new_draft_path(tier: &Path) -> PathBuf {
     tier.join(ArtifactId(crate::ops::entropy::random_16()).to_string())
         .with_extension(DRAFT_EXTENSION)
 }
 
-/// The files of a tier with their lengths; the unfinished ones have no id. Files with other names are not ours.
+/// Lists a tier's files with their ids and lengths. Drafts have no id, and unrecognized names are
+/// skipped.
 pub(super) fn list(tier: &Path) -> io::Result<Vec<(PathBuf, Option<ArtifactId>, u64)>> {
     let entries = match fs::read_dir(tier) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),

@@ -21,7 +21,7 @@ const GC_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Delay before a failed fetch is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The last time that the fetch of each artifact has failed.
+/// The time of each artifact's last failed fetch.
 type Failures = HashMap<ArtifactId, Instant>;
 /// The voters of each shard.
 type VotersByShard = BTreeMap<ShardId, Vec<NodeId>>;

@@ -85,7 +85,8 @@ impl std::fmt::Debug for Artifacts {
 }
 
 impl Artifacts {
-    /// Nothing is fetched or removed before [`Artifacts::run_maintenance`] runs.
+    /// Creates the artifact service. Nothing is fetched or removed until
+    /// [`Artifacts::run_maintenance`] runs.
     pub fn new(
         shelf: FileStore,
         scrub_rate: u64,

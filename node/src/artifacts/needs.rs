@@ -21,7 +21,7 @@ pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// References checked per acquisition of the engine lock.
 const CHECK_BATCH_SIZE: usize = 256;
 
-/// The last search of each pool.
+/// Caches the result of each pool's last scan for artifact references.
 pub(super) struct ReferenceCache {
     last: HashMap<ShardId, ArtifactSearch>,
     stats: Arc<Stats>,

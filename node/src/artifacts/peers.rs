@@ -62,7 +62,7 @@ impl Artifacts {
         Ok(answer)
     }
 
-    /// The needs of this node, and of all others that answer.
+    /// Collects the artifacts needed by this node and by every peer that responds.
     pub(super) async fn collect_needs(
         self: &Arc<Self>,
         is_proven: bool,
@@ -127,10 +127,10 @@ impl Artifacts {
         }
     }
 
-    /// Refuses while a node that is to leave has artifacts that most of the staying replicas have yet to fetch.
+    /// Checks that a majority of the remaining replicas have fetched a departing node's artifacts.
     ///
     /// # Errors
-    /// The reason why the node should stay for now.
+    /// Returns the reason why the node cannot leave yet.
     pub async fn check_may_leave(self: &Arc<Self>, node: NodeId) -> Result<(), String> {
         let mut all = self.collect_needs(false).await?;
         // Nothing can be fetched from an unreachable node.

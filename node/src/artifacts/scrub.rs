@@ -12,7 +12,7 @@ use super::{Artifacts, run_blocking};
 const STEP_BYTES: u64 = 2 << 20;
 /// Slowdown factor of passes after a file's first, as for pools.
 const RESCRUB_SLOWDOWN: u32 = 20;
-/// The pause between two rounds through all files.
+/// Delay between scrub passes over all files.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Artifacts {

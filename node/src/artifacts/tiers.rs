@@ -141,20 +141,20 @@ impl FileStore {
         index.sums[tier].bytes + drafts.map(|(_, bytes)| bytes).sum::<u64>()
     }
 
-    /// The bytes by which the hot tier would pass its limit.
+    /// Returns how far adding `len_bytes` would put the hot tier over its limit.
     fn over_limit_bytes(&self, len_bytes: u64) -> u64 {
         self.bounds
             .hot_limit_bytes
             .map_or(0, |limit| self.used_bytes(0).saturating_add(len_bytes).saturating_sub(limit))
     }
 
-    /// The bytes that must leave a tier before a file fits.
+    /// Returns how many bytes must be freed in a tier for a file to fit.
     fn shortfall_bytes(&self, tier: usize, (len_bytes, is_there): (u64, bool)) -> u64 {
         let of_medium = if is_there { 0 } else { len_bytes.saturating_sub(self.spare_bytes(tier)) };
         of_medium.max(if tier == 0 { self.over_limit_bytes(len_bytes) } else { 0 })
     }
 
-    /// Moves files down until a new one fits; false if that is not possible.
+    /// Demotes files until a new one fits. Returns false if that is impossible.
     fn make_space(&self, tier: usize, new: (u64, bool), give_way: Demotable) -> bool {
         let short_bytes = self.shortfall_bytes(tier, new);
         if short_bytes == 0 {
@@ -251,7 +251,7 @@ impl FileStore {
             let Some((id, entry)) = read_twice.max_by_key(|(_, entry)| entry.used[1]) else {
                 return;
             };
-            // It is tried again after its next use.
+            // Promotion is retried after the file's next use.
             let Some(first_use) = entry.used[1].take() else { return };
             (*id, entry.clone(), first_use)
         };
@@ -267,7 +267,7 @@ impl FileStore {
     }
 }
 
-/// Makes an empty file that only this node's user can open.
+/// Creates an empty file accessible only to its owner.
 pub(super) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
@@ -301,7 +301,7 @@ mod tests {
         shelf.open_file(id, Requester::Client).expect("it opens").expect("it is here").0
     }
 
-    /// Another test may fork, and its child would keep the lock for a moment.
+    /// Unlocks explicitly, because a child forked by another test would briefly keep the lock.
     fn read_and_unlock(shelf: &FileStore, id: ArtifactId) {
         read(shelf, id).unlock().expect("it was locked");
     }

@@ -26,7 +26,7 @@ impl Sweep {
             let spec = CommandId::InternalReceipts.spec();
             way.batch().push_encoded(spec, |out| out.extend_from_slice(&op));
             way.run().await;
-            // After a failure the next sweep finds them again.
+            // Ignore errors: the next sweep finds the same records.
             way.batch().take_replies(&mut Vec::new());
         }
     }

@@ -14,7 +14,7 @@ use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
 
-/// The pause between two rounds, and the time that a round may take.
+/// The delay between rounds, and the time budget of each round.
 const PAUSE: Duration = Duration::from_millis(100);
 const TIME_BUDGET: Duration = Duration::from_millis(10);
 /// A history with more blocks is measured on another thread, without the lock.
@@ -66,7 +66,7 @@ pub async fn run(router: Arc<Router>, stats: Arc<Stats>) {
         }
         if !way.batch().is_empty() {
             way.run().await;
-            // After a failure they are due again within a second.
+            // Ignore errors: these tenants are due again within a second.
             way.batch().take_replies(&mut Vec::new());
         }
     }

@@ -17,18 +17,19 @@ const BACKOFF_FACTOR: u32 = 20;
 pub struct UserRecords {
     /// Returns the change counter of the records.
     pub changes: fn(View<'_>) -> u64,
-    /// Returns the homes of some users from a cursor on, and the next cursor; 0 is the end.
+    /// Scans a page of users from a cursor. Returns their homes and the next cursor, which is 0 at
+    /// the end.
     pub homes: fn(View<'_>, u64) -> (Names, u64),
 }
 
 type Names = Vec<Vec<u8>>;
 
-/// The homes of all users, as last read.
+/// A cache of all users' home databases.
 pub struct Homes {
     shards: Shards,
     records: UserRecords,
     changes: u64,
-    /// The sorted hashes of their names or numbers. A collision only keeps a root block.
+    /// Sorted hashes of the homes' names or numbers. A collision merely retains a root block.
     hashes: Vec<u64>,
     read_at: Instant,
     rest: Duration,
@@ -71,7 +72,7 @@ impl Homes {
         (self.changes, self.read_at) = (changes, clock::now());
     }
 
-    /// Whether a user has the home with this name or number.
+    /// Whether the database with this name or number is a user's home.
     pub(super) fn contains(&self, home: &[u8]) -> bool {
         self.hashes.binary_search(&hash(home)).is_ok()
     }

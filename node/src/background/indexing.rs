@@ -15,7 +15,7 @@ const TIME_BUDGET: Duration = INTERVAL.checked_div(4).expect("four is not zero")
 /// writers.
 const SPECULATION_BACKOFF: Duration = Duration::from_secs(10);
 
-/// The background indexing of one replica.
+/// The index backfill state of one replica.
 #[derive(Default)]
 pub(super) struct Indexer {
     /// When speculative execution last rejected a slice.
@@ -41,7 +41,7 @@ impl Indexer {
         !slice.needs_trial || self.refused_at.is_none_or(|at| at.elapsed() > SPECULATION_BACKOFF)
     }
 
-    /// Proposes a slice in a batch of its own; false if it is refused.
+    /// Proposes a slice in its own batch. Returns false if it is rejected.
     pub(super) async fn run(&mut self, way: &mut ShardClient<'_>, slice: &BackfillBatch) -> bool {
         way.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
         if slice.needs_trial {

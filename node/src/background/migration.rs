@@ -503,12 +503,12 @@ impl Migrator {
         first_error(&reply).map_or(Ok(()), Err)
     }
 
-    /// Finds out whether a run brings a shard its first slot of database 0.
+    /// Determines whether `run` contains the target shard's first slot of database 0.
     async fn run_order(&self, way: &ShardRoute, run: UnitRange) -> Result<RunOrder, String> {
         let to = way.shard();
         let first = self.shards.table().map.owned().iter().copied().find(|it| it.shard == to);
         let first = first.filter(|first| first.before != to && run.first.db() == 0);
-        // Builds without search have no definitions, and cannot be asked for them.
+        // Builds without search have no index definitions and do not support the request.
         let has_search = self.replica().accepts_version(CommandId::FtCreate.spec().engine_version);
         let Some(first) = first.filter(|_| has_search) else { return Ok(RunOrder::Later) };
         let question = IndexSurvey::request_args(b"");
@@ -523,7 +523,7 @@ impl Migrator {
         })
     }
 
-    /// A shard's reply to a read of database 0.
+    /// Runs a read command on a shard's database 0 and returns the reply.
     async fn read(
         &self,
         way: &ShardRoute,
@@ -667,7 +667,7 @@ fn bulks_in(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(bulks)
 }
 
-/// The first error among replies, or among the elements of those that are arrays.
+/// Returns the first error in `replies`, including errors nested in arrays.
 fn first_error(mut replies: &[u8]) -> Option<String> {
     while let Some(end) = reply_end(replies) {
         let (reply, rest) = replies.split_at(end);

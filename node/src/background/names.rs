@@ -28,7 +28,7 @@ pub async fn sweep(way: &mut ShardClient<'_>, tick: u64) {
     }
     if !way.batch().is_empty() {
         way.run().await;
-        // After a failure the next round finds them again.
+        // Ignore errors: the next sweep finds the same names.
         way.batch().take_replies(&mut Vec::new());
     }
 }

@@ -98,7 +98,7 @@ impl RecencyManager {
         let (len, usage) = (engine.recency_len(), engine.store().usage());
         let (old, is_in_memory) = (Arc::clone(engine.recency()), engine.store().is_in_memory());
         drop(engine);
-        // The pool and the log come first.
+        // The pool and the log have priority for space.
         let spare_bytes = usage.capacity_bytes.saturating_sub(usage.extents_bytes) + SEGMENT_BYTES;
         let file = self.file.as_ref();
         if !std::mem::replace(&mut self.has_begun, true) {

@@ -54,9 +54,9 @@ const DATA_LOST_ERROR: &str = "a cluster member already has the ID in this node'
 /// This node's bootstrap settings.
 #[derive(Clone, Debug)]
 pub struct BootstrapConfig {
-    /// HOST:PORT at which peers reach it.
+    /// The HOST:PORT advertised to peers.
     pub advertise: String,
-    /// The addresses of `--join`; its own may be among them.
+    /// The `--join` addresses, which may include this node's own.
     pub join: Vec<String>,
     /// Number of nodes that a new cluster waits for. With 0 this node only joins.
     pub expect: u32,
@@ -172,7 +172,7 @@ impl Bootstrap {
         self.plan.timeouts.scale(least, 2 * DIAL_ROUND_TRIPS)
     }
 
-    /// The addresses of `--join`.
+    /// Returns the `--join` addresses.
     pub fn join(&self) -> &[String] {
         &self.plan.join
     }
@@ -204,7 +204,7 @@ impl Bootstrap {
         Introduce { member: me, expect, shards: 1, cluster, met }
     }
 
-    /// Answers an introduction.
+    /// Handles a peer's introduction and returns this node's own.
     pub fn introduce(&self, from: NodeId, other: &Introduce) -> Introduce {
         if from == self.me().node {
             let mut heard = self.heard_itself.lock();
@@ -227,7 +227,7 @@ impl Bootstrap {
         if node != self.identity().node && other.cluster.is_none() && other.expect > 0 {
             let address = other.member.address.clone();
             let mut around = self.around.lock();
-            // It was started with another --advertise.
+            // The peer may have restarted with a different --advertise.
             around.met.retain(|id, met| *id != node || met.address == address);
             around.said.insert(node, (address, Instant::now()));
         }
@@ -586,7 +586,7 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Asks to be a member of the cluster until `is_member` says that this node is one.
+    /// Sends join requests until `is_member` returns true.
     pub async fn announce(&self, transport: &SharedTransport, is_member: impl Fn() -> bool) {
         while !self.identity().has_voted {
             if is_member() {

@@ -22,7 +22,7 @@ pub struct Certificates {
     pub transport: Arc<QuicTransport>,
     /// The node id that the certificate must contain.
     pub node: NodeId,
-    /// The authorities, the node's certificate, its key.
+    /// Paths of the CA certificates, the node's certificate and its private key.
     pub files: [PathBuf; 3],
 }
 
@@ -30,7 +30,7 @@ pub struct Certificates {
 #[derive(Debug, Default)]
 struct ReloadState {
     used: Option<Identity>,
-    /// Why the files could not be used.
+    /// The last reload error.
     failed: String,
     /// Days remaining at the last expiry warning.
     days: Option<u64>,

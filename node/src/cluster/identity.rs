@@ -23,9 +23,9 @@ const VERSION: u64 = 1;
 /// A node's persistent identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// Its cluster, or [`ClusterId::NONE`].
+    /// The node's cluster, or [`ClusterId::NONE`].
     pub cluster: ClusterId,
     /// The cluster's founding members, if this node is one.
     pub first: Vec<Member>,
@@ -36,7 +36,7 @@ pub struct Identity {
     pub has_voted: bool,
 }
 
-/// The id of a new cluster.
+/// Generates a random cluster id.
 pub fn new_cluster() -> ClusterId {
     let id = u128::from(entropy::random_u64()) << 64 | u128::from(entropy::random_u64()) | 1;
     ClusterId(id.to_le_bytes())
@@ -69,7 +69,7 @@ pub fn remove(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// The identity of one node, and its file.
+/// A node's identity and the file that persists it.
 #[derive(Debug)]
 pub struct IdentityFile {
     path: PathBuf,
@@ -78,10 +78,10 @@ pub struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// The identity kept in `dir`, if there is one.
+    /// Loads the identity stored in `dir`, if any.
     ///
     /// # Errors
-    /// The file cannot be read, or holds something else.
+    /// The file is unreadable or malformed.
     pub fn find(dir: &Path) -> Result<Option<IdentityFile>, String> {
         let path = dir.join(FILE);
         let text = match fs::read_to_string(&path) {
@@ -120,7 +120,8 @@ impl IdentityFile {
             return Ok(found);
         }
         let identity = Identity {
-            // 0 stands for none, and other programs read numbers as signed.
+            // Nonzero because 0 means no node, and 63 bits because other programs parse ids as
+            // signed.
             node: given.unwrap_or_else(|| NodeId(entropy::random_u64() >> 1 | 1)),
             cluster: ClusterId::NONE,
             first: Vec::new(),
@@ -144,10 +145,10 @@ impl IdentityFile {
         IdentityFile { path: dir.join(FILE), identity }
     }
 
-    /// Removes the file of a node that looked for a cluster and never belonged to one.
+    /// Deletes the identity file if the node never joined a cluster.
     ///
     /// # Errors
-    /// The file cannot be removed.
+    /// The node has promised to bootstrap a cluster, or the file cannot be deleted.
     pub fn drop_unless_member(self) -> Result<Option<IdentityFile>, String> {
         if !self.identity.cluster.is_none() {
             return Ok(Some(self));

@@ -408,7 +408,7 @@ fn addresses(settings: &Settings) -> Result<(SocketAddr, String), String> {
     Ok((SocketAddr::new(ip, port), advertise))
 }
 
-/// Where clients reach this node, if `--client-advertise` says so.
+/// Returns the HOST:PORT from `--client-advertise`, or an empty string if unset.
 pub fn client_advertise(settings: &Settings) -> String {
     match settings.client_advertise.as_str() {
         "" => String::new(),

@@ -184,7 +184,7 @@ impl Service {
     }
 }
 
-/// Whether a node that asks to join lacks the engine that the cluster has switched to.
+/// Whether a joining node lacks support for the cluster's engine version.
 async fn is_older(
     birth: &Bootstrap,
     transport: &SharedTransport,

@@ -121,7 +121,7 @@ fn bind_all(settings: &mut Settings, mut port: u16) -> Result<Vec<Socket>, Strin
             }
             socket => socket.map_err(|error| error.to_string())?,
         };
-        // With port 0 the system chooses for the first address, and the others follow it.
+        // With port 0, the OS picks a port for the first address, and the others reuse it.
         let address = socket.local_addr().map_err(|error| error.to_string())?;
         port = address.as_socket().map_or(port, |address| address.port());
         bound.push(socket);

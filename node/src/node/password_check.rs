@@ -1,7 +1,7 @@
-//! Refuses a start without a password where the operator evidently meant to set one.
+//! Refuses to start without a password if the operator evidently meant to set one.
 //!
-//! That holds for a new or restored directory, and for one whose node last started with a password. A directory that has always
-//! been served without one gets a warning, so that an upgrade stops no node.
+//! This applies to a new or restored directory, and to one whose node last started with a password.
+//! A directory that has never had one only gets a warning, so that an upgrade cannot stop a node.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,7 +16,8 @@ use crate::shard::recovery::{RESTORED, pool_path};
 /// The file that marks a directory whose node last started with a password.
 const MARKER: &str = "had-password";
 
-/// Checks a directory without data, before anything is made in it: a refused start must leave it new.
+/// Checks a new directory before anything is created in it, so that it is still new after a refused
+/// start.
 pub(super) fn before_first_start(settings: &Settings, configured: &[User]) -> Result<(), String> {
     if settings.allows_unauthenticated || pool_path(&settings.dir, ShardId::FIRST).exists() {
         return Ok(());
@@ -51,7 +52,7 @@ pub(super) fn before_serving(
         (true, false) => fs::remove_file(&marker),
         _ => Ok(()),
     };
-    // It is usually not there.
+    // The marker usually does not exist.
     let _ = fs::remove_file(restored);
     match marked {
         // A node on a full disk still serves reads.

@@ -68,7 +68,7 @@ pub(super) fn medium_text(medium: Medium, dax: Option<Dax>, log_medium: Medium) 
     text
 }
 
-/// The failures that an acknowledged write survives, for INFO.
+/// Describes the durability of acknowledged writes, for INFO.
 pub(super) fn durability_on(log_medium: Medium, durability: Durability) -> &'static str {
     match (log_medium, durability) {
         (Medium::Dax, _) => "always (in persistent memory before the answer)",

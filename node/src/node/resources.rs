@@ -1,4 +1,4 @@
-//! The resources that this machine can give a node: memory for its data, files for its clients.
+//! Resource limits derived from the machine: memory for data, and file descriptors for clients.
 
 use std::path::Path;
 
@@ -87,8 +87,9 @@ pub(super) fn capacity_on_device(wanted: Option<u64>, device: &Path) -> Result<u
     }
 }
 
-/// The bounds of the hot tier. A directory in memory may claim more than the machine or the container has, so there
-/// `--artifacts-size` is by default the memory that the pool and the process leave.
+/// Returns the hot tier's limits. An in-memory file system may report more space than the machine
+/// or container has, so there `--artifacts-size` defaults to the memory not needed by the pool and
+/// the process.
 pub(super) fn artifacts_bounds(
     settings: &Settings,
     medium: Medium,

@@ -52,18 +52,18 @@ use crate::shard::replica::ReplicaConfig;
 use crate::shard::threads::checkpointer::CheckpointPolicy;
 use crate::shard::{pool_device, start as replicas};
 
-/// Descriptors the node needs beside those of its clients.
+/// File descriptors reserved for uses other than client connections.
 const RESERVED_FILES: u64 = 128;
 
 /// A handle to the server state, set once that exists.
 type LateShared = Arc<OnceLock<Weak<Shared>>>;
 
 impl Node {
-    /// Recovers what lies in `--dir` and binds the listeners. `started` is when `main` began; `load` loads Redis's
-    /// files.
+    /// Recovers the data in `--dir` and binds the listeners. `started` is when `main` began; `load`
+    /// loads Redis's files.
     ///
     /// # Errors
-    /// The reason why the node cannot start, or that it was told to stop.
+    /// Startup failed or was interrupted by a signal.
     pub fn start(
         mut settings: Settings,
         started: Instant,
@@ -80,7 +80,7 @@ impl Node {
         let metrics = Arc::new(Metrics::new(TABLE.len()));
         let doors = BoundPorts::bind_configured(&mut settings)?;
         let (direct_port, sentinel_port) = (doors.direct_port(), doors.sentinel_port());
-        // Every check that refuses a new directory must come before this, which may give it a pool.
+        // This may create a pool, so every check that rejects a new directory must come first.
         let takeover = take_over(&mut settings, load)?;
         let (peers, signals) =
             match Peers::join_cluster(&settings, ground.capacity_bytes, metrics.register_thread())?
@@ -220,7 +220,7 @@ impl Resources {
     }
 }
 
-/// The first shard, recovered, and the threads that serve this node's replicas of all shards.
+/// The recovered first shard, and the threads that serve all of this node's replicas.
 struct Storage {
     shards: Shards,
     host: Arc<Host>,
@@ -367,7 +367,7 @@ struct ServerHandles {
     keeper: Arc<ShardManager>,
 }
 
-/// Makes the state that all connections share.
+/// Builds the state shared by all connections.
 fn build_shared(
     settings: Settings,
     base: &Storage,
@@ -418,7 +418,7 @@ fn build_shared(
     })
 }
 
-/// Reads the users that the options name, if they name any.
+/// Loads the users defined by the configuration, if any.
 fn users_of_file(settings: &Settings) -> Result<Option<Vec<User>>, String> {
     let users = acl::file::configured(settings)?;
     // A restarted member uses the cluster's users, not the file.

@@ -1,14 +1,15 @@
-//! How a node takes over the directory of a Redis.
+//! Takes over a Redis data directory.
 //!
-//! The data are loaded into a pool in a staging directory, so a start that fails or is killed leaves no pool behind.
-//! Then three steps follow, each durable before the next:
+//! The data is loaded into a pool in a staging directory, so a failed or killed startup leaves no
+//! pool behind. Three steps follow, each durable before the next:
 //!
-//! 1. The [`RdbRecord`] is written into the staging directory: the staged pool is complete.
-//! 2. Redis's files are moved aside, the loaded one last. That is the commit point. Until then Redis may run again
-//!    and change them, so the next start discards the staged pool.
-//! 3. Log, pool and record move into the node's directory. The next start completes that if it is interrupted.
+//! 1. The [`RdbRecord`] is written to the staging directory, marking the staged pool complete.
+//! 2. Redis's files are moved aside, the loaded one last. This is the commit point. Until then
+//!    Redis may run again and change them, so the next startup discards the staged pool.
+//! 3. The log, pool and record move into the node's directory. If this is interrupted, the next
+//!    startup completes it.
 //!
-//! A start that fails after that puts Redis's files back, since its operator may well return to Redis.
+//! If startup fails after that, Redis's files are restored, since the operator may return to Redis.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,7 +34,7 @@ use crate::shard::recovery::{LOG_DIR, pool_path};
 
 /// The staging directory, inside `--dir`.
 const STAGING_DIR: &str = "redis-load.tmp";
-/// How long the loading process of a killed node may take to end.
+/// How long to wait for a killed node's loader process to exit.
 const LOADER_EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Loads a source into a new pool in a directory, and closes that pool.
@@ -43,7 +44,7 @@ pub type Loader = fn(&Settings, &Source, &Path) -> Result<(), String>;
 pub(super) struct Takeover {
     /// The record as the previous process left it.
     pub(super) record: Option<RdbRecord>,
-    /// The pool was made from Redis's files during this start.
+    /// Whether the pool was created from Redis's files during this startup.
     pub(super) has_loaded: bool,
     /// The signal handlers, if they were installed for the load.
     pub(super) signals: Option<Signals>,
@@ -51,11 +52,11 @@ pub(super) struct Takeover {
     pub(super) undo: Undo,
 }
 
-/// Moves Redis's files back and removes the pool that was made of them, when it is dropped.
+/// A guard that, on drop, restores Redis's files and deletes the pool created from them.
 #[derive(Default)]
 pub(super) struct Undo {
     dir: PathBuf,
-    /// Where each file is kept.
+    /// The paths to which Redis's files were moved.
     originals: Vec<PathBuf>,
 }
 
@@ -84,7 +85,7 @@ impl Undo {
 
 impl Drop for Undo {
     fn drop(&mut self) {
-        // A cluster that has been founded on the pool keeps it.
+        // Keep the pool if a cluster has been bootstrapped from it.
         if self.originals.is_empty() || identity::is_in(&self.dir) {
             return;
         }
@@ -97,8 +98,8 @@ impl Drop for Undo {
     }
 }
 
-/// Loads Redis's files if this node is new and standalone, and decides whether SAVE writes an RDB file. The
-/// directory is locked.
+/// Loads Redis's files if this node is new and standalone, and decides whether SAVE writes an RDB
+/// file. The caller must hold the directory lock.
 pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeover, String> {
     let dir = settings.dir.clone();
     let (mut has_loaded, mut signals) = (recover_staging(settings)?, None);
@@ -129,7 +130,8 @@ pub(super) fn take_over(settings: &mut Settings, load: Loader) -> Result<Takeove
     Ok(Takeover { record, has_loaded, signals, undo })
 }
 
-/// A device is linked into the directory before it holds a pool.
+/// Whether `dir` has a pool. A device link alone does not count, since it is created before the
+/// pool.
 fn has_pool(dir: &Path) -> bool {
     let pool = pool_path(dir, ShardId::FIRST);
     dir.join(LOG_DIR).exists() || pool.exists() && !is_device(&pool)
@@ -210,8 +212,8 @@ fn load_and_commit(
     ))
 }
 
-/// Waits for `work`, or for a signal to stop: the first process of a container ignores those that it has no
-/// handler for.
+/// Runs `work` until it finishes or a stop signal arrives. Handlers are needed because a
+/// container's PID 1 ignores unhandled signals.
 fn unless_signalled(
     work: impl FnOnce() -> Result<(), String> + Send + 'static,
 ) -> Result<Signals, String> {
@@ -230,7 +232,8 @@ fn unless_signalled(
     })
 }
 
-/// A node that started above its limit would refuse all writes, or evict what it has just loaded.
+/// Checks that the staged pool fits the memory limit. Otherwise the node would reject all writes,
+/// or evict the data it just loaded.
 fn check_fits(staging: &Path, limit_bytes: u64) -> Result<(), String> {
     let pool = pool_path(staging, ShardId::FIRST);
     let pool_bytes =
@@ -295,7 +298,7 @@ fn resume(dir: &Path, present: &DetectedFiles, record: RdbRecord) -> Result<(), 
             .map_err(|error| format!("cannot remove {}: {error}", aof.display()))?;
     }
     if let Some(rdb) = present.rdb.as_deref().filter(|_| !has_pool(dir)) {
-        // The new pool lacks its data, so no save may overwrite it.
+        // The new pool lacks this file's data, so a save must not overwrite the file.
         let kept = move_aside(dir, &[rdb])?;
         tracing::warn!("{} is not loaded, and is now in {}", rdb.display(), kept.display());
     }
@@ -305,7 +308,7 @@ fn resume(dir: &Path, present: &DetectedFiles, record: RdbRecord) -> Result<(), 
     }
 }
 
-/// Names the files whose data the operator may expect to find, and the directives that have no effect.
+/// Warns about Redis files that were not loaded, and about directives that have no effect.
 fn warn_of_unused(settings: &Settings, has_record: bool) {
     let (dir, files) = (&settings.dir, &settings.redis_files);
     let present = DetectedFiles::find(dir, files);

@@ -41,7 +41,7 @@ impl Mount {
         Some(Mount { root, at: at.into(), version })
     }
 
-    /// The lowest limit from this process's own group up to the mount's.
+    /// Returns the lowest limit on the path from this process's cgroup up to the mount's root.
     fn limit(&self, groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let own = self.own_group(groups)?;
         // From another namespace the paths share no prefix, and the mount is our own cgroup.
@@ -52,8 +52,8 @@ impl Mount {
         groups.filter_map(|group| self.limit_of(group, read)).min()
     }
 
-    /// The path of this process's group: a line is `number:controllers:path`, without the first two for
-    /// version 2.
+    /// Returns the path of this process's cgroup. Each line is `number:controllers:path`, or
+    /// `0::path` for version 2.
     fn own_group(&self, groups: &str) -> Option<String> {
         let mut lines = groups.lines().map(|line| line.splitn(3, ':').collect::<Vec<_>>());
         lines.find_map(|fields| match (fields.as_slice(), self.version) {
@@ -120,7 +120,7 @@ mod tests {
         let file = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
         let rows = [(CGROUP, own), (MOUNTS, V1_CONTAINER), (file, "268435456\n")];
         assert_eq!(limit(&rows), Some(256 << 20));
-        // In a namespace of its own the group is the root, and the mount shows it.
+        // In a private namespace, the process's cgroup is the root of the mount.
         assert_eq!(limit(&[(CGROUP, "12:memory:/\n"), rows[1], rows[2]]), Some(256 << 20));
         // The limit is set on the pod, an invisible ancestor.
         let stat = "cache 0\nhierarchical_memory_limit 134217728\nhierarchical_memsw_limit 1\n";
@@ -155,12 +155,12 @@ mod tests {
         let at_mount =
             [(CGROUP, "0::/\n"), (MOUNTS, own_namespace), max("/sys/fs/cgroup/memory.max")];
         assert_eq!(limit(&at_mount), Some(256 << 20));
-        // `--cgroupns=host`: the whole tree is there.
+        // `--cgroupns=host`: the whole tree is visible.
         let scope = "/sys/fs/cgroup/system.slice/docker-abc.scope/memory.max";
         let of_host =
             [(CGROUP, "0::/system.slice/docker-abc.scope\n"), (MOUNTS, V2_HOST), max(scope)];
         assert_eq!(limit(&of_host), Some(256 << 20));
-        // It was moved out of the namespace that it was started in.
+        // The process was moved outside its cgroup namespace.
         let moved =
             [(CGROUP, "0::/../other\n"), (MOUNTS, own_namespace), max("/sys/fs/cgroup/memory.max")];
         assert_eq!(limit(&moved), Some(256 << 20));

@@ -45,7 +45,7 @@ static HAS_STABLE_TSC: LazyLock<bool> = LazyLock::new(|| {
 
 fn machine_nanos() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    // Neither is ever negative.
+    // Neither field is ever negative.
     let part = |value: i64| u64::try_from(value).unwrap_or_default();
     part(time.tv_sec).saturating_mul(1_000_000_000).saturating_add(part(time.tv_nsec))
 }
@@ -55,7 +55,7 @@ pub fn nanos_since(start: Instant) -> u64 {
     u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Milliseconds of a duration, saturating.
+/// Converts a duration to milliseconds, saturating.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

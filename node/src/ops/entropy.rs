@@ -6,7 +6,7 @@ use std::io;
 
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// A 64-bit value from the operating system's randomness.
+/// Returns a random 64-bit value, seeded by the operating system.
 pub fn random_u64() -> u64 {
     // Each RandomState is keyed from the system's source; hashing nothing reveals only the key.
     let mut hasher = RandomState::new().build_hasher();
@@ -33,7 +33,7 @@ pub fn secret_32() -> io::Result<[u8; 32]> {
     filled.map(|()| bytes).map_err(|_| io::Error::other("cannot get random bytes from the system"))
 }
 
-/// Forty hexadecimal digits naming this run of the process, as INFO's `run_id`.
+/// Generates 40 random hex digits to identify this process, for INFO's `run_id`.
 pub fn run_id() -> String {
     let mut id = String::with_capacity(48);
     while id.len() < 40 {
@@ -50,12 +50,12 @@ pub fn run_id() -> String {
 pub struct Seeds(u64);
 
 impl Seeds {
-    /// A stream that no other run of the process repeats.
+    /// Creates a randomly seeded stream.
     pub fn new() -> Seeds {
         Seeds(random_u64())
     }
 
-    /// The stream of `seed`, for simulations.
+    /// Creates a deterministic stream, for simulations.
     pub fn from_seed(seed: u64) -> Seeds {
         Seeds(seed)
     }

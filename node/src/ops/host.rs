@@ -12,8 +12,8 @@ use cairn_store::media::uninterrupted;
 
 use super::cgroup;
 
-/// Bytes of memory this process may use: the machine's, or the lowest limit of its control groups if
-/// that is lower. None where neither can be read.
+/// Returns the memory available to this process: the lower of the machine's RAM and the cgroup
+/// limit. Returns `None` if neither can be read.
 pub fn memory_bytes() -> Option<u64> {
     let read = |path: &Path| fs::read_to_string(path).ok();
     let machine = read(Path::new("/proc/meminfo"));
@@ -41,24 +41,24 @@ pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
     Ok(DiskSpace { free_bytes: bytes(stat.f_bavail), total_bytes: bytes(stat.f_blocks) })
 }
 
-/// Free bytes for an ordinary user on the file system that holds `path`.
+/// Returns the space available to an unprivileged user on the file system that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     disk_space(path).map(|room| room.free_bytes)
 }
 
-/// Resident bytes of this process, 0 if unknown.
+/// Returns this process's resident set size, or 0 if unknown.
 pub fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     meminfo_bytes(&status, "VmRSS:").unwrap_or(0)
 }
 
-/// Resident bytes of this process that belong to no file or shared memory, 0 if unknown.
+/// Returns this process's resident anonymous memory, or 0 if unknown.
 pub fn anonymous_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     meminfo_bytes(&status, "RssAnon:").unwrap_or(0)
 }
 
-/// CPU seconds this process has used in user mode and in the kernel.
+/// Returns this process's user and system CPU time.
 pub fn cpu_seconds() -> (f64, f64) {
     cpu_seconds_of(Path::new("/proc/self"))
 }
@@ -69,7 +69,7 @@ pub fn thread_proc_dir() -> PathBuf {
     Path::new("/proc").join(link)
 }
 
-/// CPU seconds of a process or thread, in user mode and in the kernel, by its directory below `/proc`.
+/// Returns the user and system CPU time of the process or thread with this `/proc` directory.
 pub fn cpu_seconds_of(directory: &Path) -> (f64, f64) {
     let stat = fs::read_to_string(directory.join("stat")).unwrap_or_default();
     // The second field is the program's name in parentheses and may hold spaces: count after it.
@@ -89,7 +89,7 @@ pub fn idle_time() -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-/// The kernel's identifier of this boot: a new one after a restart of the machine.
+/// Returns the kernel's boot id, which changes on every reboot.
 pub fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
@@ -99,7 +99,7 @@ pub fn name() -> String {
     fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-/// The kernel's name and release, as INFO's `os`.
+/// Returns the kernel's name, release and architecture, for INFO's `os`.
 pub fn os() -> String {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     format!("Linux {} {}", release.trim(), std::env::consts::ARCH)
@@ -118,7 +118,7 @@ pub fn raise_open_files(wanted: u64) -> u64 {
     if setrlimit(Resource::Nofile, asked).is_ok() { raised } else { current }
 }
 
-/// Cores this process may run on, at least 1.
+/// Returns the number of cores available to this process, at least 1.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

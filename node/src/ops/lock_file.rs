@@ -51,7 +51,7 @@ impl std::fmt::Display for LockError {
             LockError::Io { path, source } => {
                 write!(f, "cannot lock {}: {source}; ", path.display())?;
                 let (dir, own) = (path.parent().unwrap_or(path), own_user());
-                // Root may have made the file in a directory of this user's.
+                // Root may have created the file in a directory owned by this user.
                 let stranger = [path, dir].into_iter().find_map(|at| {
                     let owner = owner(at).filter(|owner| *owner != own)?;
                     Some((at.display(), owner))
@@ -73,7 +73,7 @@ impl std::fmt::Display for LockError {
 impl std::error::Error for LockError {}
 
 impl LockFile {
-    /// Locks the directory `dir`, which must exist, and leaves this process's pid in the file.
+    /// Locks the directory `dir`, which must exist, and writes this process's pid to the lock file.
     pub fn acquire(dir: &Path) -> Result<LockFile, LockError> {
         let path = dir.join(LOCK_FILE);
         let start = Instant::now();

@@ -30,7 +30,7 @@ macro_rules! counters {
             /// Every counter.
             pub const ALL: &[Counter] = &[$(Counter::$name,)+];
 
-            /// The name, as INFO prints it where Redis has the field.
+            /// Returns the counter's name, which matches Redis's INFO field if there is one.
             pub fn name(self) -> &'static str {
                 match self { $(Counter::$name => stringify!($name),)+ }
             }
@@ -107,7 +107,7 @@ counters! {
     acl_access_denied_channel,
 }
 
-/// Buckets of a [`Histogram`]: bucket i counts durations under 2^i nanoseconds.
+/// Number of buckets in a [`Histogram`]. Bucket i counts durations under 2^i nanoseconds.
 pub const HISTOGRAM_BUCKETS: usize = 40;
 
 /// A latency histogram with power-of-two buckets, a sum and a maximum.
@@ -154,9 +154,9 @@ pub fn command_bucket_end(bucket: usize) -> Option<u64> {
 /// Which lock was held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockKind {
-    /// The shard's read lock, by a run of reads.
+    /// The shard's read lock, held for a run of reads.
     Read,
-    /// The shard's write lock, by a slice of an entry being applied.
+    /// The shard's write lock, held to apply a slice of an entry.
     Write,
 }
 
@@ -215,7 +215,7 @@ impl ThreadMetrics {
         count(Counter::expired_subkeys, effects.expired_fields);
     }
 
-    /// Counts one executed call of the command with table row `row`, which took `nanos`.
+    /// Records one call, lasting `nanos`, of the command at index `row` of the command table.
     pub fn command(&self, row: usize, nanos: u64) {
         if let Some(command) = self.commands.get(row) {
             bump(&command.calls[command_bucket(nanos)], 1);
@@ -230,7 +230,7 @@ impl ThreadMetrics {
         }
     }
 
-    /// Counts a call that ran and answered an error.
+    /// Counts a call that ran and returned an error.
     pub fn command_failed(&self, row: usize) {
         if let Some(command) = self.commands.get(row) {
             bump(&command.failed, 1);
@@ -245,8 +245,7 @@ impl ThreadMetrics {
         }
     }
 
-    /// Records how long a client's batch waited for its shard: for the log, for the other nodes, and to
-    /// be executed.
+    /// Records how long a client's batch waited to be logged, replicated and applied.
     pub fn record_wait(&self, nanos: u64) {
         self.waits.record(nanos);
     }
@@ -259,7 +258,7 @@ pub struct CommandTotals {
     pub calls: u64,
     /// Total execution time in nanoseconds.
     pub nanos: u64,
-    /// Calls refused before they ran.
+    /// Calls rejected before execution.
     pub rejected: u64,
     /// Calls that ran and failed.
     pub failed: u64,
@@ -288,15 +287,15 @@ impl CommandTotals {
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     counters: Vec<u64>,
-    /// By table row.
+    /// Per-command totals, indexed like the command table.
     pub commands: Vec<CommandTotals>,
     /// Histogram of read lock hold times, in power-of-two nanosecond buckets.
     pub read_holds: Vec<u64>,
     /// Histogram of write lock hold times, with the same buckets.
     pub write_holds: Vec<u64>,
-    /// The longest hold of the read lock, in nanoseconds.
+    /// Maximum read lock hold time, in nanoseconds.
     pub read_hold_max: u64,
-    /// The longest hold of the write lock.
+    /// Maximum write lock hold time, in nanoseconds.
     pub write_hold_max: u64,
     /// Nanoseconds for which the read and the write lock were held.
     pub hold_nanos: [u64; 2],
@@ -304,7 +303,7 @@ pub struct Totals {
     pub waits: Vec<u64>,
     /// Sum of those waits, in nanoseconds.
     pub wait_nanos: u64,
-    /// Error replies by their code.
+    /// Number of error replies per error code.
     pub errors: BTreeMap<String, u64>,
 }
 
@@ -314,7 +313,8 @@ impl Totals {
         self.counters.get(counter as usize).copied().unwrap_or(0)
     }
 
-    /// The upper bound in nanoseconds under which `permille` of the holds lie; 0 without holds.
+    /// Returns an upper bound, in nanoseconds, on the `permille` quantile of a hold time histogram,
+    /// or 0 if it is empty.
     pub fn hold_quantile(holds: &[u64], permille: u64) -> u64 {
         let total: u64 = holds.iter().sum();
         let wanted = (total * permille).div_ceil(1000);
@@ -346,11 +346,11 @@ impl Default for ActivityTotals {
     }
 }
 
-/// How many different error codes are counted; Redis stops at 128 too, since a client can make
-/// codes up.
+/// Maximum number of distinct error codes tracked. Clients can invent codes, so Redis has the same
+/// limit.
 const MAX_ERROR_CODES: usize = 128;
 
-/// Number of samples behind `instantaneous_ops_per_sec`: 1.6 seconds of them, as in Redis.
+/// Number of samples averaged for `instantaneous_ops_per_sec`. They span 1.6 seconds, as in Redis.
 const SAMPLES: usize = 16;
 
 /// Rates derived from the last [`SAMPLES`] calls of [`Metrics::sample`].
@@ -385,7 +385,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Metrics for a table of `commands` rows.
+    /// Creates metrics for a command table with `commands` rows.
     pub fn new(commands: usize) -> Metrics {
         Metrics {
             commands,
@@ -434,7 +434,7 @@ impl Metrics {
         totals
     }
 
-    /// Counts from zero again, for `CONFIG RESETSTAT`.
+    /// Resets all metrics, for `CONFIG RESETSTAT`.
     pub fn reset(&self) {
         *self.base.lock() = self.totals_since_start();
         for shard in self.shards.lock().iter() {
@@ -462,7 +462,7 @@ impl Metrics {
         pulse
     }
 
-    /// Takes a sample for the rates; `elapsed_ms` have passed since the one before.
+    /// Takes a throughput sample. `elapsed_ms` is the time since the previous one.
     pub fn sample(&self, elapsed_ms: u64) {
         let counters = [
             Counter::total_commands_processed,
@@ -486,7 +486,7 @@ impl Metrics {
         rates.last = Some(now);
     }
 
-    /// The mean of the last samples.
+    /// Returns the mean throughput over the recent samples.
     pub fn instantaneous(&self) -> Instantaneous {
         let rates = self.rates.lock();
         let mean =

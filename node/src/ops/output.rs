@@ -34,13 +34,13 @@ struct OutputBuffer {
 }
 
 impl Output {
-    /// Standard error, with a thread that lives as long as the process.
+    /// Returns the handle for standard error. Its writer thread runs until the process exits.
     pub fn stderr() -> &'static Output {
         static STDERR: OnceLock<Output> = OnceLock::new();
         STDERR.get_or_init(|| Output::to("cairn-stderr", io::stderr()))
     }
 
-    /// Standard output, likewise.
+    /// Returns the handle for standard output. Its writer thread runs until the process exits.
     pub fn stdout() -> &'static Output {
         static STDOUT: OnceLock<Output> = OnceLock::new();
         STDOUT.get_or_init(|| Output::to("cairn-stdout", io::stdout()))
@@ -122,7 +122,7 @@ fn lines(text: &[u8]) -> u64 {
     text.iter().filter(|&&byte| byte == b'\n').count() as u64
 }
 
-/// Writes as much as can be written, however long the reader takes; returns how much.
+/// Writes as much of `text` as possible, blocking if needed. Returns the number of bytes written.
 fn write_some(writer: &mut impl Write, text: &[u8]) -> usize {
     let mut written = 0;
     while written < text.len() {
@@ -156,7 +156,7 @@ mod tests {
             if let Some(kind) = *self.failing.lock() {
                 return Err(kind.into());
             }
-            // A little at a time, as a pipe that is nearly full.
+            // Short writes, like those to a nearly full pipe.
             let some = text.len().min(7);
             self.taken.lock().extend_from_slice(&text[..some]);
             Ok(some)

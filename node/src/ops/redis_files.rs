@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 use super::config::RedisFiles;
 use super::durable;
 
-/// The subdirectory that keeps the files which Redis wrote.
+/// The subdirectory where Redis's original files are archived.
 const ORIGINALS_DIR: &str = "redis-original";
-/// The name of the [`RdbRecord`].
+/// The file name of the [`RdbRecord`].
 pub const RECORD_FILE: &str = "redis-files.json";
 /// The auxiliary field by which Cairn marks the RDB files that it writes.
 pub const CAIRN_FIELD: &str = "cairn-ver";
-/// The auxiliary field that says when a save began, in Unix seconds.
+/// The auxiliary field holding a save's start time, in Unix seconds.
 pub const TIME_FIELD: &str = "ctime";
-/// The auxiliary fields of Redis, Valkey and Cairn lie within this many bytes from the start of a file.
+/// Length of the file prefix that contains the auxiliary fields written by Redis, Valkey or Cairn.
 pub const HEAD_BYTES: u64 = 1024;
 /// The suffix of the file that lists the parts of an AOF.
 pub const MANIFEST_SUFFIX: &str = ".manifest";
@@ -57,28 +57,28 @@ pub fn is_written_by_cairn(path: &Path) -> bool {
     aux_field_of(path, CAIRN_FIELD).is_some()
 }
 
-/// When the save of an RDB file began, in Unix seconds.
+/// Returns the time at which an RDB file's save began, in Unix seconds.
 pub fn save_time(path: &Path) -> Option<u64> {
     String::from_utf8(aux_field_of(path, TIME_FIELD)?).ok()?.parse().ok()
 }
 
-/// The files of a directory that have the names which Redis would use.
+/// The Redis data files found in a directory, recognized by name.
 #[derive(Debug)]
 pub struct DetectedFiles {
     /// The RDB file.
     pub rdb: Option<PathBuf>,
     /// The directory of a multi-part AOF.
     pub aof_dir: Option<PathBuf>,
-    /// A single AOF.
+    /// A single-file AOF.
     pub aof_file: Option<PathBuf>,
 }
 
-/// The file or directory that has the data.
+/// The file or directory to load.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Source {
     /// Its path.
     pub path: PathBuf,
-    /// Whether it is an AOF.
+    /// Whether the source is an AOF rather than an RDB file.
     pub is_aof: bool,
 }
 
@@ -152,7 +152,7 @@ fn has_file(dir: &Path, suffixes: &[&str]) -> bool {
     })
 }
 
-/// Whether the directory of an AOF has more than manifests.
+/// Whether an AOF directory contains anything other than manifests, or cannot be listed.
 fn has_part(dir: &Path) -> bool {
     let is_part =
         |entry: fs::DirEntry| !entry.file_name().to_string_lossy().ends_with(MANIFEST_SUFFIX);
@@ -184,7 +184,7 @@ fn is_copy_without_mtime(rdb: &Path) -> bool {
 /// writing.
 pub fn writer_of(path: &Path) -> Option<u32> {
     let path = fs::canonicalize(path).ok()?;
-    // The mode of a descriptor's link tells how it was opened.
+    // The permissions of a descriptor's symlink reflect its open mode.
     let writes = |fd: &fs::DirEntry| {
         fs::read_link(fd.path()).is_ok_and(|file| file.starts_with(&path))
             && fd.metadata().is_ok_and(|link| link.mode() & 0o200 != 0)
@@ -196,7 +196,8 @@ pub fn writer_of(path: &Path) -> Option<u32> {
     })
 }
 
-/// Moves files into a subdirectory of `dir`, durably and in order, and returns it. Nothing is overwritten.
+/// Moves files, durably and in order, into a subdirectory of `dir` and returns its path. Nothing is
+/// overwritten.
 ///
 /// # Errors
 /// A file cannot be moved.
@@ -227,9 +228,9 @@ pub fn move_aside(dir: &Path, paths: &[&Path]) -> Result<PathBuf, String> {
 /// Distinguishes an RDB file that the node wrote from a replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileId {
-    /// Its [`save_time`] and its length, which a copy has too.
+    /// The file's [`save_time`] and length, which copying preserves.
     content: [u64; 2],
-    /// Its inode and when it was modified, in nanoseconds.
+    /// The file's inode and modification time in nanoseconds.
     file: [u64; 2],
     /// The inode of the node's directory. If the whole directory was copied, `file` is meaningless.
     dir: u64,
@@ -257,11 +258,11 @@ impl FileId {
     }
 }
 
-/// The state of a node that has loaded Redis's files or written an RDB file. From then on it keeps that file
-/// up to date.
+/// The persistent state of a node that has loaded Redis's files or written an RDB file. Such a node
+/// keeps its RDB file up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RdbRecord {
-    /// The data came from an AOF, so a Redis that takes over will look for one.
+    /// Whether the data came from an AOF, in which case a Redis that takes over will look for one.
     pub had_aof: bool,
     /// The [`save_time`] of the last file that the node wrote; 0 before the first.
     pub saved_at: u64,
@@ -269,13 +270,13 @@ pub struct RdbRecord {
     pub is_current: bool,
     /// The last file that the node wrote.
     pub saved: Option<FileId>,
-    /// The file that is about to replace it.
+    /// The file that is about to replace `saved`.
     pub next: Option<FileId>,
 }
 
 impl RdbRecord {
-    /// Whether the RDB file of `dir` is the one that the node left there. A copy that was put back is not, unless it
-    /// has the node's data anyway.
+    /// Whether `rdb` is the file that this node wrote in `dir`. A restored copy counts only if it
+    /// matches the node's data.
     pub fn is_own_file(&self, rdb: &Path, dir: &Path) -> bool {
         let Some(found) = FileId::of(rdb, dir) else { return false };
         [self.saved, self.next].into_iter().flatten().any(|known| {
@@ -284,10 +285,10 @@ impl RdbRecord {
         })
     }
 
-    /// The record in `dir`, if there is one.
+    /// Reads the record in `dir`, if any.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The record cannot be read.
     pub fn read(dir: &Path) -> Result<Option<RdbRecord>, String> {
         let path = dir.join(RECORD_FILE);
         let text = match fs::read(&path) {
@@ -310,10 +311,10 @@ impl RdbRecord {
         })
     }
 
-    /// Stores it in `dir`, durably.
+    /// Durably writes the record to `dir`.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The record cannot be written.
     pub fn write(self, dir: &Path) -> Result<(), String> {
         let fields = json!({
             "had_aof": self.had_aof,
@@ -336,7 +337,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes a file whose save began at second 100, and sets when it was modified.
+    /// Writes a file with save time 100 and the given modification time.
     fn write(path: &Path, modified_seconds: u64) {
         let mut bytes = Vec::new();
         FileWriter::begin(&[("redis-ver", "8.8.0"), (TIME_FIELD, "100")], &mut bytes);
@@ -356,7 +357,7 @@ mod tests {
             (vec![RDB, MANIFEST, part(50)], Some(true), Some("appendonlydir")),
             (vec![RDB, MANIFEST, part(200)], Some(false), Some("dump.rdb")),
             (vec![RDB, MANIFEST, part(100)], None, Some("dump.rdb")),
-            // It was written to while the save ran.
+            // The AOF was modified during the save.
             (vec![RDB, MANIFEST, part(105)], None, Some("appendonlydir")),
             (vec![RDB, ("appendonly.aof", 200)], None, Some("appendonly.aof")),
             (vec![MANIFEST, part(1), ("appendonly.aof", 200)], None, Some("appendonlydir")),

@@ -139,7 +139,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// A machine whose counter makes `speed` ticks in a thousand nanoseconds.
+    /// A simulated machine whose CPU counter advances `speed` ticks per microsecond.
     struct Machine {
         steady: SteadyClock,
         clock: Cell<u64>,

@@ -147,12 +147,12 @@ impl Host {
         }
     }
 
-    /// The name of the user that this process runs as, or its number.
+    /// Returns the name of this process's user, falling back to its uid.
     fn user(&self) -> String {
         let users = self.read("etc/passwd");
         let number = self.uid.to_string();
         let mut users = users.lines().map(|line| line.split(':'));
-        // Name, password, number.
+        // The fields are name, password and uid.
         let name = users.find_map(|mut user| {
             let name = user.next()?;
             (user.nth(1)? == number).then(|| name.to_owned())

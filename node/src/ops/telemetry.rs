@@ -24,7 +24,7 @@ pub enum LogLevel {
     Notice,
     /// Only events that need attention.
     Warning,
-    /// Nothing at all.
+    /// Logging is disabled.
     Nothing,
 }
 
@@ -49,7 +49,7 @@ impl LogLevel {
     }
 }
 
-/// Changes the level of the running log.
+/// A handle for changing the log level at runtime.
 pub struct LogControl {
     reload: Box<dyn Fn(LogLevel) + Send + Sync>,
 }
@@ -61,7 +61,7 @@ impl std::fmt::Debug for LogControl {
 }
 
 impl LogControl {
-    /// Logs at `level` from now on.
+    /// Sets the log level.
     pub fn set(&self, level: LogLevel) {
         (self.reload)(level);
     }
@@ -84,7 +84,7 @@ fn filter(level: LogLevel) -> Targets {
     Targets::new().with_default(libraries).with_target("cairn", ours)
 }
 
-/// Starts logging to standard error. A second call leaves the first one's log in place.
+/// Starts logging to standard error. Later calls leave the first subscriber installed.
 pub fn start(level: LogLevel) -> LogControl {
     let (filter_layer, handle) = reload::Layer::new(filter(level));
     let lines = fmt::layer()

@@ -1,11 +1,11 @@
-//! A directory for work in progress.
+//! Temporary directories.
 
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// A directory that only this user can enter. It is removed when this is dropped.
+/// A temporary directory, accessible only to its owner and removed on drop.
 #[derive(Debug)]
 pub struct TempDir(PathBuf);
 

@@ -15,7 +15,7 @@ pub fn human_bytes(bytes: u64) -> String {
 /// Formats Unix milliseconds as `2026-12-21 00:54:11 UTC`.
 pub fn utc_text(ms: u64) -> String {
     let (days, seconds) = (ms / 86_400_000, ms / 1000 % 86_400);
-    // Years are counted from March, so that the leap day is the last; 400 of them repeat.
+    // Years start in March, so that the leap day comes last. The calendar repeats every 400 years.
     let days = days + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;

@@ -83,12 +83,12 @@ pub struct Consensus {
 pub struct RaftStatus<'a>(Ref<'a, RaftMetrics<TypeConfig>>);
 
 impl RaftStatus<'_> {
-    /// This node.
+    /// This node's id.
     pub fn node(&self) -> NodeId {
         self.0.id
     }
 
-    /// Whether it leads.
+    /// Whether this node is the leader.
     pub fn leads(&self) -> bool {
         self.0.state.is_leader()
     }
@@ -98,12 +98,12 @@ impl RaftStatus<'_> {
         self.0.current_leader
     }
 
-    /// The term that it is in.
+    /// The current term.
     pub fn term(&self) -> Term {
         Term(self.0.current_term)
     }
 
-    /// The last entry of its log.
+    /// The index of the last log entry.
     pub fn last(&self) -> Option<LogIndex> {
         self.0.last_log_index.map(LogIndex)
     }
@@ -113,12 +113,12 @@ impl RaftStatus<'_> {
         self.0.local_committed.map(index)
     }
 
-    /// The last entry applied.
+    /// The index of the last applied entry.
     pub fn applied(&self) -> Option<LogIndex> {
         self.0.last_applied.map(index)
     }
 
-    /// The last entry that its log no longer holds.
+    /// The index of the last purged entry.
     pub fn purged(&self) -> Option<LogIndex> {
         self.0.purged.map(index)
     }
@@ -186,7 +186,7 @@ impl RaftStatus<'_> {
         self.0.heartbeat.as_ref()?.get(&node).copied()?.map(|at| at.into_inner())
     }
 
-    /// The last entry that the leader knows `node` to have.
+    /// The leader's match index for `node`.
     pub fn matched(&self, node: NodeId) -> Option<LogIndex> {
         self.0.replication.as_ref()?.get(&node).copied()?.map(index)
     }
@@ -373,7 +373,7 @@ impl Consensus {
         self.raft.runtime_config().elect(may);
     }
 
-    /// Campaigns at once.
+    /// Starts an election immediately.
     pub async fn campaign(&self) {
         let _paused = self.steady.pause().await;
         // Fails only if openraft has stopped, which is detected elsewhere.

@@ -23,7 +23,7 @@ use super::{pacing, runtime};
 /// Maximum delay before openraft learns of an entry.
 pub(super) const TICK: Duration = Duration::from_millis(4);
 
-/// The entries of a shard that are in the log ahead of openraft.
+/// Tracks a shard's entries that are logged but not yet appended by openraft.
 pub struct FastAppend {
     log: Arc<Log>,
     shard: ShardId,
@@ -34,15 +34,16 @@ pub struct FastAppend {
 struct State {
     /// The last vote that openraft read or began to save.
     vote: Option<Vote>,
-    /// The entry that an append may follow. None until openraft has logged one since the last election.
+    /// The entry that the next fast-path append must follow. `None` after an election, until
+    /// openraft logs an entry.
     last: Option<LogId>,
-    /// Messages that openraft is working on.
+    /// Number of messages that openraft is processing. Each disables the fast path.
     holds: usize,
     /// The appends not yet passed to openraft, merged into one.
     untold: Option<AppendEntries>,
     /// Logged entries that openraft has yet to append, whether or not they were passed to it.
     ahead: usize,
-    /// A task waits for the tick.
+    /// Whether a task is waiting for the next tick.
     has_timer: bool,
 }
 
@@ -56,7 +57,7 @@ impl Drop for Hold<'_> {
     fn drop(&mut self) {
         let mut state = self.steady.state.lock();
         state.holds -= 1;
-        // openraft may act on an election's message after that was answered.
+        // openraft may still act on an election message after replying to it.
         state.last.take_if(|_| self.is_pause);
     }
 }
@@ -84,7 +85,7 @@ impl FastAppend {
             let (kind, crc) = (log::EntryKind::Normal, entry.payload.crc());
             log::Entry { shard: self.shard, term, index, kind, payload, crc }
         });
-        // openraft's own attempt reports the error.
+        // On failure openraft retries the append and reports the error.
         self.log.append_now(&entries.collect::<Vec<_>>()).ok()?;
         state.last = Some(last);
         state.ahead += append.entries.len();
@@ -95,7 +96,7 @@ impl FastAppend {
         Some(!std::mem::replace(&mut state.has_timer, true))
     }
 
-    /// The append that openraft is to get at a tick.
+    /// Handles a tick: takes the pending append to pass to openraft.
     pub(super) fn tick(&self) -> Option<AppendEntries> {
         let mut state = self.state.lock();
         state.has_timer = false;
@@ -127,7 +128,8 @@ impl FastAppend {
         (state.last, state.ahead) = (None, 0);
     }
 
-    /// Notes that openraft appends `count` entries up to `last`. Returns how many of them are in the log already.
+    /// Records that openraft is appending `count` entries ending at `last`. Returns how many are
+    /// already in the log.
     pub(super) fn on_append(&self, count: usize, last: Option<LogId>) -> usize {
         let mut state = self.state.lock();
         let logged = state.ahead.min(count);
@@ -166,13 +168,14 @@ fn has_only_operations(append: &AppendEntries) -> bool {
     append.entries.iter().all(|entry| entry.kind == EntryKind::Operations)
 }
 
-/// Whether `next` has the same leader's operations, and begins where `append` ends.
+/// Whether `next` directly follows `append`, comes from the same leader and contains only
+/// operations.
 pub(super) fn continues(append: &AppendEntries, next: &AppendEntries) -> bool {
     (append.vote, append.entries.last().map(|entry| entry.id)) == (next.vote, next.prev)
         && has_only_operations(next)
 }
 
-/// Adds an append that [`continues`] another.
+/// Merges `next` into `append`. Requires [`continues`].
 pub(super) fn extend(append: &mut AppendEntries, next: &AppendEntries) {
     append.entries.extend_from_slice(&next.entries);
     append.commit = append.commit.into_iter().chain(next.commit).max_by_key(|id| id.index);

@@ -67,17 +67,17 @@ impl LeaderContact {
 #[derive(Debug, Default)]
 pub struct LeaderView {
     alone: AtomicBool,
-    /// No lease is used.
+    /// Whether lease reads are disabled.
     without_lease: AtomicBool,
     leads: AtomicBool,
     /// When this node became leader, in executor nanoseconds; 0 if it does not lead.
     leads_since: AtomicU64,
     /// The local state is at least as new as any reply of this node, including before a restart.
     caught_up: AtomicBool,
-    /// 0: not known.
+    /// The leader's node id; 0 if unknown.
     leader: AtomicU64,
     term: AtomicU64,
-    /// Nanoseconds of the executor's clock; 0: there is no lease.
+    /// The lease's expiry time, in executor nanoseconds; 0 without a lease.
     lease_until: AtomicU64,
     /// Contact with the current leader.
     told: Mutex<LeaderContact>,
@@ -169,7 +169,7 @@ impl LeaderView {
         self.caught_up.load(Ordering::Acquire)
     }
 
-    /// For how long this node has led, if it does.
+    /// Returns how long this node has been the leader, or `None` if it is not.
     pub fn led_for(&self, now: Instant) -> Option<Duration> {
         let since = self.leads_since.load(Ordering::Relaxed);
         (since != 0).then(|| now - Instant::from_nanos(since))
@@ -184,7 +184,7 @@ impl LeaderView {
         }
     }
 
-    /// How long ago the leader was heard. None: never.
+    /// Returns the time since the leader's last message, if any.
     pub fn heard_ago(&self, now: Instant) -> Option<Duration> {
         self.told.lock().last.map(|at| now - at)
     }
@@ -224,13 +224,13 @@ impl LeaderView {
         }
     }
 
-    /// For how long the lease lasts from `now` on, unless it is renewed.
+    /// Returns the lease's remaining duration at `now`.
     pub fn lease_left(&self, now: Instant) -> Duration {
         let until = Instant::from_nanos(self.lease_until.load(Ordering::SeqCst));
         until - now
     }
 
-    /// The lease, if there is one at the moment `now` gives.
+    /// Returns the lease if it is valid at `now()`.
     #[inline]
     pub fn lease(&self, now: impl FnOnce() -> Instant) -> Option<Lease> {
         if self.is_standalone() {

@@ -1,8 +1,8 @@
-//! openraft's view of one shard's part of the node's log.
+//! Adapts one shard's part of the node's log to openraft.
 //!
-//! The log does everything that openraft asks for: entries can be read when `append` returns, the
-//! callback comes when they are durable, in order, and a truncation is durable before any append
-//! that follows it. Here its records become openraft's entries and votes, and back.
+//! The log meets openraft's requirements: entries are readable when `append` returns, callbacks
+//! fire in order once they are durable, and a truncation is durable before any later append. This
+//! module converts between log records and openraft's entries and votes.
 
 use std::fmt::Debug;
 use std::io;
@@ -27,8 +27,8 @@ use super::types::{Batch, Entry, Payload, RaftLogId, RaftVote, TypeConfig, raft_
 use super::vote::Vote;
 use crate::raft::types;
 
-/// How many payload bytes one read for a follower takes: enough to keep the network busy, little
-/// enough to let heartbeats through.
+/// Payload size of one read for a follower: large enough to keep the network busy, and small enough
+/// not to delay heartbeats.
 const READ_BYTES: usize = 1 << 20;
 /// The read size for a lagging follower, which catches up only if it gets more per round trip than
 /// the others.
@@ -56,7 +56,8 @@ pub struct LogStore {
     recent: Arc<Mutex<EntryCache>>,
     on_error: OnError,
     steady: Arc<FastAppend>,
-    /// Where the last read of this reader's follower ended in the log, and when. Each follower has its own reader.
+    /// The end position and time of the last read for this reader's follower. Each follower has its
+    /// own reader.
     last_read: Option<(u64, Instant)>,
 }
 
@@ -126,12 +127,12 @@ impl LogStore {
         }
     }
 
-    /// Leaves all writing to a disk to the log's thread.
+    /// Routes all disk writes through the log's thread.
     pub(super) fn queue_appends(&self) {
         self.log.queue_appends();
     }
 
-    /// Whether an entry is durable when it is appended, without any wait for a disk.
+    /// Whether appends are durable immediately, without disk I/O.
     pub(super) fn is_in_memory(&self) -> bool {
         self.log.is_immediate() && !self.log.is_lazy()
     }
@@ -143,11 +144,11 @@ impl LogStore {
 
     /// Purges the log up to `upto`.
     pub(super) fn purge_upto(&self, upto: log::LogId) {
-        // `told` has reported the error.
+        // `report_error` has already reported any error.
         let _ = self.report_error(NOT_PURGED, self.log.purge(self.shard, upto));
     }
 
-    /// The last entry, purged or held.
+    /// Returns the id of the last entry, even if it was purged.
     pub(super) fn last(&self) -> Option<log::LogId> {
         self.log.last(self.shard)
     }
@@ -204,7 +205,7 @@ pub(crate) fn payload_of(kind: message::EntryKind, bytes: ChecksummedBytes) -> O
     })
 }
 
-/// An entry's kind and bytes.
+/// Encodes a payload as an entry kind and bytes.
 pub(crate) fn record_of(payload: &Payload) -> (message::EntryKind, ChecksummedBytes) {
     match payload {
         EntryPayload::Blank => (message::EntryKind::Blank, ChecksummedBytes::default()),
@@ -345,7 +346,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             callback.io_completed(outcome.map_err(failed));
         };
-        // They can be read as soon as this returns, durable or not.
+        // Entries are readable as soon as this returns, even if not yet durable.
         if self.log.is_immediate() {
             let is_logged = logged > 0 && appended.is_empty();
             let outcome = if is_logged { Ok(()) } else { self.log.append_now(&appended) };
@@ -393,7 +394,7 @@ mod tests {
     struct Machine {
         applied: Option<RaftLogId>,
         membership: StoredMembership,
-        /// Shared with the builder of snapshots.
+        /// Shared with the snapshot builder.
         snapshot: Arc<Mutex<Option<Meta>>>,
     }
 

@@ -125,7 +125,7 @@ pub struct Peer {
     pacing: Arc<Pacing>,
     positions: Arc<FollowerPositions>,
     steady: Arc<FastAppend>,
-    /// Heartbeats sent.
+    /// Number of heartbeats sent.
     beats: u64,
     /// Minimum and maximum append timeout.
     limits: (Duration, Duration),
@@ -133,7 +133,7 @@ pub struct Peer {
     patience: Duration,
     /// The member was unreachable at the last attempt.
     is_away: bool,
-    /// Shared with the stream of its appends.
+    /// Pacing state, shared with this peer's append stream.
     pace: Arc<Mutex<FollowerPace>>,
 }
 
@@ -152,7 +152,7 @@ impl Peer {
         option: &RPCOption,
     ) -> Result<Reply, RPCError<TypeConfig>> {
         let _paused = self.steady.pause().await;
-        // openraft gives up a moment later.
+        // Time out just before openraft does.
         self.ask(request, option.hard_ttl() * 19 / 20).await.map_err(failed)
     }
 
@@ -212,7 +212,7 @@ impl Peer {
         reply.map_err(failed)
     }
 
-    /// Asks the member, within `deadline`.
+    /// Sends a request to the peer, with `deadline` as the timeout.
     pub(crate) async fn ask(
         &self,
         request: Request,

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::runtime::Instant;
 
-/// The time between two ticks: four round trips, rounded up to a power of two within these bounds.
+/// Bounds of the tick interval, which is four round trips rounded up to a power of two.
 const TICK_MS_MIN: u64 = 2;
 const TICK_MS_MAX: u64 = 8;
 
@@ -32,7 +32,8 @@ const FULL_BYTES: usize = 128 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FollowerPace {
     pub round_trip: Duration,
-    /// No client waited for its answer, so new entries wait for a tick too.
+    /// Whether the acknowledgment was off every client's critical path. If so, new entries also
+    /// wait for a tick.
     pub is_spare: bool,
 }
 
@@ -51,7 +52,7 @@ pub(super) fn is_full(append: &AppendEntries) -> bool {
     append.entries.len() >= FULL_ENTRIES || len_bytes >= FULL_BYTES
 }
 
-/// Finds the followers of a group that no client waits for.
+/// Identifies the followers that are not on any client's critical path.
 #[derive(Debug)]
 pub struct Pacing {
     /// The last entry that each voter has acknowledged to this node.
@@ -78,7 +79,8 @@ impl Pacing {
         self.hurried_until.fetch_max((now + BATCHING_PAUSE).nanos(), Ordering::Relaxed);
     }
 
-    /// Notes that `node` has the entries up to `last`. Returns whether no client waited for that.
+    /// Records that `node` has the entries up to `last`. Returns true if no client was waiting for
+    /// this acknowledgment.
     pub(super) fn record_ack(&self, node: NodeId, last: LogId, now: Instant) -> bool {
         let (mut voters, last) = (self.voters.lock(), Some((last.term, last.index)));
         let quicker = voters.iter().filter(|(other, has)| **other != node && **has >= last).count();
@@ -95,7 +97,7 @@ mod tests {
     fn a_follower_is_spare_if_a_majority_was_quicker_and_nobody_needs_it() {
         let (pacing, start) = (Pacing::new(false), Instant::from_nanos(0));
         pacing.set_voters((1..=5).map(NodeId));
-        // Node 1 leads, and node 9 has no vote.
+        // Node 1 is the leader, and node 9 is a learner.
         let spare = |index, order: [u64; 5], now| {
             let last = LogId { term: Term(1), index: LogIndex(index) };
             let is_spare = |node: &u64| pacing.record_ack(NodeId(*node), last, now);

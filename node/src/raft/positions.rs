@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use cairn_protocol::ids::{LogIndex, NodeId};
 use parking_lot::Mutex;
 
-/// The positions of one group's followers.
+/// The replication progress of one group's followers.
 #[derive(Debug, Default)]
 pub struct FollowerPositions(Mutex<State>);
 
@@ -33,12 +33,12 @@ impl FollowerPositions {
         !is_left_behind
     }
 
-    /// Notes that a follower takes no appends for now.
+    /// Stops tracking a follower that is not accepting appends.
     pub(super) fn forget(&self, node: NodeId) {
         self.0.lock().reached.remove(&node);
     }
 
-    /// The last entry of the slowest follower that is not left behind.
+    /// Returns the last index of the slowest follower that is not behind the purge point.
     pub fn slowest(&self) -> Option<LogIndex> {
         let state = self.0.lock();
         state.reached.values().copied().filter(|last| *last >= state.purged).min()

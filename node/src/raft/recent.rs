@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 32 << 20;
 /// Kept low, so that memory is reused while still in the CPU caches.
 const ENTRIES_MAX: usize = 512;
 
-/// The newest entries, without a gap.
+/// A contiguous run of the newest entries.
 #[derive(Default)]
 pub(super) struct EntryCache {
     entries: VecDeque<Entry>,
@@ -43,7 +43,7 @@ impl EntryCache {
         self.bytes -= self.entries.pop_front().as_ref().map_or(0, payload_bytes);
     }
 
-    /// All entries of `range`, which count as applied from now on.
+    /// Returns the entries in `range` if all are cached, and marks them as applied.
     pub(super) fn take_to_apply(&mut self, range: &Range<LogIndex>) -> Option<Vec<Entry>> {
         let taken = self.get(range, usize::MAX);
         let later = self.entries.iter().rev().take_while(|it| it.log_id.index >= range.end.0);

@@ -30,7 +30,7 @@ pub enum ProposalFailure {
 /// openraft uses.
 pub struct ProposalResponder<T> {
     group: Weak<dyn Applier>,
-    /// The proposal's number in its group.
+    /// The proposal's sequence number within its group.
     proposal: u64,
     done: bool,
     result: PhantomData<fn(T)>,

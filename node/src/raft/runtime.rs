@@ -49,12 +49,12 @@ use crate::ops::steady_clock::SteadyClock;
 pub struct Instant(u64);
 
 impl Instant {
-    /// The moment `nanos` after the start.
+    /// Creates an instant `nanos` after the clock's origin.
     pub fn from_nanos(nanos: u64) -> Instant {
         Instant(nanos)
     }
 
-    /// Nanoseconds since the start.
+    /// Returns the nanoseconds since the clock's origin.
     pub fn nanos(self) -> u64 {
         self.0
     }
@@ -106,7 +106,7 @@ impl openraft::Instant for Instant {
     }
 }
 
-/// Where an executor's time comes from.
+/// An executor's time source.
 #[derive(Clone, Debug)]
 pub enum Clock {
     /// The machine's boot clock, which includes suspended time.
@@ -146,7 +146,7 @@ thread_local! {
 
 /// Returns the executor that this thread is running.
 pub(crate) fn current() -> Arc<Executor> {
-    // openraft is only called from inside: its tasks, and what `Executor::block_on` runs.
+    // openraft is called only from an executor's tasks or from `Executor::block_on`.
     CURRENT.with_borrow(Clone::clone).expect("inside a group's executor")
 }
 
@@ -220,9 +220,9 @@ pub struct Executor {
     /// Randomizes the task order in a simulation.
     shuffle: Option<Mutex<Seeds>>,
     bell: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// The thread in [`Executor::block_on`].
+    /// The thread parked in [`Executor::block_on`], if any.
     blocked: Mutex<Option<Thread>>,
-    /// All tasks of a simulation.
+    /// All spawned tasks; tracked only in a simulation.
     simulated: Option<Mutex<Vec<Weak<Task>>>>,
     /// The simulated machine, if any.
     machine: OnceLock<Box<dyn Machine>>,
@@ -298,12 +298,12 @@ impl Executor {
         let _ = self.bell.set(bell);
     }
 
-    /// The time by its clock.
+    /// Returns the current time on the executor's clock.
     pub fn now(&self) -> Instant {
         self.clock.now()
     }
 
-    /// Whether there is something to run.
+    /// Whether any task is ready to run.
     pub fn has_ready(&self) -> bool {
         !self.ready.lock().is_empty()
     }
@@ -329,7 +329,7 @@ impl Executor {
         f()
     }
 
-    /// Runs one task that is ready; says whether there was one. For simulations.
+    /// Runs one ready task, or returns false if there is none. For simulations.
     pub fn run_one(self: &Arc<Self>) -> bool {
         let _inside = self.enter();
         self.next().is_some_and(|task| {
@@ -359,7 +359,7 @@ impl Executor {
         }
     }
 
-    /// Waits for something to do: at most until the next timer is due.
+    /// Parks the thread until it is woken or the next timer is due.
     fn park(&self, unblock: &Unblock) {
         const LONGEST: Duration = Duration::from_millis(100);
         if self.work_machine() {
@@ -371,7 +371,7 @@ impl Executor {
         }
     }
 
-    /// Starts a task.
+    /// Spawns a task.
     pub fn spawn<T: Send + 'static>(
         self: &Arc<Self>,
         future: impl Future<Output = T> + Send + 'static,
@@ -410,7 +410,7 @@ impl Executor {
         }
     }
 
-    /// When the next timer is due.
+    /// Returns the deadline of the earliest timer.
     pub fn next_timer(&self) -> Option<Instant> {
         self.timers.lock().sleepers.first_key_value().map(|((at, _), _)| *at)
     }
@@ -494,7 +494,7 @@ struct Task {
     executor: Weak<Executor>,
     /// The task is in the ready queue.
     queued: AtomicBool,
-    /// None once it has ended.
+    /// `None` once the task has finished.
     future: Mutex<Option<BoxFuture>>,
 }
 
@@ -542,12 +542,12 @@ impl Wake for Unblock {
     }
 }
 
-/// Why there is no outcome of a task.
+/// Why a task failed to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinError {
-    /// It panicked.
+    /// The task panicked.
     Panicked,
-    /// The executor was dropped with it.
+    /// The task was dropped with its executor.
     Dropped,
 }
 
@@ -616,7 +616,7 @@ impl Drop for Sleep {
     }
 }
 
-/// A future took too long.
+/// The error returned when a [`Timeout`] expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed;
 
@@ -723,7 +723,7 @@ mod tests {
         })
     }
 
-    /// openraft's own tests of a runtime.
+    /// Runs openraft's runtime conformance suite.
     #[test]
     fn passes_openrafts_runtime_suite() {
         openraft::testing::runtime::Suite::<GroupRuntime>::test_all();

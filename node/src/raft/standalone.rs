@@ -26,16 +26,16 @@ pub struct StandaloneLeader {
     group: Weak<dyn Applier>,
     node: NodeId,
     term: Term,
-    /// Appended and not applied yet, in order.
+    /// The entries appended but not yet applied, in order.
     appended: Mutex<VecDeque<(LogId, CommittedEntry)>>,
     last: AtomicU64,
-    /// The last entry that is durable.
+    /// The index of the last durable entry.
     durable: AtomicU64,
     applied: AtomicU64,
-    /// Nothing more will be applied.
+    /// Whether applying has stopped permanently.
     has_ended: AtomicBool,
     applier: AtomicWaker,
-    /// Waits for the term's first entry.
+    /// Wakes the task that waits for the term's first entry.
     starter: AtomicWaker,
 }
 
@@ -155,27 +155,27 @@ impl StandaloneLeader {
         self.log.purge_upto(upto);
     }
 
-    /// This node.
+    /// This node's id.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The term that it leads.
+    /// The current term.
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// The last entry of the log.
+    /// The index of the last log entry.
     pub fn last(&self) -> LogIndex {
         LogIndex(self.last.load(Ordering::Relaxed))
     }
 
-    /// The last entry applied.
+    /// The index of the last applied entry.
     pub fn applied(&self) -> LogIndex {
         LogIndex(self.applied.load(Ordering::Relaxed))
     }
 
-    /// The last entry that its log no longer holds.
+    /// The index of the last purged entry.
     pub fn purged(&self) -> Option<LogIndex> {
         self.log.purged()
     }

@@ -26,7 +26,7 @@ use super::types::{
     encode_applied_membership, raft_id, store_id,
 };
 
-/// Why a group takes no more writes.
+/// An error that stops a group from accepting writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupError {
     /// The error, its log index and the remedy.
@@ -43,7 +43,7 @@ impl std::error::Error for GroupError {}
 
 /// Snapshot metadata.
 pub type Meta = SnapshotMeta<Leader, NodeId, BasicNode>;
-/// A snapshot, as openraft hands it around.
+/// openraft's snapshot type.
 pub type GroupSnapshot = Snapshot<Leader, NodeId, BasicNode, SnapshotData>;
 
 /// The contents of a snapshot.
@@ -73,7 +73,7 @@ pub async fn wait_for_engine(group: &dyn Applier) {
 
 /// The payload of a committed entry.
 pub enum CommittedEntry {
-    /// Operations, encoded (`cairn_protocol::op`).
+    /// An encoded batch of operations (`cairn_protocol::op`).
     Operations(ChecksummedBytes),
     /// A membership, encoded as the pool stores it.
     Members(Vec<u8>),
@@ -83,7 +83,7 @@ pub enum CommittedEntry {
 
 /// openraft's interface to its replica. A trait, because the two refer to each other.
 pub trait Applier: Send + Sync {
-    /// The engine for reading.
+    /// Locks the engine for reading.
     fn engine(&self) -> RwLockReadGuard<'_, Engine>;
     /// Applies a committed entry. A slow one is offloaded, so that heartbeats and votes continue,
     /// and is done when the returned future completes.
@@ -92,7 +92,7 @@ pub trait Applier: Send + Sync {
     /// The entry cannot be applied, and no later one may be.
     fn apply(&self, id: LogId, entry: CommittedEntry)
     -> Result<Option<OffloadedApply>, GroupError>;
-    /// Whether this node leads, as far as it knows.
+    /// Whether this node believes that it is the leader.
     fn leads(&self) -> bool;
     /// Whether an apply is offloaded, so that locking the engine would block.
     fn is_offloaded(&self) -> bool;
@@ -111,13 +111,13 @@ pub trait Applier: Send + Sync {
     fn fail_proposal(&self, proposal: u64, end: ProposalFailure);
 }
 
-/// A group's engine, for openraft.
+/// Adapts a group's engine to openraft's state machine interface.
 pub struct StateMachine {
     group: Weak<dyn Applier>,
 }
 
 impl StateMachine {
-    /// Applies to `group`.
+    /// Creates a state machine that applies entries to `group`.
     pub fn new(group: Weak<dyn Applier>) -> StateMachine {
         StateMachine { group }
     }
@@ -127,10 +127,10 @@ impl StateMachine {
     }
 }
 
-/// The membership as of what is applied.
+/// Returns the last applied membership.
 ///
 /// # Errors
-/// When the superblock holds one that this build cannot read.
+/// This build cannot decode the membership in the superblock.
 fn membership(group: &dyn Applier) -> io::Result<StoredMembership> {
     let engine = group.engine();
     let bytes = engine.store().membership();
@@ -166,7 +166,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         let group = self.group()?;
-        // Right after a start the pool may not be changed yet.
+        // The pool may not be writable yet right after startup.
         wait_for_engine(&*group).await;
         while let Some((entry, responder)) = entries.try_next().await? {
             let failed = |error: GroupError| io::Error::other(error.reason);

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Round trips up to this use the base timeouts.
 const BASE_RTT: Duration = Duration::from_millis(100);
 
-/// The longest round trip between two members.
+/// Timeouts derived from the maximum round-trip time between two members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts(Duration);
 

@@ -28,7 +28,7 @@ use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use super::responder::ProposalResponder;
 use super::runtime::GroupRuntime;
 
-/// The types of a shard's group.
+/// openraft's type configuration for a shard's group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
@@ -55,7 +55,7 @@ impl RaftTypeConfig for TypeConfig {
     type NodeId = NodeId;
     type Node = BasicNode;
     type Term = u64;
-    /// One leader a term: a log id is a term and an index, as in the log's records.
+    /// One leader per term, so a log id is a term and an index, as in the log's records.
     type LeaderId = LeaderId<u64, NodeId>;
     type Vote = RaftVote;
     type Payload = Payload;
@@ -72,7 +72,7 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// The term of a leader whom a majority elected.
+/// The id of an elected leader, which is its term.
 pub type Leader = <LeaderId<u64, NodeId> as RaftLeaderId>::Committed;
 /// openraft's log id.
 pub type RaftLogId = openraft::LogId<Leader>;
@@ -80,7 +80,7 @@ pub type RaftLogId = openraft::LogId<Leader>;
 pub type RaftVote = Vote<LeaderId<u64, NodeId>>;
 /// An entry's payload.
 pub type Payload = EntryPayload<Batch, NodeId, BasicNode>;
-/// An entry.
+/// A log entry.
 pub type Entry = openraft::Entry<Leader, Payload>;
 /// A group's membership.
 pub type Membership = openraft::Membership<NodeId, BasicNode>;
@@ -110,7 +110,7 @@ pub fn voters(nodes: impl IntoIterator<Item = (NodeId, String)>) -> Membership {
 
 const VERSION: u8 = 1;
 
-/// The bytes of a membership.
+/// Encodes a membership.
 pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     let mut out = vec![VERSION, 0, 0, 0];
     let configs = membership.get_joint_config();
@@ -131,7 +131,7 @@ pub fn encode_membership(membership: &Membership) -> Vec<u8> {
 }
 
 fn put_len(out: &mut Vec<u8>, len: usize) {
-    // A membership has a handful of nodes.
+    // Cannot truncate: a membership has only a few nodes.
     out.extend_from_slice(&(len as u32).to_le_bytes());
 }
 
@@ -158,7 +158,7 @@ pub fn decode_membership(bytes: &[u8]) -> Option<Membership> {
     if rest.is_empty() { Membership::new(configs, nodes).ok() } else { None }
 }
 
-/// The bytes of the membership that entry `id` brought, for the pool's superblock.
+/// Encodes a membership and the id of its log entry, for the pool's superblock.
 pub fn encode_applied_membership(id: log::LogId, membership: &Membership) -> Vec<u8> {
     let mut out = Vec::new();
     out.extend_from_slice(&id.term.0.to_le_bytes());
@@ -167,7 +167,7 @@ pub fn encode_applied_membership(id: log::LogId, membership: &Membership) -> Vec
     out
 }
 
-/// Reads what [`encode_applied_membership`] wrote; None for anything else.
+/// Decodes the output of [`encode_applied_membership`]. Returns `None` if it is malformed.
 pub fn decode_applied_membership(bytes: &[u8]) -> Option<StoredMembership> {
     let mut rest = bytes;
     let (term, index) = (take_u64(&mut rest)?, take_u64(&mut rest)?);

@@ -18,7 +18,7 @@ use cairn_store::log::Log;
 const VERSION: u8 = 1;
 const BYTES: usize = 40;
 
-/// A vote.
+/// A persisted Raft vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
     /// The term it was cast in.
@@ -32,7 +32,7 @@ pub struct Vote {
 }
 
 impl Vote {
-    /// The bytes that the log keeps.
+    /// Encodes the vote for the log.
     pub fn encode(&self) -> [u8; BYTES] {
         let mut bytes = [0; BYTES];
         bytes[0] = VERSION;
@@ -43,7 +43,7 @@ impl Vote {
         bytes
     }
 
-    /// Reads what [`Vote::encode`] wrote; None for anything else.
+    /// Decodes the output of [`Vote::encode`]. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Vote> {
         let bytes: &[u8; BYTES] = bytes.try_into().ok()?;
         if bytes[0] != VERSION || bytes[1] > 1 || bytes[2..8] != [0; 6] {

@@ -42,7 +42,7 @@ const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client of a blocking command.
 pub struct BlockingCaller<'a> {
-    /// Its connection.
+    /// The client's session id.
     pub session: u64,
     /// Its RESP version.
     pub proto: Proto,
@@ -55,7 +55,7 @@ pub struct BlockingCaller<'a> {
 /// How a wait ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitOutcome {
-    /// With the reply to the client's operation.
+    /// Served, with the reply to the client's operation.
     Served(Bytes),
     /// Cancelled before anything was delivered.
     Left,

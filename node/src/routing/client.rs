@@ -25,7 +25,7 @@ enum Destination<'a> {
 /// A reusable submission and the route to its shard's leader.
 pub struct ShardClient<'a> {
     to: Destination<'a>,
-    /// The client's connection.
+    /// The client's session id.
     session: u64,
     /// The calling thread's counters.
     stats: &'a Stats,
@@ -81,7 +81,7 @@ impl<'a> ShardClient<'a> {
         stage_id(|| self.any_local_replica().executor().seed())
     }
 
-    /// This node's replica of the shard, or else of another.
+    /// Returns this node's replica of the shard, falling back to its replica of another shard.
     fn any_local_replica(&self) -> &'a Arc<Replica> {
         match self.to {
             Destination::Here(router) | Destination::Any(ShardRoute::Here(router)) => {

@@ -57,7 +57,7 @@ impl Router {
         let replica = &self.replica;
         replica.wait_for_engine().await;
         let reading = replica.register_feed_reader(from, classes, upto);
-        // An index that is known from before a crash may since have been given to another entry.
+        // An index from before a crash may have been reused for another entry.
         let upto = upto.filter(|_| reading != ReaderStatus::New);
         // A new reader is answered immediately, because its clients wait for the first page.
         let mut is_due = reading != ReaderStatus::Same || upto.is_none();

@@ -30,7 +30,7 @@ use crate::transport::{BoxFuture, Class};
 /// How long a shard without a lease may delay the reply for the other shards.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The answer for each replica; None where its reads are to be forwarded.
+/// Each replica's read index; `None` if its reads must be forwarded.
 type Answers = Arc<[(ReadIndexGuard, Option<ReadIndex>)]>;
 
 #[derive(Debug)]
@@ -170,7 +170,7 @@ impl ReadIndexes {
     }
 }
 
-/// Whether the reads that a follower has just made may be answered.
+/// Whether a follower may return the results of the reads that it has just executed.
 pub fn is_confirmed(replica: &Replica) -> bool {
     let is_covered = replica.is_covered_by_leader();
     if !is_covered {
@@ -179,18 +179,19 @@ pub fn is_confirmed(replica: &Replica) -> bool {
     is_covered
 }
 
-/// A client's `touch` for a read at a follower.
+/// Adapts a client's `touch` mode to a follower read, whose key accesses must be reported to the
+/// leader.
 pub fn reported(touch: Touch) -> Touch {
     if touch == Touch::Use { Touch::Report } else { touch }
 }
 
-/// Whether a read of these databases is left to the leader, which logs their use.
+/// Whether a read of these databases must go to the leader so that the access is logged.
 pub fn is_use_due(replica: &Replica, read: &[Db], now_ms: u64) -> bool {
     read.iter().any(|db| replica.read_data().should_log_access(*db, now_ms))
 }
 
 impl Router {
-    /// Answers a client's batch of reads in this replica; false if it is to be forwarded.
+    /// Serves a read-only batch from this replica. Returns false if it must be forwarded.
     pub(super) async fn read_as_follower(&self, submission: &Submission, stats: &Stats) -> bool {
         let replica = &self.replica;
         if !submission.batch().commands().iter().all(|spec| spec.is_read_at_any_replica()) {
@@ -226,7 +227,7 @@ impl Router {
 }
 
 impl Shards {
-    /// The answer to [`PeerRequest::ReadIndex`].
+    /// Handles [`PeerRequest::ReadIndex`].
     pub async fn serve_read_indexes(&self, from: NodeId, shards: &[ShardId]) -> Forwarded {
         let each = shards.iter().map(|shard| async move {
             let router = self.by_id(*shard).filter(|router| router.replica.has_member(from))?;

@@ -43,7 +43,7 @@ pub(super) enum AttemptError {
     Soon,
     /// Safe to retry after a backoff: too much is in flight to the leader.
     Full,
-    /// It may have been executed.
+    /// The request may have been executed.
     Unknown,
 }
 
@@ -139,7 +139,7 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Whether a node answers at all.
+    /// Checks whether a node responds.
     pub async fn is_alive(&self, node: NodeId) -> bool {
         // A no-op, since no client has session 0. Any reply counts.
         let asked = self.send(node, Class::Heartbeat, PeerRequest::Forget { session: 0 });

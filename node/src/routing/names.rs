@@ -32,7 +32,7 @@ pub fn in_replica(replica: &Replica, name: &[u8]) -> Option<u64> {
 pub struct NameCache(RwLock<HashMap<Vec<u8>, (u64, Instant)>>);
 
 impl NameCache {
-    /// The number of a name.
+    /// Returns the cached database number for `name`, unless it has expired.
     pub fn get(&self, name: &[u8]) -> Option<u64> {
         self.0.read().get(name).filter(|(_, asked)| asked.elapsed() < NAME_TTL).map(|(db, _)| *db)
     }

@@ -35,7 +35,7 @@ impl Router {
         }
     }
 
-    /// The leader's answer to [`PeerRequest::Recency`].
+    /// Handles [`PeerRequest::Recency`] on the leader.
     pub(super) fn serve_recency(&self, since_ms: u64, from: u64) -> Forwarded {
         let (recency, now_ms) = (Arc::clone(self.replica.read().recency()), self.replica.wall_ms());
         let mut payload = [now_ms.to_le_bytes(), [0; 8]].concat();
@@ -48,7 +48,7 @@ impl Router {
     /// complete. `None` if this replica is no follower or the request fails.
     pub async fn sync_recency(&self, since_ms: u64) -> Option<u64> {
         let Role::Follower(Some(leader)) = self.replica.role() else { return None };
-        // A time in the future is from a clock that was set back since.
+        // A timestamp in the future means that the clock has since been set back.
         let since_ms = if since_ms > self.replica.wall_ms() + MAX_SKEW_MS { 0 } else { since_ms };
         let (mut from, mut began_ms) = (0, None);
         loop {

@@ -46,10 +46,10 @@ pub struct RemoteShard {
     pub(super) known: AtomicU64,
 }
 
-/// Where its replicas are.
+/// The locations of a shard's replicas.
 #[derive(Debug, Default)]
 struct ReplicaLocations {
-    /// The nodes that have one, or are to have one.
+    /// The nodes that host, or are assigned, a replica.
     nodes: Vec<NodeId>,
     /// The router of the local replica, once there is one.
     here: Weak<Router>,
@@ -78,7 +78,7 @@ impl RemoteShard {
         here.fallback().is_none().then_some(here)
     }
 
-    /// The shard's number.
+    /// Returns the shard's id.
     pub fn shard(&self) -> ShardId {
         self.shard
     }
@@ -93,7 +93,7 @@ impl RemoteShard {
         self.asked.store(leader.0, Ordering::Relaxed);
     }
 
-    /// The nodes that have a replica of it, or are to have one.
+    /// Returns the nodes that host, or are assigned, a replica of the shard.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
         match self.shard == self.near.shard() {
             true => self.near.members().into_iter().map(|member| member.node).collect(),

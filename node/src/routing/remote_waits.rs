@@ -60,7 +60,7 @@ pub struct Wait {
 
 #[derive(Debug, Default)]
 struct WaitState {
-    /// Its operation, with ids in the place of each `$`.
+    /// The blocked operation, with each `$` resolved to a stream id.
     op: Option<Vec<u8>>,
     end: Option<RemoteWaitResult>,
     waker: Option<Waker>,
@@ -83,7 +83,7 @@ impl Wait {
         self.number
     }
 
-    /// Its operation with ids in the place of each `$`, once these are known.
+    /// Takes the blocked operation, once each `$` in it has been resolved to a stream id.
     pub fn take_op(&self) -> Option<Vec<u8>> {
         self.state.lock().op.take()
     }

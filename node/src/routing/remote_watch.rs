@@ -74,7 +74,7 @@ impl Drop for Session {
 }
 
 impl RemoteWatches {
-    /// How many clients of other nodes watch keys here.
+    /// Returns the number of remote clients that watch keys here.
     pub fn len(&self) -> usize {
         self.0.lock().sessions.len()
     }

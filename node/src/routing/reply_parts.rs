@@ -36,7 +36,7 @@ pub struct PendingReplies(Mutex<PendingState>);
 
 #[derive(Debug, Default)]
 struct PendingState {
-    /// The last ticket.
+    /// The most recently issued ticket number.
     last: u64,
     bytes: usize,
     rests: BTreeMap<(NodeId, u64), Remainder>,

@@ -16,7 +16,7 @@ use crate::shard::batch::Submission;
 const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The shard that a batch has gone to.
+/// The shard to which a batch was sent.
 #[derive(Clone, Copy)]
 pub(super) enum RetryTarget<'a> {
     Here(&'a Router),

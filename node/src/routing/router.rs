@@ -56,7 +56,7 @@ pub struct Router {
     others: RwLock<Option<Arc<RemoteShard>>>,
     limit: ForwardLimit,
     pub(super) watches: RemoteWatches,
-    /// Requests of other nodes that are being executed.
+    /// Number of forwarded requests in progress.
     pub(super) serving: AtomicUsize,
     pub(super) pending: PendingReplies,
     /// The last submission of database accesses that was not logged in time.
@@ -79,7 +79,7 @@ impl ForwardLimit {
     /// Acquires the permits for a batch of `len_bytes`.
     pub(super) async fn take(&self, len_bytes: usize) -> Option<SemaphorePermit<'_>> {
         let begun = u32::try_from(len_bytes / PERMIT_BYTES + 1).unwrap_or(PERMITS);
-        // It is never closed.
+        // The semaphore is never closed.
         self.0.acquire_many(begun.min(PERMITS)).await.ok()
     }
 }
@@ -486,7 +486,7 @@ impl Router {
     pub async fn replica_acks(&self, upto: Option<LogIndex>) -> Option<(usize, LogIndex)> {
         let leader = match self.replica.role() {
             Role::Leader => {
-                // Only a client that has to wait asks again.
+                // A repeated request means that a client is waiting for replication.
                 upto.inspect(|_| self.replica.pause_append_batching());
                 let upto = upto.unwrap_or_else(|| self.replica.acknowledged());
                 return Some((self.replica.replicas_with(upto), upto));
@@ -526,7 +526,8 @@ impl Router {
         }
     }
 
-    /// Waits until the replica has applied all that was acknowledged before; false if it has not in time.
+    /// Waits until the replica has applied all previously acknowledged writes. Returns false on
+    /// timeout.
     pub async fn catch_up(&self) -> bool {
         let Ok(upto) = self.find_acknowledged().await else { return false };
         self.replica.applies_within(upto, CATCH_UP_TIMEOUT).await && self.replica.is_populated()
@@ -557,7 +558,7 @@ impl Router {
     }
 }
 
-/// A follower waits this long for the writes that were acknowledged.
+/// How long a follower waits to apply previously acknowledged writes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The error for a removed node. Released builds match this exact text, so it must not change.

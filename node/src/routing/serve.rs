@@ -68,15 +68,16 @@ impl Router {
         })
     }
 
-    /// How many clients of other nodes watch keys here.
+    /// Returns the number of remote clients that watch keys here.
     pub fn remote_watch_count(&self) -> usize {
         self.watches.len()
     }
 
-    /// Executes what `from` has forwarded.
+    /// Executes a request forwarded by the node `from`.
     ///
     /// # Errors
-    /// [`RefusedCode::Failed`] when it may have been executed, anything else when it was not.
+    /// [`RefusedCode::Failed`] if the request may have been executed. Any other code means that it
+    /// was not.
     pub async fn serve(
         self: Arc<Self>,
         from: NodeId,
@@ -247,7 +248,7 @@ impl Router {
         let guard = watched.as_ref().filter(|_| commands.is_guarded);
         let guard = guard.map(|session| session.guard.clone());
         if commands.is_guarded && guard.is_none() {
-            // Watched under another leader, or before this one was started.
+            // The keys were watched under another leader, or before this one restarted.
             return Ok(None);
         }
         let submission = Submission::new();
@@ -375,7 +376,8 @@ impl Router {
         self.pending.next_chunk(place, piece.into(), left, self.now())
     }
 
-    /// How many other members have the entry `upto`, or the last that may have been acknowledged.
+    /// Counts the other members that have the entry `upto`, which defaults to the last entry that
+    /// may have been acknowledged.
     fn count_replica_acks(&self, upto: Option<LogIndex>, is_proven: bool) -> Forwarded {
         let voters = if is_proven { self.replica.newest_voters() } else { Vec::new() };
         upto.inspect(|_| self.replica.pause_append_batching());

@@ -65,7 +65,8 @@ impl Router {
         self.replica.transport().is_none_or(|transport| transport.node() == node)
     }
 
-    /// Answers [`PeerRequest::Enqueue`], [`PeerRequest::Withdraw`] and [`PeerRequest::Deliveries`], and the same of older builds.
+    /// Handles [`PeerRequest::Enqueue`], [`PeerRequest::Withdraw`] and [`PeerRequest::Deliveries`],
+    /// and their equivalents from older builds.
     pub(super) async fn serve_waits(
         &self,
         from: NodeId,
@@ -205,7 +206,7 @@ impl Router {
         loop {
             let news = waiters.changed();
             let line = match replica.leads() && !self.is_own(from) {
-                // Its term's first entry has yet to be applied.
+                // `None` until the first entry of the leader's term is applied.
                 true => waiters.touch_node(from, wait, replica.view().term(), self.now()),
                 false => Some(waiters.follower_queue_id()),
             };
@@ -305,7 +306,7 @@ impl Router {
     }
 }
 
-/// The operation that a client waits for, and the batch it came in.
+/// Decodes a forwarded blocking operation, and returns it with its batch.
 fn unpack(commands: &ForwardedCommands) -> Result<(Vec<u8>, Batch), Refused> {
     let mut batch = Batch::default();
     let unpacked = batch.unpack(commands, None);

@@ -24,14 +24,14 @@ use crate::transport::CallError;
 /// The route to a shard.
 #[derive(Clone, Debug)]
 pub enum ShardRoute {
-    /// This node has a replica of it.
+    /// This node has a replica of the shard.
     Here(Arc<Router>),
     /// Only other nodes have replicas.
     There(Arc<RemoteShard>),
 }
 
 impl ShardRoute {
-    /// The shard's number.
+    /// Returns the shard's id.
     pub fn shard(&self) -> ShardId {
         match self {
             ShardRoute::Here(router) => router.replica().shard(),
@@ -39,7 +39,7 @@ impl ShardRoute {
         }
     }
 
-    /// This node's replica of it, if it has one.
+    /// Returns the local replica, if any.
     #[inline]
     pub fn replica(&self) -> Option<&Arc<Replica>> {
         match self {
@@ -59,10 +59,10 @@ impl ShardRoute {
         }
     }
 
-    /// As [`Router::run`].
+    /// Runs a batch on the shard. See [`Router::run`].
     ///
     /// # Errors
-    /// [`UnknownOutcome`]; an empty submission takes its place.
+    /// Returns [`UnknownOutcome`] and replaces `submission` with an empty one.
     pub async fn run(
         &self,
         submission: &mut Arc<Submission>,
@@ -97,10 +97,10 @@ impl ShardRoute {
         }
     }
 
-    /// Appends all that another node keeps of a reply.
+    /// Fetches the rest of a reply from the node that holds it, and appends it to `out`.
     ///
     /// # Errors
-    /// As [`ShardRoute::fetch_rest`].
+    /// See [`ShardRoute::fetch_rest`].
     pub async fn fetch_all(
         &self,
         mut rest: Option<Ticket>,
@@ -114,7 +114,7 @@ impl ShardRoute {
         Ok(())
     }
 
-    /// As [`Router::keep_reply_alive`].
+    /// See [`Router::keep_reply_alive`].
     pub async fn keep_reply_alive(&self, rest: Ticket) {
         match self {
             ShardRoute::Here(router) => router.keep_reply_alive(rest).await,
@@ -123,7 +123,7 @@ impl ShardRoute {
     }
 }
 
-/// Which shard has which keys, as far as this node knows.
+/// This node's view of which shard owns which keys.
 #[derive(Debug)]
 pub struct RoutingTable {
     /// The committed shard map.
@@ -153,7 +153,7 @@ impl RoutingTable {
         RoutingTable { is_moving: map.is_migrating(), map, ways, remotes, holders }
     }
 
-    /// The shard that has a unit, or had it a moment ago.
+    /// Returns the shard that owns a unit. The result may be slightly stale.
     #[inline]
     pub fn holder(&self, unit: Unit) -> ShardId {
         let holder = self.holders.get(usize::from(unit.get()));
@@ -199,7 +199,7 @@ struct ShardsInner {
     first: Arc<Router>,
     /// The first shard's remote route.
     first_remote: Arc<RemoteShard>,
-    /// This node's replicas of the others.
+    /// The local replicas of all shards but the first.
     others: RwLock<BTreeMap<ShardId, Arc<Router>>>,
     /// The data is sharded according to `table`.
     is_spread: AtomicBool,
@@ -211,12 +211,12 @@ struct ShardsInner {
 }
 
 impl Shards {
-    /// This node.
+    /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.first().replica().transport().map_or(STANDALONE_NODE, |transport| transport.node())
     }
 
-    /// One shard, which has all keys.
+    /// Creates the routing state for a single shard that owns all keys.
     pub fn one(replica: Arc<Replica>) -> Shards {
         let table = RoutingTable::new(ShardMap::unsharded(0), Routes::default(), None);
         let first_remote = RemoteShard::new(replica.shard(), Arc::clone(&replica));

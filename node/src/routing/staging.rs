@@ -49,11 +49,11 @@ pub struct Write<'a> {
     pub argv: Argv<'a>,
     /// The sender, if this is a script from a restricted user.
     pub user: Option<&'a [u8]>,
-    /// The client's connection.
+    /// The client's session id.
     pub session: u64,
-    /// The protocol of its reply.
+    /// The RESP version of the reply.
     pub proto: Proto,
-    /// Its reply is dropped.
+    /// Whether the reply is discarded.
     pub silent: bool,
     /// The client's dedup id.
     pub once: Option<DedupId>,
@@ -213,7 +213,7 @@ fn positions(commands: &[(&'static Spec, Argv<'_>)]) -> Option<Vec<Vec<usize>>> 
     })
 }
 
-/// The arguments of a write that are values and have at least `least` bytes.
+/// Returns the positions of a write's non-key arguments of at least `least` bytes.
 fn longest(spec: &'static Spec, argv: Argv<'_>, least: usize) -> Vec<usize> {
     if spec.answered_by != AnsweredBy::Write || argv.total_bytes() < least {
         return Vec::new();
@@ -281,7 +281,7 @@ pub async fn drop_stages(way: &mut ShardClient<'_>, staged: &[(usize, u64)]) {
     way.batch().take_replies(&mut Vec::new());
 }
 
-/// The first error line among the replies, which hold no bulk strings.
+/// Returns the first error in `replies`, which must contain no bulk strings.
 fn first_error(replies: &[u8]) -> Result<(), WireError> {
     let mut lines = replies.split(|byte| *byte == b'\n');
     match lines.find_map(|line| line.strip_prefix(b"-")) {

@@ -14,9 +14,9 @@ use cairn_protocol::slot_map::Unit;
 pub enum Target {
     /// At this node: the command has no keys.
     Node,
-    /// By the shard that has this unit.
+    /// By the shard that owns this unit.
     Unit(Unit),
-    /// Key by key, each by the shard that has it.
+    /// Split by key, with each part sent to the owning shard.
     Keys(Merge),
     /// By all shards that have keys of the database.
     Database(Merge),
@@ -35,7 +35,7 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
         Some(key) => (Unit::of(db, key), true),
         None => {
             let mut units = keys_of(spec, argv).map(|at| Unit::of(db, &argv[at]));
-            // Without keys: in database 0 any shard will do.
+            // A keyless command in database 0 can run on any shard.
             let first = units.next().unwrap_or_else(|| Unit::of(db, b""));
             (first, units.all(|unit| unit == first))
         }
@@ -95,10 +95,10 @@ pub fn of_transaction(ops: &[u8]) -> Result<Option<Unit>, WireError> {
     Ok(found)
 }
 
-/// Where an operation is to be executed.
+/// Returns where an operation is executed.
 ///
 /// # Errors
-/// As [`of`].
+/// See [`of`].
 pub fn of_operation(op: &OpRef<'_>) -> Result<Target, WireError> {
     match op.command {
         CommandId::InternalAs => {

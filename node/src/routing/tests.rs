@@ -531,7 +531,8 @@ fn the_switch_is_logged_without_a_write_once_every_member_knows_it() {
     assert!(scene.eventually(SOON, has_fifth) && scene.replica.accepts_version(5));
 }
 
-/// Any node of the cluster may come to have a replica of another shard, and a member may be down when it is made.
+/// Any node may later host a replica of another shard, and a member may be down when that shard is
+/// created.
 #[test]
 fn other_shards_switch_after_the_first_whatever_their_members_say() {
     let scene = Scenario::of(ShardId(1), true, |log| log);
@@ -550,7 +551,8 @@ fn other_shards_switch_after_the_first_whatever_their_members_say() {
     }
 }
 
-/// The leader that has proposed a joining node's vote dies, and the next one drops that entry.
+/// A leader proposes a joining node's promotion to voter and dies, and its successor drops that
+/// entry.
 #[test]
 fn a_joining_node_never_reports_itself_removed() {
     let scene = Scenario::new_joining();
@@ -921,7 +923,7 @@ fn a_stalled_learner_is_abandoned() {
     assert!(is_voter(5) && !is_voter(4), "{:?}", scene.replica.members());
 }
 
-/// On an idle cluster all have the same log, also those that have died since.
+/// In an idle cluster all members have the same log, including dead ones.
 #[test]
 fn leadership_is_transferred_to_a_live_member() {
     for gone in OTHERS {

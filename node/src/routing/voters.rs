@@ -27,7 +27,7 @@ impl ShardRoute {
         };
         let (mut patience, mut upto) = (line.search_deadline(), None);
         while !patience.has_expired(line.now()) {
-            // This node's replica may come or go meanwhile.
+            // The local replica may be added or removed between attempts.
             let other = match self {
                 ShardRoute::Here(router) => router.fallback().map(ShardRoute::There),
                 ShardRoute::There(remote) => remote.local().map(ShardRoute::Here),

@@ -185,7 +185,7 @@ impl Connection {
         let settings = thread.settings();
         let mut session = Session::new(&thread.shared.acl, &settings);
         session.is_direct = client.local.port() == thread.shared.identity.direct_port;
-        // A connection that comes from another thread keeps its user.
+        // A connection handed over from another thread keeps its user.
         if client.user().is_none() {
             client.set_user(&session.user);
         }
@@ -271,7 +271,7 @@ impl Connection {
                 None => return,
             }
             if is_full {
-                // The thread's other connections come first.
+                // Let the thread's other connections run first.
                 yield_now().await;
             }
         }
@@ -285,7 +285,7 @@ impl Connection {
         }
     }
 
-    /// Answers all complete requests of the input.
+    /// Serves all complete requests in the input buffer.
     async fn answer(&mut self, scratch: &mut Scratch) -> Result<(), Disconnected> {
         let now = clock::now();
         let input = std::mem::take(&mut scratch.input);
@@ -324,7 +324,7 @@ impl Connection {
         );
     }
 
-    /// Returns how many bytes of `input` were answered.
+    /// Serves the requests in `input`, and returns the number of bytes consumed.
     async fn answer_input(
         &mut self,
         scratch: &mut Scratch,
@@ -410,7 +410,7 @@ impl Connection {
         Ok(consumed)
     }
 
-    /// Runs all of `requests`; their replies are in `scratch.out`.
+    /// Runs all `requests`, writing their replies to `scratch.out`.
     async fn run_requests(
         &mut self,
         scratch: &mut Scratch,

@@ -63,13 +63,13 @@ use stop::Stop;
 /// Properties of the node that are fixed for the life of the process.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Forty hexadecimal digits, new at each start.
+    /// A 40-digit hex id, regenerated at each startup.
     pub run_id: String,
-    /// Forty hexadecimal digits, the same on all nodes that hold the same data.
+    /// A 40-digit hex id shared by all nodes that hold the same data.
     pub replication_id: String,
     /// When `main` began.
     pub started: Instant,
-    /// The port that clients reach.
+    /// The client port.
     pub port: u16,
     /// The TLS port, or 0.
     pub tls_port: u16,
@@ -83,7 +83,7 @@ pub struct Identity {
     pub medium: &'static str,
     /// The log's storage type, which may differ.
     pub log_medium: &'static str,
-    /// How the pool is reached, when it is on DAX.
+    /// The pool's DAX access mode, if it is on DAX.
     pub dax: Option<Dax>,
     /// The effective durability on this storage.
     pub durability: &'static str,
@@ -100,7 +100,7 @@ pub struct Identity {
 pub struct Shared {
     /// The current settings.
     pub config: Config,
-    /// The counters.
+    /// The node's metrics.
     pub metrics: Arc<Metrics>,
     /// Recent metric samples.
     pub history: http::history::History,
@@ -118,7 +118,7 @@ pub struct Shared {
     pub waits: stats::readiness::WriteStalls,
     /// Scrubbing progress.
     pub scrubbing: Arc<ScrubStats>,
-    /// Replies that are copied out of the pool.
+    /// The budget for replies copied out of the pool for slow clients.
     pub copied_out: connection::CopyBudget,
     /// Bytes of requests buffered while their clients are not reading replies.
     pub sent_ahead: connection::TotalBacklogBytes,
@@ -148,7 +148,7 @@ pub struct Shared {
     pub listening: Mutex<()>,
     /// Logs of slow and large commands.
     pub command_logs: AllCommandLogs,
-    /// The cost of the commands on each slot.
+    /// Per-slot command statistics.
     pub slot_stats: SlotStats,
     /// Hot key tracking, while enabled.
     pub hot_keys: HotKeys,
@@ -158,13 +158,13 @@ pub struct Shared {
     pub mapped: Mapped,
     /// The artifact store.
     pub artifacts: Arc<Artifacts>,
-    /// The state of the RDB file.
+    /// The state of RDB saves.
     pub saves: rdb::Saves,
     /// Latency spikes by event type.
     pub latency: LatencyMonitor,
     /// The highest sampled memory usage since startup, in bytes.
     pub memory_peak: AtomicU64,
-    /// When it was last logged that a client sends HTTP, in Unix milliseconds.
+    /// When a client sending HTTP was last logged, in Unix milliseconds.
     pub http_told_ms: AtomicU64,
     /// Controls the log level.
     pub log: LogControl,
@@ -172,7 +172,7 @@ pub struct Shared {
     pub identity: Identity,
     /// The shutdown signal.
     pub stop: Arc<Stop>,
-    /// Set once clients are to move to another node.
+    /// Set once this node starts redirecting its clients for shutdown.
     pub departure: OnceLock<messages::departure::Departure>,
     /// Whether expired keys are reclaimed (DEBUG SET-ACTIVE-EXPIRE).
     pub active_expire: Arc<AtomicBool>,
@@ -198,7 +198,7 @@ impl Shared {
     }
 }
 
-/// The place of a command in the table: its row in the statistics.
+/// Returns a command's index in the command table, which also indexes the statistics.
 #[inline]
 fn row(spec: &'static Spec) -> usize {
     spec.id.row()

@@ -46,12 +46,12 @@ pub(crate) struct Backups {
     lent: Mutex<Option<(NodeId, Arc<Backup>)>>,
 }
 
-/// The state that a backup must hold.
+/// The state that a backup must include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupPoint {
-    /// All entries up to this one.
+    /// All entries up to this index.
     Upto(LogIndex),
-    /// The snapshot that was taken of all shards for the backup of this id.
+    /// The cluster-wide snapshot taken for the backup with this id.
     Moment([u8; 16]),
 }
 
@@ -208,7 +208,7 @@ impl Backup {
     }
 }
 
-/// A chunk, gathered slab by slab so that no hold of the engine's lock is long.
+/// Reads a chunk one slab at a time, to keep the engine's lock hold times short.
 fn gather(export: &Export, replica: &Replica, number: u64) -> Result<Option<Vec<u8>>, String> {
     let Some(mut chunk) = export.begin(number) else { return Ok(None) };
     while export.gather(replica.read().store(), &mut chunk).map_err(|error| failed(&error))? {}
@@ -361,7 +361,8 @@ impl Replica {
         }
     }
 
-    /// How often writers have needed space that a pinned root kept. A save gives up when this rises.
+    /// Returns how many times writers have needed space held by a pinned root. A save aborts when
+    /// this increases.
     pub fn pin_shortages(&self) -> usize {
         self.backups.shortages.load(Ordering::Relaxed)
     }

@@ -63,7 +63,7 @@ enum Source {
 #[derive(Clone, Copy, Debug)]
 struct Step {
     source: Source,
-    /// Its reply is dropped (CLIENT REPLY OFF and SKIP).
+    /// Whether the reply is discarded (CLIENT REPLY OFF and SKIP).
     silent: bool,
     len: u32,
 }
@@ -86,22 +86,22 @@ pub struct WatchGuard {
     pub term: Term,
 }
 
-/// Commands of one connection in order, and later their replies.
+/// A sequence of commands from one connection and, once executed, their replies.
 #[derive(Debug, Default)]
 pub struct Batch {
     proto: Proto,
-    /// Whether its reads count as uses of their keys.
+    /// Whether reads update their keys' access metadata.
     touch: Touch,
     /// The client's session, passed to change listeners; 0 for none.
     origin: u64,
     steps: Vec<Step>,
     writes: Vec<u8>,
     write_count: u32,
-    /// Operations inside transactions, beyond the transactions themselves.
+    /// Number of operations nested in transactions, excluding the transactions themselves.
     inner_count: u32,
     /// Some operations may need more pool space than their size suggests.
     wide: bool,
-    /// Some of its operations are scripts.
+    /// Whether any operation is a script.
     scripts: bool,
     /// Some operations use snapshots or branches, which cannot be executed speculatively.
     forks: bool,
@@ -113,7 +113,7 @@ pub struct Batch {
     staged: Option<StagedOps>,
     /// Set if this node assigned dedup ids, so that the batch can be retried.
     sender: Option<once::Sender>,
-    /// Some of its operations are reads.
+    /// Whether any logged operation is a read.
     logs_reads: bool,
     /// It was answered without an entry: rejected, or aborted by its guard.
     is_unlogged: bool,
@@ -193,7 +193,7 @@ pub struct Ticket {
     pub number: u64,
 }
 
-/// Capacity above which a batch's buffers are given back rather than kept for the next one.
+/// Buffers with a larger capacity are freed instead of reused for the next batch.
 const KEEP_BYTES: usize = 256 << 10;
 
 impl Batch {
@@ -202,27 +202,27 @@ impl Batch {
         self.steps.is_empty()
     }
 
-    /// Bytes it adds to an entry.
+    /// Returns the bytes that the batch adds to a log entry.
     pub fn write_bytes(&self) -> usize {
         self.writes.len() + self.hand_overs.iter().map(|next| next.ops.len()).sum::<usize>()
     }
 
-    /// Bytes of everything it holds for its connection.
+    /// Returns the total size of the batch's writes, reads and ready replies.
     pub fn held_bytes(&self) -> usize {
         self.writes.len() + self.reads.len() + self.raw.len()
     }
 
-    /// Bytes that its buffers take, used or not.
+    /// Returns the total capacity of the batch's buffers.
     pub fn capacity_bytes(&self) -> usize {
         [&self.writes, &self.reads, &self.raw, &self.replies].map(Vec::capacity).iter().sum()
     }
 
-    /// Operations it adds to an entry.
+    /// Returns the number of operations that the batch adds to a log entry.
     pub fn write_count(&self) -> u32 {
         self.write_count + self.hand_overs.iter().map(|next| next.count).sum::<u32>()
     }
 
-    /// Operations to execute, those inside of transactions too.
+    /// Returns the number of operations to execute, including those nested in transactions.
     pub(crate) fn work(&self) -> u32 {
         self.write_count() + self.inner_count
     }
@@ -232,7 +232,8 @@ impl Batch {
         self.inner_count > 0
     }
 
-    /// Whether the estimates of later writes have to wait until it is applied.
+    /// Whether the batch may add indexes or index fields, so that later writes cannot be estimated
+    /// until it is applied.
     pub(crate) fn redefines(&self) -> bool {
         self.commands.iter().any(|spec| redefines(spec.id))
     }
@@ -247,7 +248,7 @@ impl Batch {
         self.better_with
     }
 
-    /// The version of the engine that its operations need; 0 for any.
+    /// Returns the required engine version; 0 for any.
     pub(crate) fn engine_version(&self) -> u16 {
         self.engine_version
     }
@@ -307,29 +308,29 @@ impl Batch {
         std::mem::take(&mut self.hand_overs).iter().for_each(|tried| tried.release(outcome));
     }
 
-    /// The operations of its steps, each with the number of steps up to it.
+    /// Iterates over the write operations, each with its 1-based step number.
     pub(crate) fn steps_that_write(&self) -> impl Iterator<Item = (usize, OpRef<'_>)> {
         let steps = self.steps.iter().zip(1..).filter(|(step, _)| step.source == Source::Write);
         steps.map(|(_, behind)| behind).zip(operations(&self.writes).flatten())
     }
 
-    /// Sets the protocol that replies are written in. The batch must be empty.
+    /// Sets the RESP version of the replies. The batch must be empty.
     pub fn set_proto(&mut self, proto: Proto) {
         debug_assert!(self.is_empty());
         self.proto = proto;
     }
 
-    /// The protocol that replies are written in.
+    /// Returns the RESP version of the replies.
     pub fn proto(&self) -> Proto {
         self.proto
     }
 
-    /// Whether its reads count as uses of their keys.
+    /// Returns how reads update their keys' access metadata.
     pub fn touch(&self) -> Touch {
         self.touch
     }
 
-    /// Sets whether its reads count as uses of their keys.
+    /// Sets how reads update their keys' access metadata.
     pub fn set_touch(&mut self, touch: Touch) {
         self.touch = touch;
     }
@@ -345,7 +346,7 @@ impl Batch {
         self.push_write_staged(spec, db, argv, &[], silent);
     }
 
-    /// Adds a write, the arguments at the positions in `staged` having been staged under those ids.
+    /// Adds a write with staged arguments. `staged` lists their positions and stage ids.
     #[inline(always)]
     pub fn push_write_staged(
         &mut self,
@@ -438,7 +439,7 @@ impl Batch {
         self.guard.as_ref()
     }
 
-    /// Whether an operation of this batch may change what `watch` watches.
+    /// Whether the batch may modify a key in `watch`.
     pub(crate) fn may_touch(&self, watch: &Watch) -> bool {
         operations(&self.writes).flatten().any(|op| watch.may_be_touched_by(&op))
     }
@@ -470,7 +471,7 @@ impl Batch {
         self.commands.push(spec);
     }
 
-    /// Gives the write that was added last a fencing token.
+    /// Attaches a fencing token to the most recently added write.
     pub fn fence_last(&mut self, fence: Fence) {
         let Some(step) = self.steps.last_mut() else { return };
         let start = self.writes.len() - step.len as usize;
@@ -579,7 +580,7 @@ impl Batch {
         std::mem::take(&mut self.deferred)
     }
 
-    /// Leaves the rest of its replies to [`Batch::take_rest`].
+    /// Stores the ticket for the remaining replies, for [`Batch::take_rest`].
     pub(crate) fn set_rest(&mut self, rest: Option<Ticket>) {
         self.rest = rest;
     }
@@ -634,17 +635,17 @@ pub fn encode_as(out: &mut Vec<u8>, spec: &Spec, db: u64, argv: Argv<'_>, user: 
     encode_op(out, command, db, Argv::from(&words));
 }
 
-/// Reads under one hold of the shard's lock: some tens of microseconds.
+/// Maximum reads per acquisition of the shard's lock, which take tens of microseconds in total.
 pub const READS_PER_LOCK: usize = 64;
 /// Maximum arguments for a FAST command to count as brief.
 const SHORT_ARGS: usize = 32;
 
-/// Whether others may follow a read under the same hold of the lock.
+/// Whether a read is fast enough for others to follow it without releasing the lock.
 pub fn is_brief(spec: &Spec, argv: Argv<'_>) -> bool {
     argv.len() <= SHORT_ARGS && spec.flags.contains(Flags::FAST)
 }
 
-/// Whether a read always takes long.
+/// Whether a read command is always slow.
 pub fn is_long(spec: &Spec) -> bool {
     spec.effort == Effort::Long
 }
@@ -655,8 +656,8 @@ fn seed_of_read(seed: u64, number: usize) -> u64 {
     !seed.wrapping_add(number as u64)
 }
 
-/// The code of an encoded reply that is an error: its first word. Redis counts a text of one word as `ERR`, and
-/// a very long word too.
+/// Returns the code (first word) of an encoded error reply. As in Redis, a single-word message or a
+/// very long code counts as `ERR`.
 #[inline(always)]
 pub fn error_code(reply: &[u8]) -> Option<Cow<'_, str>> {
     const CODE_BYTES_MAX: usize = 32;
@@ -688,7 +689,7 @@ pub struct Submission {
 /// The outcome of a completed submission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SubmissionOutcome {
-    /// Its replies are in the batch.
+    /// The replies are in the batch.
     #[default]
     Answered,
     /// Not executed, because this node does not lead the shard. Safe to retry.
@@ -713,12 +714,12 @@ impl Submission {
         Arc::default()
     }
 
-    /// The batch: the owner's until it is submitted and again once it is done.
+    /// Locks the batch. The owner may use it only before submission and after completion.
     pub fn batch(&self) -> MutexGuard<'_, Batch> {
         self.batch.lock()
     }
 
-    /// Whether the replies are there.
+    /// Whether the submission has completed.
     pub fn is_done(&self) -> bool {
         self.done.load(Ordering::Acquire)
     }
@@ -733,7 +734,7 @@ impl Submission {
         *self.outcome.lock()
     }
 
-    /// Ends it without replies.
+    /// Completes the submission with `outcome` and no replies.
     pub(crate) fn end(&self, outcome: SubmissionOutcome) {
         let mut batch = self.batch();
         batch.release_deliveries(outcome);
@@ -743,7 +744,7 @@ impl Submission {
         self.finish();
     }
 
-    /// Marks it done and wakes its owner, if that waits.
+    /// Marks the submission as done, and wakes its owner if it is waiting.
     pub(crate) fn finish(&self) {
         self.done.store(true, Ordering::Release);
         self.wake();

@@ -19,7 +19,7 @@ use cairn_store::{Demand, FreeSpace, SpaceReserve, Store, Usage};
 
 use super::batch::{Batch, Submission};
 
-/// Bytes of operations that go into one record.
+/// Size limit for the operations in one log record.
 pub const RECORD_BYTES: usize = 4 << 20;
 /// Size of one staged chunk: a multiple of the pool's chunk size.
 pub const STAGE_CHUNK_BYTES: usize = (1_usize << 20).next_multiple_of(CHUNK_BYTES);
@@ -78,7 +78,8 @@ pub(crate) fn has_space(store: &Store, demand: &Demand, spare: SpaceReserve) -> 
 pub(crate) fn has_headroom_left(engine: &Engine, ops: Ops<'_>, more: Demand) -> bool {
     let (store, more) = (engine.store(), more.and(engine.store().demand_of_snapshots()));
     if engine.speculation_may_exceed() && store.can_exceed() {
-        // A pool grows to twice its limit at most, and a follower's may need more than this one.
+        // A pool grows to at most twice its limit, and a follower's pool may need more space than
+        // this one.
         return store.usage().used_bytes + more.bytes <= store.usage().capacity_bytes / 8 * 15;
     }
     if store.fits_free_slabs(&more, SpaceReserve::Deletes) {
@@ -174,7 +175,7 @@ fn deny_transactions(writes: &[u8], denied: &mut Vec<u32>, is_full: bool) {
     denied.sort_unstable();
 }
 
-/// Whether a command, or one of a transaction, may add data.
+/// Whether a command, or any command in a transaction, may add data.
 pub(super) fn may_add(op: &OpRef<'_>) -> bool {
     match op.argv().get(1).filter(|_| op.command == CommandId::InternalExec) {
         Some(body) => operations(body).flatten().any(|part| may_add(&part)),
@@ -190,7 +191,7 @@ pub(crate) fn is_quick(engine: &Engine, entry: &Entry<'_>, bytes: u64) -> bool {
     count.is_some_and(|count| bytes + count * SHORT_BYTES < SLOW_BYTES) && !engine.has_derived()
 }
 
-/// Whether an entry's operations together take long.
+/// Whether an entry is expected to be slow to apply.
 pub(crate) fn takes_long(engine: &Engine, entry: &Entry<'_>) -> bool {
     let mut effort = 0u64;
     entry.ops().flatten().any(|op| {
@@ -243,7 +244,7 @@ pub(crate) fn denying(numbers: &[u32]) -> Arc<Submission> {
     submission
 }
 
-/// The operations, those of transactions one by one.
+/// Iterates over operations, flattening transactions.
 pub(super) fn leaf_operations(ops: Ops<'_>) -> impl Iterator<Item = OpRef<'_>> {
     ops.flatten().flat_map(|op| {
         let is_transaction = op.command == CommandId::InternalExec;

@@ -18,13 +18,13 @@ use crate::ops::clock;
 pub struct CheckpointStats {
     /// Checkpoints since the start.
     pub count: AtomicU64,
-    /// Microseconds of the last one.
+    /// Duration of the last checkpoint.
     pub last_us: AtomicU64,
-    /// Microseconds of the longest one.
+    /// Duration of the slowest checkpoint.
     pub max_us: AtomicU64,
-    /// When the last one ended, in Unix milliseconds; 0 before the first.
+    /// When the last checkpoint finished, in Unix milliseconds; 0 before the first.
     pub at_ms: AtomicU64,
-    /// The last log entry that is in a durable root.
+    /// The last log index covered by a checkpoint.
     pub applied_index: AtomicU64,
     /// Compaction counters.
     pub evacuated: Mutex<CompactionStats>,
@@ -37,11 +37,11 @@ pub struct CheckpointStats {
 pub struct CheckpointTotals {
     /// Checkpoints since the start.
     pub count: u64,
-    /// Microseconds of the last one, in whichever pool.
+    /// Duration of the most recent checkpoint of any pool.
     pub last_us: u64,
-    /// Microseconds of the longest one.
+    /// Duration of the slowest checkpoint.
     pub max_us: u64,
-    /// When the last one ended, in Unix milliseconds; 0 before the first.
+    /// When the last checkpoint finished, in Unix milliseconds; 0 before the first.
     pub at_ms: u64,
     /// Compaction counters.
     pub evacuated: CompactionStats,
@@ -86,7 +86,7 @@ impl NodeCheckpointStats {
         }
     }
 
-    /// All pools together.
+    /// Returns the totals over all pools.
     pub fn totals(&self) -> CheckpointTotals {
         let (pools, gone) = &*self.0.lock();
         let mut totals = *gone;
@@ -94,7 +94,7 @@ impl NodeCheckpointStats {
         totals
     }
 
-    /// The last log entry that is in a durable root of a shard's pool.
+    /// Returns the last log index covered by a shard's checkpoint.
     pub fn checkpointed_index(&self, shard: ShardId) -> u64 {
         self.0.lock().0.get(&shard).map_or(0, |pool| pool.applied_index.load(Ordering::Relaxed))
     }
@@ -125,7 +125,7 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// Ends the epoch and makes it durable.
+    /// Seals the epoch and makes it durable.
     pub(crate) fn checkpoint(&mut self) -> Result<(), StoreError> {
         let Some(sealed) = self.seal() else {
             // A slow member may have caught up since the last write.

@@ -69,7 +69,7 @@ pub fn prepare_pools(
     log.close().map_err(|error| format!("the log could not be closed: {error}"))
 }
 
-/// A shard whose pool is being made ready.
+/// A shard whose pool is being converted.
 struct ShardConversion {
     replica: Arc<Replica>,
     commits: Checkpoints,
@@ -102,7 +102,7 @@ impl ShardConversion {
             self.replica.resume();
             Ok::<_, String>(self.replica.read().store().applied())
         };
-        // The log must reach the older of the two roots that the pool keeps.
+        // Checkpoint twice: the log must extend back to the older of the pool's two roots.
         let (term, index) = commit()?;
         commit()?;
         Ok(LogId::new(term, index))

@@ -34,7 +34,7 @@ const BORROW_DIVISOR: u64 = 2;
 pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
     let store = engine.store();
     let has_snapshots = store.newest_snapshot() != Epoch(0) || store.usage().kept_bytes > 0;
-    // An older member's pool would not grow.
+    // The pool of a member on an older build would not grow.
     let may_grow = store.has_engine_v4() && !store.is_storage_full();
     if has_snapshots && engine.evicts() && may_grow {
         store.limit_bytes() / BORROW_DIVISOR
@@ -50,7 +50,7 @@ pub(crate) struct ProjectedUsage {
     pub need: u64,
     /// Bytes that its evictions free.
     pub freed: u64,
-    /// The keys that they delete.
+    /// The keys that it evicts.
     pub victims: EvictingKeys,
     /// The pool space that it may need.
     pub demand: Demand,
@@ -99,9 +99,9 @@ impl Reserve {
 /// The evictions required before the next entry's writes.
 #[derive(Debug, Default)]
 pub(crate) struct EvictionPlan {
-    /// Bytes that its writes may add.
+    /// Bytes that the writes may add.
     pub need: u64,
-    /// Bytes that must be free first.
+    /// The shortfall: bytes that must be freed first.
     pub short: u64,
     /// Victims that cover the shortfall plus a margin, as far as available.
     pub victims: Victims,

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::batch::Submission;
 use super::replica::Replica;
 
-/// Batches that the tasks of a thread have submitted in this turn.
+/// The batches submitted by a thread's tasks in the current event loop turn.
 #[derive(Default)]
 struct Turn(Mutex<Vec<Submitted>>);
 

@@ -28,7 +28,7 @@ use crate::raft::state_machine::GroupError;
 pub struct HostConfig {
     /// The node's directory.
     pub dir: PathBuf,
-    /// When a write is durable on files.
+    /// The durability mode for file storage.
     pub durability: Durability,
     /// Total capacity of all pools.
     pub capacity_bytes: u64,
@@ -40,30 +40,30 @@ pub struct HostConfig {
     pub log_medium: Medium,
     /// Wakes the driver thread.
     pub alarm: Arc<Alarm>,
-    /// Makes counters for a thread.
+    /// Creates the metrics for a new thread.
     pub new_stats: Box<dyn Fn() -> Arc<Stats> + Send + Sync>,
     /// Called when a replica fails.
     pub on_stop: Arc<dyn Fn(&GroupError) + Send + Sync>,
 }
 
-/// The replicas' threads.
+/// The background threads shared by all replicas.
 struct Threads {
     committer: CheckpointerThread,
     driver: DriverThread,
     scrubber: Scrubber,
 }
 
-/// A node's replicas.
+/// Hosts a node's replicas.
 pub struct Host {
     shared: HostConfig,
     log: Arc<Log>,
     /// Checkpoint statistics.
     pub commits: Arc<NodeCheckpointStats>,
-    /// Log entries that were replayed for other shards than the first.
+    /// Number of log entries replayed for all shards but the first.
     pub replayed_entries: AtomicU64,
     /// Scrub progress.
     pub scrubbing: Arc<ScrubStats>,
-    /// None once they were stopped.
+    /// `None` once the threads have been stopped.
     threads: Mutex<Option<Threads>>,
 }
 

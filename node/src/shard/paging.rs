@@ -25,22 +25,23 @@ const MEMORY_PER_NAME_BYTES: u64 = 64 << 10;
 /// Maximum rounds per batch: enough to descend a key's and a member's trie with nothing resident.
 const ROUNDS_MAX: usize = 16;
 
-/// Whether a node's pools fit in its memory, as a replica knows it.
+/// A replica's prefetch state, which depends on whether the node's pools fit in memory.
 #[derive(Debug, Default)]
 pub struct Paging {
-    /// How many keys and members are fetched for a batch; 0 while the pools fit.
+    /// Maximum keys and members to prefetch per batch; 0 while the pools fit in memory.
     names_max: AtomicUsize,
 }
 
 impl Paging {
-    /// Whether the pools do not fit.
+    /// Whether prefetching is enabled because the pools do not fit in memory.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.names_max.load(Ordering::Relaxed) > 0
     }
 }
 
-/// Compares the pools of a node with its memory, and tells their replicas. To be called every second.
+/// Enables or disables prefetching on all replicas, depending on whether their pools fit in memory.
+/// Call once a second.
 pub fn review(replicas: &[Arc<Replica>], memory_bytes: u64) {
     let pool_bytes = |replica: &Arc<Replica>| {
         let engine = replica.read();
@@ -106,7 +107,7 @@ impl<'a> Prefetch<'a> {
         }
     }
 
-    /// Returns once their pages are in memory.
+    /// Loads the pages that the lookups need into memory.
     pub async fn fetch(mut self) {
         for _ in 0..ROUNDS_MAX {
             let Some((mem, missing)) = self.find_missing().await else { return };
@@ -117,7 +118,8 @@ impl<'a> Prefetch<'a> {
         }
     }
 
-    /// The pages that the lookups need next, if any. Lookups that lack nothing are dropped.
+    /// Returns the non-resident pages that the lookups need next, if any. Drops the lookups whose
+    /// pages are all resident.
     async fn find_missing(&mut self) -> Option<(Arc<Mem>, Vec<u64>)> {
         let (mut missing, mut left) = (Vec::new(), std::mem::take(&mut self.lookups).into_iter());
         while left.len() > 0 {
@@ -143,7 +145,7 @@ impl<'a> Prefetch<'a> {
     }
 }
 
-/// The fields or members that a command names.
+/// Iterates over a command's field or member arguments.
 fn members_of<'a>(spec: &Spec, argv: Argv<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let (first, step, count) = match spec.member_step {
         0 => (usize::from(spec.member), 1, usize::from(spec.member > 0)),

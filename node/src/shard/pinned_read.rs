@@ -34,12 +34,12 @@ pub struct PinnedRoot {
     /// The units that the shard owned.
     units: Arc<Units>,
     has_fourth_engine: bool,
-    /// The shard's time when it was taken: reads must not see an earlier one.
+    /// The shard's clock when the root was pinned. Reads must not use an earlier time.
     clock_ms: u64,
     /// Whether reads update the access metadata.
     touch: Touch,
     time_limits: Arc<TimeLimits>,
-    /// The limits of the tenant that reads, and its deadline. The reads of a transaction share them.
+    /// The reading tenant's limits and deadline, shared by all reads of a transaction.
     allowance: OnceLock<(CommandLimits, u64)>,
 }
 
@@ -82,7 +82,8 @@ impl PinnedRoot {
         self.units.owns(db, key)
     }
 
-    /// Whether another shard had keys of a command. The root may hold old copies of them.
+    /// Whether another shard owned any of a command's keys at pin time. The root may hold stale
+    /// copies of them.
     pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
         self.units.is_misrouted(spec, db, argv, self.has_fourth_engine)
     }
@@ -95,7 +96,7 @@ impl PinnedRoot {
         state_hash(self.pin.view())
     }
 
-    /// Answers a read, however long it takes.
+    /// Executes a read, without deferring it if it is slow.
     pub fn read(&self, op: &OpRef<'_>, at: &OpEnv, w: &mut Writer<'_>) -> Effects {
         if self.lacks(op.command.spec(), Db(op.db), op.argv()) {
             w.error(&WireError::Elsewhere);
@@ -123,7 +124,7 @@ impl PinnedRoot {
         if op.command.spec().effort == Effort::Lent { read(w) } else { self.bounded(op, w, read) }
     }
 
-    /// Does a read within the limits of its tenant, if it has one.
+    /// Runs `read` under the limits of the operation's tenant, if any.
     fn bounded<T: Default>(
         &self,
         op: &OpRef<'_>,
@@ -188,7 +189,7 @@ pub struct PinnedRead {
     op: Vec<u8>,
     at: OpEnv,
     proto: Proto,
-    /// Its reply is dropped.
+    /// Whether the reply is discarded.
     pub silent: bool,
 }
 
@@ -221,17 +222,17 @@ impl PinnedRead {
         OpRef::decode(&self.op).expect("encode_op and OpRef::decode agree")
     }
 
-    /// The command.
+    /// Returns the command's spec.
     pub fn spec(&self) -> &'static Spec {
         self.operation().command.spec()
     }
 
-    /// Its arguments.
+    /// Returns the command's arguments.
     pub fn argv(&self) -> Argv<'_> {
         self.operation().argv()
     }
 
-    /// Whether another shard has to answer it.
+    /// Whether the read must be rerouted to another shard.
     pub(crate) fn is_elsewhere(&self) -> bool {
         self.pinned.lacks(self.spec(), Db(self.operation().db), self.argv())
     }
@@ -241,7 +242,7 @@ impl PinnedRead {
         self.spec().effort == Effort::Lent
     }
 
-    /// Waits for its tenant's turn, if it needs one.
+    /// Acquires a tenant permit, if this is a tenant's slow read.
     pub async fn turn(&self) -> Option<TenantPermit> {
         TenantPermit::for_read(database::tenant(self.operation().db).filter(|_| !self.is_brief()))
             .await

@@ -21,7 +21,7 @@ pub const LEFT: &str = "left";
 /// Extension of the [`StuckNote`] file.
 const STUCK: &str = "stuck";
 
-/// The last entry in a pool.
+/// The term and index of the last entry applied to a pool.
 pub type Applied = (Term, LogIndex);
 
 /// The storage location of a pool.
@@ -76,7 +76,7 @@ pub trait PoolLocation: Send + Sync {
         None
     }
 
-    /// The operation at which the replica is stuck, or was.
+    /// Returns the record of the operation on which the replica is or was stuck.
     fn stuck(&self) -> Option<StuckNote> {
         None
     }
@@ -85,12 +85,12 @@ pub trait PoolLocation: Send + Sync {
     fn set_stuck(&self, _note: Option<&StuckNote>) {}
 }
 
-/// A file, or a link to a devdax device, at this path.
+/// The path of a pool: a file, or a symlink to a devdax device.
 #[derive(Clone, Debug)]
 pub struct PoolFile(PathBuf);
 
 impl PoolFile {
-    /// The pool at `path`.
+    /// Creates a handle for the pool at `path`, without opening it.
     pub fn new(path: impl Into<PathBuf>) -> PoolFile {
         PoolFile(path.into())
     }

@@ -16,7 +16,7 @@ use crate::ops::host;
 pub struct RecencyFile(PathBuf);
 
 impl RecencyFile {
-    /// The file at `path`.
+    /// Creates a handle for the file at `path`, without opening it.
     pub fn new(path: PathBuf) -> RecencyFile {
         RecencyFile(path)
     }
@@ -58,7 +58,7 @@ impl RecencyFile {
         self.install()
     }
 
-    /// Removes it, if it is there.
+    /// Deletes the file and its temporary copy, if they exist.
     pub fn remove(&self) {
         for path in [&self.0, &self.draft()] {
             let _ = std::fs::remove_file(path);

@@ -26,7 +26,7 @@ pub fn pool_path(dir: &Path, shard: ShardId) -> PathBuf {
     dir.join(format!("shard-{shard}.pool"))
 }
 
-/// The pools of other shards than the first inside `--dir`.
+/// Lists the pools in `dir` of all shards but the first.
 pub fn other_pools(dir: &Path) -> Vec<(ShardId, PathBuf)> {
     let pools = shards_of(dir, ".pool").into_iter();
     pools.map(|shard| (shard, pool_path(dir, shard))).collect()
@@ -52,14 +52,14 @@ pub const LOG_DIR: &str = "log";
 
 /// The node id of a standalone node.
 pub const STANDALONE_NODE: NodeId = NodeId(1);
-/// The file that marks a restored directory until a node has served it.
+/// The file that marks a restored directory until a node first serves from it.
 pub const RESTORED: &str = "restored";
 
 /// A shard's recovered state, from which its replica is started.
 pub struct Recovery {
     /// The shard.
     pub shard: ShardId,
-    /// The engine at the last entry of the log.
+    /// The engine, after log replay.
     pub engine: Engine,
     /// The pool's location.
     pub location: Arc<dyn PoolLocation>,
@@ -71,39 +71,40 @@ pub struct Recovery {
     pub log_medium: Medium,
     /// The recovery summary.
     pub found: RecoverySummary,
-    /// The last run's writes are known to be here, synced or not, whatever the machine's boot id says.
+    /// Whether all writes of the previous run, even unsynced ones, are known to be present
+    /// regardless of the boot id.
     pub has_all: bool,
 }
 
 /// A recovery summary, for the ready line and INFO.
 #[derive(Clone, Debug, Default)]
 pub struct RecoverySummary {
-    /// The pool was created now.
+    /// Whether the pool was newly created.
     pub created: bool,
     /// The epoch that was opened.
     pub epoch: u64,
-    /// Keys in all databases.
+    /// Number of keys in all databases.
     pub keys: u64,
-    /// Entries that were applied.
+    /// Number of log entries replayed.
     pub replayed_entries: u64,
-    /// Operations in them.
+    /// Number of operations replayed.
     pub replayed_ops: u64,
     /// Bytes of the log that were read.
     pub scanned_bytes: u64,
     /// Warnings for the operator.
     pub notes: Vec<String>,
-    /// Why the rest of the log could not be applied: only reads are served.
+    /// The error that stopped replay, if any. The replica then serves only reads.
     pub halted: Option<String>,
 }
 
-/// How to recover.
+/// Recovery options.
 #[derive(Clone, Copy, Debug)]
 pub struct Options<'a> {
-    /// The node's directory, which exists.
+    /// The node's directory, which must exist.
     pub dir: &'a Path,
-    /// The shard.
+    /// The shard to recover.
     pub shard: ShardId,
-    /// When a write is durable on files.
+    /// The durability mode for file storage.
     pub durability: Durability,
     /// The memory limit, from which the pool's capacity is derived.
     pub capacity_bytes: u64,
@@ -115,13 +116,13 @@ pub struct Options<'a> {
 /// The identity of a group member.
 #[derive(Clone, Copy, Debug)]
 pub struct Member {
-    /// Its id.
+    /// The member's node id.
     pub node: NodeId,
     /// The hash key of a new pool. Equal on all members, because random picks depend on hash order.
     pub hash_key: [u64; 2],
 }
 
-/// A pool and a log that were opened and are not known yet to belong together.
+/// An open pool and log that have not yet been checked against each other.
 pub struct PoolAndLog {
     /// The pool's location.
     pub location: Arc<dyn PoolLocation>,
@@ -467,17 +468,17 @@ pub enum Pairing {
     Whole,
     /// Entries are missing between the pool and the log.
     PoolTooOld {
-        /// The first entry that the log has.
+        /// The log's first index.
         first: LogIndex,
     },
     /// The pool is ahead of the log's end.
     LogTooShort {
-        /// The last entry that the log has.
+        /// The log's last index.
         last: LogIndex,
     },
 }
 
-/// Compares the last entry in a shard's pool with what its log holds.
+/// Checks a pool's applied index against the range of the shard's log.
 pub fn pairing((_, applied): (Term, LogIndex), recovered: &Recovered, shard: ShardId) -> Pairing {
     let state = recovered.shards.get(&shard).cloned().unwrap_or_default();
     let last = state.last.map_or(LogIndex(0), |last| last.index);

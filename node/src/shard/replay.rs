@@ -20,7 +20,7 @@ use super::stuck_note::StuckNote;
 use crate::ops::config::MIN_MEMORY_BYTES;
 use crate::ops::host;
 
-/// Bytes of entries that are held at once.
+/// Bytes of entries read into memory at a time.
 const REPLAY_BYTES: usize = 16 << 20;
 /// Minimum number of keys for parallel prefaulting.
 const WARM_KEYS: usize = 256;
@@ -32,12 +32,12 @@ pub(crate) struct Entries<'l> {
     pub(crate) shard: ShardId,
 }
 
-/// How much was applied.
+/// Replay statistics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Replayed {
-    /// Entries.
+    /// Number of entries replayed.
     pub entries: u64,
-    /// Operations in them.
+    /// Number of operations replayed.
     pub ops: u64,
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct Lookahead {
     pub(crate) voids: Vec<(AbortedOp, LogIndex)>,
     /// The terms of the entries.
     pub(crate) terms: BTreeSet<Term>,
-    /// One of them changes the group's members.
+    /// Whether any entry is a membership change.
     pub(crate) has_members: bool,
 }
 
@@ -271,7 +271,7 @@ fn get_past(
     entries.look_ahead(at.entry..entries.end(), &mut ahead).map_err(|why| refused(&why))?;
     ahead.voids.retain(|(void, _)| !engine.is_aborted(void.at));
     if let (ApplyError::Failed(fatal), true) = (why, ahead.voids.is_empty()) {
-        // A run begins a term only after it has applied all that the log held.
+        // A process starts a new term only after applying its entire log.
         let was_applied = ahead.terms.iter().any(|later| later > term);
         let mut cause = abort_cause(fatal, engine.store(), true).filter(|_| !was_applied);
         if matches!(fatal.source, StoreError::Full) && widened.is_none_or(|(last, _)| last != *at) {

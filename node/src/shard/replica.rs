@@ -104,7 +104,7 @@ const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub struct Replica {
     itself: Weak<Replica>,
     shard: ShardId,
-    /// How far entries have been applied.
+    /// The apply progress.
     progress: Progress,
     follower_reads: FollowerReads,
     engine: EngineLock,
@@ -119,14 +119,14 @@ pub struct Replica {
     common_version: AtomicU16,
     /// Local proposals that are not applied yet, in order.
     in_flight: Mutex<VecDeque<InFlight>>,
-    /// Runs the tasks of the consensus.
+    /// Runs the Raft tasks.
     executor: Arc<Executor>,
     /// Set on a cluster member.
     consensus: OnceLock<Consensus>,
     /// Replaces `consensus` on a standalone node.
     alone: OnceLock<Arc<StandaloneLeader>>,
     view: LeaderView,
-    /// Whether a majority answers this leader.
+    /// Tracks whether this leader still has a quorum.
     quorum: Arc<QuorumCheck>,
     pacing: Arc<Pacing>,
     timeouts: Timeouts,
@@ -138,9 +138,9 @@ pub struct Replica {
     pub(crate) arriving: Mutex<Option<IncomingSnapshot>>,
     /// Throttles log messages about rejected snapshots.
     pub(crate) refused_pool: MessageThrottle,
-    /// The backup that is being taken of the pool.
+    /// The state of the pool's backups.
     pub(crate) backups: Backups,
-    /// Whether the pool is larger than memory.
+    /// Prefetch state for pools larger than memory.
     pub(crate) paging: Paging,
     stopped: AtomicBool,
     reason: OnceLock<GroupError>,
@@ -192,8 +192,8 @@ impl Replica {
         &self.executor
     }
 
-    /// Milliseconds since the Unix epoch: this machine's clock, or the median of the members' where
-    /// it is far off that.
+    /// Returns Unix time in milliseconds from this machine's clock, or the members' median if the
+    /// clock deviates too far from it.
     #[inline]
     pub fn wall_ms(&self) -> u64 {
         self.executor.wall_ms()
@@ -233,7 +233,8 @@ impl Replica {
         self.executor.wake_timer_thread();
     }
 
-    /// The engine for reading. Held for a bounded run of reads and never across an await.
+    /// Locks the engine for reading. Hold the guard only for a bounded run of reads, and never
+    /// across an await.
     pub fn read(&self) -> RwLockReadGuard<'_, Engine> {
         self.engine.read()
     }
@@ -250,7 +251,7 @@ impl Replica {
         self.engine.try_read_recursive()
     }
 
-    /// The shard's number.
+    /// Returns the shard's id.
     pub fn shard(&self) -> ShardId {
         self.shard
     }
@@ -267,7 +268,7 @@ impl Replica {
         synced.await.unwrap_or(false)
     }
 
-    /// The log that holds its entries.
+    /// Returns the node's log.
     pub fn log(&self) -> &Arc<Log> {
         &self.log
     }
@@ -290,7 +291,7 @@ impl Replica {
         self.is_standalone() || self.term() == self.view.term()
     }
 
-    /// The last entry applied.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> LogIndex {
         LogIndex(self.progress.index.load(Ordering::Acquire))
     }
@@ -355,7 +356,7 @@ impl Replica {
         self.progress.is_aside.store(is_held, Ordering::SeqCst);
     }
 
-    /// Operations applied since the start.
+    /// Returns the number of operations applied since startup.
     pub fn applied_ops(&self) -> u64 {
         self.pace.applied_ops()
     }
@@ -419,7 +420,7 @@ impl Replica {
         }
     }
 
-    /// False when writes are refused already, for another reason.
+    /// Stops accepting writes. Returns false if they were already stopped for another reason.
     fn refuse_writes(&self, reason: String) -> bool {
         if self.reason.set(GroupError { reason }).is_err() {
             return false;

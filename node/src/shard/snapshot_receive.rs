@@ -137,7 +137,7 @@ impl Replica {
     /// left from before this start.
     pub fn discard_stale_snapshot(&self, is_settled: bool) {
         if self.stuck().is_some() {
-            // The file may be that of a pool which the replica fetches by itself.
+            // The file may belong to a pool that the replica is pulling from a peer.
             return;
         }
         let mut arriving = self.arriving.lock();

@@ -94,7 +94,7 @@ pub(crate) fn propose_limit(replica: &Arc<Replica>, capacity_bytes: u64) -> Resu
     }
 }
 
-/// Wakes a thread.
+/// A waker that unparks a thread.
 struct Unpark(Thread);
 
 impl Wake for Unpark {

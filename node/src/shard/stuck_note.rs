@@ -15,7 +15,7 @@ pub struct StuckNote {
     pub at: OpPosition,
     /// The error, on one line.
     pub reason: String,
-    /// An operator accepts that the operation is lost.
+    /// Whether an operator has accepted the loss of the operation.
     pub is_given_up: bool,
 }
 

@@ -95,7 +95,7 @@ impl TenantScheduler {
 }
 
 impl TenantPermit {
-    /// Waits until a tenant has no other long read.
+    /// Acquires a permit for a slow read, waiting for the tenant's other slow reads to finish.
     pub async fn for_read(tenant: Option<u64>) -> Option<TenantPermit> {
         let line = LONG_READS.queue_of(tenant?);
         Some(TenantPermit {
@@ -106,7 +106,7 @@ impl TenantPermit {
         })
     }
 
-    /// Waits until a batch may be submitted, and gives it its tenant's limits.
+    /// Waits until a batch may be submitted, and attaches its tenant's limits.
     pub(crate) async fn for_write(
         replica: &Replica,
         tenant: u64,

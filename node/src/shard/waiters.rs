@@ -70,7 +70,7 @@ pub struct Waiters {
     count: AtomicUsize,
     /// Some changed keys can serve blocked clients.
     has_news: AtomicBool,
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
     /// The log is replicated, so each attempt records its client.
     is_shared: AtomicBool,
@@ -106,7 +106,7 @@ struct WaitQueue {
     lists: u64,
     /// Waits withdrawn before their request arrived, oldest first.
     ended: VecDeque<Recipient>,
-    /// Tasks to wake when the engine's lock is not held any more.
+    /// Tasks to wake after the engine lock is released.
     woken: Vec<Waker>,
     rations: DeliveryQuotas,
 }
@@ -153,7 +153,7 @@ struct State {
     waker: Option<Waker>,
 }
 
-/// How a wait ends.
+/// The outcome of a blocked client's wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitEnd {
     /// It was served.
@@ -202,12 +202,12 @@ impl Waiter {
         self.state.lock().term
     }
 
-    /// Whether its wait is over.
+    /// Whether the wait has ended.
     pub fn has_ended(&self) -> bool {
         self.state.lock().end.is_some()
     }
 
-    /// Waits for the end.
+    /// Waits for the outcome.
     pub async fn end(&self) -> WaitEnd {
         std::future::poll_fn(|cx| self.poll_end(cx)).await
     }
@@ -233,7 +233,7 @@ impl Waiter {
         Poll::Pending
     }
 
-    /// The end, if there is one.
+    /// Takes the outcome, if the wait has ended.
     pub fn take_end(&self) -> Option<WaitEnd> {
         self.state.lock().end.take()
     }
@@ -251,12 +251,12 @@ impl Waiter {
         claim_ms <= now_ms
     }
 
-    /// The same operation as [`Waiter::op`], decoded.
+    /// Decodes [`Waiter::op`].
     pub(crate) fn decoded_op(&self) -> OpRef<'_> {
         OpRef::decode(self.op()).expect("whoever made the waiter encoded it")
     }
 
-    /// The keys that it waits for, each with the argument that names it.
+    /// Returns the keys that the client is blocked on, each with its argument position.
     fn awaited_keys(&self, engine: &Engine) -> Vec<(KeyId, usize)> {
         let op = self.decoded_op();
         let place = |at: usize| ((Db(op.db), engine.hash(&op.argv()[at]).hash), at);
@@ -419,7 +419,7 @@ fn taken_instead(waiter: &Waiter, before: &[(KeyId, usize)], gifts: &[ReadyKey])
 /// Consumer groups, by stream key and group name.
 type Groups = BTreeSet<(KeyId, Vec<u8>)>;
 
-/// The group that an operation reads for.
+/// Returns the consumer group of an XREADGROUP operation.
 fn group_of<'a>(op: &OpRef<'a>) -> Option<&'a [u8]> {
     // XREADGROUP GROUP group consumer: options may come first.
     let argv = op.argv();
@@ -428,7 +428,8 @@ fn group_of<'a>(op: &OpRef<'a>) -> Option<&'a [u8]> {
     argv.get(at + 1)
 }
 
-/// How many elements or members a key has. A key that cannot be counted has enough for any client.
+/// Returns the length of a list or sorted set. A key that cannot be counted is treated as having
+/// enough elements for every client.
 fn length(engine: &Engine, db: Db, name: &[u8], ty: Type, now_ms: u64) -> u64 {
     let spec = match ty {
         Type::List => CommandId::LLen.spec(),

@@ -33,9 +33,9 @@ pub(crate) struct WriteGuard<'g> {
     short: u32,
     /// Nanoseconds from earlier holds that [`WriteGuard::lap`] has not reported yet.
     before: u64,
-    /// When the last lap ended, if that was under this hold.
+    /// The start of the current lap within this lock hold.
     lapped: Instant,
-    /// Nanoseconds of all laps so far.
+    /// The total duration of all laps so far.
     work_nanos: u64,
     /// Readers use a read snapshot, so the lock must not yield: they would see newer data and then
     /// older data again.
@@ -43,7 +43,7 @@ pub(crate) struct WriteGuard<'g> {
 }
 
 impl<'g> WriteGuard<'g> {
-    /// Begins an entry under the write lock.
+    /// Starts applying an entry under the write lock.
     pub fn begin(
         engine: RwLockWriteGuard<'g, Engine>,
         half_applied: &'g AtomicBool,
@@ -103,7 +103,7 @@ impl<'g> WriteGuard<'g> {
         self.lapped = self.since;
     }
 
-    /// Nanoseconds of work since the last lap.
+    /// Returns the nanoseconds of work since the previous lap, and starts a new one.
     pub fn lap(&mut self) -> u64 {
         let now = clock::now();
         let lap = self.before + nanos(self.lapped, now);

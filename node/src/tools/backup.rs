@@ -87,7 +87,7 @@ fn read_all(
     Ok((reader.header().clone(), reader.bytes()))
 }
 
-/// Reads a backup to its end.
+/// Verifies a backup by reading it to the end.
 pub(super) fn verify<R: Read>(
     reader: &mut BackupReader<R>,
     pieces: u64,
@@ -128,7 +128,7 @@ impl Progress {
         Progress { bar, start: clock::now(), keys, pieces: pieces.max(1), seen: 0 }
     }
 
-    /// Reads a pool to its end.
+    /// Reads all chunks of the current pool, passing each to `put`.
     pub(super) fn follow<R: Read, E: From<BackupError>>(
         &mut self,
         reader: &mut BackupReader<R>,
@@ -175,14 +175,14 @@ pub(super) fn summary(about: &BackupHeader, bytes: u64, start: Instant) -> Strin
     )
 }
 
-/// A time as in ISO 8601, without separators: fit for a file's name.
+/// Formats a timestamp as ISO 8601 without separators, for use in a file name.
 fn utc(ms: u64) -> String {
     let digits: String = utc_text(ms).chars().filter(char::is_ascii_digit).collect();
     let (day, time) = digits.split_at(digits.len() - "hhmmss".len());
     format!("{day}T{time}Z")
 }
 
-/// The node that a backup is taken of.
+/// A connection to the node being backed up.
 pub(super) struct Node(Peer);
 
 impl Node {
@@ -210,7 +210,7 @@ impl Node {
         self.0.send(&[b"CAIRN.BACKUP", b"NEXT"])
     }
 
-    /// The next reply, if it is no error.
+    /// Reads the next reply, converting an error reply to `Err`.
     fn receive(&mut self) -> Result<Value, String> {
         match self.0.receive()? {
             Value::Error(text) if text.starts_with("ERR unknown command") => Err(format!(
@@ -223,7 +223,7 @@ impl Node {
     }
 }
 
-/// Where a backup goes.
+/// A backup's destination.
 pub(super) enum Sink {
     /// Not stored; only the stream's reader sees it.
     Nowhere,
@@ -375,7 +375,7 @@ impl Drop for PartialFile {
     }
 }
 
-/// Renames a file unless there is one of that name.
+/// Renames a file, failing if `to` already exists.
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),

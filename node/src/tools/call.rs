@@ -1,4 +1,4 @@
-//! The program as `redis-cli`: commands, and their replies as `redis-cli --raw` prints them.
+//! A minimal `redis-cli`: sends commands and prints the replies like `redis-cli --raw`.
 
 use std::io::{self, BufRead, Read, Write};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::ops::config::CallArgs;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends the command, and prints its reply.
+/// Sends the command and prints its reply.
 ///
 /// # Errors
-/// The node cannot be asked. As in redis-cli, an error reply counts only with `-e`.
+/// Communication with the node fails. As in redis-cli, an error reply is a failure only with `-e`.
 pub fn call(args: &CallArgs) -> Result<(), String> {
     let mut peer = Peer::connect(&args.node, REPLY_TIMEOUT)?;
     if let Some(path) = &args.rdb {
@@ -51,7 +51,7 @@ fn execute(peer: &mut Peer, words: &[Vec<u8>], args: &CallArgs) -> Result<(), St
     }
 }
 
-/// Prints the keys that match, one a line.
+/// Prints the keys that match `pattern`, one per line.
 fn scan(peer: &mut Peer, pattern: &str) -> Result<(), String> {
     let mut cursor = b"0".to_vec();
     loop {

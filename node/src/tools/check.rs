@@ -30,9 +30,9 @@ struct Findings {
     problems: Vec<String>,
     /// Number of problems not listed.
     unlisted: u64,
-    /// The indexes that differ from their keys.
+    /// The indexes that are inconsistent with their keys.
     wrong_indexes: Vec<String>,
-    /// The artifacts that keys name.
+    /// The artifacts referenced by keys.
     artifacts: BTreeMap<ArtifactId, Artifact>,
 }
 
@@ -102,7 +102,7 @@ pub fn check(args: &CheckArgs) -> Result<Verdict, String> {
     Ok(findings.verdict())
 }
 
-/// Walks a pool; returns the last log entry it contains, unless it cannot be opened at all.
+/// Checks a pool. Returns its last applied entry, or `None` if it cannot be opened.
 fn check_pool(
     pool: &Path,
     deep: bool,
@@ -164,7 +164,7 @@ fn summary(report: &Report) -> String {
     )
 }
 
-/// Looks for the file of each artifact that a key names.
+/// Checks the file of each referenced artifact.
 fn check_artifacts(args: &CheckArgs, findings: &mut Findings) {
     let artifacts = std::mem::take(&mut findings.artifacts);
     let tiers = match tiers_of(&args.dir) {
@@ -213,7 +213,7 @@ fn checksums_text(deep: bool) -> &'static str {
     if deep { "checksums verified" } else { "checksums not verified (--deep does)" }
 }
 
-/// Reads the log, every checksum in it; `None` when it cannot be opened.
+/// Reads the log and verifies every checksum. Returns `None` if it cannot be opened.
 fn check_log(place: &Files, findings: &mut Findings) -> Result<Option<Recovered>, String> {
     let path = place.log.display();
     if !place.has_log {

@@ -1,4 +1,5 @@
-//! Starts `cairn mcp`, `db`, `model` and `tenant` with the login and the TLS of the other tools.
+//! Runs `cairn mcp`, `db`, `model` and `tenant` with the same credentials and TLS options as the
+//! other tools.
 
 use std::net::SocketAddr;
 

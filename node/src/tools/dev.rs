@@ -74,7 +74,7 @@ struct LaunchPlan {
     /// The first node was standalone, and the others will join it.
     grows: bool,
     secret: String,
-    /// The ports for clients.
+    /// Each node's client port.
     ports: Vec<u16>,
     memory: String,
 }
@@ -134,7 +134,7 @@ impl LaunchPlan {
         command.env(DEV_VARIABLE, std::process::id().to_string());
         let both = log.try_clone().map_err(text)?;
         command.stdin(Stdio::null()).stdout(log).stderr(both);
-        // Ctrl-C is for this process, which then stops them.
+        // Only this process should get Ctrl-C; it then stops the nodes.
         command.process_group(0);
         Ok(command)
     }
@@ -164,12 +164,12 @@ fn check_free(ports: &[u16]) -> Result<(), String> {
     Ok(())
 }
 
-/// One of the nodes.
+/// A node of the local cluster.
 struct DevNode {
     name: String,
     port: u16,
     log: PathBuf,
-    /// Where this run begins in its log.
+    /// The log file offset at which this run's output starts.
     log_from: u64,
     /// `None` once the process has exited.
     child: Option<Child>,

@@ -108,7 +108,7 @@ impl Write for Wire {
 /// Tries all addresses of a name, since `localhost` may first resolve to an unused `::1`.
 fn connect(host: &str, port: u16, patience: Duration) -> io::Result<TcpStream> {
     if host.starts_with('/') {
-        // Both kinds of socket take the same calls, except those for addresses.
+        // Unix and TCP sockets support the same calls, except those for addresses.
         return UnixStream::connect(host).map(|socket| OwnedFd::from(socket).into());
     }
     let mut failure = io::Error::other("the name has no address");
@@ -121,7 +121,7 @@ fn connect(host: &str, port: u16, patience: Duration) -> io::Result<TcpStream> {
     Err(failure)
 }
 
-/// `is_here` says that the node is reached over loopback.
+/// Builds the client TLS configuration. `is_here` is true if the node is reached over loopback.
 pub(super) fn config(tls: &TlsArgs, is_here: bool) -> Result<ClientConfig, String> {
     let provider = Arc::new(ring_provider::default_provider());
     let chain = match &tls.cacert {

@@ -160,7 +160,7 @@ fn write(
     Ok(())
 }
 
-/// Says what the file lacks, and what a server needs to load it.
+/// Warns about data omitted from the file, and about the server version needed to load it.
 fn warn(written: &ExportStats, target: Target) {
     let backup = "are not in the file, since Redis has no such thing: `cairn backup` keeps them";
     let loader = match target {

@@ -1,4 +1,4 @@
-//! A node's directory as the tools find it.
+//! Locates the files in a node's directory, for the tools.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -17,15 +17,15 @@ pub struct Files {
     pub log: PathBuf,
     /// Whether the log directory exists.
     pub has_log: bool,
-    /// The pools of other shards than the first.
+    /// The pools of all shards but the first.
     others: Vec<(ShardId, PathBuf)>,
 }
 
 impl Files {
-    /// Looks for pool and log in `dir`.
+    /// Locates the pools and the log in `dir`.
     ///
     /// # Errors
-    /// A text that says what is missing, and what to do.
+    /// Returns a message that says what is missing and how to fix it.
     pub fn find(dir: &Path) -> Result<Files, String> {
         let shown = dir.display();
         match std::fs::metadata(dir) {

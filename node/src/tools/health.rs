@@ -1,4 +1,4 @@
-//! `cairn health`: does a running node answer, is it ready for traffic, may it be stopped?
+//! `cairn health`: checks whether a node is live, ready for traffic, or safe to stop.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::peer::{auth, password};
 use crate::ops::config::{HealthArgs, TlsArgs};
 use crate::routing::router::NODE_REMOVED;
 
-/// How long `health` waits for each step.
+/// Timeout of each step of `health`.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A cheap read that succeeds only on the leader or through it.
@@ -24,15 +24,15 @@ const INFO_REPLICATION: &[&[u8]] = &[b"INFO", b"replication"];
 /// Reply size limit, above the status of the largest cluster.
 const REPLY_BYTES_MAX: u64 = 8 << 20;
 
-/// A node's answer to a question that needs a login.
+/// The result of a check that requires authentication.
 enum Verdict {
     Yes,
     No(String),
-    /// The user may not ask, or could not log in.
+    /// Authentication failed, or the user lacks permission.
     Refused,
 }
 
-/// A node that is being asked.
+/// The target and credentials of a health check.
 struct Probe<'a> {
     args: &'a HealthArgs,
     host: &'a str,
@@ -79,8 +79,8 @@ impl Probe<'_> {
     fn is_ready(&self) -> Result<Verdict, String> {
         let mut standing = self.ask(INFO_REPLICATION)?;
         if standing.lines().any(|line| line == "sharded:1") {
-            // The read below needs every shard, so it must not decide. But only the refusal of a command tells a node
-            // that it was removed while it was down.
+            // This read needs every shard, so it must not determine readiness. It is sent because a
+            // node that was removed while down finds out only when a command is rejected.
             if unready(&standing).is_some()
                 && let Ok(reply) = self.ask(&[NEEDS_LEADER])
                 && reply.contains(NODE_REMOVED)
@@ -123,7 +123,8 @@ impl Probe<'_> {
         }
     }
 
-    /// `what` names the state that was asked about, and `path` its route.
+    /// Converts a verdict to the check's result. `what` names the checked state, and `path` is its
+    /// HTTP route.
     fn conclude(&self, verdict: Verdict, what: &str, path: &str) -> Result<(), String> {
         let place = &self.place;
         match verdict {
@@ -234,7 +235,7 @@ mod tests {
         for (standing, why) in [
             ("raft_voter:1\r\nunready:\r\n", None),
             ("raft_voter:0\r\nunready:the disk is full\r\n", Some("the disk is full")),
-            // Builds that say only whether they vote.
+            // Older builds report only whether they are voters.
             ("raft_voter:1\r\n", None),
             ("raft_voter:0\r\n", Some("it is not a voter yet: it is still syncing")),
         ] {

@@ -24,7 +24,7 @@ use crate::raft::vote::Vote;
 /// The results of the inspection.
 struct Findings {
     place: Files,
-    /// The pid of the node that runs there.
+    /// The pid of the node running in the directory, if any.
     running: Option<String>,
     /// Each shard's pool, starting with the first shard.
     pools: Vec<PoolFindings>,
@@ -32,7 +32,7 @@ struct Findings {
     log: Option<Result<(Recovered, Vec<SegmentInfo>), String>>,
 }
 
-/// A pool.
+/// The inspection results for one pool.
 struct PoolFindings {
     path: PathBuf,
     /// The path and disk usage of a partial snapshot transfer.
@@ -83,7 +83,7 @@ impl PoolFindings {
 /// The directory cannot be inspected.
 pub fn inspect(args: &InspectArgs) -> Result<Verdict, String> {
     let place = Files::find(&args.dir)?;
-    // Held until everything was read.
+    // Hold the lock until everything has been read.
     let lock = LockFile::acquire_read_only(&args.dir);
     let running = match &lock {
         Ok(_) => None,
@@ -185,7 +185,7 @@ fn superblock_json(copy: &SuperblockInfo) -> Value {
                 "live_bytes": s.live_bytes,
                 "limit_bytes": s.limit_bytes,
                 "membership_bytes": s.membership.len(),
-                // First and last of each range, as the text has them.
+                // Inclusive ranges, as in the text output.
                 "void_epochs": s.voids.iter().map(|(after, upto)| [after + 1, *upto]).collect::<Vec<_>>(),
             });
         }

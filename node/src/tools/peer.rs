@@ -10,7 +10,7 @@ use cairn_protocol::resp::{Limits, Value, ValueDecoder};
 use super::dial::Wire;
 use crate::ops::config::{HealthArgs, TlsArgs, read_secret};
 
-/// Bytes that are read at once.
+/// Maximum bytes per socket read.
 const READ_BYTES: usize = 256 << 10;
 
 /// Returns the password from the arguments or their password file.
@@ -105,7 +105,7 @@ impl Peer {
         Ok(String::from_utf8_lossy(text.as_bytes().unwrap_or_default()).into_owned())
     }
 
-    /// Sends a request whose reply is received later.
+    /// Sends a request without waiting for its reply.
     ///
     /// # Errors
     /// The connection is broken.
@@ -115,7 +115,7 @@ impl Peer {
         self.write(&request)
     }
 
-    /// Sends requests.
+    /// Sends already encoded requests.
     ///
     /// # Errors
     /// The connection is broken.

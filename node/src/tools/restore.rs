@@ -64,7 +64,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Why a backup's file cannot be opened, and what to do.
+/// Formats an error from opening a backup file, with a remedy.
 fn describe_open_error(name: &str, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::PermissionDenied => format!(
@@ -189,7 +189,7 @@ fn make<R: Read>(
     let about = backup.header();
     let moment = Some(about.id).filter(|_| about.shards > 0);
     prepare_pools(dir, Durability::Always, limit_bytes, moment)?;
-    // Its first start must check for a missing password, as that of an empty directory does.
+    // The first startup must check for a missing password, as it does for an empty directory.
     durable::write(&dir.join(RESTORED), "")
         .map_err(|error| format!("{}: {error}", dir.display()))?;
     let done = match args.new_cluster {

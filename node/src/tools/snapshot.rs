@@ -20,7 +20,7 @@ pub(super) fn fetch(mut peer: Peer) -> Result<(impl Read + use<>, u64), String> 
     let place = peer.place.clone();
     let (wire, received) = peer.into_wire();
     let (mut from, mut line) = (BufReader::new(Cursor::new(received).chain(wire)), b"\n".to_vec());
-    // Empty lines come while the server prepares it.
+    // The server sends empty lines while it prepares the snapshot.
     while line == b"\n" {
         line.clear();
         let read = from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
@@ -39,7 +39,7 @@ pub(super) fn fetch(mut peer: Peer) -> Result<(impl Read + use<>, u64), String> 
 /// Fetches a snapshot into a file; `-` is standard output.
 ///
 /// # Errors
-/// The file is missing or incomplete.
+/// The transfer fails, leaving the file missing or incomplete.
 pub(super) fn save(peer: Peer, path: &Path) -> Result<(), String> {
     let (mut bytes, len) = fetch(peer)?;
     let mut copy =

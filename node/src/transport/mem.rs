@@ -33,13 +33,13 @@ pub struct MessageInfo {
     pub from: NodeId,
     /// The recipient.
     pub to: NodeId,
-    /// The class of the call.
+    /// The call's traffic class.
     pub class: Class,
-    /// The shard it concerns, or [`ShardId::NONE`].
+    /// The target shard, or [`ShardId::NONE`].
     pub shard: ShardId,
     /// The request's kind, also for its reply.
     pub kind: Kind,
-    /// Whether it is the reply.
+    /// Whether the message is a reply rather than a request.
     pub is_reply: bool,
     /// Size including the envelope.
     pub len_bytes: usize,
@@ -50,7 +50,7 @@ pub struct MessageInfo {
 pub enum Fate {
     /// Delivered after this delay. Different delays reorder messages.
     Deliver(Duration),
-    /// It arrives twice.
+    /// Duplicated, with a delay for each copy.
     Twice(Duration, Duration),
     /// Silently dropped: the call waits for its deadline.
     Lost,
@@ -66,7 +66,7 @@ pub trait Scheduler: Send + Sync + 'static {
     /// Sleeps on the simulation's clock.
     fn sleep(&self, duration: Duration) -> BoxFuture<()>;
 
-    /// Runs a task.
+    /// Spawns a task.
     fn spawn(&self, task: BoxFuture<()>);
 }
 
@@ -88,7 +88,7 @@ impl Scheduler for ImmediateScheduler {
     }
 }
 
-/// The network that the nodes of a process share.
+/// An in-memory network shared by the nodes of one process.
 #[derive(Clone)]
 pub struct MemNetwork(Arc<Network>);
 
@@ -122,7 +122,7 @@ pub struct MemTransport {
 }
 
 impl MemNetwork {
-    /// A network without nodes.
+    /// Creates an empty network.
     pub fn new(scheduler: Arc<dyn Scheduler>) -> MemNetwork {
         MemNetwork(Arc::new(Network { scheduler, nodes: Mutex::default() }))
     }
@@ -219,7 +219,7 @@ impl InFlightCall {
                 let why = "the connection was cut".to_owned();
                 self.answer(Err(CallError::Broken { to: self.to.id, why }));
             }
-            // The caller takes the first, so a second would change nothing.
+            // The caller takes only the first reply, so a duplicate would have no effect.
             Fate::Deliver(after) | Fate::Twice(after, _) => {
                 self.pause(after).await;
                 self.answer(Ok(reply));

@@ -96,7 +96,7 @@ pub struct Call {
     pub to: NodeId,
     /// The traffic class.
     pub class: Class,
-    /// The shard it concerns, or [`ShardId::NONE`].
+    /// The target shard, or [`ShardId::NONE`].
     pub shard: ShardId,
     /// The request.
     pub request: Request,
@@ -104,33 +104,32 @@ pub struct Call {
     pub deadline: Duration,
 }
 
-/// Why a call has no reply.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError {
-    /// Not delivered: there is no connection to the peer, and the next attempt is not due yet.
-    /// (openraft backs off on this one.)
+    /// Not delivered: there is no connection to the peer, and the next attempt is not yet due.
+    /// openraft backs off on this error.
     Unreachable {
         /// The target node.
         to: NodeId,
         /// Why there is no connection.
         why: String,
     },
-    /// The connection broke after the request was sent, or in the middle of it: it may have been
-    /// executed.
+    /// The connection broke while or after sending the request, which may have been executed.
     Broken {
         /// The target node.
         to: NodeId,
         /// The cause.
         why: String,
     },
-    /// The deadline passed: it may have been executed, or may yet be.
+    /// The call timed out. The request may have been executed, or may still be.
     Timeout {
         /// The target node.
         to: NodeId,
-        /// The deadline.
+        /// The timeout that expired.
         after: Duration,
     },
-    /// Not executed: the peer refused it, and says why.
+    /// Not executed: the peer rejected the request.
     Refused {
         /// The target node.
         to: NodeId,
@@ -195,7 +194,7 @@ impl std::error::Error for CallError {}
 pub struct Incoming {
     /// The authenticated sender.
     pub from: NodeId,
-    /// The shard it concerns, or [`ShardId::NONE`].
+    /// The target shard, or [`ShardId::NONE`].
     pub shard: ShardId,
     /// The request. Never a Hello, which the transport answers itself.
     pub request: Request,
@@ -217,10 +216,10 @@ where
     }
 }
 
-/// A refusal.
+/// Creates a [`Refused`] error.
 pub fn refused(code: RefusedCode, text: impl Into<String>) -> Refused {
     let mut text = text.into();
-    // A refusal must always fit its message.
+    // Truncate the text so that the refusal can always be encoded.
     let end = text.floor_char_boundary(cairn_protocol::cluster::wire::TEXT_BYTES_MAX);
     text.truncate(end);
     Refused { code, text }
@@ -229,7 +228,7 @@ pub fn refused(code: RefusedCode, text: impl Into<String>) -> Refused {
 /// State of a connection to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkState {
-    /// Nothing was sent to it yet.
+    /// Nothing has been sent to the peer yet.
     #[default]
     Idle,
     /// Connecting or reconnecting.
@@ -257,7 +256,7 @@ impl LinkState {
 pub struct LinkStatus {
     /// The connection state.
     pub state: LinkState,
-    /// Round trip, as the connection estimates it, in microseconds; 0 if unknown.
+    /// The estimated round-trip time in microseconds; 0 if unknown.
     pub rtt_us: u64,
     /// Bytes of messages sent.
     pub sent_bytes: u64,
@@ -269,22 +268,22 @@ pub struct LinkStatus {
     pub failed_calls: u64,
     /// Requests waiting for their reply.
     pub waiting_calls: u64,
-    /// Connections made after the first.
+    /// Number of reconnections.
     pub reconnects: u64,
     /// Why the last attempt failed or the last connection ended; empty if none did.
     pub last_error: String,
 }
 
-/// A peer, for INFO.
+/// A peer's status, for INFO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The peer's id.
     pub node: NodeId,
-    /// HOST:PORT it is dialled at.
+    /// The HOST:PORT used to connect to the peer.
     pub address: String,
     /// The peer's last Hello, if any.
     pub hello: Option<Hello>,
-    /// By class, in the order of [`Class::ALL`].
+    /// The status of each traffic class's link, in the order of [`Class::ALL`].
     pub links: [LinkStatus; CLASSES],
 }
 
@@ -327,7 +326,7 @@ fn count_refused(counts: &mut RefusedCounts, error: &WireError) -> RefusedCode {
 
 /// A node's connections to its peers. Cheap to share and thread-safe.
 pub trait Transport: Send + Sync + 'static {
-    /// This node.
+    /// Returns this node's id.
     fn node(&self) -> NodeId;
 
     /// Installs the request handler. Before this call and after [`Transport::close`], requests are
@@ -361,10 +360,10 @@ pub trait Transport: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<Result<(NodeId, Reply), CallError>>;
 
-    /// All peers.
+    /// Returns the status of every peer.
     fn peers(&self) -> Vec<PeerStatus>;
 
-    /// Whether a peer's Hello has a feature.
+    /// Whether a peer advertised `feature` in its Hello.
     fn has_feature(&self, node: NodeId, feature: u64) -> bool {
         let peer = self.peers().into_iter().find(|peer| peer.node == node);
         peer.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature != 0)

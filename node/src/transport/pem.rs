@@ -13,7 +13,7 @@ const DASHES: &str = "-----";
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 
-/// One block.
+/// A PEM block.
 #[derive(Debug)]
 struct Block<'a> {
     /// The label, such as `CERTIFICATE`.
@@ -58,7 +58,7 @@ pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     Ok(found)
 }
 
-/// The private key of a file.
+/// Parses the first private key in a PEM file's contents.
 pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let text = read(bytes)?;
     let blocks = blocks(&text)?;
@@ -122,7 +122,7 @@ fn parse<T: PemObject>(block: &Block<'_>, label: &str) -> Result<T, String> {
 
 /// Decodes a file to text. Text around the blocks is ignored and may be in any encoding.
 fn read(bytes: &[u8]) -> Result<String, String> {
-    // DER begins with a sequence and its length, which no text does.
+    // DER starts with a SEQUENCE tag and a long-form length, which text never does.
     if let [0x30, 0x80..=0xff, ..] = bytes {
         return Err("it is not PEM but binary (DER or PKCS #12): convert it with `openssl x509 \
                     -inform der`, `openssl pkey -inform der` or `openssl pkcs12 -nodes`"

@@ -69,14 +69,14 @@ impl TimeProvider for ValidationTime {
 /// Why a node's TLS identity could not be created.
 #[derive(Debug)]
 pub enum IdentityError {
-    /// The secret could be guessed.
+    /// The secret has too little entropy.
     WeakSecret {
         /// Upper bound on its entropy.
         bits: u32,
     },
-    /// More secrets than can be valid at once.
+    /// Too many secrets were given.
     ManySecrets {
-        /// How many were given.
+        /// The number of secrets given.
         found: usize,
     },
     /// A file cannot be used.
@@ -86,9 +86,9 @@ pub enum IdentityError {
         /// The reason.
         why: String,
     },
-    /// The certificate given names no node, or another one.
+    /// The certificate is not issued for this node's name.
     Name {
-        /// The name that it must have.
+        /// The expected name.
         wanted: String,
     },
     /// Keys or certificates are inconsistent, or could not be generated.
@@ -138,7 +138,7 @@ pub struct Identity {
     reset_seed: [u8; 32],
 }
 
-/// Keys are not shown.
+/// Omits the keys.
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Identity").field("node", &self.node).finish_non_exhaustive()
@@ -337,7 +337,7 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
 fn parse_name(name: &str) -> Option<NodeId> {
     let number = name.strip_prefix("node-")?.strip_suffix(".cairn")?;
     let node = NodeId(number.parse().ok().filter(|number| *number != 0)?);
-    // One spelling for each node: no sign, no leading zeros.
+    // Accept only the canonical form: no sign or leading zeros.
     (name_of(node) == name).then_some(node)
 }
 
@@ -423,7 +423,7 @@ impl Authority {
     }
 }
 
-/// An Ed25519 key is any 32 bytes, wrapped as PKCS #8 (RFC 8410, section 7).
+/// Builds an Ed25519 key pair from a 32-byte seed, by wrapping it as PKCS #8 (RFC 8410, section 7).
 fn ed25519_from(seed: [u8; 32]) -> Result<KeyPair, IdentityError> {
     const PREFIX: [u8; 16] =
         [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
@@ -435,10 +435,10 @@ fn file_error(path: &Path, error: impl fmt::Display) -> IdentityError {
     IdentityError::File { path: path.display().to_string(), why: error.to_string() }
 }
 
-/// The certificates in a PEM file, at least one.
+/// Reads the certificates in a PEM file.
 ///
 /// # Errors
-/// [`IdentityError::File`].
+/// [`IdentityError::File`] if the file is unreadable, invalid or has no certificate.
 pub fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     pem::certificates(&pem_in(path)?).map_err(|why| file_error(path, why))
 }
@@ -473,10 +473,10 @@ fn pem_in(path: &Path) -> Result<Vec<u8>, IdentityError> {
     text::read_bytes(path).map_err(|why| file_error(path, why))
 }
 
-/// The private key in a PEM file; the password is for one that is encrypted.
+/// Reads the private key in a PEM file, decrypting it with `password` if needed.
 ///
 /// # Errors
-/// [`IdentityError::File`].
+/// [`IdentityError::File`] if the file is unreadable or has no usable key.
 pub fn key_in(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, IdentityError> {
     pem::key_with_password(&pem_in(path)?, password).map_err(|why| file_error(path, why))
 }

@@ -73,7 +73,7 @@ impl Scheduler for NetworkFaults {
     }
 }
 
-/// A node that looks for its cluster.
+/// A bootstrapping node.
 struct TestNode {
     id: u64,
     dir: PathBuf,
@@ -176,7 +176,7 @@ fn run_with_faults(
         let weather = NetworkFaults::new(seed, true);
         let network = MemNetwork::new(Arc::clone(&weather) as _);
         let start = |at, id| TestNode::start(&network, scratch.path(), at, id, count, 3);
-        // In any order of ids.
+        // Vary the order of the node ids.
         let mut ids: Vec<u64> = (1..=count).collect();
         ids.rotate_left(weather.chance.below(count) as usize);
         let mut nodes: Vec<TestNode> = (0..count).map(|at| start(at, ids[at as usize])).collect();

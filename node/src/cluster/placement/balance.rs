@@ -52,7 +52,7 @@ struct Balance<'a> {
     repairs: &'a mut [PlannedMove],
     /// By shard: whether it is fully replicated and not changing.
     whole: Vec<bool>,
-    /// By node: the repairs that bring it a replica.
+    /// For each node, the indexes of the repairs that add a replica to it.
     arrivals: Vec<Vec<usize>>,
     /// (node, zone) pairs with nothing to move: all the node's shards have replicas in that zone.
     closed: BTreeSet<(NodeIndex, usize)>,
@@ -64,11 +64,11 @@ struct Balance<'a> {
 struct Candidate {
     shard: ShardIndex,
     from: NodeIndex,
-    /// The planned repair that would have brought it to `from`.
+    /// The planned repair that would have placed the replica on `from`.
     repair: Option<usize>,
-    /// How far the move would leave the two nodes from their shares, beyond what is good enough.
+    /// The two nodes' deviation from their fair shares after the move, in excess of the tolerance.
     error: f64,
-    /// The shard would have to find another leader.
+    /// Whether the move would force a leader change.
     leads: bool,
     weight: f64,
 }
@@ -131,7 +131,8 @@ impl<'a> Balance<'a> {
         (Fill(self.ledger.fill(node, 0.0)), node)
     }
 
-    /// The replica that is best moved to `to`, from the first of `givers` that has a good one.
+    /// Picks the best replica to move to `to`, from the first node in `givers` with a good
+    /// candidate.
     fn choose(
         &mut self,
         rules: Thresholds,
@@ -173,7 +174,8 @@ impl<'a> Balance<'a> {
         self.offered(rules, from).any(|(shard, _)| self.ledger.keeps_zone_spread(shard, from, to))
     }
 
-    /// The shards whose replicas could leave a node, with the repairs that are to bring them there.
+    /// Returns the shards that could move off `from`, each with the planned repair, if any, that
+    /// places it there.
     fn offered(
         &self,
         rules: Thresholds,
@@ -248,7 +250,7 @@ impl<'a> Balance<'a> {
     }
 }
 
-/// A fill that can be ordered.
+/// A fill ratio with a total order.
 #[derive(Clone, Copy)]
 struct Fill(f64);
 

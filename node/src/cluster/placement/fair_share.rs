@@ -20,10 +20,10 @@ struct Zone {
     most: f64,
 }
 
-/// Sets the fair share of each node that stays, for the shards of `ledger` and for others of
-/// `new_weight` in all.
+/// Sets each remaining node's fair share of the shards in `ledger`, plus new shards of total weight
+/// `new_weight`.
 pub(super) fn assign(ledger: &mut Ledger, new_weight: f64) {
-    // One replica of each shard.
+    // The weight of one full copy of the data.
     let copy = new_weight + ledger.shards.iter().map(|shard| shard.weight).sum::<f64>();
     let total = copy * ledger.copies as f64;
     let share = |node: &NodeIndex, level: f64| {
@@ -77,7 +77,7 @@ fn zones(ledger: &Ledger, copy: f64) -> Vec<Zone> {
     zones.collect()
 }
 
-/// The level, as a part of the capacity, at which `held` reaches `total`; 1 if it never does.
+/// Returns the fraction of capacity at which `held` reaches `total`, or 1 if it never does.
 fn level_of(total: f64, held: impl Fn(f64) -> f64) -> f64 {
     let (mut low, mut high) = (0.0, 1.0);
     for _ in 0..BISECTION_STEPS {

@@ -13,7 +13,7 @@ use super::{Action, NodeState};
 /// difference by two, so several replicas must move before it would be reversed.
 const GAIN: f64 = 1.5;
 
-/// How many shards each node leads beyond its fair number.
+/// The number of shards that each node leads in excess of its fair share.
 pub(super) struct Leaders {
     surplus: Vec<f64>,
 }

@@ -26,12 +26,12 @@ pub(super) struct NodeEntry {
     /// Listed in the input. Permanently removed nodes are not.
     pub is_known: bool,
     pub capacity_bytes: f64,
-    /// Moves fill it no further than that.
+    /// The usage that moves to this node must not exceed.
     pub limit_bytes: f64,
     pub held_bytes: f64,
     /// The sum of its replicas' weights.
     pub weight: f64,
-    /// What its weight would be if all shares were even.
+    /// The node's weight under perfect balance.
     pub fair_weight: f64,
     /// The shards that it hosted before planning.
     pub shards: Vec<ShardIndex>,
@@ -46,13 +46,13 @@ pub(super) struct ShardEntry {
     pub bytes: f64,
     /// Its size plus the weight of an empty replica.
     pub weight: f64,
-    /// A change is under way or planned.
+    /// Whether a membership change is in progress or planned.
     pub is_changing: bool,
     /// Its group cannot commit.
     pub is_down: bool,
 }
 
-/// A change of a shard's replicas that is planned.
+/// A planned change to a shard's replica set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PlannedMove {
     pub shard: ShardIndex,
@@ -60,11 +60,11 @@ pub(super) struct PlannedMove {
     pub to: Option<NodeIndex>,
 }
 
-/// Nodes and shards by index, in the order of their ids.
+/// Tables of nodes and shards, sorted by id.
 pub(super) struct Ledger {
     pub nodes: Vec<NodeEntry>,
     pub shards: Vec<ShardEntry>,
-    /// The nodes that may be given replicas.
+    /// The nodes eligible for new replicas.
     pub there: Vec<NodeIndex>,
     pub zone_count: usize,
     /// The replication factor, capped by the available nodes.
@@ -141,7 +141,7 @@ impl Ledger {
         members.filter(|member| states.contains(&self.state(*member)))
     }
 
-    /// How many replicas of `shard` answer.
+    /// Returns the number of responsive replicas of `shard`.
     pub fn live_count(&self, shard: ShardIndex) -> usize {
         self.members_in(shard, &[NodeState::There, NodeState::Draining]).count()
     }
@@ -158,14 +158,14 @@ impl Ledger {
         node.held_bytes + bytes <= node.limit_bytes
     }
 
-    /// How many replicas of `shard` stay in a zone. Those of draining and gone nodes do not.
+    /// Counts the replicas of `shard` in `zone`, excluding those on draining or dead nodes.
     pub fn count_in_zone(&self, shard: ShardIndex, zone: usize) -> usize {
         let staying = self.members_in(shard, &[NodeState::There, NodeState::Away]);
         staying.filter(|member| self.nodes[*member].zone == zone).count()
     }
 
-    /// The node to which a replica of `shard` is best moved from `from`: in the zone that has the fewest
-    /// others, and there the one that is the emptiest afterwards.
+    /// Picks the target for moving a replica of `shard` off `from`. Prefers the zone with the
+    /// fewest other replicas, then the node that is least full after the move.
     pub fn best_target(&self, shard: ShardIndex, from: Option<NodeIndex>) -> Option<NodeIndex> {
         let entry = &self.shards[shard];
         let stays = |member: &NodeIndex| {
@@ -188,7 +188,7 @@ impl Ledger {
         let mut best: Option<(usize, f64, NodeIndex)> = None;
         for &node in &self.there {
             let fill = self.fill(node, weight);
-            // Most nodes are ruled out by that alone.
+            // This cheap check rules out most nodes.
             if best.is_some_and(|(neighbours, least, _)| neighbours == 0 && least <= fill) {
                 continue;
             }
@@ -236,7 +236,7 @@ impl Ledger {
         if self.shards.is_empty() { 1.0 } else { weight / self.shards.len() as f64 }
     }
 
-    /// Finds the nodes for a new shard and counts it there.
+    /// Picks the nodes for a new shard and adds its weight to them.
     pub fn place_new_shard(&mut self) -> Vec<NodeId> {
         let weight = self.new_shard_weight();
         let mut members = Vec::new();

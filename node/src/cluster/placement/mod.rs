@@ -33,9 +33,9 @@ pub enum NodeState {
     There,
     /// Unreachable, but may return: it neither gains nor loses replicas.
     Away,
-    /// It has not answered for so long that its replicas are rebuilt elsewhere.
+    /// Unresponsive for long enough that its replicas are rebuilt elsewhere.
     Gone,
-    /// It is to be emptied before it leaves.
+    /// Its replicas are being moved away so that it can leave.
     Draining,
 }
 
@@ -71,7 +71,7 @@ pub struct Replicas {
 pub struct ClusterState {
     /// The nodes of the cluster.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Its shards.
+    /// The shards of the cluster.
     pub shards: BTreeMap<ShardId, Replicas>,
     /// The replication factor; capped by the number of nodes.
     pub replicas: usize,

@@ -6,11 +6,11 @@ use std::cmp::Reverse;
 use super::NodeState::{Away, Draining, Gone, There};
 use super::ledger::{Ledger, NodeIndex, PlannedMove, ShardIndex};
 
-/// Plans all repairs and enters them into `ledger`, the most urgent first.
+/// Plans all repairs, most urgent first, and applies them to `ledger`.
 pub(super) fn plan(ledger: &mut Ledger) -> Vec<PlannedMove> {
     let is_free = |shard: &ShardIndex| !ledger.shards[*shard].is_changing;
     let mut shards: Vec<_> = (0..ledger.shards.len()).filter(is_free).collect();
-    // Large ones first: small ones even out what these leave uneven.
+    // Place large shards first, so that small ones can even out the remaining imbalance.
     shards.sort_by_cached_key(|shard| {
         (ledger.live_count(*shard), Reverse(ledger.shards[*shard].bytes as u64), *shard)
     });
@@ -68,7 +68,7 @@ fn replace_lost(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
     surplus.map(|node| (Some(node), None))
 }
 
-/// A change that moves a replica away from others in its zone, to one that has fewer of them.
+/// Returns a move of one replica to a zone with fewer replicas of the shard, if any.
 fn spread_across_zones(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
     if ledger.zone_count == 1 || !is_fully_replicated(ledger, shard) {
         return None;
@@ -88,8 +88,8 @@ pub(super) fn is_fully_replicated(ledger: &Ledger, shard: ShardIndex) -> bool {
     members == ledger.copies && ledger.members_in(shard, &[There]).count() == members
 }
 
-/// The replica that a shard can do without: in the zone that has the most, not the leader's if there is
-/// another one, and on the fullest node.
+/// Picks the best replica to remove. Prefers the zone with the most replicas, then a follower, then
+/// the fullest node.
 fn most_dispensable(ledger: &Ledger, shard: ShardIndex) -> Option<NodeIndex> {
     let rank = |node: &NodeIndex| {
         let in_zone = ledger.count_in_zone(shard, ledger.nodes[*node].zone);

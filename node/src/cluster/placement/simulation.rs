@@ -17,7 +17,7 @@ const GIB: u64 = 1 << 30;
 /// and changes elsewhere.
 const STEPS_PER_REPLICA_MAX: usize = 30;
 
-/// A change of replicas that is being carried out.
+/// A replica move in progress.
 #[derive(Debug)]
 struct PendingMove {
     ends_at: u64,
@@ -42,22 +42,22 @@ struct World {
     /// Replicas that have moved since the last event.
     arrived: BTreeSet<(ShardId, NodeId)>,
     moves: usize,
-    /// Moves in all, and how many were needed, where that is known.
+    /// Total moves made and the minimum needed, over the events whose minimum is known.
     total: (usize, usize),
     leads: usize,
     moved_twice: usize,
 }
 
-/// A kind of cluster.
+/// The parameters of a simulated cluster.
 #[derive(Clone, Copy, Debug)]
 struct ClusterShape {
     nodes: u64,
     replicas_a_node: u64,
-    /// How many nodes of ten each zone has; empty where there are none.
+    /// Each zone's share of the nodes, in tenths. Empty without zones.
     zones: &'static [u64],
-    /// All nodes have the same capacity.
+    /// Whether all nodes have the same capacity.
     is_equal: bool,
-    /// What part of the memory is used.
+    /// Memory utilization.
     full_percent: u64,
 }
 
@@ -294,7 +294,8 @@ impl World {
         self.situation.shards.values().filter(|replicas| replicas.nodes.contains(&node)).count()
     }
 
-    /// Whether some zone has to hold more or less than its part of the memory, or nearly so.
+    /// Whether zone constraints force, or nearly force, a zone to hold a share of the data out of
+    /// proportion to its capacity.
     fn zones_bind(&self) -> bool {
         let mut zones: BTreeMap<&str, u64> = BTreeMap::new();
         for node in self.situation.nodes.values().filter(|node| node.state == NodeState::There) {
@@ -304,8 +305,8 @@ impl World {
         zones.len() > 1 && most.unwrap_or(0) * self.situation.replicas as u64 * 10 > all * 9
     }
 
-    /// How far each node that is there is from the average of those it can be compared with: all, or where
-    /// zones bind replicas, those of its zone.
+    /// Returns each live node's deviation from the cluster's average, or from its zone's if zones
+    /// constrain placement.
     fn errors(&self) -> BTreeMap<NodeId, f64> {
         let (held, zones_bind) = (self.held(), self.zones_bind());
         let mut groups: BTreeMap<&str, Vec<(NodeId, f64)>> = BTreeMap::new();
@@ -323,7 +324,7 @@ impl World {
         groups.into_values().flat_map(of_group).collect()
     }
 
-    /// How many shards a node leads beyond (or below) its part of its replicas, at most.
+    /// Returns the largest deviation of any node's leader count from its fair share.
     fn leader_error(&self) -> f64 {
         let mut surplus: BTreeMap<NodeId, f64> = BTreeMap::new();
         for replicas in self.situation.shards.values() {
@@ -335,8 +336,8 @@ impl World {
         surplus.values().map(|surplus| surplus.abs()).fold(0.0, f64::max)
     }
 
-    /// A replica whose move would make the shares of two nodes clearly more even, one of which is more
-    /// than a tenth from its share. There is none if only the sizes of shards keep them from being even.
+    /// Finds a move that would clearly improve the balance of two nodes, one of which is over 10%
+    /// off its fair share. Returns `None` if the imbalance is due only to shard sizes.
     fn missed_move(&self) -> Option<(ShardId, NodeId, NodeId)> {
         let (held, errors, nodes) = (self.held(), self.errors(), &self.situation.nodes);
         let is_far = |node: &NodeId| errors[node].abs() > 0.1;
@@ -389,7 +390,7 @@ impl World {
         assert_eq!(self.missed_move(), None, "{why}: uneven by {error}");
         assert!(leader_error < 2.0, "{why}: leaders are uneven by {leader_error}");
         if let Some(least) = least {
-            // An event changes the fair share of all, so a few may be too far from theirs because of it.
+            // An event changes every node's fair share, which can push a few more out of tolerance.
             let most = least * 12 / 10 + 1 + errors.len() / 20;
             assert!(moves <= most, "{why}: {moves} moves, {least} were needed");
             self.total = (self.total.0 + moves, self.total.1 + least);
@@ -481,7 +482,7 @@ impl World {
         let nodes: Vec<_> = self.situation.nodes.keys().copied().collect();
         let lost: Vec<_> = nodes.into_iter().filter(|node| !self.is_live(*node)).collect();
         lost.into_iter().for_each(|node| self.set(node, NodeState::There));
-        // Nor can a node be emptied if the others are full.
+        // Add capacity: a node cannot drain while the others are full.
         for _ in 0..3 {
             self.join();
         }

@@ -4,7 +4,7 @@ use super::*;
 
 const GIB: u64 = 1 << 30;
 
-/// Nodes from 1 on, 100 GiB each, by zone and state.
+/// Builds a cluster of 100 GiB nodes, numbered from 1, with the given zones and states.
 fn situation(replicas: usize, nodes: &[(&str, NodeState)]) -> ClusterState {
     let node = |(zone, state): &(&str, NodeState)| Node {
         capacity_bytes: 100 * GIB,
@@ -113,7 +113,7 @@ fn replicas_move_to_zones_that_have_none() {
         panic!("a move")
     };
     assert!(from.0 <= 2 && to == Some(NodeId(4)));
-    // Not where it would not fit.
+    // No move if the replica would not fit.
     situation.nodes.get_mut(&NodeId(4)).expect("a node").capacity_bytes = 11 * GIB;
     assert_eq!(step(&situation), []);
 }

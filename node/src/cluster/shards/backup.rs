@@ -91,7 +91,7 @@ impl ShardManager {
             Ok(()) => self.begin_parts(id).await,
             Err(why) => Err(why),
         };
-        // Should this fail, the shards drop it by themselves.
+        // If this fails, the shards drop the snapshot in the background.
         let dropped = self.operate(Action::Drop(backup_snapshot_name(&id))).await;
         if let (Ok(_), Err(why)) = (&begun, dropped) {
             tracing::warn!("a backup's snapshot is temporarily retaining space: {why}");
@@ -242,7 +242,7 @@ impl ShardedBackup {
         &self.about
     }
 
-    /// The other nodes that hold pools for it.
+    /// Returns the other nodes that hold pools for this backup.
     pub fn holders(&self) -> Vec<NodeId> {
         let there = self.parts.iter().filter_map(|part| match part.place {
             BackupSource::There(_, node) => Some(node),

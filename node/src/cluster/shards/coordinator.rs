@@ -225,7 +225,7 @@ impl ShardManager {
         Ok(())
     }
 
-    /// The cluster as this node sees it now.
+    /// Returns this node's current view of the cluster.
     fn cluster_view(&self, map: &ShardMap) -> ClusterView {
         let now = self.now();
         self.standings.record(self.shards.node(), self.node_status(), now);

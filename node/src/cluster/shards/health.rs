@@ -31,16 +31,18 @@ const UNAVAILABLE_AFTER: Duration = Duration::from_secs(4);
 #[derive(Default)]
 pub(super) struct Health {
     artifacts: OnceLock<Arc<Artifacts>>,
-    /// When this node first asked the others.
+    /// When this node first polled its peers.
     first_survey: OnceLock<Instant>,
-    /// The table of shards is known to be as new as the first shard's replica was when that became ready.
+    /// Whether the shard table is at least as recent as the first shard's replica was when it
+    /// became ready.
     knows_map: AtomicBool,
-    /// This node has had all its replicas since it started. Those that it is given later do not make it unready: a
-    /// repair or a drain gives some to every node at once.
+    /// Whether this node has had all its replicas at some point since startup. Replicas assigned
+    /// later do not make it unready, because a repair or drain assigns some to every node at once.
     was_complete: AtomicBool,
-    /// This node has been ready since it started.
+    /// Whether this node has been ready at some point since startup.
     was_ready: AtomicBool,
-    /// The shards whose replica here has been healthy. A new one trails for a moment after it got its vote.
+    /// The shards whose local replica has ever been healthy. A new replica lags briefly after
+    /// becoming a voter.
     were_healthy: Mutex<BTreeSet<ShardId>>,
     is_stopping: AtomicBool,
 }
@@ -81,7 +83,7 @@ impl ShardManager {
         self.has_leader(replica) && (replica.leads() || is_leader_unhealthy() != Some(true))
     }
 
-    /// Whether the shard of a replica has a leader, or had one a moment ago.
+    /// Whether the replica's shard has, or very recently had, a leader.
     fn has_leader(&self, replica: &Replica) -> bool {
         match replica.leads() {
             true => !replica.has_lost_quorum(),
@@ -89,7 +91,7 @@ impl ShardManager {
         }
     }
 
-    /// Why this node should keep running for now; None if the cluster can do without it. Asks all nodes.
+    /// Polls all nodes and returns why this node is unsafe to stop, or `None` if it is safe.
     pub async fn why_unsafe_to_stop(&self) -> Option<String> {
         let since = self.survey().await;
         self.check_stop(&self.groups(since))
@@ -101,7 +103,7 @@ impl ShardManager {
         if has_left { None } else { safety::why_unsafe_to_stop(groups, self.shards.node()) }
     }
 
-    /// Asks all nodes. Returns when that began: older reports are of nodes that have not answered.
+    /// Polls all nodes and returns the start time. A node with an older report did not respond.
     pub(super) async fn survey(&self) -> Instant {
         let start = self.now();
         self.refresh_statuses().await;
@@ -157,7 +159,7 @@ impl ShardManager {
             Unready::Other(_) => self.is_at_fault(replica),
             Unready::Behind if is_newcomer && replica.has_caught_up() => false,
             Unready::Behind if !replica.has_caught_up() => self.has_leader(replica),
-            // It was current, so it need not wait to see whether another leader is elected.
+            // The replica was up to date, so it need not wait for the outcome of an election.
             Unready::Behind => {
                 replica.status().hears_leader()
                     || self.standings.last_quorum_status(shard).is_some_and(is_recent)
@@ -172,8 +174,9 @@ impl ShardManager {
         since.is_some_and(|since| self.now() - since >= timeout)
     }
 
-    /// A replica that this node has lacked since it started. After a disk was replaced the map still names the old
-    /// member for a while, so any shard that is about to get a replica back counts, whichever node gets it.
+    /// Reports a replica that this node has lacked since startup. After a disk replacement the map
+    /// still lists the old member for a while, so any shard about to regain a replica counts, on
+    /// whichever node.
     fn missing_replica(&self) -> Option<Unready> {
         if self.peers.is_none() || self.health.was_complete.load(Ordering::Relaxed) {
             return None;
@@ -202,7 +205,8 @@ impl ShardManager {
         None
     }
 
-    /// The cluster for questions about placement. Unlike the coordinator's view, it needs no leadership.
+    /// Returns a cluster view for placement queries. Unlike the coordinator's view, it does not
+    /// require leadership.
     fn local_view(&self) -> ClusterView {
         let table = self.shards.table();
         let node = |node: NodeId| {
@@ -222,7 +226,8 @@ impl ShardManager {
         ClusterView { nodes, led, grain_bytes, ..ClusterView::default() }
     }
 
-    /// The groups of all shards, the first one first, by the reports that were asked for at `since` or later.
+    /// Returns every shard's Raft group, starting with the first shard, based on reports requested
+    /// at or after `since`.
     pub(super) fn groups(&self, since: Instant) -> Vec<Group> {
         let (table, seen, mut reports) =
             (self.shards.table(), self.local_view(), self.standings.all());

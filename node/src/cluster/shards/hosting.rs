@@ -33,27 +33,28 @@ const UNSHARDED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after a replica failed to start.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The pools and threads of a node's replicas: a [`Host`], or a simulated one.
+/// Provides the pools and threads of a node's replicas. Implemented by [`Host`] and by the
+/// simulation.
 pub trait ReplicaHost: Send + Sync {
-    /// As [`Host::has_pool`].
+    /// See [`Host::has_pool`].
     fn has_pool(&self, shard: ShardId) -> bool;
-    /// As [`Host::start_replica`].
+    /// See [`Host::start_replica`].
     ///
     /// # Errors
-    /// The reason why the replica does not start.
+    /// Returns the reason why the replica cannot start.
     fn start_replica(
         &self,
         shard: ShardId,
         member: Option<Member>,
         config: ReplicaConfig,
     ) -> Result<Arc<Replica>, String>;
-    /// As [`Host::remove_replica`].
+    /// See [`Host::remove_replica`].
     fn remove_replica(&self, replica: Arc<Replica>) -> BoxFuture<'_, ()>;
-    /// As [`Host::remove_pools`].
+    /// See [`Host::remove_pools`].
     fn remove_pools(&self, is_over: &dyn Fn(ShardId) -> bool);
-    /// As [`Host::finish_removals`].
+    /// See [`Host::finish_removals`].
     fn finish_removals(&self);
-    /// As [`Host::replayed_entries`].
+    /// See [`Host::replayed_entries`].
     fn replayed_entries(&self) -> u64;
 }
 
@@ -148,7 +149,8 @@ impl ShardManager {
         Ok(())
     }
 
-    /// Tells a replica once all nodes of the cluster have the newest engine: any of them may join its group.
+    /// Notifies a replica once the whole cluster supports a new engine version, since any node may
+    /// join its group.
     fn propagate_upgrade(&self, replica: &Replica) {
         if let Some(version) = self.shards.first().replica().switched_version() {
             replica.record_cluster_version(version);
@@ -206,7 +208,7 @@ impl ShardManager {
 
     async fn start_new_replica(&self, shard: ShardId, placed: &ShardPlacement) {
         let is_seed = placed.seed == Some(self.shards.node());
-        // Opening a pool takes some milliseconds, in which this thread's other tasks wait.
+        // Opening a pool blocks this thread's other tasks for a few milliseconds.
         if let Err(why) = self.start_replica(shard, is_seed) {
             tracing::error!("cannot host the assigned replica of shard {shard}: {why}");
             self.sleep(RETRY_DELAY).await;

@@ -146,7 +146,7 @@ impl ShardManager {
 /// The slots and databases assigned to a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct AssignedUnits {
-    /// Slots of database 0, the first and the last of each run.
+    /// Inclusive slot ranges of database 0.
     slots: Vec<[u16; 2]>,
     /// Whole databases.
     databases: Vec<u64>,
@@ -154,7 +154,7 @@ struct AssignedUnits {
     coming: u64,
     /// Number of units to migrate out.
     leaving: u64,
-    /// The slots that it had before the migration that is under way.
+    /// Number of slots owned before the current migration.
     slots_before: u64,
 }
 

@@ -28,8 +28,8 @@ pub(super) enum MembershipStep {
     HandOver(Option<NodeId>),
 }
 
-/// The step by which the leader `own` brings its group nearer to `placed`. `is_known` says whether a node is a member
-/// of the cluster.
+/// Returns the next step for the leader `own` to reconcile its group with `placed`. `is_known`
+/// tests whether a node is a cluster member.
 pub(super) fn next_step(
     own: NodeId,
     placed: &ShardPlacement,

@@ -70,7 +70,7 @@ impl ShardManager {
                 let own = share(&own, bytes, grown, grown_in_all);
                 let least = match replica.shard() == ShardId::FIRST {
                     true => bytes + FIRST_SHARD_HEADROOM_BYTES,
-                    // 0 would be no limit.
+                    // 0 would mean unlimited.
                     false => 1,
                 };
                 let wanted = others.chain([own]).min().unwrap_or(own).max(least);

@@ -78,9 +78,9 @@ pub struct Settings {
     pub address: (String, u16),
     /// The node's failure domain (`--zone`).
     pub zone: String,
-    /// Where clients of Redis Cluster reach it: see [`NodeStatus::direct`].
+    /// The address advertised to Redis Cluster clients. See [`NodeStatus::direct`].
     pub direct: String,
-    /// The same for clients of Redis Sentinel.
+    /// The address advertised to Redis Sentinel clients.
     pub sentinel: String,
     /// The default replication factor.
     pub replicas: u16,
@@ -88,7 +88,7 @@ pub struct Settings {
     pub shards: usize,
     /// The node started without data.
     pub is_new: bool,
-    /// It has a `requirepass` at the moment.
+    /// Whether `requirepass` is currently set.
     pub has_password: AtomicBool,
 }
 
@@ -113,9 +113,9 @@ pub struct ShardManager {
     tasks: Mutex<BTreeMap<ShardId, JoinSet<()>>>,
     /// Serializes changes of the map.
     steering: tokio::sync::Mutex<()>,
-    /// Held while an operation on all shards runs, and taken before `steering`.
+    /// Held during a cluster-wide operation. Acquired before `steering`.
     operating: tokio::sync::Mutex<()>,
-    /// The nodes that are to get something, and since when.
+    /// The target node of each pending action, and when it first became due. Used for debouncing.
     due: Mutex<BTreeMap<Option<NodeId>, Instant>>,
     stats: Arc<Stats>,
     stop: Notify,
@@ -161,7 +161,7 @@ impl ShardManager {
         })
     }
 
-    /// The time comes from an executor, so that a simulation can replace it.
+    /// Returns the executor's time, which a simulation can control.
     fn now(&self) -> Instant {
         self.shards.first().replica().executor().now()
     }
@@ -192,7 +192,7 @@ impl ShardManager {
         self.settings.has_password.store(has_password, Ordering::Relaxed);
     }
 
-    /// Asks all nodes, and returns one that has a `requirepass`.
+    /// Polls all nodes and returns one with `requirepass` set, if any.
     pub async fn node_with_password(&self) -> Option<NodeId> {
         self.refresh_statuses().await;
         self.standings
@@ -221,7 +221,7 @@ impl ShardManager {
         all
     }
 
-    /// Log entries that this node has replayed for other shards than the first.
+    /// Returns the number of log entries replayed for all shards but the first.
     pub fn replayed_entries(&self) -> u64 {
         self.host.replayed_entries()
     }
@@ -304,7 +304,7 @@ impl ShardManagerThread {
     /// Stops the thread. The replicas keep running.
     pub fn stop(self) {
         self.keeper.stop.notify_one();
-        // It panics only if a task's clean-up does, and then there is nothing left to end.
+        // The thread panics only if a task's cleanup does, which leaves nothing to stop.
         let _ = self.handle.join();
     }
 }

@@ -53,7 +53,7 @@ struct World {
     map: ShardMap,
     /// The members of the cluster, each with the map that it has applied.
     members: BTreeMap<NodeId, ShardMap>,
-    /// The nodes that do not run, and since when.
+    /// The dead nodes, with their times of death.
     dead: BTreeMap<NodeId, u64>,
     groups: BTreeMap<ShardId, Group>,
     /// The coordinator's last report on each shard, and its sender.
@@ -158,7 +158,7 @@ impl World {
         self.heard.insert(ShardId::FIRST, (NodeId(0), first));
     }
 
-    /// Keys move only while all shards work, and that takes a while.
+    /// Models migration, which takes time and advances only while all shards are available.
     fn leaving(&mut self) -> u64 {
         let works = |shard| {
             self.groups.get(shard).is_some_and(|group| group.has_majority(|node| self.is_up(*node)))
@@ -261,13 +261,14 @@ impl World {
         });
     }
 
-    /// The members that run, and are not being emptied.
+    /// Returns the members that are up and not draining.
     fn staying(&self) -> Vec<NodeId> {
         let stays = |node: &NodeId| self.is_up(*node) && !self.map.draining.contains(node);
         self.members.keys().copied().filter(stays).collect()
     }
 
-    /// A node dies, unless the cluster or a shard that has or is about to get keys would lose its majority.
+    /// Kills a random node, unless the cluster or a shard that has or is about to get keys would
+    /// lose its majority.
     fn kill(&mut self) {
         let Some(victim) = self.pick(self.members.keys().copied().collect()) else { return };
         let is_up = |node: &NodeId| *node != victim && self.is_up(*node);
@@ -284,7 +285,7 @@ impl World {
         }
     }
 
-    /// A dead member starts again, or another node takes its place.
+    /// Restarts a dead member or replaces it with a new node.
     fn restart_or_replace(&mut self) {
         let dead = self.members.keys().copied().filter(|node| !self.is_up(*node));
         let Some(node) = self.pick(dead.collect()) else { return };

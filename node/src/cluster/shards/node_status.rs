@@ -25,7 +25,7 @@ use crate::routing::Shards;
 use crate::shard::replica::{GroupMember, Replica};
 use crate::transport::{Call, Class, SharedTransport};
 
-/// How long a node may take to answer.
+/// Timeout of a status request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A shard's status, as reported by its leader.
@@ -37,7 +37,7 @@ pub struct ShardStatus {
     pub members: Vec<NodeId>,
     /// A membership change is not yet committed, and may still need a departing member.
     pub is_changing: bool,
-    /// No majority answers the leader.
+    /// Whether the leader has lost its quorum.
     pub is_missed: bool,
     /// Data size counted against the limit.
     pub bytes: u64,
@@ -48,7 +48,7 @@ pub struct ShardStatus {
     pub keys: Vec<(u64, u64)>,
     /// Units still to migrate out, according to the map at `revision`.
     pub leaving: u64,
-    /// The hash slots that it serves now; None from an older build.
+    /// Number of hash slots currently served; `None` from an older build.
     pub slots: Option<u64>,
     /// The revision of the map.
     pub revision: u64,
@@ -69,16 +69,17 @@ pub struct NodeStatus {
     pub replicas: u64,
     /// Its failure domain (`--zone`).
     pub zone: String,
-    /// HOST:PORT for clients of Redis Cluster; without a host, that of its other clients; empty if there is
-    /// none.
+    /// HOST:PORT for Redis Cluster clients, or empty if there is none. A missing host defaults to
+    /// that of the regular client address.
     pub direct: String,
-    /// The same for clients of Redis Sentinel.
+    /// HOST:PORT for Redis Sentinel clients, in the same format as `direct`.
     pub sentinel: String,
-    /// The shards that it leads.
+    /// The status of each shard that the node leads.
     pub leads: BTreeMap<ShardId, ShardStatus>,
-    /// The shards in which its replica votes, is current and takes writes; None from an older build.
+    /// The shards whose replica on this node is an up-to-date, writable voter; `None` from an older
+    /// build.
     pub healthy: Option<Vec<ShardId>>,
-    /// It has a `requirepass`.
+    /// Whether `requirepass` is set.
     pub has_password: bool,
 }
 
@@ -233,7 +234,7 @@ fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> ShardStatus {
     }
 }
 
-/// The hash slots among the units of a run. They come before the databases.
+/// Counts the hash slots in a unit range. Slot units precede database units.
 pub(super) fn slots_in(run: UnitRange) -> u64 {
     u64::from(SLOTS.saturating_sub(run.first.get())).min(run.count().into())
 }
@@ -242,7 +243,7 @@ pub(super) fn slots_in(run: UnitRange) -> u64 {
 #[derive(Debug, Default)]
 pub struct NodeStatuses {
     nodes: Mutex<BTreeMap<NodeId, (Instant, NodeStatus)>>,
-    /// The last report on each shard by a leader that had a majority. It outlasts that leader.
+    /// Each shard's last report from a leader with a quorum, retained after that leader is gone.
     last_led: Mutex<BTreeMap<ShardId, (Instant, ShardStatus)>>,
 }
 
@@ -324,7 +325,7 @@ impl NodeStatuses {
         nodes.insert(node, (asked, standing));
     }
 
-    /// When a shard last had a leader with a majority, and that leader's report.
+    /// Returns the time and contents of a shard's last report from a leader with a quorum.
     pub fn last_quorum_status(&self, shard: ShardId) -> Option<(Instant, ShardStatus)> {
         self.last_led.lock().get(&shard).cloned()
     }

@@ -14,13 +14,13 @@ use crate::cluster::placement::{self, Action, ClusterState, Node, Replicas};
 /// The coordinator's view of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterView {
-    /// Its members.
+    /// The cluster's members.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// The members that have been silent for so long that no change waits for them.
+    /// Members unresponsive for so long that membership changes no longer wait for them.
     pub silent: BTreeSet<NodeId>,
     /// The last report of each shard's leader. A silent leader counts as having no quorum.
     pub led: BTreeMap<ShardId, ShardStatus>,
-    /// Sizes of shards are rounded up to this. A smaller difference is not worth a move.
+    /// Granularity to which shard sizes are rounded up. A smaller difference is not worth a move.
     pub grain_bytes: u64,
 }
 
@@ -134,7 +134,8 @@ pub(super) fn roll_back_blocked(map: &mut ShardMap, seen: &ClusterView) -> Vec<S
     lines
 }
 
-/// A lost node that a change waits for, and the voter that was to leave and stays in its place.
+/// Finds a lost node that blocks a membership change, and a departing voter, if any, to retain
+/// instead.
 fn obstacle(
     placed: &ShardPlacement,
     led: &ShardStatus,
@@ -185,7 +186,8 @@ pub(super) fn apply_action(map: &mut ShardMap, seen: &ClusterView, action: Actio
         Action::Move { shard, from, to } => {
             let Some(placed) = map.shards.get_mut(&shard) else { return };
             exchange(placed, from, to);
-            // Two voters stop when either is lost. So a single replica gets two more at once.
+            // A group of two voters tolerates no failure, so grow from one replica directly to
+            // three.
             if from.is_none() && placed.nodes.len() == 2 && map.replicas > 2 {
                 let third = placement::next_target(&seen.placement_state(map), shard);
                 map.shards.entry(shard).and_modify(|placed| placed.nodes.extend(third));

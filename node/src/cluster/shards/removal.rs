@@ -1,4 +1,4 @@
-//! Removes a member from the cluster, unless a shard would lose its data or its majority with it.
+//! Removes a member from the cluster, unless that would cost a shard its data or its quorum.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const UNKNOWN_COMMAND: &str = "is of a build that does not know this";
 
 impl ShardManager {
-    /// Removes a member. `is_forced` gives up the replicas of one that does not answer.
+    /// Removes a member. With `is_forced`, the replicas of an unresponsive member are abandoned.
     ///
     /// # Errors
-    /// Why it stays a member, or that the outcome is unknown.
+    /// The removal was rejected, or its outcome is unknown.
     pub async fn remove(&self, node: NodeId, is_forced: bool) -> Result<(), String> {
         let first = self.shards.first();
         if self.peers.is_none() || !self.shards.is_sharded() || first.replica().is_removed() {
@@ -41,7 +41,7 @@ impl ShardManager {
         let start = self.now();
         loop {
             let since = self.survey().await;
-            // The first shard checks its own majority, and one without keys is simply replaced.
+            // The first shard checks its own quorum, and a shard without keys is simply replaced.
             let (mut groups, empty) = (self.groups(since), empty_shards(&self.shards.table().map));
             groups.retain(|group| group.shard != ShardId::FIRST && !empty.contains(&group.shard));
             let Some(why) = safety::why_not_removable(&groups, node) else { break };

@@ -5,22 +5,22 @@ use std::collections::BTreeSet;
 
 use cairn_protocol::ids::{NodeId, ShardId};
 
-/// A shard's Raft group, as a survey of all nodes found it.
+/// The state of a shard's Raft group, from a poll of all nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Group {
     pub shard: ShardId,
-    /// Its voters. Without a leader: every node that may be one.
+    /// The voters. If there is no leader, every node that might be a voter.
     pub voters: BTreeSet<NodeId>,
-    /// The members of the cluster that answered, and have a current replica that takes writes.
+    /// The cluster members that responded and have an up-to-date, writable replica.
     pub healthy: BTreeSet<NodeId>,
-    /// It has a leader that a majority answers.
+    /// Whether the group has a leader with a quorum.
     pub is_led: bool,
-    /// A replica is being copied, or is about to be.
+    /// Whether a replica is being copied, or is about to be.
     pub is_rebuilding: bool,
 }
 
 impl Group {
-    /// Why the group has no majority without `node`, if it has none.
+    /// Returns an explanation if the group would lack a quorum without `node`.
     fn why_needed(&self, node: NodeId) -> Option<String> {
         let Group { shard, voters, .. } = self;
         let left = voters.intersection(&self.healthy).filter(|voter| **voter != node).count();
@@ -49,7 +49,7 @@ pub(super) fn why_unsafe_to_stop(groups: &[Group], node: NodeId) -> Option<Strin
     })
 }
 
-/// Why `node` must stay a member: a shard that it votes in could not replace it.
+/// Returns an explanation if `node` is a voter in a shard that could not replace it.
 pub(super) fn why_not_removable(groups: &[Group], node: NodeId) -> Option<String> {
     let own = groups.iter().filter(|group| group.voters.contains(&node));
     own.filter_map(|group| group.why_needed(node)).next()

@@ -12,7 +12,7 @@ use crate::routing::ShardRoute;
 pub(super) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl ShardManager {
-    /// The leader of a shard; None while none is known.
+    /// Returns a shard's leader, if known.
     pub fn leader(&self, way: &ShardRoute) -> Option<NodeId> {
         match way {
             ShardRoute::Here(router) => {
@@ -36,12 +36,12 @@ impl ShardManager {
         self.leader(&ShardRoute::Here(self.shards.first().clone()))
     }
 
-    /// Whether a node has answered lately.
+    /// Whether a node has responded recently.
     pub fn is_responsive(&self, node: NodeId) -> bool {
         self.silence(node).is_some_and(|silence| silence < LIVENESS_TIMEOUT)
     }
 
-    /// The time since a node has answered; None if it never has.
+    /// Returns the time since a node last responded, or `None` if it never has.
     pub fn silence(&self, node: NodeId) -> Option<Duration> {
         match node == self.shards.node() {
             true => Some(Duration::ZERO),
@@ -49,7 +49,7 @@ impl ShardManager {
         }
     }
 
-    /// A node's `--zone`; empty if it has named none.
+    /// Returns a node's `--zone`, or an empty string if it reported none.
     pub fn zone(&self, node: NodeId) -> String {
         self.reported(node, &self.settings.zone, |said| &said.zone)
     }

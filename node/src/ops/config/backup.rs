@@ -22,7 +22,7 @@ pub struct BackupArgs {
 /// Arguments of `cairn restore`.
 #[derive(Debug)]
 pub struct RestoreArgs {
-    /// The backup; None: standard input.
+    /// The backup's path; `None` for standard input.
     pub from: Option<PathBuf>,
     /// The new node's directory.
     pub dir: PathBuf,
@@ -116,7 +116,7 @@ fn quiet() -> Arg {
     Arg::new("quiet").long("quiet").short('q').action(ArgAction::SetTrue).help(help)
 }
 
-/// A path; None for `-`.
+/// Returns a path argument, or `None` if it is absent or `-`.
 fn path(matches: &ArgMatches, name: &str) -> Option<PathBuf> {
     matches.get_one::<PathBuf>(name).filter(|path| path.as_os_str() != "-").cloned()
 }

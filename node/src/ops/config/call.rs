@@ -1,4 +1,5 @@
-//! The command line of the program when it is called as `redis-cli`, which health checks in compose files do.
+//! The command line when the binary is invoked as `redis-cli`, as health checks in Compose files
+//! do.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use super::settings::TlsSettings;
 use super::url::ServerUrl;
 use crate::ops::versions;
 
-/// One command for a node.
+/// Arguments of a `redis-cli` invocation.
 #[derive(Debug)]
 pub struct CallArgs {
     /// The node's address and credentials.
@@ -21,13 +22,13 @@ pub struct CallArgs {
     pub db: Option<String>,
     /// The command and its arguments. Without any, each line of standard input is a command.
     pub words: Vec<OsString>,
-    /// Standard input is the last argument.
+    /// Whether to read the last argument from standard input.
     pub appends_input: bool,
     /// List the keys that match this pattern.
     pub scan: Option<String>,
-    /// An error reply makes the exit code 1.
+    /// Whether to exit with code 1 on an error reply.
     pub fails_on_error: bool,
-    /// The file that gets a snapshot, in place of a command; `-` is standard output.
+    /// Write an RDB snapshot to this file instead of running a command; `-` is standard output.
     pub rdb: Option<PathBuf>,
 }
 

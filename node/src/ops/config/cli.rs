@@ -28,18 +28,18 @@ use super::settings::Settings;
 use super::values::{memory_value, or_auto, path, text_value};
 use crate::ops::versions;
 
-/// What the command line asks for.
+/// The parsed subcommand and its arguments.
 #[derive(Debug)]
 pub enum Invocation {
     /// Serve clients.
     Server(Box<Settings>),
     /// Verify a pool offline.
     Check(CheckArgs),
-    /// Show what a node's directory is made of.
+    /// Describe the contents of a node's directory.
     Inspect(InspectArgs),
     /// Salvage a corrupt log.
     Repair(RepairArgs),
-    /// Ask a running node whether it answers, or is ready to serve.
+    /// Probe a running node's liveness or readiness.
     Health(HealthArgs),
     /// Send one command, as `redis-cli`.
     Call(CallArgs),
@@ -55,7 +55,7 @@ pub enum Invocation {
     Import(Box<ImportArgs>),
     /// Write a point-in-time RDB file.
     Export(ExportArgs),
-    /// Serve an agent, or work on databases or models.
+    /// Run a client tool: `mcp`, `db`, `model` or `tenant`.
     ClientTool(Box<ClientToolArgs>),
 }
 
@@ -91,7 +91,7 @@ pub struct RepairArgs {
 /// Arguments of `cairn dev`.
 #[derive(Debug)]
 pub struct DevArgs {
-    /// How many nodes.
+    /// Number of nodes.
     pub nodes: u16,
     /// The first node's port; the others use consecutive ports.
     pub port: u16,
@@ -104,10 +104,10 @@ pub struct DevArgs {
 /// Why the command line yields no [`Invocation`].
 #[derive(Debug)]
 pub enum CommandLineError {
-    /// Help or version was asked for, or the flags are wrong; clap knows what to print and which
-    /// exit code to use.
+    /// A usage error, or a request for help or the version. clap supplies the output and the exit
+    /// code.
     Usage(clap::Error),
-    /// A value, variable or file that cannot be used.
+    /// An invalid value, environment variable or file.
     Config(ConfigError),
 }
 
@@ -315,7 +315,7 @@ fn dev_args(matches: &ArgMatches) -> DevArgs {
 /// Treats empty environment variables as unset, since Compose, Helm and many scripts use them that
 /// way.
 pub(super) trait EnvIfSet {
-    /// Takes its value from `variable` too, unless that is empty.
+    /// Falls back to the environment variable `variable`, unless it is empty.
     fn env_if_set(self, variable: &str) -> Self;
 }
 

@@ -15,9 +15,9 @@ pub struct ClientToolArgs {
     pub tool: Tool,
     /// The addresses and other options from the URL.
     pub options: Options,
-    /// The login, for a URL that has none.
+    /// The credentials to use if the URL has none.
     pub node: HealthArgs,
-    /// The files for TLS, for a URL that names none.
+    /// The TLS files to use if the URL specifies none.
     pub tls: Option<TlsArgs>,
 }
 
@@ -32,7 +32,7 @@ pub(super) fn client_tool_commands() -> Vec<Command> {
     tools.get_subcommands().map(with_node).collect()
 }
 
-/// `all` are the matches of the whole line, and `own` those of the tool.
+/// Parses a client tool's arguments. `all` holds the top-level matches, and `own` the subcommand's.
 pub(super) fn client_tool_args(
     all: &ArgMatches,
     own: &ArgMatches,

@@ -42,18 +42,18 @@ pub struct HealthArgs {
     pub http_port: Option<u16>,
     /// Check readiness (the node serves committed data), not just liveness.
     pub ready: bool,
-    /// Ask whether the cluster can do without the node for a while.
+    /// Check whether the node can safely be stopped temporarily.
     pub safe_to_stop: bool,
 }
 
-/// What a tool needs to speak TLS with a node.
+/// TLS options for a tool's connection to a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsArgs {
     /// The CA certificates that verify the node.
     pub cacert: Option<PathBuf>,
     /// The client certificate.
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// The client certificate's private key.
     pub key: Option<PathBuf>,
     /// The key's password, if it is encrypted.
     pub key_pass: String,

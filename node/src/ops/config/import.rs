@@ -34,20 +34,20 @@ pub struct ImportArgs {
 /// Where keys come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportFrom {
-    /// An RDB file, an AOF, or a directory with one; None: standard input.
+    /// An RDB file, an AOF, or a directory containing one; `None` for standard input.
     File(Option<PathBuf>),
     /// A running server.
     Server(SourceServer),
 }
 
-/// A running Redis or Valkey, as a URL names it.
+/// The address and credentials of a Redis or Valkey server, parsed from a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceServer {
     /// Host name or address.
     pub host: String,
     /// Port of the Redis protocol.
     pub port: u16,
-    /// Its user, empty for the default one.
+    /// The user name; empty for the default user.
     pub user: String,
     /// The password, empty for none.
     pub password: String,
@@ -71,7 +71,7 @@ pub enum ImportExisting {
 pub struct ExportArgs {
     /// How to connect to the node.
     pub node: HealthArgs,
-    /// The directory of a stopped node instead.
+    /// A stopped node's directory to read instead of connecting.
     pub dir: Option<PathBuf>,
     /// The file to write.
     pub file: PathBuf,

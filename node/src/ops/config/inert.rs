@@ -16,7 +16,7 @@ enum ParamType {
     Text(fn(&str) -> Result<String, String>),
 }
 
-/// A parameter without effect.
+/// A parameter that has no effect.
 #[derive(Debug)]
 struct InertParam {
     name: &'static str,
@@ -152,7 +152,7 @@ const INERT_PARAMS: &[InertParam] = &[
     inert("shutdown-on-sigint", "default", STOP),
     inert("shutdown-on-sigterm", "default", STOP),
     inert("propagation-error-behavior", "ignore", PROPAGATION),
-    // How nodes of Redis Cluster behave. Redis ignores them too while `cluster-enabled` is no.
+    // Redis Cluster tuning. Redis also ignores these unless `cluster-enabled` is set.
     inert("cluster-node-timeout", "15000", ANY),
     inert("cluster-migration-barrier", "1", ParamType::Between(0, i32::MAX as u64)),
     inert("cluster-allow-replica-migration", "yes", ParamType::YesNo),
@@ -183,12 +183,12 @@ const INERT_PARAMS: &[InertParam] = &[
     // Redis's crash reports.
     inert("crash-log-enabled", "yes", ParamType::YesNo),
     inert("crash-memcheck-enabled", "yes", ParamType::YesNo),
-    // How Redis encodes small values; here their length alone decides.
+    // Redis's encodings of small values. In Cairn the encoding depends only on length.
     inert("hll-sparse-max-bytes", "3000", ANY),
     inert("stream-node-max-bytes", "4096", ANY),
 ];
 
-/// The values that were set, by row.
+/// The values that have been set, each with its index in `INERT_PARAMS`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct InertValues(Vec<(usize, String)>);
 

@@ -13,10 +13,10 @@ use super::settings::Settings;
 
 /// Redis's name for `--durability`.
 const APPENDFSYNC: &str = "appendfsync";
-/// Valkey's name of `--zone`.
+/// Valkey's name for `--zone`.
 const AVAILABILITY_ZONE: &str = "availability-zone";
 
-/// Why `CONFIG SET` changed nothing. [`SetError::text`] is Redis's wording.
+/// A `CONFIG SET` error. No setting was changed. [`SetError::text`] uses Redis's wording.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetError {
     /// There is no such parameter.
@@ -31,7 +31,7 @@ pub enum SetError {
 }
 
 impl SetError {
-    /// The error reply, code first.
+    /// Returns the error reply, including its code.
     pub fn text(&self) -> String {
         match self {
             SetError::Unknown(name) => {
@@ -44,7 +44,7 @@ impl SetError {
     }
 }
 
-/// The current settings behind one lock, with a version that tells cheaply whether they changed.
+/// The current settings behind one lock, with a version counter for cheap change detection.
 #[derive(Debug)]
 pub struct Config {
     current: RwLock<Arc<Settings>>,
@@ -55,7 +55,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Starts from `settings`.
+    /// Creates a configuration with the given initial settings.
     pub fn new(settings: Settings) -> Config {
         Config {
             current: RwLock::new(Arc::new(settings)),
@@ -64,7 +64,7 @@ impl Config {
         }
     }
 
-    /// The settings as they are now.
+    /// Returns a snapshot of the current settings.
     pub fn get(&self) -> Arc<Settings> {
         Arc::clone(&self.current.read())
     }
@@ -74,8 +74,8 @@ impl Config {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Names and values of the parameters that match any of `patterns`, each once. A pattern
-    /// without wildcards is answered under the name as it was asked for, as Redis does.
+    /// Returns the name and value of each parameter that matches any of `patterns`, without
+    /// duplicates. As in Redis, a name without wildcards is returned as the client spelled it.
     pub fn matching(&self, patterns: &[&[u8]]) -> Vec<(Vec<u8>, String)> {
         let settings = self.get();
         let mut found = Vec::new();
@@ -121,7 +121,8 @@ impl Config {
         self.changing.lock().insert(name.to_owned());
     }
 
-    /// Calls `rewrite` with the names of all parameters that were set. No other call or change runs meanwhile.
+    /// Calls `rewrite` with the names of all parameters that were set, while holding the lock that
+    /// serializes changes.
     pub fn with_set_names<T>(&self, rewrite: impl FnOnce(&BTreeSet<String>) -> T) -> T {
         rewrite(&self.changing.lock())
     }

@@ -7,7 +7,7 @@ use super::redis::{self, Directive};
 use super::settings::Settings;
 use crate::ops::text;
 
-/// Why the configuration cannot be used. The text says where the fault is and what to do.
+/// A configuration error. Its message gives the location and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -33,11 +33,11 @@ pub enum ConfigError {
     },
     /// An invalid option value.
     Value {
-        /// The flag, variable or file key that gave it.
+        /// The flag, environment variable or file key that supplied the value.
         source: String,
         /// The value.
         value: String,
-        /// Why it is refused.
+        /// Why the value is invalid.
         reason: String,
     },
 }
@@ -61,7 +61,7 @@ impl std::fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// A value with the place it came from, for error messages.
+/// A value and its origin, for error messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SourcedValue {
     pub source: String,
@@ -86,7 +86,7 @@ pub(super) fn settings_from(sources: &[&Source<'_>]) -> Result<Settings, ConfigE
     Ok(settings)
 }
 
-/// The file's values by option, read and checked as a whole.
+/// The parsed and validated contents of a configuration file.
 #[derive(Debug, Default)]
 pub(super) struct FileValues {
     path: PathBuf,
@@ -149,7 +149,7 @@ fn suggest_option_name(key: &str) -> String {
     })
 }
 
-/// A TOML value as one would type it after a flag; None for dates and tables.
+/// Formats a TOML value as a flag argument. Returns `None` for dates and tables.
 fn plain_text(value: &toml::Value) -> Option<String> {
     match value {
         toml::Value::String(text) => Some(text.clone()),

@@ -5,14 +5,14 @@ use cairn_engine::EventClasses as Classes;
 /// Which keyspace notifications are published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NotifyFlags {
-    /// To a channel for each key (`K`).
+    /// Whether to publish to per-key (keyspace) channels (`K`).
     pub by_key: bool,
-    /// To a channel for each event (`E`).
+    /// Whether to publish to per-event (keyevent) channels (`E`).
     pub by_event: bool,
     classes: Classes,
 }
 
-/// In the order in which Redis writes them.
+/// The flag letter of each event class, in Redis's output order.
 const LETTERS: [(char, Classes); 11] = [
     ('g', Classes::GENERIC),
     ('$', Classes::STRING),

@@ -11,7 +11,7 @@ mod tls;
 
 use super::settings::Settings;
 
-/// The headings of `--help`, in its order.
+/// The headings of `--help`, in display order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     /// Data location and durability.
@@ -57,29 +57,29 @@ pub enum Mutability {
     AtStart,
 }
 
-/// One option.
+/// The definition of one option.
 #[derive(Clone, Copy, Debug)]
 pub struct OptionRow {
-    /// The flag without its dashes and the file's key. The environment variable is `CAIRN_` and
-    /// the name in capitals, dashes as underscores.
+    /// The flag name without leading dashes, also used as the file key. The environment variable is
+    /// `CAIRN_` plus this name in upper case, with underscores for dashes.
     pub name: &'static str,
-    /// The name under which `CONFIG GET` and `SET` know it: Redis's, where Redis has the option.
+    /// The name in `CONFIG GET` and `SET`. Matches Redis's if Redis has the option.
     pub config_name: &'static str,
-    /// Where `--help` lists it.
+    /// The option's heading in `--help`.
     pub group: Group,
     /// The value's placeholder in `--help`.
     pub value_name: &'static str,
-    /// The default, as one would type it.
+    /// The default value, in command-line syntax.
     pub default: &'static str,
-    /// One or two sentences, with the unit.
+    /// The help text: one or two sentences, including the unit.
     pub help: &'static str,
-    /// May it change while running?
+    /// Whether the option can change at runtime.
     pub change: Mutability,
-    /// May the flag be repeated (and the file hold a list)?
+    /// Whether the flag can be repeated, or given as a list in the file.
     pub several: bool,
     /// Parses and sets a value. Errors use Redis's wording.
     pub set: fn(&mut Settings, &str) -> Result<(), String>,
-    /// Prints the value as `CONFIG GET` does.
+    /// Formats the value for `CONFIG GET`.
     pub get: fn(&Settings) -> String,
 }
 

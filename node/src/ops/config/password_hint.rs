@@ -1,4 +1,4 @@
-//! Signs that the operator meant a node to have a password, although its options give none.
+//! Detects signs that the operator intended a password although none is configured.
 
 use std::ffi::OsString;
 
@@ -7,7 +7,7 @@ use super::cli::unknown_variables;
 /// A sign that a password was intended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PasswordHint {
-    /// The finding, for a message. It never holds a value.
+    /// A description for messages. Never includes the value, which may be secret.
     pub text: String,
     /// Applies only to a node that had a password before, since Compose sets undefined variables to
     /// empty.
@@ -15,12 +15,13 @@ pub struct PasswordHint {
 }
 
 impl PasswordHint {
-    /// An option that is given with an empty value, as after a failed `$(cat FILE)` or an unset `$PASSWORD`.
+    /// Creates a hint for an option with an empty value, as after a failed `$(cat FILE)` or an
+    /// unset `$PASSWORD`.
     pub(super) fn empty(source: &str, option: &str) -> PasswordHint {
         PasswordHint { text: format!("{source}: {option} is empty"), is_weak: false }
     }
 
-    /// The strongest sign among the variables of the environment.
+    /// Returns the strongest hint among the environment variables.
     pub(super) fn of_environment(variables: &[(OsString, OsString)]) -> Option<PasswordHint> {
         let unknown = unknown_variables(variables.iter().cloned());
         let hints = variables.iter().filter_map(|(name, value)| {

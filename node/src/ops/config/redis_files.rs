@@ -1,4 +1,5 @@
-//! The options about Redis's files: their names, whether they are loaded, and when an RDB file is written.
+//! Options for Redis's data files: their names, whether to load them, and when to write an RDB
+//! file.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ const DEFAULT_SAVE_POINTS: [SavePoint; 3] = [
     SavePoint { seconds: 60, changes: 10_000 },
 ];
 
-/// A save is due once this much time has passed since the last one, and this many changes were made.
+/// A `save` rule. A save is due once both thresholds are reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePoint {
     /// Time since the last save.
@@ -20,7 +21,7 @@ pub struct SavePoint {
     pub changes: u64,
 }
 
-/// Cairn's options about Redis's files, and Redis's directives under their own names.
+/// Settings for Redis's data files: Cairn's options, plus fields named after Redis's directives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisFiles {
     /// `--load-redis-files`.
@@ -37,13 +38,13 @@ pub struct RedisFiles {
     pub appendfilename: String,
     /// The directory of a multi-part AOF.
     pub appenddirname: String,
-    /// None where the directive was not given.
+    /// The `appendonly` directive, if given.
     pub appendonly: Option<bool>,
-    /// Whether an AOF that ends within a command is loaded up to there.
+    /// Whether to load a truncated AOF up to its last complete command.
     pub aof_load_truncated: bool,
     /// The directives that were given.
     pub given: BTreeSet<String>,
-    /// None where no `save` was given.
+    /// The `save` rules; `None` if the directive was not given.
     save_points: Option<Vec<SavePoint>>,
 }
 
@@ -66,12 +67,12 @@ impl Default for RedisFiles {
 }
 
 impl RedisFiles {
-    /// When the RDB file is written in the background.
+    /// Returns the rules that trigger a background RDB save.
     pub fn save_points(&self) -> &[SavePoint] {
         self.save_points.as_deref().unwrap_or(&DEFAULT_SAVE_POINTS)
     }
 
-    /// Applies a directive; false if it is about something else.
+    /// Applies a directive. Returns false if it is unrelated to Redis's files.
     pub(super) fn apply(&mut self, name: &str, value: &str) -> Result<bool, String> {
         match name {
             "dbfilename" => set_file_name(&mut self.dbfilename, value)?,
@@ -79,7 +80,7 @@ impl RedisFiles {
             "appenddirname" => set_file_name(&mut self.appenddirname, value)?,
             "appendonly" => self.appendonly = Some(yes_no(value)?),
             "aof-load-truncated" => self.aof_load_truncated = yes_no(value)?,
-            // As in Redis, several lines add up, and an empty one removes those before it.
+            // As in Redis, `save` lines accumulate, and an empty one clears the earlier ones.
             "save" => match parse_save_points(value)? {
                 points if points.is_empty() => self.save_points = Some(points),
                 points => self.save_points.get_or_insert_default().extend(points),
@@ -90,7 +91,8 @@ impl RedisFiles {
         Ok(true)
     }
 
-    /// The value of a parameter for CONFIG GET, if the node writes an RDB file and the parameter is about that.
+    /// Handles CONFIG GET of an RDB parameter. Returns `None` for other parameters, or if the node
+    /// writes no RDB file.
     pub(super) fn get(&self, name: &str) -> Option<String> {
         let text = |point: &SavePoint| format!("{} {}", point.seconds, point.changes);
         match name {
@@ -101,7 +103,7 @@ impl RedisFiles {
         }
     }
 
-    /// CONFIG SET of such a parameter; None for any other.
+    /// Handles CONFIG SET of an RDB parameter. Returns `None` whenever `get` does.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Option<Result<(), String>> {
         // CONFIG REWRITE then writes the directive, so a Redis that takes over will look for an AOF.
         if name == "appendonly" && yes_no(value) == Ok(true) {
@@ -116,7 +118,8 @@ impl RedisFiles {
     }
 }
 
-/// An empty value leaves the default: CONFIG GET answers that on a node without such files.
+/// Validates and sets a file name. An empty value is ignored, since CONFIG GET returns it on a node
+/// without such files.
 fn set_file_name(name: &mut String, value: &str) -> Result<(), String> {
     if value.contains('/') || [".", ".."].contains(&value) {
         return Err("it takes a name within `dir`, not a path".to_owned());

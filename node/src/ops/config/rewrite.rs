@@ -10,17 +10,18 @@ use super::redis::file::is_redis_conf;
 use super::redis::row_of;
 use crate::ops::{durable, text};
 
-/// Lines that take the place of all lines for one parameter.
+/// The lines that replace all existing lines for one parameter.
 struct Replacement {
     name: String,
     lines: Vec<String>,
 }
 
-/// Writes `parameters`, by their names in CONFIG GET, into the file. With `users`, each a name and its rules, it
-/// replaces the `user` lines too.
+/// Writes `parameters`, named as in CONFIG GET, to the file. If `users` is given, also replaces the
+/// `user` lines; each item is a name followed by its rules.
 ///
 /// # Errors
-/// The file cannot be read or written, or would not be accepted at the next start. It is unchanged then.
+/// The file cannot be read or written, or would be rejected at the next startup. The file is left
+/// unchanged.
 pub fn rewrite(
     path: &Path,
     parameters: &[(String, String)],
@@ -51,7 +52,8 @@ pub fn rewrite(
     durable::replace(path, &new).map_err(|error| error.to_string())
 }
 
-/// None for a parameter of Redis's that a TOML file has no key for.
+/// Formats a parameter for the file. Returns `None` if the file is TOML and has no key for this
+/// Redis parameter.
 fn replacement(name: &str, value: &str, is_toml: bool) -> Option<Replacement> {
     let line = match is_toml {
         true => format!("{} = {}", row_of(name)?.name, toml_string(value)),
@@ -62,8 +64,8 @@ fn replacement(name: &str, value: &str, is_toml: bool) -> Option<Replacement> {
     Some(Replacement { name: canonical(name), lines })
 }
 
-/// Puts the new lines in the place of the last old one. They go to the end if there is none, or if a file that is
-/// included later could override them.
+/// Replaces a parameter's lines, at the position of the last one. Appends instead if there is none,
+/// or if a later `include` could override it.
 fn replace(content: &[u8], new: &Replacement) -> Vec<u8> {
     let (mut lines, mut place) = (Vec::new(), None);
     for line in content.split_inclusive(|byte| *byte == b'\n') {
@@ -80,7 +82,7 @@ fn replace(content: &[u8], new: &Replacement) -> Vec<u8> {
     lines.concat()
 }
 
-/// The parameter that a line of either format sets.
+/// Returns the name of the parameter set by a TOML or redis.conf line.
 fn name_in(line: &[u8]) -> Option<String> {
     let first = line.trim_ascii().split(|byte| b" \t=".contains(byte)).next()?;
     let name = inline_split(first).filter(|_| !first.starts_with(b"#"))?.pop()?;

@@ -1,4 +1,4 @@
-//! The values of all options, typed.
+//! The typed values of all options.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -23,10 +23,10 @@ pub const MIN_MEMORY_BYTES: u64 = 16 << 20;
 /// The default listen addresses. Some clients resolve `localhost` to ::1 first.
 pub(super) const DEFAULT_BIND: &str = "127.0.0.1 -::1";
 
-/// Added to `--port` for the port of the peers.
+/// Added to `--port` for the default peer port.
 pub const PEER_PORT_OFFSET: u16 = 10_000;
 
-/// Added to `--port` for HTTP.
+/// Added to `--port` for the default HTTP port.
 pub const HTTP_PORT_OFFSET: u16 = 2000;
 
 /// Added to `--port` for the default direct port.
@@ -39,11 +39,11 @@ pub struct Sentinel {
     pub port: DerivedPort,
     /// The name by which clients ask for the master.
     pub master_name: String,
-    /// Empty for none.
+    /// The Sentinel port's password; empty if there is none.
     pub password: String,
     /// The file that holds the password.
     pub password_file: Option<PathBuf>,
-    /// Where clients reach the port; empty for the host of the data port.
+    /// The address advertised to clients. If empty, the data port's host is used.
     pub advertise: String,
 }
 
@@ -60,7 +60,7 @@ pub enum DerivedPort {
 }
 
 impl DerivedPort {
-    /// Reads `auto`, `no` or a port.
+    /// Parses `auto`, `no` or a port number.
     pub(super) fn parse(text: &str) -> Result<DerivedPort, String> {
         Ok(match text_value(text) {
             "auto" => DerivedPort::Auto,
@@ -83,9 +83,9 @@ impl fmt::Display for DerivedPort {
 /// When a write counts as durable on file media.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// After the sync of the log returned.
+    /// After the log has been synced.
     Always,
-    /// At once; the log is synced each second.
+    /// Immediately; the log is synced once a second.
     EverySec,
 }
 
@@ -99,13 +99,13 @@ impl Durability {
     }
 }
 
-/// How a leader makes sure that it still leads when it answers a read.
+/// How a leader confirms its leadership when serving a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
-    /// By a lease.
+    /// Rely on the leader lease.
     #[default]
     Lease,
-    /// By asking a majority.
+    /// Confirm with a majority (Raft's read index).
     Index,
 }
 
@@ -122,10 +122,10 @@ impl Reads {
 /// The role that a non-leader reports to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AnnounceRole {
-    /// A replica.
+    /// Report the replica role.
     #[default]
     Auto,
-    /// A master, as the leader does.
+    /// Report the master role, like the leader.
     Master,
 }
 
@@ -162,10 +162,10 @@ impl AuthClients {
 /// The clients that may send DEBUG.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DebugClients {
-    /// All.
+    /// All clients.
     #[default]
     All,
-    /// None.
+    /// No clients.
     Nobody,
     /// Only local clients.
     Local,
@@ -202,9 +202,9 @@ pub struct TlsSettings {
 /// A limit on a client's output buffer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimit {
-    /// Closed at once above this; 0 means no limit.
+    /// The buffer size above which the connection is closed immediately; 0 means no limit.
     pub hard_bytes: u64,
-    /// Closed when above this for `soft_seconds`; 0 means no limit.
+    /// The buffer size above which the connection is closed after `soft_seconds`; 0 means no limit.
     pub soft_bytes: u64,
     /// How long the soft limit may be exceeded.
     pub soft_seconds: u64,
@@ -226,24 +226,25 @@ pub struct OutputLimits {
 pub enum ClientMemory {
     /// An absolute number of bytes.
     Bytes(u64),
-    /// A share of `maxmemory`.
+    /// A percentage of `maxmemory`.
     Percent(u64),
 }
 
-/// One value for each option. Built only from the rows' defaults, then changed row by row.
+/// The value of every option. Initialized from the defaults in [`OPTIONS`], then changed through
+/// its setters.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)] // Each field is the option of the same name; the row documents it.
 pub struct Settings {
     /// The file given with `--config`.
     pub config_file: Option<PathBuf>,
     pub dir: PathBuf,
-    /// A devdax device.
+    /// The devdax device that holds the pool, if any.
     pub pool: Option<PathBuf>,
     pub artifacts_bytes: Option<u64>,
     pub artifacts_cold: Vec<PathBuf>,
     /// In bytes; `None` until derived from the host's memory at startup.
     pub memory: Option<u64>,
-    /// Memory for the pages of pools on a disk; None: all that the machine or the container has.
+    /// Memory for caching on-disk pools; `None` means all of the machine's or container's memory.
     pub page_cache_bytes: Option<u64>,
     pub shards: usize,
     pub replicas: u16,
@@ -253,12 +254,12 @@ pub struct Settings {
     pub durability: Durability,
     pub epoch_ms: Option<u64>,
     pub epoch_ops: Option<u64>,
-    /// Scrubbing, in MiB a second.
+    /// Scrub rate, in MiB per second.
     pub scrub_mib: u64,
     pub databases: u64,
     pub approximate_vectors: bool,
     pub redis_files: RedisFiles,
-    /// Empty for a node that has only its Unix socket.
+    /// The listen addresses; empty if the node serves only its Unix socket.
     pub bind: Vec<IpAddr>,
     /// The addresses in `bind` that are skipped if unavailable.
     pub bind_if_there: Vec<IpAddr>,
@@ -267,10 +268,11 @@ pub struct Settings {
     pub http_port: DerivedPort,
     pub http_bind: Vec<IpAddr>,
     pub http_bind_if_there: Vec<IpAddr>,
-    /// None: only for callers who could use the client port.
+    /// Whether the console can show and change databases. `None` allows only callers that could use
+    /// the client port.
     pub http_data: Option<bool>,
     pub tls: TlsSettings,
-    /// None: beside the data. An empty path: no socket.
+    /// The Unix socket's path. `None` puts it in the data directory, and an empty path disables it.
     pub unixsocket: Option<PathBuf>,
     pub unixsocketperm: u32,
     pub tcp_backlog: u32,
@@ -278,7 +280,7 @@ pub struct Settings {
     pub timeout_seconds: u64,
     pub maxclients: u64,
     pub io_threads: Option<usize>,
-    /// HOST:PORT each.
+    /// The peers to join, as HOST:PORT.
     pub join: Vec<String>,
     pub expect: u32,
     pub advertise: String,
@@ -296,7 +298,7 @@ pub struct Settings {
     pub peer_key: Option<PathBuf>,
     pub reads: Reads,
     pub announce_role: AnnounceRole,
-    /// The longest round trip between two nodes.
+    /// Maximum round-trip time between two nodes.
     pub peer_rtt_ms: u64,
     pub log_keep_bytes: u64,
     pub requirepass: String,
@@ -312,10 +314,10 @@ pub struct Settings {
     /// The `user` lines of a redis.conf.
     pub users: Vec<Directive>,
     pub acllog_max_len: usize,
-    /// New users may use all channels unless their rules say otherwise.
+    /// Whether new users may access all channels by default.
     pub users_hear_all: bool,
     pub query_buffer_limit: u64,
-    /// The memory that all connections may hold together.
+    /// The memory limit for all connections combined.
     pub maxmemory_clients: ClientMemory,
     pub output_limits: OutputLimits,
     pub output_stall_seconds: u64,
@@ -336,12 +338,12 @@ pub struct Settings {
     pub busy_reply_threshold_ms: u64,
     /// Values of parameters that CONFIG SET accepts but that have no effect.
     pub kept: InertValues,
-    /// Redis's directives that were given, and have no effect.
+    /// The Redis directives that were given but have no effect.
     pub needless: IgnoredDirectives,
 }
 
 impl Settings {
-    /// Every option at its default.
+    /// Returns the default settings.
     pub fn defaults() -> Settings {
         let mut settings = Settings::blank();
         for row in OPTIONS {

@@ -1,13 +1,13 @@
-//! `cluster-slot-stats-enabled`: what CLUSTER SLOT-STATS counts beside keys.
+//! `cluster-slot-stats-enabled`: the metrics that CLUSTER SLOT-STATS reports besides key counts.
 
 use super::values::{one_of, text_value};
 
 /// The metrics that are counted for each slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotMetrics {
-    /// The time that commands take.
+    /// Whether to track command execution time.
     pub time: bool,
-    /// The bytes of requests and replies.
+    /// Whether to track request and reply bytes.
     pub bytes: bool,
     /// The value was given as `yes`, and is reported that way.
     pub is_all: bool,

@@ -141,7 +141,7 @@ fn addresses_of(host: &str) -> Option<Vec<IpAddr>> {
     (!found.is_empty()).then_some(found)
 }
 
-/// Writes addresses as redis.conf does, and as [`addresses`] reads them.
+/// Formats addresses in redis.conf syntax. The inverse of [`addresses`].
 pub(super) fn bind_text(all: &[IpAddr], if_there: &[IpAddr]) -> String {
     let minus = |ip| if if_there.contains(ip) { "-" } else { "" };
     let words = all.iter().map(|ip| format!("{}{ip}", minus(ip)));
@@ -175,7 +175,7 @@ pub(super) fn output_limits(text: &str, now: OutputLimits) -> Result<OutputLimit
     Ok(limits)
 }
 
-/// The limits as Redis writes them.
+/// Formats the limits as Redis does.
 pub(super) fn output_limits_text(limits: &OutputLimits) -> String {
     let OutputLimits { normal, replica, pubsub } = limits;
     let text = |(name, limit): (&str, &OutputLimit)| {

@@ -1,4 +1,4 @@
-//! One thread fires the timers of one or more executors. An alarm ends its wait.
+//! Wakes the thread that fires the timers of one or more executors.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    /// Ends the thread's wait, or the next one before it begins.
+    /// Wakes the timer thread. If it is not waiting, its next wait returns immediately.
     pub fn ring(&self) {
         *self.rung.lock() = true;
         self.ring.notify_one();
@@ -49,7 +49,7 @@ impl Alarm {
         next: impl FnOnce() -> Option<Instant>,
         longest: Duration,
     ) {
-        // A timer that is set from here on rings; `next` sees those set before.
+        // Any timer set after this store rings the alarm; `next` sees the earlier ones.
         self.until.store(SCANNING, Ordering::SeqCst);
         let latest = now() + longest;
         let until = next().map_or(latest, |at| at.min(latest));

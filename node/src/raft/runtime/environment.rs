@@ -173,7 +173,8 @@ impl Executor {
         }
     }
 
-    /// Tells a simulation of a special path, so that its tests fail when they no longer reach it.
+    /// Reports to the simulation that a special path ran, so that tests fail if they stop covering
+    /// it.
     #[inline]
     pub(crate) fn cover(&self, path: &'static str) {
         if let Some(machine) = self.machine.get() {

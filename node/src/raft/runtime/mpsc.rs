@@ -14,7 +14,7 @@ use openraft::async_runtime::mpsc::{SendError, TryRecvError};
 use openraft::async_runtime::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender};
 use parking_lot::Mutex;
 
-/// The queues of a group's runtime.
+/// The MPSC channel implementation for a group's runtime.
 pub struct GroupMpsc;
 
 struct Shared<T> {
@@ -26,10 +26,10 @@ struct Shared<T> {
 
 struct Queue<T> {
     messages: VecDeque<T>,
-    /// The receiver is gone.
+    /// Whether the receiver has been dropped.
     closed: bool,
     receiver: Option<Waker>,
-    /// Senders that found it full.
+    /// Senders waiting for capacity.
     waiting: Vec<Waker>,
 }
 
@@ -94,7 +94,7 @@ pub struct Sender<T>(Arc<Shared<T>>);
 /// The receiving half.
 pub struct Receiver<T>(Arc<Shared<T>>);
 
-/// Does not keep the queue open.
+/// A sender that does not keep the channel open.
 pub struct WeakSender<T>(Weak<Shared<T>>);
 
 impl Mpsc for GroupMpsc {
@@ -143,7 +143,7 @@ impl<T: OptionalSend> MpscReceiver<T> for Receiver<T> {
 impl<T: OptionalSend> MpscWeakSender<GroupMpsc, T> for WeakSender<T> {
     fn upgrade(&self) -> Option<Sender<T>> {
         let shared = self.0.upgrade()?;
-        // A queue whose last sender has gone stays closed.
+        // The channel stays closed once its last sender is dropped.
         let one_more = |senders: usize| (senders > 0).then_some(senders + 1);
         let counted = shared.senders.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more);
         counted.is_ok().then(|| Sender(shared))

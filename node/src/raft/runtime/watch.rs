@@ -14,12 +14,12 @@ use openraft::async_runtime::{Watch, WatchReceiver, WatchSender};
 use openraft::{OptionalSend, OptionalSync};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-/// The channels of a group's runtime.
+/// The watch channel implementation for a group's runtime.
 pub struct GroupWatch;
 
 struct Shared<T> {
     value: RwLock<T>,
-    /// Counts the changes; written while the value is locked.
+    /// Incremented on each change, while the value is locked.
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
@@ -59,7 +59,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// Changes the value.
+/// The sending half of a watch channel.
 pub struct Sender<T>(Arc<Shared<T>>);
 
 /// Reads the value and awaits changes.

@@ -176,7 +176,7 @@ impl Offer {
         self.export.head()
     }
 
-    /// The pool.
+    /// Returns the exported pool.
     pub fn export(&self) -> &Export {
         &self.export
     }
@@ -226,7 +226,7 @@ impl Drop for TransferAttempt<'_> {
 }
 
 fn now(executor: &Weak<Executor>) -> Instant {
-    // Without an executor there is no group any more.
+    // If the executor is gone, so is the group, and the time does not matter.
     executor.upgrade().map_or(Instant::from_nanos(0), |executor| executor.now())
 }
 

@@ -117,7 +117,7 @@ fn id_of(encoded: &[u8], head: &Head) -> SnapshotId {
     SnapshotId(id)
 }
 
-/// A chunk, gathered slab by slab so that no hold of the engine's lock is long.
+/// Reads a chunk one slab at a time, to keep the engine's lock hold times short.
 fn gather(export: &Export, group: &Weak<dyn Applier>, number: u64) -> Result<Bytes, String> {
     let gone = || "the Raft group is gone".to_owned();
     let mut chunk = export.begin(number).ok_or_else(|| format!("there is no chunk {number}"))?;

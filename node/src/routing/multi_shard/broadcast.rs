@@ -25,7 +25,7 @@ fn slot_at(cursor: u64) -> Option<Unit> {
 }
 
 impl Fanout<'_> {
-    /// Asks the shards that have keys of the database.
+    /// Runs a command on every shard with keys of the selected database, and merges the replies.
     pub(super) async fn ask_database(
         &self,
         spec: &'static Spec,

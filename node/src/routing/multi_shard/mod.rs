@@ -54,7 +54,7 @@ pub struct Fanout<'a> {
     pub db: u64,
     /// The client's RESP version.
     pub proto: Proto,
-    /// Whether its reads count as uses of their keys.
+    /// How the client's reads update access metadata.
     pub touch: Touch,
     /// Stale reads from local replicas are allowed.
     pub takes_stale: bool,
@@ -165,7 +165,7 @@ impl Fanout<'_> {
     /// Selects the shards that the command applies to. A flush always applies to all, or a shard
     /// whose leader changed between two masters' flushes would be missed.
     fn select_shards(&self, spec: &'static Spec, ways: Vec<ShardRoute>) -> Vec<ShardRoute> {
-        // Clients of Redis Cluster ask any one master for all documents.
+        // Redis Cluster clients expect any one master to search all documents.
         let is_whole = spec.shards.spans_indexes();
         let is_flush = matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb);
         if !self.means_led_here || is_whole || is_flush {

@@ -148,7 +148,7 @@ impl Fanout<'_> {
             let unit = Unit::of(self.db, &argv[key]);
             let shard = table.holder(unit);
             let Some(way) = table.route(shard) else { continue };
-            // The holder may change meanwhile, and a unit stays in one part.
+            // Ownership may change concurrently, and a unit's keys must stay in one part.
             let group: Result<Unit, ShardId> = if by_unit { Ok(unit) } else { Err(shard) };
             let at = open.get(&group).copied().filter(|at| parts[*at].keys.len() < KEYS_PER_PART);
             let at = at.unwrap_or_else(|| {

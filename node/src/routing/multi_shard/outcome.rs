@@ -1,4 +1,4 @@
-//! The combined answer of several shards.
+//! The merged reply of several shards.
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::Writer;
@@ -14,11 +14,11 @@ pub enum MergedReply {
     Sum(i64),
     /// A reply for each key, in the order of the keys.
     Each(Vec<Vec<u8>>),
-    /// The elements of all their arrays: how many there are, and their bytes.
+    /// Each shard's array, as an element count and the encoded elements.
     Elements(Vec<(u64, Vec<u8>)>),
     /// A SCAN page: the next cursor and the encoded keys.
     Page(u64, Vec<u8>),
-    /// The description of one snapshot, or of all.
+    /// The description of one snapshot or of all snapshots.
     Snapshots(SnapshotDescriptions),
     /// One shard's complete reply, in the client's protocol.
     One(Vec<u8>),
@@ -27,7 +27,7 @@ pub enum MergedReply {
 }
 
 impl MergedReply {
-    /// Writes it as a reply.
+    /// Writes the RESP reply.
     pub fn write(&self, w: &mut Writer<'_>) {
         match self {
             MergedReply::Done => w.ok(),

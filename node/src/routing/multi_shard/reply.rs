@@ -5,7 +5,7 @@ use super::super::router::UnknownOutcome;
 use crate::shard::batch::replies::{SentCommand, ends};
 use crate::shard::batch::{Batch, Submission};
 
-/// A shard's answer to one command.
+/// A shard's reply to one command.
 #[derive(Clone, Debug, Default)]
 pub struct ShardReply {
     /// The whole reply.
@@ -21,12 +21,13 @@ pub struct LaneReplies {
     pub replies: Vec<u8>,
     /// The end offset of each reply.
     pub ends: Vec<usize>,
-    /// The commands that another shard has yet to execute; empty if there are none.
+    /// For each reply, the command to resend to another shard, if any. Empty if none must be
+    /// resent.
     pub again: Vec<Option<SentCommand>>,
 }
 
 impl LaneReplies {
-    /// Each command's reply, and whether another shard has yet to execute it.
+    /// Iterates over the replies, each with whether its command must be resent to another shard.
     pub(super) fn each(&self) -> impl Iterator<Item = (&[u8], bool)> {
         let starts = std::iter::once(&0).chain(&self.ends);
         starts.zip(&self.ends).enumerate().map(|(at, (&from, &end))| {

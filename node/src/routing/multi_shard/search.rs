@@ -15,7 +15,7 @@ const OFFLOAD_MERGE_BYTES: usize = 32 << 10;
 /// The result of a search.
 #[derive(Debug)]
 pub enum SearchOutcome {
-    /// Its reply.
+    /// The complete reply.
     Answered(MergedReply),
     /// The rows of an aggregation with a cursor.
     Pages(Pages),
@@ -24,7 +24,8 @@ pub enum SearchOutcome {
 }
 
 impl Fanout<'_> {
-    /// The shards that may have keys of the database, in the same order on all nodes.
+    /// Returns routes to the shards that may have keys of the database, in the same order on all
+    /// nodes.
     pub(super) fn database_routes(&self) -> Vec<ShardRoute> {
         match self.shards.is_sharded() {
             true => self.shards.table().routes_of(self.db).cloned().collect(),

@@ -1,4 +1,5 @@
-//! Descriptions of snapshots of which several shards each hold a part. The parts are added up, so that clients see one.
+//! Merges the shards' descriptions of their parts of a snapshot, so that clients see a single
+//! snapshot.
 
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder, Writer};
@@ -10,10 +11,10 @@ use super::{CommandPart, Fanout, MergedReply};
 /// Fields that are taken from one shard rather than summed.
 const UNSUMMED_FIELDS: [&[u8]; 4] = [b"name", b"taken-ms", b"log-index", b"count-max"];
 
-/// A shard's description of a snapshot, or of all: names and values in the shard's order.
+/// The field-value pairs with which a shard describes one snapshot or all of them, in reply order.
 pub type Fields = Vec<(Vec<u8>, Value)>;
 
-/// A description of snapshots.
+/// The merged reply of CAIRN.SNAPSHOT LIST or INFO.
 #[derive(Debug)]
 pub enum SnapshotDescriptions {
     /// One description per snapshot.

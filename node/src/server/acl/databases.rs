@@ -1,4 +1,4 @@
-//! Which databases a user may use, and which a command needs.
+//! Database permissions: the databases that a user may access, and those that a command accesses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use super::selector::{BadRule, Denied};
 /// The databases that a selector allows, each with its family. The syntax is Valkey 9.1's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Databases {
-    /// `alldbs`
+    /// Every database (`alldbs`).
     #[default]
     All,
     /// `db=1,2,ada`, or none after `resetdbs`. Each name maps to its number, or to a placeholder
@@ -27,9 +27,9 @@ pub enum Databases {
 pub struct Home {
     /// The database number, or a placeholder until the name is resolved.
     pub db: u64,
-    /// Its name.
+    /// The database's name, if it has one.
     pub name: Option<Vec<u8>>,
-    /// A tenant's `@name`. It is never looked up, since it may have passed to another tenant.
+    /// A tenant's `@name`. Never resolved, since the name may now belong to another tenant.
     pub alias: Option<Vec<u8>>,
 }
 
@@ -52,12 +52,12 @@ impl Home {
         })
     }
 
-    /// Its number, if that name is its alias.
+    /// Returns the database number if `name` is this home's alias.
     pub fn by_alias(&self, name: &[u8]) -> Option<u64> {
         (self.alias.as_deref() == Some(name)).then_some(self.db)
     }
 
-    /// Its name, or else its number.
+    /// Formats the home as its name, or as its number if it has none.
     pub fn describe(&self) -> String {
         self.name
             .as_ref()
@@ -94,7 +94,8 @@ impl Databases {
         names.into_iter().flatten().map(|(name, db)| (&name[..], *db))
     }
 
-    /// Whether a user with that home may use a database. A home keeps its user out of all other families.
+    /// Whether a user with the given `home` may access `db`. A home confines its user to that
+    /// database family.
     pub fn allow(&self, home: Option<u64>, db: u64) -> bool {
         let family = database::family(db);
         home.is_none_or(|home| home == family)
@@ -155,13 +156,13 @@ impl Databases {
     }
 }
 
-/// The number in a rule `db=` or `home=`.
+/// Parses a database number in a `db=` or `home=` rule.
 fn number(text: &[u8]) -> Result<u64, BadRule> {
     let number = u64::try_from(parse_i64(text).ok_or(BadRule::Syntax)?).ok();
     number.filter(|db| *db < FAMILIES).ok_or(BadRule::Database)
 }
 
-/// The rest of a rule that begins with `key`, in whatever case.
+/// Strips the prefix `key` from a rule, ignoring case.
 fn value_of<'a>(rule: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let (first, value) = rule.split_at_checked(key.len())?;
     first.eq_ignore_ascii_case(key.as_bytes()).then_some(value)
@@ -191,7 +192,8 @@ fn uses_selected(spec: &Spec) -> bool {
     }
 }
 
-/// Whether a command changes or shows the keys of all databases, or those of database 0 from anywhere.
+/// Whether a command modifies or reveals keys of all databases, or of database 0 regardless of the
+/// selected one.
 fn needs_all_databases(spec: &Spec, argv: Argv<'_>) -> bool {
     use CommandId as Id;
     match spec.id {

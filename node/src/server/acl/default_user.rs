@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::metadata::{Metadata, PasswordSource};
 use super::user::User;
 
-/// The state by which this node chooses its default user.
+/// The state that determines this node's effective default user.
 #[derive(Debug, Default)]
 pub(super) struct DefaultUser {
     /// The default user of this node's `aclfile` or `user` lines.
@@ -38,12 +38,13 @@ impl DefaultUser {
         });
     }
 
-    /// Later changes than these count as made while this node runs.
+    /// Records the users' change count at startup. Later changes count as made during this run.
     pub(super) fn set_changes_at_start(&self, changes: u64) {
         self.changes_at_start.get_or_init(|| changes);
     }
 
-    /// The default user. `usual` is the one that has `requirepass` and all permissions.
+    /// Returns the effective default user. `usual` is the implicit one, with `requirepass` and all
+    /// permissions.
     pub(super) fn choose(
         &self,
         stored: Option<Arc<User>>,
@@ -58,7 +59,7 @@ impl DefaultUser {
                 let is_recent = self.changes_at_start.get().is_some_and(|start| change > *start);
                 let is_outdated = !is_recent && configured.is_none();
                 match source {
-                    // So `nopass` by a command holds until the restart, as in Redis.
+                    // `nopass` set by a command thus lasts until a restart, as in Redis.
                     PasswordSource::Command if is_recent => return stored,
                     _ if requirepass.is_empty() => stored,
                     PasswordSource::File if is_outdated => usual,
@@ -73,7 +74,7 @@ impl DefaultUser {
         configured.filter(|configured| user.is_open() && !configured.is_open()).unwrap_or(user)
     }
 
-    /// `user` with this password alone.
+    /// Returns `user` with `requirepass` as its only password.
     fn with_requirepass(&self, user: Arc<User>, requirepass: &str) -> Arc<User> {
         let mut cached = self.cached.lock();
         match &*cached {

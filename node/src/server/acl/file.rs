@@ -1,4 +1,4 @@
-//! Users in a file, a line each: `user NAME rules...`, as Redis's `aclfile` has them.
+//! Redis's `aclfile` format: one `user NAME rules...` line per user.
 
 use std::io;
 use std::path::Path;

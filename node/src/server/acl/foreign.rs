@@ -5,7 +5,8 @@
 
 use cairn_protocol::glob;
 
-/// Patterns of their names. Source: COMMAND LIST and ACL CAT of Redis 8.8 and Valkey 9.1, and the modules' manuals.
+/// Glob patterns of the commands and categories that Cairn lacks. Source: COMMAND LIST and ACL CAT
+/// of Redis 8.8 and Valkey 9.1, and the modules' manuals.
 const NAMES: &str = "\
     @array @bloom @cuckoo @cms @topk @tdigest @timeseries @json @search @vectorset @ratelimit @rate_limit \
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop \
@@ -14,7 +15,7 @@ const NAMES: &str = "\
     cluster|migrateslots client|import-source script|show \
     bf.* cf.* cms.* topk.* tdigest.* ts.* timeseries.* json.* ft.* _ft.* search.* graph.* rg.*";
 
-/// Whether `name`, in lower case, is one of them. A category has `@` in front.
+/// Whether the lowercase `name` is a command or `@category` that only other servers have.
 pub(super) fn is_known_elsewhere(name: &str) -> bool {
     NAMES.split(' ').any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes(), false))
 }

@@ -11,26 +11,26 @@ use super::selector::Denied;
 
 /// Identical denials within this window are merged, as in Redis.
 const MERGE_WINDOW_MS: u64 = 60_000;
-/// Names are cut to this length. Any client can send one of megabytes.
+/// Names are truncated to this length, since any client can send a multi-megabyte name.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// Why something was denied.
+/// The kind of an ACL denial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The command.
+    /// The command is not permitted.
     Command,
-    /// One of its keys.
+    /// A key is not permitted.
     Key,
-    /// One of its channels.
+    /// A channel is not permitted.
     Channel,
-    /// A database.
+    /// A database is not permitted.
     Database,
-    /// The login.
+    /// Authentication failed.
     Auth,
 }
 
 impl Reason {
-    /// Redis's name for it.
+    /// Returns the name shown in ACL LOG.
     pub fn name(self) -> &'static str {
         match self {
             Reason::Command => "command",
@@ -54,7 +54,7 @@ pub fn reason(denied: Denied, spec: &'static Spec, argv: Argv<'_>) -> (Reason, V
     }
 }
 
-/// A denial.
+/// An ACL LOG entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Number of occurrences.
@@ -63,11 +63,12 @@ pub struct Entry {
     pub reason: Reason,
     /// The command's context: `toplevel`, `multi` or `lua`.
     pub context: &'static str,
-    /// The command, key or channel, or for a login the command that asked for it.
+    /// The denied command, key or channel. For an authentication failure, the command that
+    /// attempted it.
     pub object: Vec<u8>,
     /// The user name.
     pub user: Vec<u8>,
-    /// The client's line, as CLIENT LIST has it.
+    /// The client's CLIENT LIST line.
     pub client: String,
     /// Increasing, and unique within the process.
     pub id: u64,
@@ -100,7 +101,7 @@ impl Entry {
     }
 }
 
-/// The newest denials.
+/// A bounded log of recent denials.
 #[derive(Debug, Default)]
 pub struct Log {
     entries: Mutex<VecDeque<Entry>>,
@@ -131,7 +132,7 @@ impl Log {
         entries.truncate(max_len);
     }
 
-    /// The newest `count`.
+    /// Returns up to `count` entries, newest first.
     pub fn newest(&self, count: usize) -> Vec<Entry> {
         self.entries.lock().iter().take(count).cloned().collect()
     }

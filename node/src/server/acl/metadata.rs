@@ -1,7 +1,7 @@
-//! The metadata that is stored with a user beside its rules.
+//! Metadata stored alongside a user's rules.
 //!
-//! It is written as `~cairn-user:ID,SOURCE,CHANGE resetkeys`, before the other rules and after a tenant's. A build that
-//! knows nothing of it reads a key pattern that is reset at once.
+//! It is encoded as `~cairn-user:ID,SOURCE,CHANGE resetkeys`, after the tenant rule and before all
+//! others. An older build parses this as a key pattern that is immediately reset.
 
 use cairn_protocol::number::parse_u64;
 
@@ -10,15 +10,15 @@ use super::tenant::is_tenant;
 const PREFIX: &str = "~cairn-user:";
 const SUFFIX: &str = " resetkeys ";
 
-/// Where the default user's password, or the lack of one, comes from.
+/// The origin of the default user's password, or of its lack of one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PasswordSource {
     /// ACL SETUSER or CONFIG SET. Also assumed for users stored without metadata.
     #[default]
     Command = 0,
-    /// An `aclfile` or a `user` line, which gave the whole user.
+    /// An `aclfile` or `user` line that defined the entire user.
     File = 1,
-    /// The node's options, when ACL SETUSER changed something else.
+    /// Copied from the node's options when ACL SETUSER changed another attribute.
     Inherited = 2,
 }
 
@@ -44,7 +44,7 @@ impl Metadata {
         rules
     }
 
-    /// Takes the metadata out of stored rules.
+    /// Splits stored rules into the metadata and the remaining rules.
     pub(super) fn detach(stored: &[u8]) -> (Metadata, Vec<u8>) {
         let (before, rest) = stored.split_at(offset_in(stored));
         match Metadata::parse(rest) {
@@ -53,7 +53,8 @@ impl Metadata {
         }
     }
 
-    /// A later build may append further fields.
+    /// Parses leading metadata and returns the rest. Ignores extra fields, which a later build may
+    /// append.
     fn parse(text: &[u8]) -> Option<(Metadata, &[u8])> {
         let text = text.strip_prefix(PREFIX.as_bytes())?;
         let (fields, rest) = text.split_at(text.iter().position(|byte| *byte == b' ')?);

@@ -103,13 +103,13 @@ impl Acl {
         self.version.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Rises with each change.
+    /// Returns a counter that increases with each change.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// The user of that name. The caller must not hold the first shard's lock.
+    /// Looks up a user by name. The caller must not hold the first shard's lock.
     pub fn user(&self, name: &[u8], settings: &Settings) -> Option<Arc<User>> {
         if name == DEFAULT {
             Some(self.default_user(settings))
@@ -123,7 +123,7 @@ impl Acl {
         self.default_of(self.stored_user(DEFAULT, None), settings)
     }
 
-    /// The default user that follows from the stored one and `requirepass`.
+    /// Derives the effective default user from the stored one and `requirepass`.
     fn default_of(&self, stored: Option<Arc<User>>, settings: &Settings) -> Arc<User> {
         self.default.choose(stored, self.implicit_default(settings), &settings.requirepass)
     }
@@ -267,8 +267,8 @@ impl Acl {
     }
 }
 
-/// The id of a new user. It is 0 while some member ignores ids: a retry of `CAIRN.ONCE` at that node would be executed
-/// a second time.
+/// Generates an id for a new user. Returns 0 while any member ignores ids, because that node would
+/// re-execute a retried `CAIRN.ONCE`.
 pub fn new_id(shared: &Shared) -> u64 {
     let first = shared.first_replica();
     let has_switched = || first.read_data().store().has_engine_v5();
@@ -361,7 +361,7 @@ fn apply_users(shared: &Shared, found: Users) {
     shared.acl.install(found);
     let was_former = shared.acl.sync_state() == UserSyncState::Former;
     for client in shared.clients.all() {
-        // A client that has no user yet gets it after this change.
+        // A client without a user yet will look it up after this change.
         let Some(before) = client.user() else { continue };
         let Some(user) = shared
             .acl

@@ -14,7 +14,7 @@ use crate::shard::batch::Batch;
 
 pub(super) const USER: &[u8] = b"{acl}user:";
 pub(super) const CHANGES: &[u8] = b"{acl}changes";
-/// The tenants whose deletion has begun: a line for each, with its family's number and its name.
+/// The key that lists tenant deletions in progress, one per line: the family number and the name.
 pub(super) const DELETIONS: &[u8] = b"{acl}deletions";
 
 const _: () = assert!(has_acl_prefix(USER) && has_acl_prefix(CHANGES) && has_acl_prefix(DELETIONS));
@@ -64,7 +64,7 @@ pub fn changes(view: View<'_>) -> u64 {
     record.and_then(|record| record.value().as_inline().and_then(parse_u64)).unwrap_or(0)
 }
 
-/// The rules of the user of that name.
+/// Reads the stored rules of the user `name`.
 pub fn rules(view: View<'_>, name: &[u8]) -> Option<Vec<u8>> {
     view.get(Db::STAGE, &view.key(&key(name))).ok()??.value().to_vec().ok()
 }
@@ -102,7 +102,7 @@ pub fn homes(view: View<'_>, cursor: u64) -> (Vec<Vec<u8>>, u64) {
     (words.filter_map(|word| word.strip_prefix(b"home=")).map(<[u8]>::to_vec).collect(), next)
 }
 
-/// Adds the operations that make a change, and count it.
+/// Adds the operations that apply `change` and increment the change count.
 pub fn push(batch: &mut Batch, change: &UserChange) {
     for user in &change.put {
         write(batch, CommandId::Set, &[&key(user.name()), &user.encode()]);
@@ -113,7 +113,7 @@ pub fn push(batch: &mut Batch, change: &UserChange) {
     write(batch, CommandId::Incr, &[CHANGES]);
 }
 
-/// The name of the record that holds a user's rules.
+/// Returns the key that stores a user's rules.
 fn key(name: &[u8]) -> Vec<u8> {
     [USER, name].concat()
 }
@@ -129,7 +129,8 @@ pub fn push_if(batch: &mut Batch, user: &User, before: Option<&[u8]>) {
     write(batch, CommandId::Incr, &[CHANGES]);
 }
 
-/// Adds the operations that remove a user if it still has these rules. The first reply is 0 if it has not.
+/// Adds the operations that remove a user if its rules still equal `rules`. The first reply is 0 on
+/// a mismatch.
 pub(super) fn push_remove_if(batch: &mut Batch, name: &[u8], rules: &[u8]) {
     write(batch, CommandId::DelEx, &[&key(name), b"IFEQ", rules]);
     write(batch, CommandId::Incr, &[CHANGES]);

@@ -32,15 +32,15 @@ pub enum BadRule {
     KeysAfterAll,
     /// All channels are allowed already.
     ChannelsAfterAll,
-    /// It names the argument of a subcommand.
+    /// The rule restricts the first argument of a subcommand.
     ArgumentOfSubcommand,
-    /// It takes away a password that the user does not have.
+    /// The rule removes a password that the user does not have.
     NoSuchPassword,
     /// Malformed password hash.
     Hash,
     /// The database number is out of range.
     Database,
-    /// It names a database that cannot be a home.
+    /// The rule names a database that cannot be a home.
     Home,
     /// It would reassign a tenant's home.
     Tenant,
@@ -82,9 +82,9 @@ impl BadRule {
 pub enum Denied {
     /// The command itself.
     Command,
-    /// This database, or all of them together.
+    /// The given database, or `None` if the command needs all databases.
     Database(Option<u64>),
-    /// The database whose name is this argument.
+    /// The database named by the argument at this position.
     DatabaseName(usize),
     /// The key at this position.
     Key(usize),
@@ -92,7 +92,7 @@ pub enum Denied {
     Channel(usize),
 }
 
-/// A set of permissions that hold together.
+/// A set of permissions that apply together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     databases: Databases,
@@ -106,7 +106,7 @@ pub struct Selector {
     all_commands: bool,
     /// Indexed by command table row.
     commands: Vec<bool>,
-    /// Commands that are allowed with these first arguments alone, by row.
+    /// The permitted first arguments of otherwise forbidden commands, keyed by command table row.
     first_arguments: BTreeMap<usize, Vec<String>>,
     /// The command rules in order, without superseded ones.
     rules: Vec<(bool, String)>,
@@ -133,12 +133,12 @@ impl Selector {
         }
     }
 
-    /// Whether it allows everything.
+    /// Whether the selector allows everything.
     pub fn is_all(&self) -> bool {
         self.all_keys && self.all_channels && self.all_commands && self.databases == Databases::All
     }
 
-    /// The databases that it allows.
+    /// Returns the allowed databases.
     pub fn databases(&self) -> &Databases {
         &self.databases
     }
@@ -152,15 +152,15 @@ impl Selector {
         }
     }
 
-    /// Whether it allows all channels.
+    /// Whether all channels are allowed.
     pub fn has_all_channels(&self) -> bool {
         self.all_channels
     }
 
-    /// Applies a rule, as ACL SETUSER takes them.
+    /// Applies a rule in ACL SETUSER syntax.
     ///
     /// # Errors
-    /// [`BadRule`]; nothing has changed then.
+    /// Returns [`BadRule`] and leaves the selector unchanged.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), BadRule> {
         let word = rule.to_ascii_lowercase();
         match word.as_slice() {
@@ -287,11 +287,11 @@ impl Selector {
         Ok(())
     }
 
-    /// Allows a command with all its subcommands, or forbids them.
+    /// Allows or forbids a command and all its subcommands.
     fn set_rows(&mut self, spec: &Spec, allows: bool) {
         self.all_commands &= allows;
         let is_meant = |row: &&Spec| row.id == spec.id || row.parent == Some(spec.id);
-        // A container is followed by its subcommands.
+        // In the table, subcommands directly follow their container command.
         for row in TABLE[spec.id.row()..].iter().take_while(is_meant).map(|row| row.id.row()) {
             self.commands[row] = allows;
             self.first_arguments.remove(&row);
@@ -353,7 +353,7 @@ impl Selector {
             .map(|known| &known.pattern[..])
     }
 
-    /// Whether its patterns let every key be read.
+    /// Whether the key patterns allow reading every key.
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|known| known.reads && known.pattern[..] == *b"*")
     }
@@ -383,7 +383,7 @@ impl Selector {
         })
     }
 
-    /// Whether it allows a channel; a pattern must be one of those that it names.
+    /// Whether a channel is allowed. A pattern must exactly equal one of the allowed patterns.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let fits = |known: &Vec<u8>| match is_pattern {
             true => known == channel,
@@ -392,7 +392,7 @@ impl Selector {
         self.all_channels || self.channels.iter().any(fits)
     }
 
-    /// The rules about commands.
+    /// Formats the command rules.
     pub fn commands_text(&self) -> String {
         let mut text = if self.allows_others { "+@all" } else { "-@all" }.to_owned();
         for (allows, rule) in &self.rules {
@@ -402,7 +402,7 @@ impl Selector {
         text
     }
 
-    /// The patterns of keys.
+    /// Formats the key patterns.
     pub fn keys_text(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
@@ -418,7 +418,7 @@ impl Selector {
         text.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The patterns of channels.
+    /// Formats the channel patterns.
     pub fn channels_text(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();

@@ -25,12 +25,12 @@ const BUFFER_BYTES_MIN: u64 = 8 << 20;
 /// Maximum value of a limit, so that it fits in 64 bits as nanoseconds.
 const LIMIT_MAX: u64 = 1_000_000_000;
 
-/// A tenant's family and limits. 0 stands for no limit.
+/// A tenant's database family and limits. A limit of 0 means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tenant {
-    /// The number of its family.
+    /// The number of the tenant's database family.
     pub db: u64,
-    /// Its memory limit, which is also a rule of the family.
+    /// The memory limit, also stored in the family's rules.
     pub memory_bytes: u64,
     /// Its eviction policy, also a rule of the family.
     pub policy: EvictionPolicy,
@@ -42,7 +42,7 @@ pub struct Tenant {
     pub cpu_ms: u64,
     /// Time limit for one script or write.
     pub time_limit_ms: u64,
-    /// Its own `notify-keyspace-events`.
+    /// The tenant's `notify-keyspace-events` setting.
     pub notify: NotifyFlags,
 }
 
@@ -113,7 +113,7 @@ impl Tenant {
         if self.memory_bytes == 0 { u64::MAX } else { self.memory_bytes.max(BUFFER_BYTES_MIN) }
     }
 
-    /// The rule that makes a user this tenant.
+    /// Formats the tenant as an ACL rule.
     pub(super) fn describe(&self) -> String {
         let Tenant { db, memory_bytes, connections, ops, cpu_ms, time_limit_ms, .. } = self;
         let (policy, notify) = (self.policy.name(), self.notify.text());

@@ -1,8 +1,10 @@
-//! Reads and changes tenants. A tenant is a user in the first shard, and a family in the shard of its name.
+//! Reads and changes tenants. A tenant consists of a user in the first shard and a database family
+//! in the shard that owns its name.
 //!
-//! The family is created first and deleted first, so no data are ever left without a user. A deletion is recorded
-//! before its first step, and the first shard's leader completes it if its node fails. Each step names the family's
-//! number, which is never given twice, so a late one cannot harm a new tenant of the same name.
+//! The family is created first and deleted first, so data is never left without a user. A deletion
+//! is recorded before its first step, and the first shard's leader completes it if the initiating
+//! node fails. Each step carries the family number, which is never reused, so a delayed step cannot
+//! affect a new tenant of the same name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,14 +30,14 @@ use crate::shard::batch::Batch;
 /// Interval between checks for interrupted deletions.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The reply when a shard has not answered.
+/// The error returned when a shard does not respond.
 pub const IN_DOUBT: WireError =
     WireError::Static("TRYAGAIN no shard has answered for this tenant: send the command again");
-/// The reply for a name without a tenant.
+/// The error returned for an unknown tenant name.
 pub const NO_SUCH_TENANT: WireError =
     WireError::Static("NOSUCHTENANT there is no tenant of that name");
 
-/// A deletion that has begun.
+/// A tenant deletion in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Deletion {
     db: u64,
@@ -43,7 +45,7 @@ struct Deletion {
 }
 
 impl Deletion {
-    /// Its line in the record. A tenant's name has neither blanks nor line breaks.
+    /// Encodes the deletion as a line of the record. Tenant names contain no spaces or line breaks.
     fn line(&self) -> Vec<u8> {
         [self.db.to_string().as_bytes(), b" ", &self.name, b"\n"].concat()
     }
@@ -105,7 +107,7 @@ impl<'a> TenantStore<'a> {
         }
     }
 
-    /// Deletes a tenant with all its data; false if there is none.
+    /// Deletes a tenant and all its data. Returns false if the tenant does not exist.
     pub async fn delete(&self, name: &[u8]) -> Result<bool, WireError> {
         let Some((user, _)) = self.read_user(name).await? else { return Ok(false) };
         let deletion =
@@ -114,7 +116,7 @@ impl<'a> TenantStore<'a> {
         let record =
             |batch: &mut Batch| records::write(batch, CommandId::Append, &[DELETIONS, &line]);
         match self.execute_on_shard(None, record).await {
-            // Deleting is the way out of a full pool, so it goes ahead without the record.
+            // Deletion must work when the pool is full, so proceed without the record.
             Err(refusal) if is_oom(&refusal) => {}
             recorded => drop(recorded?),
         }
@@ -129,7 +131,8 @@ impl<'a> TenantStore<'a> {
             if user.is_on() {
                 user.set_on(false);
                 match self.write_users(|batch| records::push_if(batch, &user, Some(&rules))).await {
-                    // The tenant's data may be what fills the first shard, which takes no writes from it either.
+                    // The tenant's own data may be filling the first shard, in which case its
+                    // writes are already rejected.
                     Err(refusal) if is_oom(&refusal) && self.delete_family(deletion).await? => {}
                     suspended => drop(suspended.map_err(explain_late_oom)?),
                 }
@@ -142,12 +145,12 @@ impl<'a> TenantStore<'a> {
         self.forget(deletion).await
     }
 
-    /// False if the family was gone already.
+    /// Deletes the tenant's family. Returns false if it was already gone.
     async fn delete_family(&self, Deletion { db, name }: &Deletion) -> Result<bool, WireError> {
         Ok(self.change_family(b"delete", name, &[db.to_string().as_bytes()]).await? != 0)
     }
 
-    /// Takes a completed deletion out of the record.
+    /// Removes a completed deletion from the record.
     async fn forget(&self, deletion: &Deletion) -> Result<(), WireError> {
         loop {
             let before = self.read_deletions().await?;
@@ -173,7 +176,7 @@ impl<'a> TenantStore<'a> {
         Ok(replies.first().and_then(Value::as_bytes).unwrap_or_default().to_vec())
     }
 
-    /// A tenant's user and its rules. One whose deletion has begun counts as gone.
+    /// Reads a tenant's user and stored rules. A tenant being deleted is treated as nonexistent.
     pub async fn read_tenant(&self, name: &[u8]) -> Result<(User, Vec<u8>), WireError> {
         let (user, rules) = self.read_user(name).await?.ok_or(NO_SUCH_TENANT)?;
         let deletions = Deletion::all_in(&self.read_deletions().await?);
@@ -188,13 +191,14 @@ impl<'a> TenantStore<'a> {
         Ok(rules.and_then(|rules| Some((User::read(name, &rules).ok()?, rules))))
     }
 
-    /// The rules of any user.
+    /// Reads the stored rules of a user, which need not be a tenant.
     pub async fn read_rules(&self, name: &[u8]) -> Result<Option<Vec<u8>>, WireError> {
         let replies = self.execute_on_shard(None, |batch| records::push_read(batch, name)).await?;
         Ok(replies.first().and_then(Value::as_bytes).map(<[u8]>::to_vec))
     }
 
-    /// Changes users, and waits until all nodes know of it. False if a condition did not hold.
+    /// Changes users and waits until all nodes have the change. Returns false if a precondition
+    /// failed.
     pub async fn write_users(&self, fill: impl Fn(&mut Batch)) -> Result<bool, WireError> {
         let replies = self.execute_on_shard(None, fill).await?;
         self.announce_users(replies.last().map_or(0, count_in)).await;
@@ -270,7 +274,7 @@ fn is_oom(refusal: &WireError) -> bool {
     refusal.code() == "OOM"
 }
 
-/// Tells a client that an OOM has come after the tenant's data were deleted.
+/// Rewords an OOM error to say that the tenant's data has already been deleted.
 fn explain_late_oom(refusal: WireError) -> WireError {
     match is_oom(&refusal) {
         true => WireError::Static(
@@ -281,7 +285,7 @@ fn explain_late_oom(refusal: WireError) -> WireError {
     }
 }
 
-/// All replies, or the first error among them.
+/// Decodes all replies, or returns the first error among them.
 fn values_in(mut replies: &[u8]) -> Result<Vec<Value>, WireError> {
     let mut values = Vec::new();
     while let Ok((len, Some(value))) = ValueDecoder::new(Limits::AUTHENTICATED).decode(replies) {
@@ -294,7 +298,7 @@ fn values_in(mut replies: &[u8]) -> Result<Vec<Value>, WireError> {
     Ok(values)
 }
 
-/// The number in a reply, or 0.
+/// Returns the value of an integer reply, or 0 for any other type.
 pub fn count_in(value: &Value) -> u64 {
     if let Value::Int(count) = value { count.cast_unsigned() } else { 0 }
 }

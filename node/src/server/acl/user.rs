@@ -23,7 +23,7 @@ enum Sanitize {
     Never,
 }
 
-/// A user.
+/// An ACL user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     name: Vec<u8>,
@@ -35,11 +35,11 @@ pub struct User {
     /// `nopass`: any password is accepted.
     is_open: bool,
     sanitize: Sanitize,
-    /// The database that it sees as database 0.
+    /// The database that the user sees as database 0.
     home: Option<Home>,
     /// Set if the user is a tenant.
     tenant: Option<Tenant>,
-    /// SHA-256 of each, in hexadecimal digits.
+    /// The hex-encoded SHA-256 hash of each password.
     passwords: Vec<String>,
     /// The root selector comes first. A command is allowed if any selector allows it.
     selectors: Vec<Selector>,
@@ -94,7 +94,7 @@ impl User {
         Ok(user)
     }
 
-    /// The user as it is stored: its rules and its metadata.
+    /// Encodes the user's rules and metadata for storage.
     pub fn encode(&self) -> Vec<u8> {
         self.metadata.attach(self.describe())
     }
@@ -131,7 +131,7 @@ impl User {
         self
     }
 
-    /// The user of a new tenant, who has no password yet.
+    /// Creates a new tenant's user, without a password.
     pub fn of_tenant(name: &[u8], tenant: Tenant) -> User {
         let mut user = User { is_on: true, selectors: vec![Selector::all()], ..User::new(name) };
         user.set_tenant(tenant);
@@ -150,7 +150,7 @@ impl User {
         (self.tenant, self.home) = (Some(tenant), Some(Home { db: tenant.db, name: None, alias }));
     }
 
-    /// The number of a tenant's family, if that is its `@name`.
+    /// Returns the tenant's family number if `name` is its `@name` alias.
     pub fn home_by_alias(&self, name: &[u8]) -> Option<u64> {
         self.home.as_ref()?.by_alias(name)
     }
@@ -161,7 +161,7 @@ impl User {
         self.add_password(hash(password.as_bytes()));
     }
 
-    /// Whether it may log in.
+    /// Whether the user is enabled.
     pub fn is_on(&self) -> bool {
         self.is_on
     }
@@ -186,7 +186,8 @@ impl User {
         self.home.is_some() || self.selectors.iter().all(|it| *it.databases() != Databases::All)
     }
 
-    /// Whether it may have messages sent to another user's connection: not if they are bound to different databases.
+    /// Whether this user may redirect messages to a connection of `other`. Denied if they are
+    /// restricted to different databases.
     pub fn may_reach(&self, other: &User) -> bool {
         let bounds = |user: &User| {
             user.describe_home().unwrap_or_else(|| {
@@ -196,12 +197,12 @@ impl User {
         !self.is_db_restricted() || self.name == other.name || bounds(self) == bounds(other)
     }
 
-    /// Its name.
+    /// Returns the user name.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// A hash of its name and its id, the same on all nodes.
+    /// Returns a hash of the user's name and id, which is the same on all nodes.
     pub fn identity(&self) -> u64 {
         self.identity
     }
@@ -211,7 +212,7 @@ impl User {
         self.is_open
     }
 
-    /// Whether clients need no password to be this user.
+    /// Whether clients can authenticate as this user without a password.
     pub fn is_open(&self) -> bool {
         self.is_on && self.is_open
     }
@@ -230,7 +231,7 @@ impl User {
             && self.selectors.iter().any(Selector::is_all)
     }
 
-    /// The database that it sees as database 0, and whose family it cannot leave.
+    /// Returns the database that the user sees as database 0. The user is confined to its family.
     pub fn home(&self) -> Option<u64> {
         self.home.as_ref().map(|home| home.db)
     }
@@ -245,7 +246,8 @@ impl User {
         self.home.as_ref().map(Home::describe)
     }
 
-    /// The names of databases in its rules, each with its number or a placeholder. The cluster keeps only the names.
+    /// Iterates over the database names in the user's rules, each with its number or a placeholder.
+    /// Only the names are stored.
     pub fn named_databases(&self) -> impl Iterator<Item = (&[u8], u64)> {
         let listed = self.selectors.iter().flat_map(|selector| selector.databases().names());
         self.home_name().zip(self.home()).into_iter().chain(listed)
@@ -275,7 +277,7 @@ impl User {
         self.with_numbers(|name| earlier.number_of(name))
     }
 
-    /// Whether it may use a database in some way.
+    /// Whether any selector allows access to `db`.
     pub fn may_use(&self, db: u64) -> bool {
         self.selectors.iter().any(|selector| selector.databases().allow(self.home(), db))
     }
@@ -296,10 +298,10 @@ impl User {
         self.is_open || found
     }
 
-    /// Applies a rule, as [`User::describe`] writes them.
+    /// Applies a rule in the format of [`User::describe`].
     ///
     /// # Errors
-    /// [`BadRule`].
+    /// Returns [`BadRule`] if the rule is invalid.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), BadRule> {
         self.apply_with_channel_default(false, rule)
     }
@@ -395,14 +397,15 @@ impl User {
             && self.selectors.iter().any(|it| it.allows_command(spec, Argv::from(&words[..])))
     }
 
-    /// Whether any rule could allow it a command.
+    /// Whether rules can grant the command at all: it is neither disabled nor withheld from this
+    /// user as a tenant.
     #[inline]
     fn may_have(&self, spec: &Spec) -> bool {
         (self.tenant.is_none() || spec.is_for_tenants())
             && !self.disabled.contains(&spec.parent.unwrap_or(spec.id))
     }
 
-    /// The patterns of the keys that the user may read by a command.
+    /// Returns the key patterns that the user may read with this command.
     pub fn readable(&self, spec: &Spec, db: u64, argv: Argv<'_>) -> Vec<Vec<u8>> {
         let there = self.selectors.iter().filter(|it| it.databases().allow(self.home(), db));
         let patterns = there.flat_map(|selector| selector.readable(spec, argv));
@@ -432,7 +435,7 @@ impl User {
         flags
     }
 
-    /// The hashes of its passwords.
+    /// Returns the password hashes.
     pub fn passwords(&self) -> &[String] {
         &self.passwords
     }
@@ -469,7 +472,7 @@ fn identity(name: &[u8], id: u64) -> u64 {
     cairn_store::hash::siphash13(&[id, 0], name)
 }
 
-/// Whether a rule gives a user a password, or takes one away.
+/// Whether a rule adds or removes passwords.
 pub fn is_about_passwords(rule: &[u8]) -> bool {
     matches!(rule.first(), Some(b'>' | b'<' | b'#' | b'!'))
         || [&b"nopass"[..], b"resetpass", b"reset"].iter().any(|it| rule.eq_ignore_ascii_case(it))

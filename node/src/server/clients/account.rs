@@ -27,7 +27,7 @@ const AT_LIMIT_MS: u64 = 10_000;
 /// A usage counter, cumulative since startup.
 #[derive(Clone, Copy, Debug)]
 pub enum UsageCounter {
-    /// Commands.
+    /// Number of commands.
     Operations,
     /// CPU time of commands.
     CpuNs,
@@ -35,13 +35,13 @@ pub enum UsageCounter {
     BytesIn,
     /// Bytes of replies and messages.
     BytesOut,
-    /// Commands and connections that a limit has refused or closed.
+    /// Commands rejected, and connections rejected or closed, because of a limit.
     Refusals,
     /// Time spent throttled by rate limits.
     ThrottledNs,
 }
 
-/// A tenant's account.
+/// A tenant's resource usage on this node.
 #[derive(Debug)]
 pub struct Account {
     /// The tenant's name.
@@ -51,7 +51,7 @@ pub struct Account {
     line: tokio::sync::Mutex<()>,
     /// FIFO queue of connections with large messages to send.
     senders: tokio::sync::Mutex<()>,
-    /// The bytes of its data, as last seen.
+    /// The last observed size of the tenant's data.
     pub data_bytes: AtomicU64,
     /// Key counts of its first databases, as last fetched by a node without a replica of them.
     pub remote_keys: Mutex<Vec<u64>>,
@@ -118,7 +118,7 @@ impl Account {
         self.state.lock().counts[count as usize] += amount;
     }
 
-    /// The bytes that its connections, cursors, drafts and ids of CAIRN.ONCE hold.
+    /// Returns the memory held by the tenant's connections, cursors, drafts and CAIRN.ONCE ids.
     pub fn buffer_bytes(&self) -> u64 {
         self.client_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed) + self.holdings.bytes()
     }
@@ -128,7 +128,7 @@ impl Account {
         self.buffer_bytes() + self.data_bytes.load(Relaxed)
     }
 
-    /// Counts a refusal by the limit of that name.
+    /// Counts a rejection caused by the named limit.
     pub fn record_rejection(&self, limit: &'static str) {
         self.record_limit_hit(limit, UsageCounter::Refusals, 1);
     }
@@ -220,7 +220,7 @@ impl Account {
         }
     }
 
-    /// Returns whether the connection holds more than before.
+    /// Updates a connection's memory usage. Returns whether it grew.
     pub(super) fn set_client_usage(
         &self,
         client: &Client,
@@ -246,10 +246,10 @@ impl Account {
         }
     }
 
-    /// Counts the bytes of a cursor until the result is dropped.
+    /// Charges a cursor's memory to the account until the returned guard is dropped.
     ///
     /// # Errors
-    /// As [`Account::check_quota`].
+    /// See [`Account::check_quota`].
     pub fn reserve_cursor(self: &Arc<Self>, bytes: u64) -> Result<CursorReservation, WireError> {
         self.check_quota(bytes)?;
         self.cursor_bytes.fetch_add(bytes, Relaxed);

@@ -19,7 +19,7 @@ const RESERVED_CLIENTS_DIVISOR: u64 = 10;
 /// Number of top tenants reported per criterion.
 const TOP_TENANTS: usize = 10;
 
-/// All accounts, by the numbers of their tenants' families.
+/// All tenant accounts, keyed by family number.
 #[derive(Debug, Default)]
 pub struct Accounts {
     state: RwLock<State>,
@@ -54,7 +54,7 @@ impl Drop for ConnectionPermit {
 }
 
 impl Accounts {
-    /// A tenant's account, if it has ever connected.
+    /// Returns a tenant's account, if the tenant has ever connected.
     pub fn get(&self, tenant: u64) -> Option<Arc<Account>> {
         self.state.read().all.get(&tenant).cloned()
     }
@@ -111,7 +111,7 @@ impl Accounts {
         EventClasses::from_bits(self.events.load(Relaxed))
     }
 
-    /// The accounts that have connections, or had some lately.
+    /// Returns the accounts with current or recent connections.
     pub fn active(&self) -> Vec<Arc<Account>> {
         self.state.read().active.values().cloned().collect()
     }
@@ -136,7 +136,7 @@ impl Accounts {
         some
     }
 
-    /// Forgets a tenant that was deleted.
+    /// Removes a deleted tenant's account.
     pub fn remove(&self, tenant: u64) {
         self.state.write().all.remove(&tenant);
     }

@@ -25,11 +25,11 @@ const NODE_MARKS: u64 = 2039;
 pub struct Owner {
     /// The user's name.
     pub user: Vec<u8>,
-    /// The index, as the aggregation has named it.
+    /// The index name, as given to FT.AGGREGATE.
     pub index: Vec<u8>,
 }
 
-/// The rest of an aggregation.
+/// The unread rows of an aggregation.
 #[derive(Debug)]
 pub struct Cursor {
     id: u64,
@@ -56,10 +56,10 @@ fn mark(node: NodeId) -> u64 {
 }
 
 impl Cursors {
-    /// Writes the first page, and keeps the rest.
+    /// Writes the first page, and opens a cursor for any remaining rows.
     ///
     /// # Errors
-    /// The open cursors take too much memory; nothing was written.
+    /// Open cursors use too much memory. Nothing is written.
     pub fn open(
         &self,
         mut pages: Pages,
@@ -91,10 +91,10 @@ impl Cursors {
         Ok(())
     }
 
-    /// Takes a cursor out, to be read or dropped.
+    /// Removes and returns a cursor, to be read or dropped.
     ///
     /// # Errors
-    /// The owner has no such cursor at this node.
+    /// The owner has no such cursor on this node.
     pub fn take(
         &self,
         id: u64,
@@ -116,7 +116,8 @@ impl Cursors {
         })
     }
 
-    /// Writes the next page of a cursor that was taken out, and puts it back unless that was the last.
+    /// Writes the next page of a cursor from [`Cursors::take`], and reinserts the cursor unless it
+    /// is exhausted.
     pub fn read(&self, mut cursor: Cursor, count: Option<usize>, now: Instant, w: &mut Writer<'_>) {
         let is_last = cursor.pages.is_last_page(count);
         cursor.pages.write_page(count, cursor.id as i64, w);

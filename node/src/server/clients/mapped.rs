@@ -1,8 +1,9 @@
-//! Values that clients on this machine read in place: each is copied once into a sealed file in memory, and all
-//! readers map that file.
+//! Zero-copy reads for local clients. Each value is copied once into a sealed in-memory file, which
+//! all readers map.
 //!
-//! Each reader gets a descriptor of its own with a shared lock. The kernel keeps that lock until the reader's last
-//! mapping is gone, so the node learns exactly when a file has no readers, however they ended.
+//! Each reader gets its own descriptor with a shared lock. The kernel holds that lock until the
+//! reader's last mapping is gone, so the node knows exactly when a file has no readers, even if
+//! they crashed.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -22,17 +23,17 @@ const PAGE_BYTES: u64 = 4096;
 /// Write buffer size; values are stored in 16 KiB chunks.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// The value that a file holds.
+/// Identifies the value that a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Source {
-    /// A value in the pool of this uuid.
+    /// A value in the pool with this UUID.
     Pool([u8; 16], ValueId),
     /// A value fetched from another node. Changes are not visible here, so each reader gets a new
     /// file.
     Fetched(u64),
 }
 
-/// The copy of one value.
+/// A value's copy in a sealed file.
 #[derive(Debug)]
 pub(crate) struct MappedValue {
     pub(crate) len_bytes: u64,
@@ -45,12 +46,12 @@ impl MappedValue {
         self.file.get().is_some()
     }
 
-    /// Copies the value, unless another thread does; then this one waits for it.
+    /// Copies the value into the file, or waits for the thread that is already doing so.
     pub(crate) fn fill(&self, value: Value<'_>) {
         self.file.get_or_init(|| sealed(value).map_err(|error| error.to_string()));
     }
 
-    /// A read-only descriptor for one more reader.
+    /// Opens a read-only descriptor for a new reader.
     pub(crate) fn open(&self) -> Result<File, String> {
         let file = self.file.get().ok_or("it was not copied")?.as_ref().map_err(String::clone)?;
         let own = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()));
@@ -99,7 +100,7 @@ pub(crate) enum MapLimit {
 
 #[derive(Debug, Default)]
 struct Files {
-    /// Each with the time at which it was last asked for, or seen to have readers.
+    /// Each file, with the time it was last requested or seen to have readers.
     all: HashMap<Source, (Arc<MappedValue>, Instant)>,
     bytes: u64,
 }
@@ -108,7 +109,7 @@ impl Files {
     /// Drops files that have had no readers for `kept`.
     fn drop_unread(&mut self, now: Instant, kept: Duration) {
         self.all.retain(|_, (value, used)| {
-            // A connection that holds it is about to open it.
+            // Another reference means that a connection is about to open the file.
             if Arc::strong_count(value) > 1 || value.has_readers() {
                 *used = now;
                 return true;
@@ -125,7 +126,7 @@ impl Files {
 pub struct Mapped(Mutex<Files>);
 
 impl Mapped {
-    /// The file of a value, if it has one.
+    /// Returns a value's file, if it has already been copied.
     pub(crate) fn find(&self, source: Source, now: Instant) -> Option<Arc<MappedValue>> {
         let mut files = self.0.lock();
         let (value, used) = files.all.get_mut(&source)?;
@@ -167,7 +168,7 @@ impl Mapped {
         self.0.lock().drop_unread(now, IDLE_RETENTION);
     }
 
-    /// The files and their bytes.
+    /// Returns the number and total size of the files.
     pub(crate) fn usage(&self) -> MappedSize {
         let files = self.0.lock();
         MappedSize { bytes: files.bytes, files: files.all.len() as u64 }

@@ -12,20 +12,20 @@ use bytes::{Buf, Bytes, BytesMut};
 use cairn_protocol::resp::{Proto, Writer};
 use parking_lot::Mutex;
 
-/// Up to this length a message is copied to each client that gets it.
+/// Messages up to this size are copied for each recipient; larger ones are shared.
 const SMALL_MESSAGE_BYTES: usize = 1 << 10;
 /// Initial capacity and maximum size of a chunk of small messages.
 const INITIAL_CHUNK_BYTES: usize = 2 << 10;
 const MAX_CHUNK_BYTES: usize = 32 << 10;
 
-/// A message on its way to any number of clients.
+/// A message for any number of clients, encoded at most once per RESP version.
 pub struct Message<'a> {
     encode: &'a dyn Fn(&mut Writer<'_>),
     resp2: Option<Encoded>,
     resp3: Option<Encoded>,
 }
 
-/// A message in one protocol.
+/// A message encoded for one RESP version.
 enum Encoded {
     Short(Vec<u8>),
     Long(Bytes),
@@ -105,7 +105,7 @@ impl Encoded {
     }
 }
 
-/// Messages that wait to be sent to one client.
+/// The queue of unsent messages for one client.
 #[derive(Debug, Default)]
 pub struct Outbox {
     /// Queued bytes, including those being sent. The connection checks this before reading.
@@ -174,7 +174,7 @@ impl Outbox {
         }
     }
 
-    /// Bytes that wait to be sent.
+    /// Returns the number of unsent bytes.
     pub fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes.load(Ordering::Acquire)
     }

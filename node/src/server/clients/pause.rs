@@ -22,7 +22,7 @@ pub struct Pause {
 #[derive(Clone, Copy, Debug)]
 struct Until {
     at: Instant,
-    /// All commands wait, not writes alone.
+    /// Whether all commands are paused, rather than only writes.
     all: bool,
 }
 
@@ -69,7 +69,7 @@ impl Pause {
         self.is_on() && self.remaining(writes).is_some()
     }
 
-    /// Waits as long as a command has to.
+    /// Waits until the pause no longer applies to a command. `writes` is true for a write.
     pub async fn wait(&self, writes: bool) {
         loop {
             // Register before checking, or a wakeup could be lost.

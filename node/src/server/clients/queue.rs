@@ -25,7 +25,7 @@ pub struct Queue {
     ops: Vec<u8>,
     /// Server commands, in the same encoding.
     server: Vec<u8>,
-    /// The database of the next command: a SELECT that is queued will have been executed by then.
+    /// The database for the next command, taking any queued SELECT into account.
     db: u64,
     failed: bool,
     /// Blocking commands by position: the reply shape for their non-blocking form, or their parse
@@ -39,7 +39,7 @@ impl Queue {
         Queue { db, ..Queue::default() }
     }
 
-    /// The bytes of the commands that the server answers.
+    /// Returns the encoded size of the queued server commands.
     pub fn server_bytes(&self) -> usize {
         self.server.len()
     }
@@ -85,32 +85,32 @@ impl Queue {
         self.failed = true;
     }
 
-    /// Whether a command was refused.
+    /// Whether a command was rejected while queuing, so that EXEC will abort.
     pub fn has_failed(&self) -> bool {
         self.failed
     }
 
-    /// The database of the next command.
+    /// Returns the database for the next queued command.
     pub fn db(&self) -> u64 {
         self.db
     }
 
-    /// How many commands there are.
+    /// Returns the number of queued commands.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Whether there are none.
+    /// Whether no commands are queued.
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 
-    /// Bytes that it holds.
+    /// Returns the encoded size of all queued commands.
     pub fn bytes(&self) -> usize {
         self.ops.len() + self.server.len()
     }
 
-    /// The commands' rows.
+    /// Returns the specs of the queued commands.
     pub fn commands(&self) -> &[&'static Spec] {
         &self.commands
     }
@@ -146,7 +146,7 @@ impl Queue {
         self.server.is_empty() && self.attempts.is_empty()
     }
 
-    /// Whether it must go through the log.
+    /// Whether the transaction may write, and so must go through the log.
     pub fn writes(&self) -> bool {
         let writes = [AnsweredBy::Write, AnsweredBy::Attempt, AnsweredBy::Script];
         self.commands.iter().any(|spec| writes.contains(&spec.answered_by))
@@ -182,21 +182,21 @@ fn check(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// The keys that a client watches, until this is dropped.
+/// A client's watched keys, which are unwatched on drop.
 #[derive(Debug)]
 pub struct Watching {
-    /// All clients' watches.
+    /// The registry of all clients' watches.
     watches: Arc<Watches>,
     /// This client's watch.
     pub watch: Arc<Watch>,
-    /// The term that it began in.
+    /// The Raft term in which the watch began.
     term: Term,
     /// Registering with the shard's leader failed, so changes may be missed.
     pub is_broken: bool,
 }
 
 impl Watching {
-    /// Watches nothing yet.
+    /// Creates a watch with no keys.
     pub fn new(watches: &Arc<Watches>, term: Term) -> Watching {
         Watching { watches: Arc::clone(watches), watch: Arc::default(), term, is_broken: false }
     }

@@ -42,7 +42,8 @@ impl RateLimiter {
         self.turn_ns = self.turn_ns.saturating_add(cpu_ns).max(0);
     }
 
-    /// None if commands may begin now; zero if they may after [`RateLimiter::end_turn`].
+    /// Returns how long commands must wait: `None` if they can start now, or zero if they can after
+    /// [`RateLimiter::end_turn`].
     pub fn wait(&mut self, now: Instant, limits: &Tenant) -> Option<Duration> {
         let before = self.refilled.unwrap_or(now);
         let passed = now.saturating_duration_since(before);

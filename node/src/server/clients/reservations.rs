@@ -30,7 +30,7 @@ pub(super) struct Reservations {
 
 #[derive(Debug, Default)]
 struct Ids {
-    /// By the hash of each id: the bytes of its longest request, and the time of its last use.
+    /// Maps each id's hash to the size of its largest request and the time of its last use.
     known: BTreeMap<u64, (u64, u64)>,
     bytes: u64,
     swept_ms: u64,
@@ -47,7 +47,7 @@ impl Ids {
 }
 
 impl Reservations {
-    /// The bytes of the drafts and the ids.
+    /// Returns the bytes reserved for drafts and ids.
     pub(super) fn bytes(&self) -> u64 {
         let mut ids = self.ids.lock();
         if ids.bytes > 0 {

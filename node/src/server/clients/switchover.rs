@@ -14,13 +14,14 @@ use tokio::time::sleep;
 use crate::ops::clock;
 use crate::server::Shared;
 
-/// The longest wait for commands that began before the pause.
+/// How long to wait for commands that started before the pause.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for clients to read their last replies.
 const READ_TIME: Duration = Duration::from_millis(50);
 /// Time for clients to learn of the new master and disconnect.
 const LEAVE_TIME: Duration = Duration::from_millis(300);
-/// The pause is extended by this much at a time. Ending it would end an operator's CLIENT PAUSE too.
+/// The increment by which the pause is extended. It is left to expire, since ending it would also
+/// end an operator's CLIENT PAUSE.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -53,7 +54,7 @@ async fn pause_writes(shared: &Shared) -> Infallible {
     }
 }
 
-/// Waits until each client that was being answered has been idle, paused or blocked once.
+/// Waits until every client with a request in progress has been seen idle, paused or blocked.
 async fn drain(shared: &Shared, caller: Option<u64>) {
     let (start, mut busy) = (clock::now(), shared.clients.all());
     busy.retain(|client| Some(client.id) != caller);

@@ -10,16 +10,16 @@ use std::task::{Poll, Waker};
 
 use super::registry::Client;
 
-/// The clients that one thread is to wake.
+/// One thread's list of clients with a deferred wakeup.
 #[derive(Debug, Default)]
 pub struct WakeList {
     clients: RefCell<Vec<Arc<Client>>>,
-    /// The task that wakes them, if there is one.
+    /// The task that performs the wakeups, if any.
     task: RefCell<Option<Waker>>,
 }
 
 impl WakeList {
-    /// Adds a client.
+    /// Schedules a wakeup for a client.
     pub fn add(&self, client: &Arc<Client>) {
         let mut clients = self.clients.borrow_mut();
         clients.push(Arc::clone(client));
@@ -30,7 +30,7 @@ impl WakeList {
         }
     }
 
-    /// Wakes all of them.
+    /// Wakes all listed clients and clears the list.
     pub fn wake_all(&self) {
         self.clients.borrow_mut().drain(..).for_each(|client| client.wake());
     }

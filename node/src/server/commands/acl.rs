@@ -102,7 +102,8 @@ pub(super) fn get_user(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     }
 }
 
-/// How many fields describe a selector. Only one that is bound to databases has more than in Redis.
+/// Returns the number of reply fields for a selector: Redis's three, plus one if it restricts
+/// databases.
 fn fields(selector: &Selector) -> usize {
     3 + usize::from(*selector.databases() != Databases::All)
 }
@@ -287,7 +288,7 @@ pub(super) fn del_user(
     })
 }
 
-/// Refuses rules with names of databases while an older member could not read them.
+/// Rejects rules with database names until all members can parse them.
 fn check_names(cx: &Context<'_>, user: &User) -> Result<(), WireError> {
     match user.named_databases().next().is_some()
         && !cx.shared.first_replica().all_support_engine_v4()

@@ -14,7 +14,7 @@ use crate::server::stats::command_log::{CommandLog, CommandLogs};
 use crate::server::stats::{info, tenant_info};
 use crate::server::stop::StopReason;
 
-/// Entries that SLOWLOG GET returns unless told otherwise, as in Redis.
+/// The default entry count of SLOWLOG GET, as in Redis.
 const LOG_GET: usize = 10;
 
 /// INFO [section ...]
@@ -36,7 +36,7 @@ pub(super) fn time(w: &mut Writer<'_>) {
     w.bulk((now_us % 1_000_000).to_string().as_bytes());
 }
 
-/// The log that a COMMANDLOG is about.
+/// Looks up the log named by COMMANDLOG's type argument.
 pub(super) fn log_of<'a>(logs: &'a CommandLogs, name: &[u8]) -> Result<&'a CommandLog, WireError> {
     logs.named(name).ok_or(WireError::Static(
         "ERR type should be one of the following: slow, large-request, large-reply",

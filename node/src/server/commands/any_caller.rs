@@ -20,11 +20,11 @@ pub(super) struct Caller<'a> {
     pub shared: &'a Arc<Shared>,
     /// The caller's client names.
     pub names: ClientNames,
-    /// It expects a node of Redis Cluster.
+    /// Whether the caller expects Redis Cluster behavior.
     pub is_direct: bool,
     /// The caller's user; `None` for a script run by an unrestricted user.
     pub user: Option<&'a User>,
-    /// The tenant in whose database it is.
+    /// The tenant that owns the caller's database, if any.
     pub tenant: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ impl Caller<'_> {
     }
 }
 
-/// Answers a command; false when it is none of these.
+/// Executes a command. Returns false if this module does not handle it.
 pub(super) fn answer(
     caller: &Caller<'_>,
     spec: &'static Spec,
@@ -95,7 +95,8 @@ pub(super) fn answer(
     Ok(true)
 }
 
-/// Answers a command that a script calls on this node, the leader of its shard; None when scripts may not call it.
+/// Executes a server command for a script running on this node, the leader of its shard. Returns
+/// `None` if scripts may not call the command.
 pub(in crate::server) fn answer_script(
     shared: &Arc<Shared>,
     replica: &Replica,

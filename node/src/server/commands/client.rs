@@ -72,7 +72,7 @@ struct FilterArgs {
     skips_me: Option<bool>,
 }
 
-/// Letters of the flags that Redis and Valkey know.
+/// The client flag letters defined by Redis and Valkey.
 const FLAGS: &str = "bcdeirtuxABEIMNOPRSTU";
 
 impl FilterArgs {
@@ -182,7 +182,7 @@ fn seconds(name: &str, value: &[u8]) -> Result<u64, WireError> {
     seconds.ok_or_else(|| WireError::Custom(format!("ERR {name} should be greater than 0")))
 }
 
-/// The type of client that has this name.
+/// Parses a client type name.
 fn class_of(name: &[u8]) -> Result<Class, WireError> {
     match name.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(Class::Normal),
@@ -264,7 +264,7 @@ pub(super) fn set_name(
     Ok(())
 }
 
-/// A client's name, if CLIENT LIST can print it.
+/// Validates a client name, which must be printable in CLIENT LIST.
 pub(crate) fn checked_name(name: &[u8]) -> Result<String, WireError> {
     printable(name).ok_or(WireError::Static(
         "ERR Client names cannot contain spaces, newlines or special characters.",
@@ -396,7 +396,7 @@ pub(super) fn unblock(
     Ok(())
 }
 
-/// CLIENT REPLY ON|OFF|SKIP. Only ON answers.
+/// CLIENT REPLY ON|OFF|SKIP. Only ON gets a reply.
 pub(super) fn reply(
     cx: &mut Context<'_>,
     argv: Argv<'_>,
@@ -408,7 +408,7 @@ pub(super) fn reply(
             w.ok();
         }
         b"off" => cx.session.replies = ReplyMode::Off,
-        // While nothing is answered there is nothing to skip.
+        // SKIP has no effect while replies are off.
         b"skip" if cx.session.replies == ReplyMode::Off => {}
         b"skip" => cx.session.replies = ReplyMode::SkipNext,
         _ => return Err(WireError::Syntax),

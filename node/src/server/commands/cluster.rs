@@ -74,7 +74,7 @@ pub(super) fn answer(
     Ok(())
 }
 
-/// The answer to a command of Redis's that would change the cluster.
+/// Returns the error for a Redis Cluster command that would change the topology.
 fn refusal(spec: &'static Spec) -> WireError {
     let instead = match spec.id {
         CommandId::ClusterMeet => "start the other node with --join and this one's peer port",
@@ -118,7 +118,7 @@ fn slots(seen: &Topology, w: &mut Writer<'_>) {
     }
 }
 
-/// CLUSTER SHARDS: what Redis calls a shard is a master with its replicas.
+/// CLUSTER SHARDS. In Redis's terms, a shard is a master and its replicas.
 fn shards(seen: &Topology, w: &mut Writer<'_>) {
     let masters = seen.masters();
     w.array(masters.len());
@@ -215,7 +215,7 @@ enum SlotSelection {
     Ordered { by: Metric, most: usize, is_rising: bool },
 }
 
-/// A metric that is counted for a slot.
+/// A per-slot metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Metric {
     Keys,
@@ -254,8 +254,8 @@ impl Metric {
 }
 
 impl SlotSelection {
-    /// Reads `SLOTSRANGE start end` or `ORDERBY metric [LIMIT limit] [ASC | DESC]`, where the metric is one of those
-    /// that are `counted`.
+    /// Parses `SLOTSRANGE start end` or `ORDERBY metric [LIMIT limit] [ASC | DESC]`. The metric
+    /// must be enabled in `counted`.
     fn parse(argv: Argv<'_>, counted: SlotMetrics) -> Result<SlotSelection, WireError> {
         let is = |at: usize, word: &[u8]| argv[at].eq_ignore_ascii_case(word);
         if argv.len() == 5 && is(2, b"SLOTSRANGE") {
@@ -362,7 +362,7 @@ fn replicas(seen: &Topology, id: &[u8], w: &mut Writer<'_>) -> Result<(), WireEr
     Ok(())
 }
 
-/// This node's replica of the shard that has a slot.
+/// Returns the local replica of the shard that owns `slot`.
 fn replica_with(cx: &Context<'_>, slot: SlotId) -> Option<std::sync::Arc<Replica>> {
     let shards = &cx.shared.shards;
     if !shards.is_sharded() {

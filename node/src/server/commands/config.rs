@@ -1,4 +1,4 @@
-//! CONFIG.
+//! CONFIG and its subcommands.
 
 use std::path::Path;
 
@@ -202,7 +202,7 @@ fn refused(name: &[u8], reason: String) -> WireError {
     WireError::Custom(SetError::Refused { name, reason }.text())
 }
 
-/// The limit of that name, and its number.
+/// Looks up an encoding limit by name or alias, and returns it with its index.
 fn limit_of(name: &[u8]) -> Option<(usize, &'static Limit)> {
     let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
     LIMITS.iter().enumerate().find(|(_, limit)| is(limit.name) || limit.alias.is_some_and(is))
@@ -265,7 +265,8 @@ pub(super) fn rewrite(cx: &Context<'_>, w: &mut Writer<'_>) -> Result<(), WireEr
     Ok(())
 }
 
-/// Each user's name and rules, if the file has `user` lines: at the next start those replace the stored users.
+/// Returns each user's name and rules if the file has `user` lines, which replace the stored users
+/// at the next startup.
 fn user_lines(
     cx: &Context<'_>,
     settings: &Settings,

@@ -35,7 +35,7 @@ pub(crate) fn ping(
     Ok(())
 }
 
-/// CAIRN.ONCE. A request that has a command in it never comes here.
+/// CAIRN.ONCE without a wrapped command: replies with the node's time in microseconds.
 pub(super) fn once(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
     if argv.len() > 1 {
         return Err(WireError::WrongArity("cairn.once"));
@@ -79,7 +79,8 @@ pub(super) fn auth(
     Ok(())
 }
 
-/// The user and the password of an AUTH. `is_open` says whether the default user needs none.
+/// Extracts the user name and password from AUTH. `is_open` tests whether the default user needs no
+/// password.
 pub(crate) fn credentials(
     argv: Argv<'_>,
     is_open: impl FnOnce() -> bool,
@@ -95,7 +96,7 @@ pub(crate) fn credentials(
     }
 }
 
-/// Whether a command names a user and a password that this node would refuse.
+/// Whether a command carries a user name and password that this node would reject.
 pub(crate) fn login_would_fail(shared: &Shared, spec: &Spec, argv: Argv<'_>) -> bool {
     let login = match spec.id {
         CommandId::Auth => argv.get(1).zip(argv.get(2)),
@@ -110,7 +111,7 @@ pub(crate) fn login_would_fail(shared: &Shared, spec: &Spec, argv: Argv<'_>) -> 
     })
 }
 
-/// Without a password set the default user may log in with any, as in Redis.
+/// Authenticates the session. As in Redis, a default user without a password accepts any password.
 fn log_in(
     cx: &mut Context<'_>,
     argv: Argv<'_>,
@@ -142,7 +143,7 @@ fn log_in(
     Ok(())
 }
 
-/// The arguments of HELLO. Of several logins or names the last counts.
+/// The arguments of HELLO. If AUTH or SETNAME is repeated, the last one wins.
 pub(crate) struct Hello<'a> {
     pub proto: Proto,
     pub name: Option<String>,
@@ -150,14 +151,14 @@ pub(crate) struct Hello<'a> {
 }
 
 impl<'a> Hello<'a> {
-    /// The answer to a client that has not logged in.
+    /// The error for an unauthenticated client.
     pub const NO_AUTH: WireError = WireError::Static(
         "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
          HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
          select the RESP protocol version at the same time",
     );
 
-    /// `proto` is the protocol that the connection speaks so far.
+    /// Parses the arguments. `proto` is the connection's current RESP version.
     pub fn parse(argv: Argv<'a>, mut proto: Proto) -> Result<Hello<'a>, WireError> {
         if let Some(version) = argv.get(1) {
             proto = match parse_i64(version) {

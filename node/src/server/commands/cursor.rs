@@ -1,4 +1,4 @@
-//! FT.CURSOR
+//! FT.CURSOR and its subcommands.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;

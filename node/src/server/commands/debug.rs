@@ -16,7 +16,7 @@ use super::{Context, FollowUp, lossy};
 use crate::ops::config::DebugClients;
 use crate::shard::replica::Replica;
 
-/// The longest that DEBUG SLEEP takes: a day.
+/// Maximum duration of DEBUG SLEEP: one day.
 const MAX_SLEEP_SECONDS: f64 = 86_400.0;
 
 /// Maximum value size for DEBUG POPULATE.
@@ -37,7 +37,7 @@ impl PopulateArgs {
         let count = number(&argv[2]).ok_or(WireError::MustBePositive)?;
         let prefix = argv.get(3).unwrap_or(b"key").to_vec();
         let value_bytes = match argv.get(4) {
-            // As in Redis.
+            // A size of 0 means the natural length, as in Redis.
             None | Some(b"0") => None,
             Some(text) => {
                 let bytes = number(text).and_then(|bytes| usize::try_from(bytes).ok());
@@ -50,7 +50,7 @@ impl PopulateArgs {
         Ok(PopulateArgs { count, prefix, value_bytes })
     }
 
-    /// A key and its value.
+    /// Generates the key and value for `number`.
     pub(in crate::server) fn pair(&self, number: u64) -> (Vec<u8>, Vec<u8>) {
         let text = format!(":{number}");
         let key = [&self.prefix, text.as_bytes()].concat();
@@ -125,7 +125,7 @@ const NO_LOCAL_REPLICA: WireError = WireError::Static(
      has all",
 );
 
-/// This node's replica of the shard that has a key.
+/// Returns the local replica of the shard that owns `key`.
 fn replica_of(cx: &Context<'_>, key: &[u8]) -> Result<Arc<Replica>, WireError> {
     let shards = &cx.shared.shards;
     if !shards.is_sharded() {
@@ -171,7 +171,7 @@ fn object(cx: &Context<'_>, key: &[u8], w: &mut Writer<'_>) -> Result<(), WireEr
     Ok(())
 }
 
-/// DEBUG PROTOCOL type: the values that Redis gives.
+/// DEBUG PROTOCOL type: replies with the same sample values as Redis.
 fn protocol(kind: &[u8], w: &mut Writer<'_>) -> Result<(), WireError> {
     let three = |w: &mut Writer<'_>| (0..3).for_each(|n| w.int(n));
     match kind.to_ascii_lowercase().as_slice() {

@@ -16,7 +16,7 @@ use crate::server::http::problems;
 use crate::server::stats::info::{MODULES, REDIS_VERSION, Snapshot};
 use crate::server::stats::latency::{Event, Sample};
 
-/// Samples that LATENCY GRAPH draws, and how long its longest bar is.
+/// The maximum number of samples and bar width in LATENCY GRAPH.
 const GRAPH_LINES: usize = 40;
 const GRAPH_WIDTH: u64 = 50;
 
@@ -66,7 +66,7 @@ pub(super) fn graph(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Res
     Ok(())
 }
 
-/// A line for each sample, the newest last.
+/// Renders one line per sample, newest last.
 fn render_graph(samples: &VecDeque<Sample>, now_seconds: u64) -> String {
     let shown = samples.iter().skip(samples.len().saturating_sub(GRAPH_LINES));
     let longest = shown.clone().map(|sample| sample.took_ms).max().unwrap_or(0).max(1);
@@ -158,7 +158,7 @@ fn cumulative(buckets: &[u64; COMMAND_BUCKETS]) -> Vec<(u64, u64)> {
     steps.collect()
 }
 
-/// MEMORY STATS: Redis's names, as far as they mean something in a pool.
+/// MEMORY STATS, using Redis's field names where they apply to a pool.
 pub(super) fn memory_stats(s: &Snapshot, w: &mut Writer<'_>) {
     let keys = s.keyspace.iter().map(|db| db.keys).sum::<u64>() + s.databases.keys;
     let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
@@ -265,7 +265,7 @@ pub(super) fn lolwut(argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError
     Ok(())
 }
 
-/// A cairn, whose stones follow from `seed`.
+/// Draws an ASCII-art cairn determined by `seed`.
 fn cairn(seed: u64) -> String {
     let stones = 5 + seed % 4;
     let (mut text, mut width) = (String::new(), 3 + (seed >> 8 & 1) as usize);

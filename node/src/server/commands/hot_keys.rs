@@ -1,4 +1,4 @@
-//! HOTKEYS.
+//! HOTKEYS and its subcommands.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -216,7 +216,7 @@ mod tests {
             HotKeysOptions { by_time: true, by_bytes: true, count: 3, longest, sample: 7, slots };
         assert_eq!(read(all, true), Ok(wanted));
         assert!(read(all, false).is_err_and(|error| error.contains("non-cluster mode")));
-        // An unknown metric is ignored if a known one stands beside it.
+        // An unknown metric is ignored if a known one is also given.
         let wish = read("HOTKEYS START METRICS 2 CPU X", false).expect("it is asked for");
         assert_eq!((wish.by_time, wish.by_bytes, wish.count), (true, false, COUNT));
         assert_eq!(ranges(&wish.slots), [(0, 16383)]);

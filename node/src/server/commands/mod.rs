@@ -1,6 +1,6 @@
-//! The commands that the server answers itself: connection, configuration, statistics.
+//! Commands handled by the server rather than the engine: connection, configuration, statistics.
 //!
-//! Handlers return the error to reply with; a half-written reply is dropped then.
+//! If a handler returns an error, it replaces any partially written reply.
 
 mod acl;
 mod admin;
@@ -64,16 +64,16 @@ pub(super) struct Context<'a> {
 /// Settings stored in the shard's replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SharedSettings {
-    /// Limits of encodings, by number.
+    /// New encoding limits, as (index, value).
     pub limits: Vec<(usize, i64)>,
     /// The memory limit in bytes.
     pub memory: Option<u64>,
-    /// Users.
+    /// Changes to users.
     pub users: UserChange,
 }
 
 impl SharedSettings {
-    /// A change of users alone.
+    /// Creates a change that affects only users.
     fn of_users(users: UserChange) -> SharedSettings {
         SharedSettings { users, ..SharedSettings::default() }
     }
@@ -92,7 +92,7 @@ pub(super) enum FollowUp {
     Wait(WaitRequest),
     /// Removes a member and replies with the outcome.
     Remove {
-        /// The member.
+        /// The member to remove.
         node: NodeId,
         /// Remove a member that is down even if a shard needs its replica.
         is_forced: bool,
@@ -107,11 +107,11 @@ pub(super) enum FollowUp {
     Populate(PopulateArgs),
     /// Replies with a digest of all data.
     Digest,
-    /// Makes all writes durable, and answers.
+    /// Makes all writes durable, then replies.
     Save(Save),
     /// Sends an RDB file.
     Sync,
-    /// Begins a backup, or hands out the next bytes of one.
+    /// Starts a backup, or returns its next chunk.
     Backup(BackupStep),
     /// Sends keys to another server.
     Migrate(Box<MigrateArgs>),
@@ -154,7 +154,7 @@ impl WaitRequest {
     }
 }
 
-/// Runs a command of the server's and appends its reply to `out`.
+/// Executes a server command and appends its reply to `out`.
 pub(super) fn execute(
     cx: &mut Context<'_>,
     spec: &'static Spec,
@@ -176,7 +176,7 @@ fn run(
     out: &mut Vec<u8>,
 ) -> Result<FollowUp, WireError> {
     use CommandId as Id;
-    // These choose the protocol that they answer in.
+    // These commands can change the RESP version of their own reply.
     match spec.id {
         Id::Hello => return connection::hello(cx, argv, out).map(|()| FollowUp::Continue),
         Id::Reset => return connection::reset(cx, out).map(|()| FollowUp::Continue),
@@ -332,7 +332,7 @@ fn run(
     Ok(FollowUp::Continue)
 }
 
-/// Whether a command is answered by messages, which CLIENT REPLY does not silence.
+/// Whether a command replies with push messages, which CLIENT REPLY does not suppress.
 pub(super) fn answers_by_message(command: CommandId) -> bool {
     use CommandId as Id;
     matches!(
@@ -370,7 +370,7 @@ pub(super) fn not_for_subscribers(name: &str) -> WireError {
     ))
 }
 
-/// The text of an argument for an error message.
+/// Converts an argument to text for an error message.
 fn lossy(arg: &[u8]) -> String {
     String::from_utf8_lossy(arg).into_owned()
 }

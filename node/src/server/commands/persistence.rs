@@ -11,11 +11,11 @@ use crate::server::stats::info::Snapshot;
 /// A command that makes all writes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Save {
-    /// SAVE. If the node keeps an RDB file, the reply waits for that.
+    /// SAVE. If the node maintains an RDB file, replies after writing it.
     Foreground,
-    /// BGSAVE. The reply waits only until the data for the file are captured.
+    /// BGSAVE. Replies as soon as the data for the file is captured.
     Background,
-    /// It writes no file, and has this reply.
+    /// Only syncs the log, then sends the given reply.
     LogOnly(&'static str),
 }
 
@@ -133,7 +133,7 @@ pub(super) fn repl_conf(
     Ok(())
 }
 
-/// Refuses a command that only a replica sends. Redis falls back to SYNC then, which must fail too.
+/// Rejects a command that only replicas send. Redis then falls back to SYNC, which must fail too.
 pub(super) fn refuse_replica(cx: &mut Context<'_>) -> WireError {
     cx.session.is_replica = true;
     WireError::Static(

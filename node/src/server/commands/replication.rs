@@ -49,7 +49,7 @@ pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     w.int(offset);
 }
 
-/// Whether clients of Redis Cluster take this node for a master.
+/// Whether this node leads a shard with data, which makes it a master to Redis Cluster clients.
 pub(super) fn leads_any_shard(shared: &Shared) -> bool {
     shared.shards.with_data().iter().any(|router| router.replica().leads())
 }

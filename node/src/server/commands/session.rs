@@ -21,13 +21,13 @@ use crate::server::messages::pubsub::subscriber::Subscriber;
 use crate::server::messages::tracking::Tracked;
 use crate::shard::backup::Backup;
 
-/// Which replies are sent, as CLIENT REPLY asked.
+/// The reply mode set by CLIENT REPLY.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
-    /// All.
+    /// Send all replies.
     #[default]
     On,
-    /// None.
+    /// Send no replies.
     Off,
     /// Skip the next command's reply.
     SkipNext,
@@ -35,14 +35,14 @@ pub enum ReplyMode {
     Skipping,
 }
 
-/// The artifact that a connection writes.
+/// An artifact that a connection is writing.
 #[derive(Debug)]
 pub struct SessionDraft {
-    /// The database of its key.
+    /// The target database.
     pub db: u64,
-    /// Its key.
+    /// The target key.
     pub key: Vec<u8>,
-    /// Its file.
+    /// The unsealed file.
     pub draft: Arc<Draft>,
     /// The charge against the tenant's quota.
     pub held: Option<crate::server::clients::reservations::DraftReservation>,
@@ -71,9 +71,9 @@ pub enum BackupPools {
 pub struct Session {
     /// The client connected to the direct port and expects Redis Cluster behavior.
     pub is_direct: bool,
-    /// RESP2 until HELLO 3.
+    /// The protocol version: RESP2 until HELLO 3.
     pub proto: Proto,
-    /// The database of the running command: the one that SELECT chose, unless CAIRN.IN has named another.
+    /// The current command's database: the selected one, unless CAIRN.IN overrides it.
     pub db: u64,
     /// The selected database, saved while CAIRN.IN overrides it.
     pub selected: Option<u64>,
@@ -87,7 +87,7 @@ pub struct Session {
     pub has_current_map: bool,
     /// The user's rules contain unresolved database names.
     pub lacks_numbers: bool,
-    /// May it run commands?
+    /// Whether the client is authenticated and may run commands.
     pub authenticated: bool,
     /// The current user.
     pub user: Arc<User>,
@@ -97,9 +97,9 @@ pub struct Session {
     pub(crate) acl_version: u64,
     /// The connection's slot in its tenant's quota.
     pub seat: Option<ConnectionPermit>,
-    /// The memory of the keys that it watches.
+    /// Memory used by the watched keys.
     pub watched_bytes: usize,
-    /// Which replies are sent.
+    /// The CLIENT REPLY mode.
     pub replies: ReplyMode,
     /// The commands queued since MULTI.
     pub queue: Option<Box<Queue>>,
@@ -107,7 +107,7 @@ pub struct Session {
     pub watching: Option<Watching>,
     /// Any replica may serve reads, possibly stale (READONLY).
     pub readonly: bool,
-    /// Whether reads count as uses of their keys (CLIENT NO-TOUCH).
+    /// Whether reads update their keys' access metadata (CLIENT NO-TOUCH).
     pub touch: Touch,
     /// The backup in progress.
     pub backup: Option<Box<SessionBackup>>,
@@ -123,7 +123,7 @@ pub struct Session {
     pub monitoring: Option<Monitoring>,
     /// CLIENT CACHING countdown: 2 during that command, 1 during the next.
     pub(crate) caching: u8,
-    /// Messages that are to be sent before the reply to the command that is running.
+    /// Push messages to send before the current command's reply.
     pub before_reply: Vec<u8>,
 }
 
@@ -176,18 +176,18 @@ impl Session {
         (self.watching, self.draft, self.backup, self.seat) = (None, None, None, seat);
     }
 
-    /// The account of the tenant that it has logged in as.
+    /// Returns the authenticated tenant's account, if any.
     #[inline]
     pub fn account(&self) -> Option<&Arc<Account>> {
         self.seat.as_ref().map(|seat| &seat.account)
     }
 
-    /// The tenant in whose database it is.
+    /// Returns the tenant that owns the current database, if any.
     pub fn tenant(&self) -> Option<u64> {
         database::tenant(self.db)
     }
 
-    /// The memory of its subscriptions, its transaction and its watched keys.
+    /// Returns the memory used by subscriptions, the queued transaction and watched keys.
     #[inline]
     pub fn retained_bytes(&self) -> usize {
         let queued =
@@ -210,10 +210,10 @@ impl Session {
         self.user = user;
     }
 
-    /// The database that its client means by a number.
+    /// Parses a database number and resolves it relative to the user's home.
     ///
     /// # Errors
-    /// As [`database::parse`].
+    /// See [`database::parse`].
     pub fn database(&self, number: &[u8], settings: &Settings) -> Result<u64, WireError> {
         Ok(database::resolve_in_home(
             self.user.home(),
@@ -221,7 +221,7 @@ impl Session {
         ))
     }
 
-    /// The database in which the running command is executed, now or when its transaction is.
+    /// Returns the database in which the current command will execute, immediately or at EXEC.
     #[inline]
     pub fn db_of_command(&self) -> u64 {
         match &self.queue {

@@ -10,7 +10,7 @@ use crate::routing::session_of;
 use crate::server::messages::notifications;
 use crate::server::messages::tracking::{Mode, Prefixes, TrackingOptions};
 
-/// The options of CLIENT TRACKING, as they are given.
+/// The parsed options of CLIENT TRACKING.
 #[derive(Default)]
 struct Options {
     redirect: u64,

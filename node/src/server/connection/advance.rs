@@ -27,7 +27,7 @@ use crate::server::connection::thread::Scratch;
 use crate::server::{commands, row};
 use crate::shard::batch::{Batch, ExecutedCommand, READS_PER_LOCK, is_brief, is_long};
 
-/// Bytes of a batch's writes, reads and ready replies after which it is submitted.
+/// The size at which a batch is submitted, counting its writes, reads and ready replies.
 pub(super) const SUBMIT_BYTES: usize = 1 << 20;
 /// Batch limits while free space is low. They are small because a batch of deletes must fit in the
 /// space that compaction leaves.
@@ -47,13 +47,13 @@ struct Pass<'g, 'r> {
     /// Keys have been prefetched across shards for the requests before this index.
     fetched_upto: usize,
     requests: Requests<'r>,
-    /// Each command is timed by itself.
+    /// Whether each command is timed individually.
     is_exact: bool,
     reply_larger_than: u64,
 }
 
 impl Connection {
-    /// Runs requests from `at` on until something must be waited for.
+    /// Runs requests starting at index `at`, until one would have to wait.
     pub(super) fn advance(
         &mut self,
         scratch: &mut Scratch,

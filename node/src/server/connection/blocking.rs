@@ -37,7 +37,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 pub(super) struct Blocked {
     spec: &'static Spec,
     attempt: BlockingRequest,
-    /// Its reply is dropped.
+    /// Whether the reply is discarded.
     is_silent: bool,
     since: Instant,
 }
@@ -114,7 +114,7 @@ impl Connection {
             let wanted = OpRef::decode(&awaited).map(|op| target::of_operation(&op));
             match wanted {
                 Ok(Ok(Target::Unit(unit))) if self.reroute(unit, clock::now()).await => {}
-                // Its keys were in one shard when it began to wait.
+                // The keys were in one shard when the client blocked, but no longer are.
                 Ok(Err(refusal)) => {
                     break (Ok(WaitOutcome::Refused(refusal.text().into_owned())), None);
                 }
@@ -189,7 +189,7 @@ impl Connection {
         let asked = BlockingCaller { session, proto, leaves: &leaves, stats: &self.thread.stats };
         let mut waiting = pin!(shard.wait_for_key(op, &asked, || self.begin_wait(waits_from)));
         let is_over = Cell::new(false);
-        // Messages of its subscriptions are sent meanwhile.
+        // Keep sending Pub/Sub messages while blocked.
         let early = self.socket.wait_sending_messages(async {
             tokio::select! {
                 biased;

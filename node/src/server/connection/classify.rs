@@ -41,11 +41,11 @@ pub(super) enum NextStep {
     Server(&'static Spec),
     /// A blocking command.
     Block(&'static Spec),
-    /// A write whose arguments are too long for one log record.
+    /// A write whose arguments are too large for one log record.
     Stage(&'static Spec),
     /// A delete that must be split because it does not fit as one operation.
     Part(&'static Spec),
-    /// A read that may take long and must not hold the lock meanwhile.
+    /// A potentially slow read, which must run without the lock.
     PinnedRead(&'static Spec),
     /// A command suspended by CLIENT PAUSE.
     Pause(&'static Spec),
@@ -73,7 +73,7 @@ pub(super) enum NameLookup {
     User,
     /// The database or snapshot given to CAIRN.IN.
     Prefix,
-    /// The databases among the arguments of this command.
+    /// Resolve the database names in this command's arguments.
     Arguments(&'static Spec),
 }
 
@@ -81,7 +81,7 @@ pub(super) enum NameLookup {
 pub(super) enum Detour {
     /// Another step must come first; the request is not consumed.
     Stop(NextStep),
-    /// It waits for EXEC.
+    /// Queue the command until EXEC.
     Queue(&'static Spec),
     Refuse(Option<&'static Spec>, WireError),
 }
@@ -188,7 +188,8 @@ impl Connection {
         }
     }
 
-    /// Whether shards may have been added while this node was paused or cut off, and the request would miss them.
+    /// Whether the request could miss shards that were added while this node was paused or
+    /// partitioned.
     #[cold]
     fn may_have_old_map(&self, spec: &Spec) -> bool {
         let is_read = spec.answered_by == AnsweredBy::Read;
@@ -329,7 +330,7 @@ impl Connection {
     }
 }
 
-/// Whether a shard would answer a command for its own part, without noticing that other shards were left out.
+/// Whether a command would silently return a partial result if a shard were omitted.
 #[inline]
 fn needs_all_shards(spec: &Spec) -> bool {
     match (spec.shards, spec.answered_by) {
@@ -341,7 +342,7 @@ fn needs_all_shards(spec: &Spec) -> bool {
     }
 }
 
-/// The command that a refused request asks for.
+/// Returns the spec of a rejected request's command, if it is known.
 fn rejected_command(refusal: &WireError, argv: Argv<'_>) -> Option<&'static Spec> {
     match refusal {
         WireError::WrongArity(name) => lookup_full(name.as_bytes()),

@@ -141,7 +141,7 @@ impl Connection {
         self.client.set_paused(true);
         let waited = self.socket.wait_sending_messages(self.thread.shared.pause.wait(writes)).await;
         self.client.set_paused(false);
-        // A client that has hung up meanwhile may have sent the same write to another node.
+        // A client that disconnected during the pause may have retried the write on another node.
         if writes && self.socket.is_disconnected() { Err(Disconnected) } else { waited }
     }
 }

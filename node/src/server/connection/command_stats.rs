@@ -15,7 +15,7 @@ use crate::server::stats::latency::Event;
 use crate::server::stats::slot_stats::SlotUsage;
 use crate::shard::batch::{Batch, ExecutedCommand, error_code};
 
-/// With a lower threshold than this the slow log times every command on its own.
+/// If the slow log threshold is below this, every command is timed individually.
 const EXACT_BELOW_US: i64 = 1000;
 
 impl Connection {
@@ -86,7 +86,7 @@ impl Connection {
         let (settings, shared) = (self.thread.settings(), &self.thread.shared);
         for ran in commands {
             let bytes = ran.reply_bytes as u64;
-            // A command without a reply never counts as one with a large reply.
+            // A command without a reply is never logged as a large reply.
             if bytes > 0 && bytes >= settings.reply_larger_than && is_loggable(ran.spec) {
                 let entry = self.entry(bytes, truncate_args(ran.spec, ran.argv));
                 shared.command_logs.push(
@@ -131,7 +131,7 @@ impl Connection {
         }
         for argv in (0..requests.len()).map(|at| requests.argv(at)) {
             let bytes = request_bytes(argv);
-            // A request that names no command has not been executed.
+            // Skip unknown commands, which were not executed.
             let spec = resolve(argv).ok().filter(|spec| is_loggable(spec));
             if let Some(spec) = spec.filter(|_| bytes >= settings.request_larger_than) {
                 let entry = self.entry(bytes, truncate_args(spec, argv));
@@ -146,7 +146,7 @@ impl Connection {
         }
     }
 
-    /// The entry that the logs keep for a command of this client.
+    /// Builds a command log entry for this client.
     fn entry(&self, amount: u64, args: Vec<Vec<u8>>) -> Entry {
         Entry {
             id: 0,
@@ -249,7 +249,7 @@ pub(super) fn note_call(thread: &Thread, spec: &'static Spec, nanos: u64) {
     thread.stats.count(Counter::total_commands_processed, 1);
 }
 
-/// Counts a reply that is an error.
+/// Counts a failed call if `reply` is an error.
 #[inline(always)]
 pub(super) fn note_failure(thread: &Thread, spec: &'static Spec, reply: &[u8]) {
     if let Some(code) = error_code(reply) {
@@ -257,7 +257,8 @@ pub(super) fn note_failure(thread: &Thread, spec: &'static Spec, reply: &[u8]) {
     }
 }
 
-/// Whether a script may have chosen an error's code. A tenant's would fill the node's table of codes.
+/// Whether an error code may be script-defined. A tenant could otherwise fill the node's error code
+/// table.
 fn may_be_script_defined(spec: &Spec, code: &str) -> bool {
     spec.answered_by == cairn_protocol::command::AnsweredBy::Script
         && !matches!(code, "NOSCRIPT" | "OOM" | "TIMELIMIT" | "WRONGTYPE")

@@ -84,7 +84,7 @@ impl Connection {
     /// Waits briefly for every shard to have a leader, so that clients do not see uncovered slots.
     pub(super) async fn await_leaders(&self) {
         let (start, shared) = (clock::now(), &self.thread.shared);
-        // A leader is known a moment before its direct port is.
+        // A leader's direct port becomes known shortly after the leader does.
         let is_reached = |leader| {
             !self.session.is_direct || address_of(shared, leader, self.client.local.ip()).is_some()
         };

@@ -65,7 +65,8 @@ impl Connection {
     /// Refreshes the shard map. Returns false if the request was rejected instead.
     pub(super) async fn refresh_map(&mut self, scratch: &mut Scratch, spec: &'static Spec) -> bool {
         let start = clock::now();
-        // Other commands can do without the first shard. A change of functions cannot, and must not leave a shard out.
+        // Changes to functions need a current map so that they miss no shard. Other commands
+        // proceed without the first shard.
         while !self.thread.shared.keeper.refresh_map(&self.thread.stats).await
             && spec.answered_by == AnsweredBy::Script
         {
@@ -83,7 +84,8 @@ impl Connection {
         true
     }
 
-    /// Whether `--approximate-vectors` applies to a command. Fields stay exact while a member could not read the choice.
+    /// Whether `--approximate-vectors` applies to a command. Vector fields stay exact until all
+    /// members support it.
     fn makes_approximate(&self, spec: &Spec) -> bool {
         let shared = &self.thread.shared;
         matches!(spec.id, CommandId::FtCreate | CommandId::FtAlter)

@@ -58,7 +58,7 @@ impl Connection {
         (!self.leader_must_log_access(|replica| Some(replica.wall_ms()))).then_some(())
     }
 
-    /// This node's replica for a request that is a plain read of keys.
+    /// Returns the local replica for a request, if it is a plain key read.
     fn reader_of(&self, requests: Requests<'_>, at: usize) -> Option<&Arc<Replica>> {
         let argv = requests.argv(at);
         let spec = resolve(argv).ok().filter(|spec| spec.is_read_at_any_replica())?;

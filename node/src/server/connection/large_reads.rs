@@ -25,9 +25,9 @@ pub(super) const INTERNAL_ERROR_REPLY: &[u8] =
 
 /// A read deferred until the client has received the earlier replies.
 pub(super) enum Deferred<'a> {
-    /// On a pinned root.
+    /// Yet to run, on a pinned root.
     Pinned(PinnedRead),
-    /// Answered, and no longer in need of the pool.
+    /// Already executed; the reply no longer references the pool.
     Copied(Copied<'a>),
 }
 
@@ -107,7 +107,7 @@ impl Connection {
         self.socket.flush(&mut reply).await
     }
 
-    /// Runs a long read, counts and times it.
+    /// Runs a slow read and records its statistics.
     pub(super) async fn run_deferred(
         &self,
         read: PinnedRead,

@@ -34,7 +34,7 @@ impl Connection {
             return number.map(drop);
         }
         if self.session.is_restricted {
-            // A user without SELECT is meant to stay in one database.
+            // A user without permission for SELECT must stay in one database.
             let (select, db) = ([&b"select"[..], &whole[1]], self.session.db_of_command());
             self.check_permission(&self.session.user, CommandId::In.spec(), db, whole)?;
             self.check_permission(
@@ -74,7 +74,8 @@ impl Connection {
         }
     }
 
-    /// Enters a database by its name, which must keep its number while the client waits or watches there.
+    /// Enters a named database. The name must keep its number while the client is blocked or
+    /// watching keys there.
     fn enter_named(&mut self, db: u64, spec: &Spec, argv: Argv<'_>) {
         if spec.answered_by == AnsweredBy::Server || may_block(spec, argv) {
             self.client
@@ -119,7 +120,8 @@ impl Connection {
         self.run_rewritten(scratch, &request).await
     }
 
-    /// Enters the database of `CAIRN.IN db [AT snapshot]` unless that is done, and then its snapshot.
+    /// Enters the database of `CAIRN.IN db [AT snapshot]`, if not already entered, and then the
+    /// snapshot.
     async fn enter_by_names(
         &mut self,
         requests: Requests<'_>,

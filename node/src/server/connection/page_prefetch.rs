@@ -40,7 +40,7 @@ impl Connection {
         join_all(all.into_iter().map(Prefetch::fetch)).await;
     }
 
-    /// The replica on this node that will execute a request, if one will.
+    /// Returns the local replica that will execute a request, if any.
     fn executor_of(&self, spec: &'static Spec, argv: Argv<'_>) -> Option<&Arc<Replica>> {
         let replica = match self.table() {
             None => self.thread.shared.first_replica(),

@@ -25,12 +25,12 @@ use crate::server::connection::thread::{Scratch, Thread};
 use crate::shard::batch::{Batch, ExecutedCommand, first_key, is_long};
 use crate::shard::replica::{DataGuard, Replica};
 
-/// Reads that run under one hold of the shard's lock.
+/// A run of reads under one acquisition of the shard's lock.
 pub(super) struct Reading<'g> {
     pub(super) engine: DataGuard<'g>,
     pub(super) at: OpEnv,
     pub(super) start: Instant,
-    /// Where their replies begin.
+    /// The offset of the run's first reply in the output buffer.
     pub(super) from: usize,
     /// The authority for serving them locally.
     pub(super) right: ReadAuthority,
@@ -91,7 +91,7 @@ impl ReadAuthority {
     }
 }
 
-/// A read of a run that has been answered.
+/// A read that has completed within a run.
 #[derive(Debug)]
 pub(in crate::server) struct CompletedRead {
     pub(super) spec: &'static Spec,
@@ -147,7 +147,7 @@ pub(super) fn prefetch_from_shards(
         let argv = (first + n < requests.len()).then(|| requests.argv(first + n))?;
         let spec = resolve(argv).ok().filter(|spec| spec.answered_by == AnsweredBy::Read)?;
         let key = first_key(spec, argv)?;
-        // A thread that holds one engine must not wait for another.
+        // A thread that holds one engine's lock must not block on another's.
         Some((table.route(table.holder(Unit::of(0, key)))?.replica()?.try_read_data()?, key))
     });
     let keys = held.iter().flatten();
@@ -157,10 +157,10 @@ pub(super) fn prefetch_from_shards(
     first + LOOKAHEAD_REQUESTS
 }
 
-/// The run of reads that is open, if any.
+/// Manages the currently open read run, if any.
 pub(super) struct ReadRun<'g> {
     pub(super) thread: &'g Thread,
-    /// This node's replica of the shard that is read, if it has one.
+    /// The local replica of the shard being read, if any.
     pub(super) replica: Option<&'g Arc<Replica>>,
     pub(super) reading: Option<Reading<'g>>,
 }

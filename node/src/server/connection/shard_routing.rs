@@ -39,7 +39,7 @@ pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
     reply
 }
 
-/// Where a request is to be executed, seen from the connection's current shard.
+/// Where a request must execute, relative to the connection's current shard.
 pub(super) enum Located {
     /// On the current shard, or the request has no keys.
     Here,

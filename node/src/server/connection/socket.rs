@@ -37,7 +37,7 @@ const LONG_MESSAGE_BYTES: u64 = 128 << 10;
 
 /// Why an idle connection woke up.
 enum WakeReason {
-    /// The client has sent something.
+    /// Input has arrived.
     Bytes(Box<Scratch>),
     /// Push messages are queued.
     Messages,
@@ -54,7 +54,7 @@ pub(super) struct Socket {
     pub(super) account: Option<Arc<Account>>,
     /// A partially received request.
     pub(super) partial: Vec<u8>,
-    /// The mean length of the last requests.
+    /// The mean size of recent requests.
     pub(super) request_bytes: usize,
     /// Further input, received while waiting to send replies.
     ahead: RefCell<Backlog>,
@@ -79,7 +79,7 @@ impl Socket {
         }
     }
 
-    /// Changes how much the client may send.
+    /// Updates the request size limit.
     pub(super) fn set_limits(&self, limits: &Limits) {
         self.request_bytes_max.set(limits.max_query_bytes);
     }
@@ -192,7 +192,7 @@ impl Socket {
         }
     }
 
-    /// Keeps what follows the first `consumed` bytes for the next read.
+    /// Saves the input after the first `consumed` bytes for the next read.
     pub(super) fn keep_partial(&mut self, input: &mut Vec<u8>, consumed: usize) {
         let left = input.len() - consumed;
         if left > SWAP_BYTES {
@@ -240,7 +240,7 @@ impl Socket {
         self.ahead.get_mut().len()
     }
 
-    /// Sends what is in `out`, waiting for the client where it must.
+    /// Sends all of `out`, waiting for the socket to become writable as needed.
     pub(super) async fn flush(&self, out: &mut Vec<u8>) -> Result<(), Disconnected> {
         if out.is_empty() && !self.broken.get() {
             return Ok(());
@@ -261,7 +261,7 @@ impl Socket {
         }
     }
 
-    /// Sends `out` with a descriptor, which comes with the first byte.
+    /// Sends `out` with a file descriptor attached to its first byte.
     pub(super) async fn flush_with(
         &self,
         out: &mut Vec<u8>,
@@ -284,7 +284,7 @@ impl Socket {
         self.flush(out).await
     }
 
-    /// Closes a client whose replies are longer than the configuration allows, or must not be sent.
+    /// Fails if `bytes` exceeds the hard output buffer limit, or if no more replies may be sent.
     pub(super) fn check_output(&self, bytes: u64) -> Result<(), Disconnected> {
         if self.broken.get() || self.client.is_hung_up() {
             return Err(Disconnected);
@@ -298,7 +298,7 @@ impl Socket {
         Err(Disconnected)
     }
 
-    /// Sends `bytes` without counting them.
+    /// Sends `bytes` without updating the output statistics.
     pub(super) async fn send(&self, mut bytes: &[u8]) -> Result<(), Disconnected> {
         let mut waited = false;
         loop {

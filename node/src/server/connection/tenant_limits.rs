@@ -86,7 +86,7 @@ impl Connection {
         .await
     }
 
-    /// Charges processor time to its tenant, if it has one.
+    /// Charges CPU time to the connection's tenant, if any.
     #[inline]
     pub(super) fn charge(&self, nanos: u64) {
         if let Some(account) = self.session.account() {

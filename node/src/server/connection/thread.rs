@@ -1,4 +1,4 @@
-//! The connections of one io thread share buffers, options and counters.
+//! Buffers, settings and counters shared by the connections of one I/O thread.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -22,17 +22,17 @@ use crate::shard::batch::Submission;
 /// Buffers with more capacity than this are not pooled with their set.
 const KEEP_BYTES: usize = 1 << 20;
 
-/// The lanes that a set keeps for later pipelines, and the bytes of each.
+/// The maximum number and size of the lanes that a buffer set retains for reuse.
 const KEEP_LANES: usize = 16;
 const KEEP_LANE_BYTES: usize = 8 << 10;
 
-/// How many idle sets of buffers a thread keeps.
+/// Maximum number of idle buffer sets per thread.
 const KEEP_SCRATCHES: usize = 64;
 
-/// A connection that was accepted and belongs to a thread from here on.
+/// An accepted connection, to be handed to an I/O thread.
 #[derive(Debug)]
 pub struct Accepted {
-    /// The socket, non-blocking.
+    /// The non-blocking socket.
     pub stream: std::net::TcpStream,
     /// The TLS session, if any.
     pub tls: Option<Box<ServerConnection>>,
@@ -60,7 +60,7 @@ pub(crate) struct Scratch {
     pub out: Vec<u8>,
     /// The pending batch.
     pub submission: Arc<Submission>,
-    /// Whether the submission's batch holds anything.
+    /// Whether the submission's batch is non-empty.
     pub pending: bool,
     /// Indexes of batched commands whose replies are dropped afterwards. Used only with several
     /// shards.
@@ -73,7 +73,7 @@ pub(crate) struct Scratch {
     spare: Vec<Arc<Submission>>,
     /// Read indexes for the current requests.
     pub read_indexes: ReadIndexes,
-    /// Reads of the run that is being timed.
+    /// The completed reads of the current run.
     pub(super) run: Vec<CompletedRead>,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Scratch {
 pub(crate) struct Lane {
     pub way: ShardRoute,
     pub submission: Arc<Submission>,
-    /// Commands whose replies are dropped.
+    /// Indexes of the commands whose replies are discarded.
     pub muted: Vec<usize>,
 }
 
@@ -122,7 +122,7 @@ impl Scratch {
         }
     }
 
-    /// Keeps the submission of a lane whose replies were taken, if it is small.
+    /// Retains a finished lane's submission for reuse, if it is small.
     pub fn keep_spare(&mut self, submission: Arc<Submission>) {
         if self.spare.len() < KEEP_LANES && submission.batch().capacity_bytes() <= KEEP_LANE_BYTES {
             self.spare.push(submission);
@@ -209,7 +209,7 @@ impl Thread {
         Rc::clone(&self.settings.borrow())
     }
 
-    /// A seed for reads that draw at random; they are not replicated.
+    /// Returns a seed for randomized reads, which are not replicated.
     pub fn next_seed(&self) -> u64 {
         self.seeds.borrow_mut().next_seed()
     }

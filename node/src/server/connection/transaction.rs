@@ -29,21 +29,21 @@ use crate::server::connection::thread::Scratch;
 use crate::shard::batch::{ExecutedCommand, is_long};
 use crate::shard::tenant_scheduler::TenantPermit;
 
-/// The replies of a transaction's commands that the engine answers.
+/// The replies to a transaction's engine commands.
 #[derive(Default)]
 pub(super) struct EngineReplies {
     replies: Vec<u8>,
-    /// Where each ends.
+    /// The end offset of each reply.
     ends: Vec<usize>,
     effects: Effects,
-    /// How long they took.
+    /// Total execution time.
     nanos: u64,
     /// A read was deferred to the slow path.
     deferred: bool,
 }
 
 impl EngineReplies {
-    /// Answers the reads in `ops` by `read`, until one is deferred.
+    /// Executes the reads in `ops` with `read`, stopping at the first deferred one.
     fn read(
         ops: &[u8],
         (proto, mut at): (Proto, OpEnv),
@@ -70,15 +70,15 @@ impl EngineReplies {
     }
 }
 
-/// How EXEC ended.
+/// The outcome of EXEC.
 pub(super) enum ExecOutcome {
     /// Executed, with the engine's replies.
     Done(EngineReplies),
-    /// Nothing was executed: a watched key had changed.
+    /// Not executed, because a watched key changed.
     Broken,
-    /// Nothing was executed, and this is the reply.
+    /// Not executed, with the error reply.
     Refused(Vec<u8>),
-    /// Nothing was executed, for another shard has the keys.
+    /// Not executed, because another shard owns the keys.
     Elsewhere,
 }
 
@@ -260,7 +260,8 @@ impl Connection {
         FollowUp::Continue
     }
 
-    /// Answers a transaction whose watched keys have changed. An earlier attempt at it may have changed them.
+    /// Replies to an EXEC whose watched keys changed. With CAIRN.ONCE, an earlier attempt at the
+    /// same transaction may have changed them.
     async fn answer_watch_conflict(&mut self, scratch: &mut Scratch, queue: &Queue) -> FollowUp {
         if self.session.once.is_none() {
             Writer::new(&mut scratch.out, self.session.proto).null_array();
@@ -412,7 +413,7 @@ impl Connection {
         parts: &EngineReplies,
     ) -> FollowUp {
         let thread = Rc::clone(&self.thread);
-        // The replies may be those of an earlier attempt, which had other commands.
+        // The replies may come from an earlier attempt with different commands.
         let count = if self.session.once.is_some() { parts.ends.len() } else { queue.len() };
         Writer::new(&mut scratch.out, self.session.proto).array(count);
         let ran = || {
@@ -502,7 +503,7 @@ impl Connection {
     }
 }
 
-/// Answers a read, or defers it.
+/// Executes or defers a read.
 fn read_under_lock(
     engine: &Engine,
     op: &OpRef<'_>,

@@ -20,16 +20,16 @@ use crate::ops::metrics::Counter;
 use crate::routing::router::Router;
 use crate::shard::pinned_read::{MAX_PIN_TIME, PinnedRead};
 
-/// Bytes of a string that are handed to the kernel at once.
+/// Maximum bytes of a string passed to the kernel per write.
 const PART_BYTES: u64 = 1 << 20;
 /// Maximum number of I/O slices per write, including the prefix and terminator.
 const MAX_IO_SLICES: usize = 72;
-/// The end of the reply.
+/// The terminator of a bulk string reply.
 pub(super) const END: &[u8] = b"\r\n";
 /// Budget for copied replies across all connections: one maximum-size string.
 const COPIED_OUT_BYTES_MAX: u64 = 512 << 20;
 
-/// How many bytes of replies have been copied out of the pool because their clients are slow.
+/// Tracks the reply bytes currently copied out of the pool for slow clients.
 #[derive(Debug, Default)]
 pub struct CopyBudget(AtomicU64);
 

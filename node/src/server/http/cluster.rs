@@ -120,12 +120,13 @@ pub fn redact(status: &mut Value, user: Option<&User>) {
 /// Builds the status document for the page.
 fn assemble(own: NodeId, leader: Option<NodeId>, told: &[MemberReport]) -> Value {
     let voters = || told.iter().filter(|told| told.member.is_voter);
-    // Nodes can still give reports when they are too slow for their leader, or cut off from it alone.
+    // A node may still send reports while it is too slow for the leader, or partitioned only from
+    // it.
     let report = told.iter().find(|told| Some(told.member.node) == leader).map(|told| &told.report);
     let is_missed = matches!(report, Some(Ok(report)) if report["misses_majority"] == true);
     let has_majority =
         !is_missed && voters().filter(|told| told.answers()).count() * 2 > voters().count();
-    // A node remembers its last leader, which can decide nothing without a majority.
+    // Ignore the last known leader if it has no quorum.
     let leader = leader.filter(|_| has_majority);
     let nodes: Vec<Value> = told.iter().map(|one| node(one, own, leader, told)).collect();
     json!({
@@ -168,8 +169,8 @@ fn address(told: &MemberReport) -> String {
     format!("{host}:{port}")
 }
 
-/// Where a browser finds a member's own console, if it can be reached from elsewhere or is on the same
-/// machine as all others.
+/// Returns the address of a member's console, if it is reachable remotely or all members share one
+/// machine.
 fn console(told: &MemberReport) -> Option<String> {
     let http = &told.report.as_ref().ok()?["http"];
     if told.member.client_address.is_some() {

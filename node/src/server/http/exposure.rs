@@ -43,7 +43,8 @@ pub fn data_denial_reason(
     {
         Some(TLS)
     } else {
-        // A firewall or a container may keep this caller from the client port, and the node cannot know.
+        // The node cannot tell whether a firewall or container blocks this caller from the client
+        // port.
         (is_remote && user.is_open()).then_some(NO_PASSWORD)
     }
 }

@@ -28,7 +28,7 @@ use crate::server::acl::user::{DEFAULT, User};
 /// Delay after a wrong password, to slow down guessing.
 pub const WRONG_PASSWORD_DELAY: Duration = Duration::from_millis(500);
 
-/// The kinds of requests.
+/// The category of an HTTP request, for access control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// A health probe, which needs no authentication.
@@ -39,7 +39,7 @@ pub enum RequestKind {
     Page,
     /// Triggers the browser's login prompt, even if the default user needs no password.
     Login,
-    /// Commands of the console.
+    /// Commands sent by the console.
     Commands,
 }
 
@@ -50,7 +50,7 @@ pub struct Caller<'a> {
     pub method: &'a Method,
     /// The authority in the request line, if any.
     pub authority: Option<&'a str>,
-    /// Its headers.
+    /// The request headers.
     pub headers: &'a HeaderMap,
     /// The caller's address.
     pub peer: SocketAddr,
@@ -58,7 +58,7 @@ pub struct Caller<'a> {
     pub asked: RequestKind,
 }
 
-/// Why a request is not answered.
+/// Why a request is denied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessDenial {
     /// The method is not allowed.
@@ -69,7 +69,7 @@ pub enum AccessDenial {
     OtherSite,
     /// The host name is not one of this node's.
     Name(String),
-    /// Protected mode.
+    /// Protected mode rejects the caller.
     Protected,
     /// Credentials are missing or wrong.
     Password {
@@ -132,7 +132,8 @@ pub fn check(
     if !has_commands && ![Method::GET, Method::HEAD].contains(caller.method) {
         return Err(AccessDenial::Method);
     }
-    // A form cannot send this header. A script of another site needs a preflight for it, which is refused.
+    // A form cannot send this header, and a cross-origin script needs a preflight, which is
+    // rejected.
     let is_marked = caller.headers.contains_key("x-cairn-console");
     if !is_own_page(caller.headers) || has_commands && !is_marked {
         return Err(AccessDenial::OtherSite);
@@ -156,7 +157,7 @@ pub fn check(
             was_given: caller.headers.contains_key(AUTHORIZATION),
         });
     };
-    // Any page can name a user who has no password.
+    // Any web page could authenticate as a user without a password.
     let lacks_password = usual.is_open() || has_commands && user.is_open();
     if !lacks_password {
         return Ok(Some(user));
@@ -245,7 +246,7 @@ fn is_own_name(host: &str, names: [&str; 3]) -> bool {
         || names.into_iter().any(is)
 }
 
-/// Name and password of HTTP's Basic authentication; without a name it is the default user's.
+/// Parses HTTP Basic credentials. An empty name means the default user.
 pub fn name_and_password(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, words) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let words = BASE64_STANDARD

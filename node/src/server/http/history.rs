@@ -29,7 +29,7 @@ pub struct Point {
     pub cpu: f64,
 }
 
-/// The points so far.
+/// The recorded time series.
 #[derive(Debug)]
 pub struct History {
     lately: Mutex<Series>,
@@ -64,7 +64,7 @@ impl History {
         self.today.lock().note(metrics, now);
     }
 
-    /// The points of the last minutes, the oldest first.
+    /// Returns the points of the last five minutes, oldest first.
     pub fn recent(&self) -> Vec<Point> {
         self.lately.lock().points.iter().copied().collect()
     }

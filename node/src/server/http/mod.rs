@@ -91,7 +91,7 @@ impl Site {
         Site { shared, stats, accept, hostname: host::name(), status }
     }
 
-    /// Answers one request that came from `peer` to the address `local`.
+    /// Handles a request from `peer`, received on the address `local`.
     async fn answer(
         &self,
         request: Request<Incoming>,
@@ -123,7 +123,7 @@ impl Site {
             Err(refusal) => self.refuse(&refusal).await,
         };
         if !body.is_end_stream() {
-            // The rest of the body would be taken for the next request.
+            // Otherwise the unread body would be parsed as the next request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response
@@ -137,7 +137,7 @@ impl Site {
         body: &mut Incoming,
     ) -> Response<Full<Bytes>> {
         let (_, password) = guard::name_and_password(caller.headers).unwrap_or_default();
-        // The port tells the console's connections from others, in CLIENT LIST and in the logs.
+        // The port identifies console connections in CLIENT LIST and in the logs.
         let address = SocketAddr::new(caller.peer.ip(), local.port());
         match relay::execute(&self.accept, address, user, &password, body).await {
             Ok(replies) => answer(StatusCode::OK, JSON, replies.to_string()),

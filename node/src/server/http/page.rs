@@ -11,13 +11,13 @@ macro_rules! modules {
     };
 }
 
-/// The scripts by their paths. Each imports only those before it.
+/// The path and source of each JavaScript module. Each imports only earlier ones.
 const MODULES: &[(&str, &str)] = modules!(
     "dom" "words" "api" "widgets" "cluster" "load" "memory" "commands" "tenants" "databases" "family"
     "changes" "json" "value" "keys" "history" "compare" "indexes" "models" "database" "main"
 );
 
-/// The media type and the text of the file at `path`.
+/// Returns the media type and contents of the file at `path`.
 pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
     match path {
         "/" => Some(("text/html; charset=utf-8", include_str!("page/console.html"))),

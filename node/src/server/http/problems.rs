@@ -16,7 +16,7 @@ use crate::shard::replica::{Role, Unready};
 /// Memory usage thresholds for a warning and for a critical problem.
 const MEMORY_WARNING_PERCENT: u64 = 85;
 const MEMORY_CRITICAL_PERCENT: u64 = 95;
-/// How many shards a problem names at most.
+/// Maximum number of shards listed in a problem.
 const SHARDS_NAMED: usize = 16;
 /// Warn this many days before a certificate expires.
 const CERTIFICATE_DAYS: u64 = 14;
@@ -39,7 +39,7 @@ pub struct Problem {
     pub level: Level,
     /// A one-sentence description.
     pub what: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub remedy: String,
 }
 
@@ -60,7 +60,8 @@ impl Problem {
     }
 }
 
-/// The remedy for a long command. It marks the problems that name a user, also in the reports of older builds.
+/// The remedy for a slow command. This text also identifies the problems that mention a user,
+/// including in reports from older builds.
 pub(super) const END_LONG_COMMAND: &str =
     "SCRIPT KILL ends a script. For a tenant, lower TIMELIMIT (CAIRN.TENANT SET) or suspend it.";
 
@@ -291,7 +292,7 @@ pub fn of_shards(troubles: &UnhealthyShards) -> Vec<Problem> {
     found
 }
 
-/// A member as the others see it.
+/// A member's liveness, as observed by its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberLiveness {
     /// HOST:PORT for clients.

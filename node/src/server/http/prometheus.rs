@@ -493,7 +493,7 @@ static FAMILIES: &[Family] = &[
     .by("tenant"),
 ];
 
-/// A sample for each command that was called.
+/// Returns one sample per command that has been called.
 fn by_command(totals: &Totals, value: impl Fn(&CommandTotals) -> Value) -> Vec<Sample> {
     let commands = TABLE.iter().zip(&totals.commands);
     let called = commands.filter(|(_, totals)| **totals != CommandTotals::default());
@@ -628,7 +628,7 @@ mod tests {
     use super::*;
     use crate::ops::metrics::Metrics;
 
-    /// The rows of the table in the documentation.
+    /// Renders the documentation's table of metrics.
     fn table() -> String {
         let mut rows =
             String::from("| Metric | Type | Labels | Description |\n|---|---|---|---|\n");

@@ -1,8 +1,9 @@
-//! Executes the console's commands as an ordinary client of this node, over a pair of sockets. So permissions, homes,
-//! names and shards work as for any other client.
+//! Executes the console's commands as an ordinary client of this node, over a socket pair, so that
+//! permissions, homes, names and shards work as for any other client.
 //!
-//! A request is a JSON array of commands, each an array of words. The answer has `{"value": ...}` or
-//! `{"error": ...}` for each. Keys and values are binary, so each character of a string stands for one byte.
+//! A request is a JSON array of commands, each an array of arguments. The response has `{"value":
+//! ...}` or `{"error": ...}` for each command. Keys and values are binary, so each character of a
+//! string represents one byte.
 
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
@@ -118,7 +119,8 @@ fn parse(body: &[u8]) -> Option<Vec<Command>> {
     commands.iter().map(|words| words.iter().map(bytes).collect()).collect()
 }
 
-/// The read that a user must be allowed before a change. A command that is not the console's is refused.
+/// Returns the read that a user must be permitted to run before `command` may change data. Rejects
+/// commands that the console does not support.
 fn required_read(command: &[Vec<u8>], user: &User) -> Result<Option<Command>, Failure> {
     let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
     let is_in = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"cairn.in"));
@@ -133,7 +135,7 @@ fn required_read(command: &[Vec<u8>], user: &User) -> Result<Option<Command>, Fa
             if !user.selectors().iter().any(|it| it.reads_all_keys()) {
                 return Err(unreadable());
             }
-            // Any key tells whether the user may read in that database.
+            // An arbitrary key suffices to test read access to the database.
             b"\0"
         }
         _ => {
@@ -153,7 +155,8 @@ async fn exchange(stream: &mut UnixStream, commands: &[Command]) -> Result<Vec<R
         for command in commands {
             push_request(&mut request, command.iter().map(Vec::as_slice));
         }
-        // A node that refuses the client has closed its end, and its reason can still be read.
+        // Ignore errors: if the node rejected the client and closed the socket, its reason is still
+        // readable.
         let _ = writer.write_all(&request).await;
         Ok(())
     };

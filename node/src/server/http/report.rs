@@ -102,7 +102,7 @@ fn disk(dir: &Path) -> Value {
     room.map_or(Value::Null, |room| json!({ "free": room.free_bytes, "total": room.total_bytes }))
 }
 
-/// The kinds of commands on which most time was spent, since the start or CONFIG RESETSTAT.
+/// Returns the commands with the most execution time since startup or CONFIG RESETSTAT.
 fn commands(s: &Snapshot) -> Vec<Value> {
     let mut all: Vec<_> = TABLE.iter().zip(&s.totals.commands).collect();
     all.retain(|(_, totals)| totals.calls > 0);
@@ -165,13 +165,13 @@ fn memory_breakdown(shared: &Shared) -> Value {
     shared.holders.scan_and_report(&led)
 }
 
-/// HOST:PORT for clients, as far as it is known here.
+/// Returns this node's client HOST:PORT, based on its first bind address.
 fn address(shared: &Shared) -> String {
     let ip = shared.config.get().bind.first().copied().unwrap_or(IpAddr::from([127, 0, 0, 1]));
     SocketAddr::new(ip, shared.identity.port).to_string()
 }
 
-/// Where its console is, and whether only its own machine reaches that.
+/// Reports the console's port, and whether it listens only on loopback.
 fn http(at: &[SocketAddr]) -> Value {
     let is_local = at.iter().all(|at| at.ip().to_canonical().is_loopback());
     json!({ "port": at.first().map(SocketAddr::port), "is_local": is_local })

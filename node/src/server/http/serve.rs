@@ -31,10 +31,10 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// Grace period for the last response after that.
 const CLOSE_GRACE: Duration = Duration::from_secs(10);
 
-/// Starts the thread that answers HTTP, unless there is no such port.
+/// Starts the HTTP thread, or returns `None` if there are no listeners.
 ///
 /// # Errors
-/// The system refuses a thread or its runtime.
+/// The thread or its runtime cannot be created.
 pub fn start(
     listeners: Vec<std::net::TcpListener>,
     shared: &Arc<Shared>,
@@ -67,7 +67,7 @@ async fn accept_all(listener: TcpListener, site: Rc<Site>, room: Arc<Semaphore>)
                 });
             }
             Err(error) => {
-                // Usually no file descriptors: wait for some to be closed.
+                // Usually out of file descriptors, so wait for some to be closed.
                 tracing::warn!("cannot accept a connection for HTTP: {error}");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

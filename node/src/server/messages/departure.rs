@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// default but mishandle them: node-redis 6 reconnects without its database and subscriptions.
 const TESTED_LIBRARIES: [&str; 1] = ["redis-py"];
 
-/// A host and a port for clients.
+/// A node's client-facing host and port.
 type Endpoint = (String, u16);
 
 /// A shutdown that is being announced to clients.
@@ -48,8 +48,9 @@ pub struct Departure {
 }
 
 impl Departure {
-    /// Sends the notice to a client that has asked for it, once. The client must be about to read: redis-py 8.1 takes
-    /// a closed connection with unread bytes for an open one, and fails its next command.
+    /// Sends the notice, at most once, to a client that opted in. The client must be about to read:
+    /// redis-py 8.1 mistakes a closed connection with unread bytes for an open one, and fails its
+    /// next command.
     pub fn notify(&self, shared: &Shared, client: &Client) {
         let Some(notice) = self.notice(shared, client) else { return };
         if !self.told.lock().insert(client.id) {
@@ -60,8 +61,8 @@ impl Departure {
         client.push_message(&mut Message::new(&encode), &shared.config.get().output_limits);
     }
 
-    /// The notice for a client. One that wants an address and could not use the leader's gets none: it may not expect
-    /// a null.
+    /// Chooses the notice for a client. A client that requested an address but cannot use the
+    /// leader's gets no notice, since it may not handle a null.
     fn notice(&self, shared: &Shared, client: &Client) -> Option<Notice> {
         let wanted = wanted_endpoint(client)?;
         if self.spared.contains(&client.address.ip()) {
@@ -78,13 +79,13 @@ impl Departure {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Notice {
-    /// With the leader's address.
+    /// Redirect to the leader's address.
     ToLeader,
-    /// Without an address.
+    /// Reconnect; the notice has no address.
     Reconnect,
 }
 
-/// The kind of address that a client of a tested library has asked for.
+/// Returns the endpoint type that a client requested, if it uses a tested library.
 fn wanted_endpoint(client: &Client) -> Option<EndpointType> {
     // A framework adds its own name in parentheses.
     let is_tested = |name: &str| TESTED_LIBRARIES.contains(&name.split('(').next().unwrap_or(name));
@@ -128,7 +129,7 @@ fn hosts_of_subscribers(shared: &Shared) -> BTreeSet<IpAddr> {
     clients.iter().map(|client| client.address.ip()).collect()
 }
 
-/// This node's endpoint and the leader's; None where no other node leads.
+/// Returns this node's endpoint and the leader's, or `None` unless another node is the leader.
 fn own_and_leader(shared: &Shared) -> Option<(Endpoint, Endpoint)> {
     let first = shared.first_replica();
     let (own, members) = (first.status().node, first.members());
@@ -154,7 +155,7 @@ fn can_follow(
         !settings.names_moving_endpoint || settings.announce_role == AnnounceRole::Master;
     let is_loopback = |ip: IpAddr| ip.to_canonical().is_loopback();
     let is_local = next.0 == "localhost" || next.0.parse().is_ok_and(is_loopback);
-    // redis-py keeps its own port, and takes the brackets of IPv6 for a part of the host's name.
+    // redis-py keeps its original port, and treats IPv6 brackets as part of the host name.
     let is_understood = (own.0 == next.0 || own.1 == next.1) && !next.0.starts_with('[');
     is_known
         && is_understood
@@ -163,7 +164,7 @@ fn can_follow(
 }
 
 fn moving(number: u64, endpoint: Option<&Endpoint>, w: &mut Writer<'_>) {
-    // The client may have gone back to RESP2 since it asked.
+    // The client may have switched back to RESP2 since opting in.
     if w.proto() == Proto::Resp2 {
         return;
     }

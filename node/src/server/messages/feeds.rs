@@ -321,7 +321,7 @@ mod tests {
         told.begin_remote(LogIndex(5), None);
         // The local replica lags, and only it can deliver the entries up to 5.
         says(&[(6, There, true), (6, There, true), (4, Here, true), (6, Here, false)]);
-        // Another replica may begin with the first entry.
+        // A new local replica may replay from the first entry.
         says(&[(3, Here, false), (6, Here, false)]);
         says(&[(7, Here, true), (7, There, false), (7, Here, true), (8, There, true)]);
         told.begin_remote(LogIndex(7), Some(LogIndex(8)));

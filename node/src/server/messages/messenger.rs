@@ -20,7 +20,7 @@ use crate::server::Shared;
 /// How long a stopping node waits for its published messages to reach the others.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The thread.
+/// A handle to the `cairn-messages` thread.
 #[derive(Debug)]
 pub struct Messenger {
     stop: Arc<Notify>,

@@ -1,4 +1,4 @@
-//! Pushes to clients: published messages, events, invalidations, MONITOR and MOVING.
+//! Push messages to clients: Pub/Sub, keyspace events, invalidations, MONITOR and MOVING.
 
 pub mod departure;
 pub mod feeds;

@@ -1,4 +1,4 @@
-//! MONITOR: clients that are shown every command that this node executes for others.
+//! MONITOR: streams the commands that this node executes to monitoring clients.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -22,7 +22,7 @@ type MonitorKey = (Option<u64>, u64);
 pub struct Monitors {
     /// Their number, checked before each batch of commands.
     count: AtomicUsize,
-    /// By tenant and number. A tenant is shown only the commands in its own databases.
+    /// Keyed by tenant and client id. A tenant sees only the commands in its own databases.
     clients: RwLock<BTreeMap<MonitorKey, Arc<Client>>>,
 }
 

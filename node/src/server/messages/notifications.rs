@@ -34,7 +34,7 @@ const EVENTS_PER_YIELD: usize = 256;
 /// Delay before polling for the rest of a partly applied entry.
 const PARTIAL_ENTRY_DELAY: Duration = Duration::from_millis(1);
 
-/// The events that this node publishes, by its own setting or by that of a tenant.
+/// Returns the event classes enabled by this node's setting or by any tenant's.
 pub fn events(shared: &Shared) -> EventClasses {
     shared.config.get().notify.enabled_classes().or(shared.accounts.events())
 }
@@ -213,7 +213,7 @@ fn publish(
     is_for_all: bool,
 ) {
     let direct_port = shared.identity.direct_port;
-    // A user with a home knows the database by another number.
+    // A user with a home sees the database under a different number.
     let home = db.is_flat().then(|| db.family().0);
     for home in std::iter::once(None).chain(home.map(Some)) {
         let tenant = home.and_then(database::tenant);

@@ -7,7 +7,7 @@ use std::ops::Bound;
 const KEY_BYTES: usize = 128;
 const CLIENT_BYTES: usize = 16;
 
-/// The keys of one tenant, or of all other users, in whichever database.
+/// The tracked keys of one tenant, or of all non-tenant users, regardless of database.
 #[derive(Debug, Default)]
 pub(super) struct TrackedKeys {
     clients: BTreeMap<Box<[u8]>, Vec<u64>>,
@@ -37,7 +37,7 @@ impl TrackedKeys {
         self.items += 1;
     }
 
-    /// Keeps those of a key's clients for which `stays` holds.
+    /// Retains only the key's clients for which `stays` returns true.
     pub fn retain(&mut self, name: &[u8], stays: impl FnMut(&u64) -> bool) {
         let Some(clients) = self.clients.get_mut(name) else { return };
         self.items -= clients.len();

@@ -40,7 +40,7 @@ const MAX_EVICTIONS_PER_CALL: usize = 100_000;
 /// A tenant's tracking table may use its buffer quota divided by this.
 const TENANT_QUOTA_DIVISOR: u64 = 16;
 
-/// Clients by tenant and number.
+/// Tracking clients, keyed by tenant and client id.
 type Trackers = BTreeMap<(Option<u64>, u64), Arc<Tracker>>;
 
 fn of_tenant(trackers: &Trackers, tenant: Option<u64>) -> impl Iterator<Item = &Arc<Tracker>> {
@@ -67,7 +67,7 @@ pub enum Mode {
 /// The options of CLIENT TRACKING.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrackingOptions {
-    /// Which keys.
+    /// Selects the keys to track.
     pub mode: Mode,
     /// The id of the client that receives the invalidations; 0 for this client.
     pub redirect: u64,

@@ -1,4 +1,5 @@
-//! A thread that listens at ports. The node's periodic work may wait for an engine, so it runs elsewhere.
+//! A dedicated listener thread. It is separate from housekeeping, which may block on an engine
+//! lock.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -34,14 +35,14 @@ impl PortThread {
         let handle = crate::ops::threads::named(name).spawn(move || {
             LocalSet::new().block_on(&runtime, async {
                 spawn(sockets);
-                // The sender is only ever dropped.
+                // Dropping the sender is the stop signal.
                 let _ = stopped.await;
             });
         })?;
         Ok(PortThread { stop, handle })
     }
 
-    /// Ends its tasks, and so closes their sockets.
+    /// Stops the thread, which cancels its tasks and closes their sockets.
     pub fn stop(self) {
         drop(self.stop);
         // A panic has been logged already.

@@ -29,7 +29,7 @@ const YIELD_AFTER_BYTES: usize = 1 << 20;
 
 /// A client's connection.
 pub(crate) enum Stream {
-    /// Also a Unix socket: the system calls that read and write are the same.
+    /// A plaintext TCP socket, or a Unix socket, which uses the same read and write calls.
     Plain(TcpStream),
     Tls(Box<Tls>),
 }
@@ -125,7 +125,7 @@ impl Stream {
         }
     }
 
-    /// Whether there may be something to read.
+    /// Polls for read readiness.
     pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Plain(socket) => socket.poll_read_ready(cx),

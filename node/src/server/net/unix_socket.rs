@@ -1,4 +1,4 @@
-//! The Unix socket: clients on this machine speak RESP there as at the port, and may be passed descriptors.
+//! The Unix socket. It serves RESP like the TCP port, and can also pass file descriptors.
 
 use std::fs::{self, Permissions};
 use std::io;

@@ -1,7 +1,7 @@
-//! RDB files of a running node: the file that SAVE, BGSAVE, the save points and an orderly stop write, and the
-//! snapshot that SYNC sends.
+//! Writes RDB files from a running node, for SAVE, BGSAVE, save points, graceful shutdown and SYNC.
 //!
-//! The node never needs these files itself. They are for backup jobs, and for a Redis that takes over.
+//! The node never needs these files itself. They are for backup jobs, and for switching back to
+//! Redis.
 
 mod point_in_time;
 mod write;
@@ -26,17 +26,17 @@ use crate::routing::Shards;
 /// The working directories of a save and of SYNC, inside `--dir`.
 const SAVE_DIR: &str = "rdb-save.tmp";
 const SYNC_DIR: &str = "rdb-sync.tmp";
-/// How long the save points wait after a failed save.
+/// How long automatic saves back off after a failure.
 const RETRY_BACKOFF: Duration = Duration::from_secs(30);
 
-/// The state of a node's saves.
+/// Tracks a node's RDB saves.
 #[derive(Debug)]
 pub struct Saves {
     state: Mutex<State>,
     ended: Condvar,
-    /// The counters of the thread that pins a root.
+    /// Metrics for the thread that pins a root.
     stats: Mutex<Arc<Stats>>,
-    /// Held during a SYNC: each needs disk space for a whole file.
+    /// Serializes SYNC commands, since each needs disk space for a whole file.
     sync_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -47,7 +47,8 @@ struct State {
     begun: Option<Instant>,
     /// When the last save ended, or the node started.
     ended: Instant,
-    /// The position that the file includes, and an estimate of the earlier changes that it lacks.
+    /// The position covered by the file. `earlier_changes` estimates the unsaved changes that
+    /// precede it.
     saved: Position,
     earlier_changes: u64,
     /// The SAVE or NOSAVE argument of SHUTDOWN.
@@ -58,17 +59,18 @@ struct State {
 /// The save status reported by INFO and LASTSAVE.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Status {
-    /// Operations that the file lacks.
+    /// Number of operations since the last save.
     pub changes: u64,
     /// How long the running save has taken so far.
     pub running: Option<Duration>,
-    /// When the last save succeeded, in Unix seconds. As in Redis, the node's start if there is no file.
+    /// When the last save succeeded, in Unix seconds. Without a file it is the startup time, as in
+    /// Redis.
     pub saved_at: u64,
     /// Whether the last save failed.
     pub has_failed: bool,
     /// How long the last save took.
     pub took: Option<Duration>,
-    /// Successful saves since the start.
+    /// Number of successful saves since startup.
     pub count: u64,
 }
 
@@ -76,7 +78,8 @@ pub struct Status {
 #[derive(Clone, Copy, Debug)]
 struct Position {
     ops: u64,
-    /// A snapshot transfer advances the log index, and applies no operations.
+    /// The log index. Tracked too, because a snapshot transfer advances it without applying
+    /// operations.
     entries: u64,
 }
 
@@ -92,7 +95,8 @@ impl Position {
 }
 
 impl Saves {
-    /// `record` is what the previous process left, `file` the RDB file, and `keys` the number of keys at start.
+    /// Creates the state from the previous process's `record`, the RDB `file`, and the number of
+    /// `keys` at startup.
     pub fn new(
         record: Option<RdbRecord>,
         file: &Path,
@@ -125,7 +129,7 @@ impl Saves {
     /// The current status.
     pub fn status(&self, shards: &Shards) -> Status {
         let now = Position::of(shards);
-        // A node does not see the changes in shards that it has no replica of.
+        // Changes in shards without a local replica are not visible, so assume there are some.
         let unseen = u64::from(shards.is_sharded() && !shards.are_all_local());
         let state = self.state.lock();
         let (ops, entries) =
@@ -142,27 +146,27 @@ impl Saves {
         self.state.lock().saves_at_stop = Some(saves);
     }
 
-    /// Whether the node saves without being asked. One that has not loaded the files in its directory leaves them
-    /// alone until the first SAVE.
+    /// Whether the node saves automatically. A node that has not loaded the files in its directory
+    /// leaves them untouched until the first SAVE.
     fn is_automatic(&self, shared: &Shared) -> bool {
         let files = &shared.config.get().redis_files;
         files.writes_rdb && (files.save_rdb.is_some() || self.state.lock().record.is_some())
     }
 }
 
-/// A save that runs in a thread of its own.
+/// A handle to a save running on its own thread.
 #[derive(Debug)]
 pub struct RunningSave {
     /// Fires once the point-in-time view is captured. Closed if the save fails before that.
     pub captured: oneshot::Receiver<()>,
-    /// Gets the outcome.
+    /// Receives the result.
     pub done: oneshot::Receiver<Result<(), String>>,
 }
 
-/// Begins a save.
+/// Starts a save in the background.
 ///
 /// # Errors
-/// One is running already.
+/// A save is already running, or its thread cannot be spawned.
 pub fn begin_save(shared: &Arc<Shared>) -> Result<RunningSave, String> {
     {
         let mut state = shared.saves.state.lock();
@@ -174,7 +178,7 @@ pub fn begin_save(shared: &Arc<Shared>) -> Result<RunningSave, String> {
     let ((on_capture, captured), (on_end, done)) = (oneshot::channel(), oneshot::channel());
     let own = Arc::clone(shared);
     let started = spawn(move || {
-        // A client waits for one of the two at most.
+        // Ignore send errors: a client awaits at most one of the two channels.
         let on_capture = || on_capture.send(()).unwrap_or_default();
         let _ = on_end.send(save(&own, on_capture, &|| own.stop.is_draining()));
     });
@@ -211,7 +215,7 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     // majority.
     let by_default = saves.is_automatic(shared) && shared.first_replica().is_standalone();
     let mut state = saves.state.lock();
-    // A running save is cancelled by the stop.
+    // Shutdown cancels a running save; wait for it to end.
     saves.ended.wait_while(&mut state, |state| state.begun.is_some());
     if !files.writes_rdb || !state.saves_at_stop.unwrap_or(by_default) {
         return Ok(());
@@ -231,7 +235,8 @@ pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
         })?;
     }
     let record = saves.state.lock().record.unwrap_or_default();
-    // With `appendonly yes` Redis ignores the RDB file. It does load a single AOF, of which that can be the preamble.
+    // With `appendonly yes` Redis ignores the RDB file, but loads it as the preamble of a
+    // single-file AOF.
     if files.appendonly.unwrap_or(record.had_aof) {
         link_or_copy(&rdb, &aof, dir)?;
     }
@@ -274,7 +279,7 @@ fn save(
     outcome
 }
 
-/// Gives a complete file the name of the RDB file.
+/// Renames a completed file into place as the RDB file.
 fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
     let settings = shared.config.get();
     let (dir, files) = (&settings.dir, &settings.redis_files);
@@ -295,7 +300,8 @@ fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
     let had_aof = record.is_some_and(|record| record.had_aof)
         || present.aof_dir.or(present.aof_file).is_some();
     let file = FileId::of(&written.path, dir);
-    // After a crash in between, either file must count as this node's own.
+    // After a crash around the rename, both the old and the new file must be recognized as this
+    // node's.
     RdbRecord { had_aof, is_current: false, next: file, ..record.unwrap_or_default() }
         .write(dir)?;
     let renamed = durable::rename(&written.path, &path);
@@ -308,12 +314,12 @@ fn publish(shared: &Shared, written: &Written) -> Result<(), String> {
     Ok(())
 }
 
-/// An RDB file for one client. It is deleted when this is dropped.
+/// A temporary RDB file for one client, deleted on drop.
 #[derive(Debug)]
 pub struct Snapshot {
     /// The file, open for reading.
     pub file: File,
-    /// Its length.
+    /// The file's length.
     pub len_bytes: u64,
     _work: TempDir,
     _turn: OwnedMutexGuard<()>,
@@ -335,13 +341,13 @@ pub async fn snapshot(shared: &Arc<Shared>) -> Result<Snapshot, String> {
             let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
             Ok(Snapshot { file, len_bytes, _work: work, _turn: turn })
         });
-        // The client may have gone.
+        // The client may have disconnected.
         let _ = sender.send(made);
     })?;
     outcome.await.map_err(|_| PANICKED.to_owned())?
 }
 
-/// The error of a save whose thread has ended without an outcome.
+/// The error reported when a save's thread exits without a result.
 pub const PANICKED: &str = "an internal error occurred; see the server's log";
 
 fn without_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {

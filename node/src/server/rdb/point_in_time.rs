@@ -22,7 +22,7 @@ use crate::shard::pool_file::{PoolFile, PoolLocation};
 use crate::shard::recovery::pool_path;
 use crate::shard::replica::Replica;
 
-/// How long a follower may take to apply what its leader has acknowledged.
+/// How long a follower may take to apply all acknowledged writes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const CANCELLED: &str = "the node is stopping, or the client has gone";
@@ -31,15 +31,16 @@ pub(super) const CANCELLED: &str = "the node is stopping, or the client has gone
 pub(super) struct PointInTime {
     /// The time of the capture.
     pub(super) now_ms: u64,
-    /// No keys were migrating, so no shard hides any.
+    /// The visible units. No migration was in progress, so no shard hides any keys.
     units: Units,
     data: Data,
 }
 
 enum Data {
-    /// With [`Replica::pin_shortages`] when it was pinned.
+    /// A pinned root, with the value of [`Replica::pin_shortages`] when it was pinned.
     Pinned(Arc<Replica>, Box<PinnedRoot>, usize),
-    /// The first shard's pool, and the others at the moment of the backup.
+    /// Pools unpacked from a backup: the first shard's, and pins on the others at the backup's
+    /// point in time.
     Copied(Box<Store>, Vec<Pin>),
 }
 
@@ -77,7 +78,7 @@ impl PointInTime {
         Ok(PointInTime { now_ms, units: Units::default(), data })
     }
 
-    /// The data of each shard.
+    /// Returns a view of each shard's data.
     pub(super) fn shards(&self) -> Vec<(View<'_>, &Units)> {
         let views = match &self.data {
             Data::Pinned(_, root, _) => vec![root.view()],
@@ -98,7 +99,7 @@ impl PointInTime {
 /// Waits until this node has applied every acknowledged write.
 async fn catch_up(shared: &Shared, is_cancelled: &dyn Fn() -> bool) -> Result<(), String> {
     let (router, start) = (shared.shards.first(), clock::now());
-    // A standalone node has applied all that it acknowledged, also if it takes no more writes.
+    // A standalone node has applied every acknowledged write, even if it no longer accepts writes.
     if router.replica().is_standalone() {
         return Ok(());
     }
@@ -154,7 +155,7 @@ struct BackupStream<'a> {
     backup: ShardedBackup,
     piece: Cursor<Vec<u8>>,
     is_cancelled: &'a dyn Fn() -> bool,
-    /// Why the bytes end early.
+    /// The error that ended the stream early, if any.
     failed: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Writes all data into a new RDB file, or fails: a file that lacks some of them would pass for a backup.
+//! Writes a complete RDB file or fails, since a partial file could be mistaken for a backup.
 
 use std::fs::File;
 use std::io::Write;
@@ -10,7 +10,7 @@ use super::point_in_time::{CANCELLED, PointInTime};
 use crate::ops::redis_files::{CAIRN_FIELD, TIME_FIELD};
 use crate::server::Shared;
 
-/// The file is synced after this many bytes, so that no sync of the log waits behind a large one.
+/// Bytes written between syncs of the file, so that log syncs never queue behind a large flush.
 const SYNC_BYTES: u64 = 8 << 20;
 
 const RENUMBERED_LOGGED_MAX: usize = 16;
@@ -24,7 +24,7 @@ pub(super) struct Written {
     pub(super) path: PathBuf,
     pub(super) len_bytes: u64,
     pub(super) keys: u64,
-    /// The time of its data.
+    /// When the data was captured, in Unix seconds.
     pub(super) time_seconds: u64,
 }
 

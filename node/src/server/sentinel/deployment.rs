@@ -1,4 +1,4 @@
-//! The cluster in Sentinel's terms, and the events that tell of its changes.
+//! Sentinel's view of the cluster, and the events that report changes to it.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use crate::server::Shared;
 use crate::server::stats::topology::id_of;
 use crate::shard::replica::GroupMember;
 
-/// A host, without the brackets of IPv6, and a port.
+/// A host and port. IPv6 hosts have no brackets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     pub host: String,
@@ -22,7 +22,7 @@ impl Address {
         Address { host: host.trim_matches(['[', ']']).to_owned(), port }
     }
 
-    /// The name of a replica at this address.
+    /// Formats the address as `host:port`, which is Sentinel's name for a replica.
     pub fn name(&self) -> String {
         match self.host.contains(':') {
             true => format!("[{}]:{}", self.host, self.port),
@@ -36,36 +36,37 @@ impl Address {
     }
 }
 
-/// A node: a data server, and perhaps a Sentinel.
+/// A node, which is a data server and possibly also a Sentinel.
 #[derive(Clone, Debug)]
 pub(super) struct Instance {
     pub node: NodeId,
-    /// Forty hexadecimal digits.
+    /// The node's id as 40 hex digits.
     pub id: String,
     pub address: Address,
     pub sentinel: Option<Address>,
     pub is_up: bool,
     pub is_voter: bool,
-    /// Milliseconds since it last answered this node.
+    /// Time since it last responded to this node.
     pub silent_ms: u64,
-    /// The last entry that it is known to have. Only the leader knows that.
+    /// The node's match index, which only the leader knows.
     pub offset: u64,
 }
 
-/// All nodes, as far as this one knows them.
+/// This node's view of all nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Deployment {
     pub own: NodeId,
     /// The leader. Without one, the last known leader, marked as down.
     pub master: Instance,
     pub others: Vec<Instance>,
-    /// False where all nodes call themselves masters: libraries would reject them as replicas.
+    /// Whether other nodes are listed as replicas. False if all nodes report the master role, since
+    /// libraries would reject them.
     has_replicas: bool,
     pub term: u64,
     pub election_ms: u64,
 }
 
-/// A channel, and a message on it.
+/// A Sentinel event: (channel, message).
 pub(super) type Event = (&'static str, String);
 
 impl Deployment {
@@ -106,7 +107,7 @@ impl Deployment {
         others.filter_map(|other| Some((other, other.sentinel.as_ref()?)))
     }
 
-    /// The number of votes that an election takes.
+    /// Returns the number of votes needed to win an election.
     pub fn quorum(&self) -> usize {
         self.all().filter(|instance| instance.is_voter).count() / 2 + 1
     }
@@ -168,7 +169,7 @@ fn instance(shared: &Shared, member: &GroupMember, local: IpAddr) -> Instance {
         id: id(shared, node),
         address: Address::new(address),
         sentinel: keeper.sentinel_address(node).map(Address::new),
-        // The leader hears its members more often than they hear each other.
+        // Prefer Raft's view: the leader hears from members more often than they poll each other.
         is_up: member.seen_ms.map_or_else(|| keeper.is_responsive(node), |_| member.is_reachable()),
         is_voter: member.is_voter,
         silent_ms: keeper.silence(node).unwrap_or(shared.identity.started.elapsed()).as_millis()

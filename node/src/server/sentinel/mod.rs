@@ -1,11 +1,12 @@
-//! The Sentinel port: it tells clients of Redis Sentinel which node to use.
+//! The Sentinel port, which tells Redis Sentinel clients which node to use.
 //!
-//! The leader of the first shard is called the master, and the other members its replicas. Nothing is elected here.
-//! The port has its own thread, login and commands, so it answers while the io threads are busy, and no request to it
-//! can reach data.
+//! The first shard's leader is reported as the master, and the other members as its replicas. This
+//! module runs no elections. The port has its own thread, authentication and commands, so it
+//! responds while the I/O threads are busy, and its requests cannot access data.
 //!
-//! [`deployment`] is the cluster in Sentinel's terms, and [`monitor`] follows its changes. [`serve`] has the sockets,
-//! [`session`] the commands about a connection, and [`queries`] those about the cluster.
+//! [`deployment`] models the cluster in Sentinel's terms, and [`monitor`] tracks its changes.
+//! [`serve`] handles the sockets, [`session`] the connection commands, and [`queries`] the cluster
+//! queries.
 
 mod deployment;
 mod monitor;

@@ -22,15 +22,15 @@ const ELECTION_WAIT_TIMEOUTS: u32 = 3;
 /// After this many election timeouts without a leader, the node counts as partitioned.
 const PARTITION_TIMEOUTS: u32 = 6;
 
-/// The state that all connections of the port share.
+/// State shared by all Sentinel connections.
 pub(super) struct Monitor {
     pub shared: Arc<Shared>,
     /// The master's name.
     pub name: String,
     pub events: broadcast::Sender<Event>,
-    /// The last leader.
+    /// The last known leader.
     master: Cell<Option<NodeId>>,
-    /// When that node became the master.
+    /// When the master last changed.
     pub switched: Cell<Instant>,
     /// When the leader was first found missing.
     lost: Cell<Option<Instant>>,
@@ -80,7 +80,7 @@ impl Monitor {
 
     /// Resolves when this node is partitioned; immediately if it already is.
     pub async fn until_partitioned(&self) {
-        // The sender lives as long as this does.
+        // Cannot fail, since `self` owns the sender.
         let _ = self.is_cut_off.subscribe().wait_for(|is_cut_off| *is_cut_off).await;
     }
 
@@ -98,7 +98,7 @@ impl Monitor {
                 .send_if_modified(|was| std::mem::replace(was, is_cut_off) != is_cut_off);
             let Some(seen) = seen else { continue };
             for event in before.iter().flat_map(|before| seen.events_since(before, &self.name)) {
-                // There may be no subscriber.
+                // Fails only if there are no subscribers.
                 let _ = self.events.send(event);
             }
             was_led |= seen.master.is_up;
@@ -110,8 +110,8 @@ impl Monitor {
         std::future::pending().await
     }
 
-    /// Most libraries ask a Sentinel again only when their connection ends. They must not get CLUSTERDOWN first,
-    /// which ends a worker of Celery.
+    /// Disconnects the clients of the data port. Most libraries query Sentinel again only after a
+    /// disconnect. They must not get CLUSTERDOWN first, which terminates a Celery worker.
     fn close_data_clients(&self) {
         let mut clients = self.shared.clients.all();
         let port = self.shared.identity.port;

@@ -26,7 +26,7 @@ enum Query {
     Sentinels,
 }
 
-/// Each subcommand with its name, whether the master's name follows, and its help.
+/// The subcommands, as (query, name, whether it takes the master's name, help text).
 const QUERIES: [(Query, &str, bool, &str); 10] = [
     (Query::CheckQuorum, "ckquorum", true, "Check that a majority of the nodes has a leader."),
     (Query::Failover, "failover", true, "Transfer leadership to another node."),
@@ -40,7 +40,7 @@ const QUERIES: [(Query, &str, bool, &str); 10] = [
     (Query::Help, "help", false, "Print this help."),
 ];
 
-/// Subcommands that configure Redis's Sentinels, or that these send to each other.
+/// Subcommands for configuring Redis Sentinels, or for communication between them.
 const UNSUPPORTED: &str = "config debug flushconfig info-cache is-master-down-by-addr monitor \
                            pending-scripts remove reset set simulate-failure";
 
@@ -162,7 +162,7 @@ fn entry(fields: &Fields, w: &mut Writer<'_>) {
     }
 }
 
-/// The fields with which each entry begins.
+/// Returns the leading fields common to all entries.
 fn common(seen: &Deployment, role: &str, name: &str, (of, at): (&Instance, &Address)) -> Fields {
     let flags = if of.is_up { role.to_owned() } else { format!("s_down,{role},disconnected") };
     let mut fields = vec![
@@ -182,7 +182,7 @@ fn common(seen: &Deployment, role: &str, name: &str, (of, at): (&Instance, &Addr
     fields
 }
 
-/// The fields with which the entries of a master and of a replica begin.
+/// Returns the leading fields common to master and replica entries.
 fn server(monitor: &Monitor, seen: &Deployment, role: &str, name: &str, of: &Instance) -> Fields {
     let mut fields = common(seen, role, name, (of, &of.address));
     fields.extend([
@@ -208,7 +208,7 @@ fn master(monitor: &Monitor, seen: &Deployment) -> Fields {
 
 fn replica(monitor: &Monitor, seen: &Deployment, of: &Instance) -> Fields {
     let master = &seen.master;
-    // A follower without a leader answers no read.
+    // A follower cannot serve reads without a leader.
     let of = &Instance { is_up: of.is_up && master.is_up, ..of.clone() };
     let (link, down_ms) = if master.is_up { ("ok", 0) } else { ("err", master.silent_ms) };
     let mut fields = server(monitor, seen, "slave", &of.address.name(), of);

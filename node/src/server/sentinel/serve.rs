@@ -23,7 +23,7 @@ use crate::server::tasks::listener::{TOO_MANY_CLIENTS, accepted, tune};
 
 /// Timeout for the TLS handshake and for sending a reply.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
-/// The port may have no password, and no request to it needs to be long.
+/// Tight request limits: the port may have no password, and valid requests are small.
 const LIMITS: Limits = Limits {
     max_bulk_bytes: 16 << 10,
     max_args: 256,
@@ -31,10 +31,10 @@ const LIMITS: Limits = Limits {
     ..Limits::AUTHENTICATED
 };
 
-/// Starts the thread that answers at the Sentinel port, unless there is no such port.
+/// Starts the Sentinel thread, or returns `None` if there are no listeners.
 ///
 /// # Errors
-/// The system refuses a thread or its runtime.
+/// The thread or its runtime cannot be created.
 pub fn start(
     listeners: Vec<std::net::TcpListener>,
     shared: &Arc<Shared>,
@@ -66,7 +66,7 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Sem
     loop {
         let Some((socket, _)) = accepted(listener.accept().await).await else { continue };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-            // The text fits the socket's empty buffer.
+            // Does not block, since the socket's send buffer is empty.
             let _ = SockRef::from(&socket).send(TOO_MANY_CLIENTS);
             continue;
         };

@@ -1,4 +1,4 @@
-//! A client of the Sentinel port: its login, protocol and subscriptions. No IO.
+//! A Sentinel client's session: authentication, protocol and subscriptions. No I/O.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use crate::server::commands::{is_for_subscribers, not_for_subscribers};
 /// The commands that Redis's Sentinel shares with a data server.
 const KNOWN: &str = "acl auth client command hello info ping psubscribe publish punsubscribe quit role \
                      shutdown subscribe unsubscribe";
-/// Channels and patterns of one client, and the length of each. Sentinel has some fifty channels.
+/// Limits on one client's subscription count and name length. Sentinel has about 50 channels.
 const SUBSCRIPTIONS_MAX: usize = 128;
 const NAME_BYTES_MAX: usize = 128;
 
@@ -37,7 +37,7 @@ pub(super) struct Session {
     name: String,
     channels: BTreeSet<Vec<u8>>,
     patterns: BTreeSet<Vec<u8>>,
-    /// The connection ends after the replies so far.
+    /// Whether to close the connection after sending the pending replies.
     pub is_over: bool,
 }
 
@@ -59,7 +59,7 @@ impl Session {
         }
     }
 
-    /// Appends the reply to a request.
+    /// Executes a request and appends its reply to `out`.
     pub async fn answer(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) {
         if is_http(argv) {
             self.is_over = true;
@@ -85,7 +85,8 @@ impl Session {
 
     async fn run(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let word = argv.get(0).unwrap_or_default();
-        // SENTINEL has no row in the table: a library takes a data port that knows it for a Sentinel.
+        // SENTINEL is not in the command table, or libraries would mistake the data port for a
+        // Sentinel.
         let spec = match lookup(word) {
             Some(spec) if KNOWN.split(' ').any(|name| name == spec.name) => Some(resolve(argv)?),
             _ if word.eq_ignore_ascii_case(b"sentinel") => None,

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 /// Maximum arguments per entry and bytes per argument, as in Redis.
 const MAX_ARGS: usize = 32;
 const MAX_ARG_BYTES: usize = 128;
-/// Entries in each log of a tenant.
+/// Maximum number of entries in each of a tenant's logs.
 const TENANT_ENTRIES_MAX: usize = 16;
 
 /// Commands that probes and monitoring send every few seconds. On a busy machine they would crowd
@@ -40,7 +40,7 @@ pub struct Entry {
     pub name: String,
 }
 
-/// The newest commands of one kind.
+/// A bounded log of recent slow or large commands.
 #[derive(Debug, Default)]
 pub struct CommandLog {
     entries: Mutex<VecDeque<Entry>>,
@@ -89,7 +89,7 @@ pub struct CommandLogs {
 }
 
 impl CommandLogs {
-    /// The log that COMMANDLOG calls `name`.
+    /// Looks up a log by its COMMANDLOG type name.
     pub fn named(&self, name: &[u8]) -> Option<&CommandLog> {
         match name.to_ascii_lowercase().as_slice() {
             b"slow" => Some(&self.slow),
@@ -109,7 +109,7 @@ impl CommandLog {
         entries.truncate(max_len);
     }
 
-    /// The newest `count`.
+    /// Returns up to `count` entries, newest first.
     pub fn newest(&self, count: usize) -> Vec<Entry> {
         self.entries.lock().iter().take(count).cloned().collect()
     }
@@ -119,7 +119,7 @@ impl CommandLog {
         self.entries.lock().len()
     }
 
-    /// Whether there are none.
+    /// Whether the log has no entries.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

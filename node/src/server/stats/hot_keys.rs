@@ -24,14 +24,14 @@ pub struct HotKeysOptions {
     pub longest: Option<Duration>,
     /// Sample one in this many commands.
     pub sample: u64,
-    /// Only keys of these slots; all if there are none.
+    /// The slots to track; empty means all.
     pub slots: BTreeSet<SlotId>,
 }
 
-/// The cost of some commands.
+/// The accumulated cost of a set of commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandCost {
-    /// Nanoseconds of work.
+    /// Execution time.
     pub nanos: u64,
     /// Bytes of requests and replies.
     pub bytes: u64,
@@ -49,15 +49,15 @@ impl CommandCost {
 pub struct Session {
     /// The session's options.
     pub wish: HotKeysOptions,
-    /// When it began, in Unix milliseconds.
+    /// The session's start time, in Unix milliseconds.
     pub started_ms: u64,
-    /// Commands that name keys.
+    /// The cost of all commands with keys.
     pub all: CommandCost,
     /// The subset on the selected slots.
     pub selected: CommandCost,
     /// The subset of those that was sampled.
     pub sampled: CommandCost,
-    /// Bytes that were counted for keys.
+    /// Network bytes attributed to keys.
     pub key_bytes: u64,
     by_time: TopKeys,
     by_bytes: TopKeys,
@@ -103,12 +103,12 @@ impl Session {
         [user - self.worked.0, kernel - self.worked.1].map(|seconds| (seconds * 1000.0) as u64)
     }
 
-    /// The keys that took the most nanoseconds.
+    /// Returns the top keys by execution time, in nanoseconds.
     pub fn top_by_time(&self) -> Vec<(&[u8], u64)> {
         self.by_time.heaviest(self.wish.count)
     }
 
-    /// The keys that took the most bytes.
+    /// Returns the top keys by network bytes.
     pub fn top_by_bytes(&self) -> Vec<(&[u8], u64)> {
         self.by_bytes.heaviest(self.wish.count)
     }
@@ -154,7 +154,7 @@ impl HotKeys {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// The session, also after it has ended.
+    /// Locks the current or most recent session.
     pub fn session(&self) -> MutexGuard<'_, Option<Session>> {
         let mut session = self.session.lock();
         if let Some(session) = session.as_mut()

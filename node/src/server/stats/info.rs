@@ -47,24 +47,24 @@ pub struct Keys {
     pub mean_ttl_ms: u64,
 }
 
-/// A replica of one of several shards.
+/// The status of one local replica, when the data is sharded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LocalShardInfo {
     /// The shard's number.
     pub shard: u32,
-    /// This node leads it.
+    /// Whether this node is the shard's leader.
     pub leads: bool,
-    /// Keys of all databases.
+    /// Number of keys in all databases.
     pub keys: u64,
-    /// Their size.
+    /// The data size.
     pub bytes: u64,
     /// The shard's memory limit.
     pub limit_bytes: u64,
-    /// The replica has stopped.
+    /// Whether the replica has halted.
     pub is_halted: bool,
     /// Corrupt blocks in its pool.
     pub damaged_blocks: u64,
-    /// Entries that the slowest member lacks, where this node leads.
+    /// On the leader, the number of entries by which the slowest member lags.
     pub lag_entries: u64,
 }
 
@@ -96,7 +96,7 @@ pub struct Snapshot {
     pub latency_percentiles: Vec<f64>,
     pub connected_clients: u64,
     pub maxclients: u64,
-    /// The largest tenants. Only HTTP asks for them.
+    /// The largest tenants. Gathered only for HTTP requests.
     pub tenants: Vec<Arc<Account>>,
     pub blocked_clients: u64,
     /// Keys with blocked clients on this node's shards: all, and those with consumer group readers.
@@ -108,10 +108,10 @@ pub struct Snapshot {
     /// Per database: the number of indexes, and how many are being built.
     pub indexes: [[usize; 2]; Db::CLASSIC as usize],
     pub index_bytes: u64,
-    /// Channels, patterns and shard channels that clients of this node subscribe to.
+    /// Counts of the channels, patterns and shard channels with local subscribers.
     pub subscriptions: [usize; 3],
     pub tracking: TrackingCounts,
-    /// Bytes of the data, without the copies that clients map.
+    /// The data size in bytes, excluding the copies mapped by clients.
     pub used_memory: u64,
     pub mapped_bytes: u64,
     pub artifacts: Usage,
@@ -147,7 +147,7 @@ pub struct Snapshot {
     pub applied_term: u64,
     pub applied_index: u64,
     pub clock_ms: u64,
-    /// All replicas of this node follow the rules of the newest engine.
+    /// Whether all local replicas have switched to the latest engine version.
     pub has_switched: bool,
     pub pool_bytes: u64,
     pub dead_bytes: u64,
@@ -156,7 +156,7 @@ pub struct Snapshot {
     pub snapshots_kept_bytes: u64,
     /// Bytes of dedup records.
     pub receipts_bytes: u64,
-    /// The databases from 16 on and the branches, in the replicas of this node.
+    /// Totals for branches and databases 16 and above, over the local replicas.
     pub databases: TableSums,
     /// In some shard, snapshots occupy space that data could use.
     pub filled_by_snapshots: bool,
@@ -186,7 +186,7 @@ pub struct Snapshot {
     pub stopped: String,
     /// The last aborted operation and its cause, from the first shard that has one.
     pub last_voided: String,
-    /// The scripts and long writes that other writes wait for.
+    /// The scripts and slow writes that are blocking other writes.
     pub long_work: Vec<crate::shard::replica::LongWork>,
     /// Why the node is not ready; `None` if it is.
     pub unready: Option<Unready>,
@@ -365,7 +365,7 @@ fn keys_of(view: &View<'_>, db: Db, now_ms: u64) -> Keys {
 }
 
 impl Snapshot {
-    /// For a user with a home, takes out the databases and the commands of other users.
+    /// Hides other users' databases and commands, if `user` has a home.
     pub fn confine_to(&mut self, shared: &Shared, user: &User) {
         let Some(home) = user.home() else { return };
         self.keyspace = keyspace_at(shared, Db(home));
@@ -373,7 +373,8 @@ impl Snapshot {
     }
 }
 
-/// The databases that a user with that home sees. A node that has no replica of them knows of no keys.
+/// Returns the key counts of the databases visible from `home`. A node without a replica of them
+/// reports no keys.
 pub fn keyspace_at(shared: &Shared, home: Db) -> Vec<Keys> {
     let of_replica = |router: &Arc<Router>| {
         let engine = router.replica().read_data();
@@ -408,7 +409,7 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
         for (most, own) in snapshot.indexes.iter_mut().zip(engine.index_counts()) {
             *most = own.max(*most);
         }
-        // Each shard has its part of every snapshot, and every script.
+        // Every shard holds all scripts and a part of each snapshot, so take the maximum.
         let snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
         snapshot.snapshots = snapshot.snapshots.max(snapshots);
         snapshot.cached_scripts = snapshot.cached_scripts.max(cached_scripts(store.view()));
@@ -454,14 +455,15 @@ fn executable() -> String {
     std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default()
 }
 
-/// A section: its name and how its lines are written.
+/// An INFO section's name and render function.
 pub(super) type Section<T = Snapshot> = (&'static str, fn(&T, &mut Lines));
 
-/// The modules that clients look for, though they are built in: each name with the version whose commands Cairn has.
+/// Built-in features that clients look for as modules: each name, and the version whose commands
+/// Cairn implements.
 pub(crate) const MODULES: [(&str, i64); 3] =
     [("search", 80800), ("ReJSON", 80800), ("vectorset", 1)];
 
-/// In the order of Redis, ours last.
+/// The sections in Redis's order, followed by Cairn's own.
 const SECTIONS: &[Section] = &[
     ("Server", server),
     ("Clients", clients),
@@ -481,10 +483,10 @@ const SECTIONS: &[Section] = &[
     ("Cairn", cairn),
 ];
 
-/// Sections that INFO leaves out unless they, `all` or `everything` are asked for.
+/// Sections omitted unless requested by name, or with `all` or `everything`.
 const ON_DEMAND: [&str; 3] = ["Commandstats", "Latencystats", "Search"];
 
-/// The text of INFO for `sections`, given in lower case; none means the default ones.
+/// Renders the INFO `sections`, whose names must be lowercase. An empty list selects the defaults.
 pub fn render(snapshot: &Snapshot, sections: &[String]) -> String {
     render_from(SECTIONS, snapshot, sections)
 }
@@ -515,7 +517,7 @@ fn is_wanted(name: &str, sections: &[String]) -> bool {
         })
 }
 
-/// Text of `name:value` lines.
+/// A builder for `name:value` lines.
 pub(super) struct Lines(String);
 
 impl Lines {
@@ -632,7 +634,7 @@ fn memory(s: &Snapshot, lines: &mut Lines) {
 }
 
 impl Snapshot {
-    /// The saves of the RDB file. On a node without one, the checkpoints of the pool count as saves.
+    /// Returns the RDB save status. Without an RDB file, pool checkpoints are reported as saves.
     pub fn saves(&self) -> rdb::Status {
         self.rdb.unwrap_or(rdb::Status {
             changes: self.uncommitted_entries,
@@ -729,7 +731,7 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
             for (at, member) in others.iter().enumerate() {
                 let (host, port) = member.client_host_port();
                 let offset = member.matched.map_or(0, |index| index.0);
-                // Seconds since it acknowledged anything, as in Redis.
+                // Seconds since the member's last acknowledgment, as in Redis.
                 let lag = member.seen_ms.map_or(-1, |ms| number(ms / 1000));
                 let state = match (member.is_reachable(), member.matched) {
                     (false, _) => "offline",
@@ -951,7 +953,7 @@ fn sanitize_value(text: &str) -> String {
     text.replace(['\r', '\n'], " ").replace(',', ";").replace('=', ":")
 }
 
-/// A peer in one line.
+/// Formats a peer's status as one line.
 fn peer_text(peer: &PeerStatus) -> String {
     let mut text = format!("node={},address={}", peer.node, peer.address);
     if let Some(hello) = &peer.hello {

@@ -14,7 +14,7 @@ const SAMPLES: usize = 160;
 pub enum Event {
     /// A command that is not O(1) or O(log n).
     Command,
-    /// Any other command.
+    /// An O(1) or O(log n) command.
     FastCommand,
     /// The time that a client's writes wait to be committed and durable.
     LogCommit,
@@ -23,7 +23,7 @@ pub enum Event {
 impl Event {
     const ALL: [Event; 3] = [Event::Command, Event::FastCommand, Event::LogCommit];
 
-    /// The name: Redis's, where Redis has the event.
+    /// Returns the event's name, which matches Redis's if Redis has the event.
     pub fn name(self) -> &'static str {
         match self {
             Event::Command => "command",
@@ -32,7 +32,7 @@ impl Event {
         }
     }
 
-    /// The event of that name.
+    /// Looks up an event by name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Event> {
         Event::ALL.into_iter().find(|event| event.name().as_bytes().eq_ignore_ascii_case(name))
     }
@@ -61,16 +61,16 @@ impl Event {
 pub struct Sample {
     /// Unix time.
     pub at_seconds: u64,
-    /// How long it took.
+    /// The latency.
     pub took_ms: u64,
 }
 
 /// The samples of one event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Series {
-    /// The newest is the last.
+    /// The samples, oldest first.
     pub samples: VecDeque<Sample>,
-    /// The longest since the last reset.
+    /// The maximum latency since the last reset.
     pub longest_ms: u64,
 }
 
@@ -96,7 +96,7 @@ impl Series {
 pub struct LatencyMonitor(Mutex<BTreeMap<Event, Series>>);
 
 impl LatencyMonitor {
-    /// Keeps a sample, if it took at least `threshold_ms`; 0 keeps none.
+    /// Records a sample if it reaches `threshold_ms`. A threshold of 0 disables recording.
     #[inline]
     pub fn note(&self, event: Event, nanos: u64, threshold_ms: u64) {
         let took_ms = nanos / 1_000_000;

@@ -1,4 +1,4 @@
-//! The node's reports about itself.
+//! Node statistics and status reports.
 
 pub mod command_log;
 pub mod hot_keys;

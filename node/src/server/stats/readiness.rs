@@ -1,4 +1,4 @@
-//! Whether a node is ready for traffic: the answer of `/ready`, and of `cairn health --ready`.
+//! The readiness check behind `/ready` and `cairn health --ready`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -84,7 +84,8 @@ pub async fn monitor_stalls(shared: &Shared) {
 /// writes.
 pub fn unready(shared: &Shared) -> Option<Unready> {
     let waited = match shared.peers.is_some() && shared.shards.is_sharded() {
-        // Clients of all nodes wait for a shard that is unavailable or stalled.
+        // An unavailable or stalled shard delays clients on all nodes, so count it only if this
+        // node is at fault.
         true => shared.waits.longest_at(clock::now(), |shard| {
             shared.shards.by_id(shard).is_some_and(|it| shared.keeper.is_at_fault(it.replica()))
         }),

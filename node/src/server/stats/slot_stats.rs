@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_protocol::slot::{SLOTS, SlotId};
 
-/// The total cost of some commands.
+/// The accumulated cost of the commands on a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotUsage {
-    /// Nanoseconds of work.
+    /// Execution time.
     pub nanos: u64,
     /// Bytes of the requests.
     pub bytes_in: u64,
@@ -28,7 +28,7 @@ struct Counters {
 pub struct SlotStats(OnceLock<Vec<Counters>>);
 
 impl SlotStats {
-    /// Counts a command on keys of `slot`.
+    /// Adds a command's cost to `slot`.
     pub fn add(&self, slot: SlotId, used: SlotUsage) {
         let all = || (0..SLOTS).map(|_| Counters::default()).collect();
         let counters = &self.0.get_or_init(all)[usize::from(slot.get())];
@@ -37,7 +37,7 @@ impl SlotStats {
         counters.bytes_out.fetch_add(used.bytes_out, Ordering::Relaxed);
     }
 
-    /// The cost of the commands on keys of `slot`.
+    /// Returns the accumulated cost for `slot`.
     pub fn of(&self, slot: SlotId) -> SlotUsage {
         let Some(all) = self.0.get() else { return SlotUsage::default() };
         let Counters { nanos, bytes_in, bytes_out } = &all[usize::from(slot.get())];

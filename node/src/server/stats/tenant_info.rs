@@ -1,4 +1,4 @@
-//! INFO for a tenant: a server that has no other clients and no other data.
+//! INFO for a tenant, presented as if the tenant had the server to itself.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +21,7 @@ struct TenantView<'a> {
     is_direct: bool,
 }
 
-/// This node's replica of the shard that has a tenant's data.
+/// Returns the local replica of the shard that holds a tenant's data.
 pub fn replica_of(shared: &Shared, db: u64) -> Option<Arc<Replica>> {
     if !shared.shards.is_sharded() {
         return Some(Arc::clone(shared.first_replica()));
@@ -37,7 +37,7 @@ pub fn local_data_bytes(shared: &Shared, db: u64) -> Option<u64> {
     engine.owns(Db(db), b"").then(|| tenant_bytes(&engine.store().view(), Db(db)))
 }
 
-/// The text for `sections`, as [`info::render`] takes them.
+/// Renders a tenant's INFO. `sections` is as for [`info::render`].
 pub fn render(shared: &Shared, tenant: &Tenant, is_direct: bool, sections: &[String]) -> String {
     let all: [Section<TenantView<'_>>; _] = [
         ("Server", server),
@@ -48,11 +48,11 @@ pub fn render(shared: &Shared, tenant: &Tenant, is_direct: bool, sections: &[Str
             lines.field("aof_enabled", 1);
         }),
         ("Stats", stats),
-        // Every node takes its writes.
+        // Every node accepts the tenant's writes, so report the master role.
         ("Replication", |s, lines| {
             lines.field("role", "master");
             lines.field("connected_slaves", 0);
-            // A client that routes to leaders finds this node in CLUSTER SLOTS by it.
+            // Leader-aware clients use this to find the node in CLUSTER SLOTS.
             lines.field("raft_node", s.shared.first_replica().status().node);
         }),
         ("CPU", |s, lines| {

@@ -18,20 +18,20 @@ use crate::server::clients::registry::Client;
 use crate::shard::recovery::STANDALONE_NODE;
 use crate::shard::replica::GroupMember;
 
-/// A node.
+/// A node as presented to Redis Cluster clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Forty hexadecimal digits, the same for as long as the node is in its cluster.
+    /// The 40-digit hex node id, stable while the node is a member.
     pub id: String,
     /// The internal node id.
     pub node: NodeId,
-    /// Where clients of Redis Cluster reach it.
+    /// The host advertised to Redis Cluster clients.
     pub host: String,
     /// The direct port.
     pub port: u16,
     /// The peer port.
     pub peer_port: u16,
-    /// Its `--zone`, or nothing.
+    /// The node's `--zone`; empty if unset.
     pub zone: String,
     /// Whether it has responded recently.
     pub is_there: bool,
@@ -55,7 +55,7 @@ pub struct Slots {
 /// The topology as this node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
-    /// This node.
+    /// This node's id.
     pub own: Option<NodeId>,
     /// The nodes that clients can reach.
     pub nodes: Vec<Node>,
@@ -63,7 +63,7 @@ pub struct Topology {
     pub slots: Vec<Slots>,
     /// Increases with leader changes and slot map changes.
     pub epoch: u64,
-    /// The last entry of the first shard's log that was applied here.
+    /// The first shard's applied index on this node.
     pub applied: u64,
 }
 
@@ -104,7 +104,7 @@ impl Topology {
                 }
             }
             Some(table) => {
-                // For a user with a home, the node that leads it has all slots.
+                // For a user with a home, all slots map to the leader of the home's shard.
                 let home = client.user().and_then(|user| user.home()).map(Unit::of_family);
                 let mut last = None;
                 for unit in (0..SLOTS).filter_map(Unit::new) {
@@ -148,7 +148,7 @@ impl Topology {
         topology
     }
 
-    /// A node by its number.
+    /// Finds a node by its internal id.
     pub fn node(&self, node: NodeId) -> Option<&Node> {
         self.nodes.iter().find(|known| known.node == node)
     }

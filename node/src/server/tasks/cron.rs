@@ -11,7 +11,8 @@ use crate::server::clients::registry::{Class, Client, close_largest};
 use crate::server::messages::notifications;
 use crate::server::stats::tenant_info;
 
-/// A lower `maxmemory-clients` would close the connection that wants to raise it.
+/// The minimum effective `maxmemory-clients`. A lower limit would close even a connection trying to
+/// raise it.
 const CLIENTS_BYTES_MIN: u64 = 128 << 10;
 /// Idle tenant accounts checked per second.
 const ACCOUNTS_PER_SWEEP: usize = 200;
@@ -50,7 +51,7 @@ pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     }
 }
 
-/// Closes connections while they hold too much memory. This is done ten times a second.
+/// Closes connections until client memory is within its limits. Runs ten times a second.
 pub fn enforce_client_memory(shared: &Shared, stats: &Stats) {
     shared.accounts.active().iter().for_each(|account| account.enforce_buffer_quota());
     notifications::update_tenant_interest(shared);

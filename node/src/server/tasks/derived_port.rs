@@ -24,7 +24,7 @@ pub struct PortSpec {
     addresses: fn(&Settings) -> (&[IpAddr], &[IpAddr]),
 }
 
-/// The console, the metrics and the probes.
+/// The HTTP port: console, metrics and probes.
 pub const HTTP: PortSpec = PortSpec {
     option: "--http-port",
     offset: HTTP_PORT_OFFSET,
@@ -34,7 +34,7 @@ pub const HTTP: PortSpec = PortSpec {
     addresses: |settings| (&settings.http_bind, &settings.http_bind_if_there),
 };
 
-/// Redis Cluster.
+/// The port for Redis Cluster clients.
 pub const DIRECT: PortSpec = PortSpec {
     option: "--direct-port",
     offset: DIRECT_PORT_OFFSET,
@@ -44,7 +44,7 @@ pub const DIRECT: PortSpec = PortSpec {
     addresses: |settings| (&settings.bind, &settings.bind_if_there),
 };
 
-/// Redis Sentinel.
+/// The port for Redis Sentinel clients.
 pub const SENTINEL: PortSpec = PortSpec {
     option: "--sentinel-port",
     offset: 20_000,
@@ -75,7 +75,7 @@ impl Bound {
         let (mut port, is_given) = match (purpose.choice)(settings) {
             DerivedPort::Off => return Ok(nothing),
             DerivedPort::Given(port) => (port, true),
-            // The system chose the clients' port, and chooses this one too.
+            // The client port is ephemeral, so this one is too.
             DerivedPort::Auto if clients == 0 => (0, false),
             DerivedPort::Auto => match clients.checked_add(purpose.offset) {
                 Some(port) => (port, false),
@@ -95,7 +95,8 @@ impl Bound {
             let address = SocketAddr::new(*ip, port);
             match bind(address) {
                 Ok(socket) => {
-                    // With port 0 the system chooses for the first address, and the others follow it.
+                    // With port 0, the OS picks a port for the first address, and the others reuse
+                    // it.
                     let at = socket.local_addr().ok().and_then(|at| at.as_socket());
                     port = at.map_or(port, |at| at.port());
                     sockets.push(socket);
@@ -121,7 +122,7 @@ impl Bound {
         }
     }
 
-    /// The port; None if there is none.
+    /// Returns the bound port, if any.
     pub fn port(&self) -> Option<u16> {
         let address = self.sockets.first()?.local_addr().ok()?;
         address.as_socket().map(|address| address.port())
@@ -208,7 +209,7 @@ mod tests {
     // Promise: operations/monitoring.md#access
     #[test]
     fn an_optional_address_may_be_missing() {
-        // TEST-NET-1: no machine has it.
+        // A TEST-NET-1 address, which no machine has.
         let (nowhere, here) = ([192, 0, 2, 1].into(), [127, 0, 0, 1].into());
         let mut settings = Settings { port: 0, ..Settings::defaults() };
         (settings.http_bind, settings.http_bind_if_there) = (vec![nowhere, here], vec![nowhere]);

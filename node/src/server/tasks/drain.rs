@@ -20,7 +20,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// aborted.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits for the io threads, which end with their last connection.
+/// Waits for the I/O threads, each of which exits when its last connection closes.
 pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
     let start = clock::now();
     let (mut looked, mut closed, mut sent) = (start, 0, BTreeMap::new());
@@ -29,7 +29,7 @@ pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
         here.iter().for_each(|shard| shard.replica().drive());
         let now = clock::now();
         if now - start > DRAIN_TIMEOUT + POLL_INTERVAL * 5 {
-            // Something that cannot be interrupted ends with the process.
+            // Uninterruptible work ends when the process exits.
             break;
         }
         if now - looked >= POLL_INTERVAL {

@@ -42,7 +42,7 @@ const LINGER_BYTES: u64 = 64 << 10;
 const CERT_POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// Minimum interval between log lines about rejected clients.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
-/// The first byte of a connection under TLS: a handshake (RFC 8446, section 5.1).
+/// The first byte of a TLS connection: the handshake record type (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 22;
 
 const PLAIN: &[u8] =
@@ -101,7 +101,7 @@ pub struct HandshakeSender(Sender<Arrival>);
 impl HandshakeSender {
     /// Submits a connection, waiting for queue capacity.
     pub(crate) async fn submit(&self, stream: std::net::TcpStream, address: SocketAddr) {
-        // Without the thread the node is stopping.
+        // Fails only if the thread has exited during shutdown.
         let _ = self.0.send((stream, address)).await;
     }
 }
@@ -175,7 +175,7 @@ impl HandshakeContext {
         match timeout(HANDSHAKE_TIMEOUT, complete_handshake(&socket, &mut session)).await {
             Ok(Ok(())) => match self.dealer.admit(&socket, address) {
                 Ok(client) => return self.dispatch(socket, session, client),
-                // Both fit the socket's empty buffer.
+                // Both error replies fit in the socket's empty send buffer.
                 Err(refusal) => drop(session.writer().write(refusal)),
             },
             Ok(Err(Failure::Gone)) => return,

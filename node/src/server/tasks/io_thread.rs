@@ -1,9 +1,8 @@
-//! A thread that serves connections: one single-threaded runtime, and the buffers its connections
-//! borrow while they have something to do.
+//! An I/O thread: a single-threaded runtime, and a pool of buffers that active connections borrow.
 //!
-//! An idle connection holds no buffer: it takes a [`Scratch`] from its thread when bytes arrive and
-//! gives it back when they are answered, so ten thousand idle connections cost their sockets and a
-//! few hundred bytes each, and the few buffers in use stay in cache.
+//! A connection takes a [`Scratch`] from its thread when input arrives, and returns it after
+//! replying. An idle connection thus costs only its socket and a few hundred bytes, and the few
+//! buffers in use stay in the CPU cache.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -25,12 +24,12 @@ use crate::transport::quic::enable_fast_path;
 /// Maximum interval between an idle thread's wakeups.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A running thread.
+/// A handle to a running I/O thread.
 #[derive(Debug)]
 pub struct IoThread {
     sender: UnboundedSender<IncomingConnection>,
     handle: JoinHandle<()>,
-    /// Its directory below `/proc`.
+    /// The thread's directory under `/proc`.
     directory: PathBuf,
 }
 
@@ -44,7 +43,7 @@ impl IoThread {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (tell, told) = channel();
         let work = move || {
-            // The thread that starts this one waits for the answer.
+            // Cannot fail, since the spawning thread is waiting to receive.
             let _ = tell.send(host::thread_proc_dir());
             if number == 0 {
                 // The other threads serve only under load, and may be left without connections.
@@ -57,13 +56,13 @@ impl IoThread {
         Ok(IoThread { sender, handle, directory })
     }
 
-    /// Processor time that it has used.
+    /// Returns the thread's total CPU time.
     pub(crate) fn processor_time(&self) -> Duration {
         let (user, system) = host::cpu_seconds_of(&self.directory);
         Duration::from_secs_f64(user + system)
     }
 
-    /// Hands a connection to the thread; false if the thread is gone.
+    /// Hands a connection to the thread. Returns false if the thread has exited.
     pub fn assign(&self, arrival: IncomingConnection) -> bool {
         self.sender.send(arrival).is_ok()
     }

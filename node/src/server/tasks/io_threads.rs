@@ -49,7 +49,7 @@ pub struct IoThreads {
 #[derive(Debug, Default)]
 struct Autoscaler {
     at: Option<Instant>,
-    /// Processor time that each thread had used.
+    /// Each thread's CPU time at the last sample.
     used: Vec<Duration>,
     /// Total CPU idle time, if it was sampled.
     idle: Option<Duration>,
@@ -113,7 +113,7 @@ impl IoThreads {
     /// Assigns a new connection round-robin.
     pub(crate) fn dispatch(&self, arrival: IncomingConnection) {
         let number = self.next.fetch_add(1, Ordering::Relaxed) % self.serving().max(1);
-        // Without threads the node is stopping.
+        // If no thread is left, the node is stopping and the connection is dropped.
         self.assign(number, || Some(arrival));
     }
 

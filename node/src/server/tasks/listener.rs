@@ -51,13 +51,13 @@ pub fn bind(address: SocketAddr) -> io::Result<Socket> {
     bind().map_err(|error| refusal(address, &error))
 }
 
-/// Whether [`bind`] failed because this machine, or container, does not have the address, nor perhaps IPv6
-/// at all.
+/// Whether [`bind`] failed because this machine or container lacks the address, or lacks IPv6
+/// support.
 pub fn is_addr_unavailable(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::Unsupported)
 }
 
-/// Whether [`bind`] failed because another server listens there.
+/// Whether [`bind`] failed because the address is in use.
 pub fn is_addr_in_use(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse
 }
@@ -97,7 +97,7 @@ pub enum AcceptTarget {
     Shake(HandshakeSender),
 }
 
-/// Accepts on one listener until it is dropped or aborted.
+/// Accepts connections until this future is dropped or its task is aborted.
 pub async fn accept_all(listener: TcpListener, next: AcceptTarget) {
     loop {
         let Some((stream, address)) = accepted(listener.accept().await).await else { continue };
@@ -121,7 +121,7 @@ pub async fn accept_local(listener: UnixListener, dealer: ClientDispatcher) {
 
 pub(crate) async fn accepted<T>(outcome: io::Result<T>) -> Option<T> {
     if let Err(error) = &outcome {
-        // Usually no file descriptors: wait for some to be closed.
+        // Usually out of file descriptors, so wait for some to be closed.
         tracing::warn!("cannot accept a connection: {error}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -144,7 +144,7 @@ impl ClientDispatcher {
     pub fn accept(&self, mut stream: std::net::TcpStream, address: SocketAddr) {
         match self.admit(&stream, address) {
             Ok(client) => self.dispatch(Accepted { stream, tls: None, client }),
-            // It fits the socket's empty buffer; a peer that is gone already needs no explanation.
+            // The error fits in the empty send buffer, so this fails only if the peer is gone.
             Err(refusal) => drop(stream.write(refusal)),
         }
     }
@@ -180,7 +180,7 @@ impl ClientDispatcher {
         let local = socket.local_addr().ok();
         tune(&socket, &settings);
         let id = shared.clients.next_id();
-        // A socket that is gone already has no address.
+        // An already closed socket has no local address.
         let here = local.as_ref().and_then(SockAddr::as_socket).unwrap_or(address);
         let mut client = Client::new(id, address, here, stream.as_raw_fd());
         client.unixsocket =

@@ -18,7 +18,7 @@ use crate::server::messages::notifications;
 use crate::server::{Shared, acl, commands};
 use crate::shard::replica::Replica;
 
-/// The time limit of a tenant that this node has not heard of yet.
+/// The time limit for a tenant whose settings have not yet reached this node.
 const UNKNOWN_TIME_LIMIT_MS: u64 = 250;
 
 /// Connects a replica to this node's settings, users and subscribers, before clients can reach it.

@@ -20,11 +20,11 @@ pub enum Part {
 /// An answer before it is split into chunks.
 #[derive(Debug)]
 pub struct Answer {
-    /// Commands that ran; for a tenant, the microseconds that they took.
+    /// The number of commands executed or, for a tenant, their execution time in microseconds.
     pub count: u32,
     /// The reply's flags.
     pub flags: u32,
-    /// Its replies.
+    /// The replies, in order.
     pub parts: VecDeque<Part>,
 }
 
@@ -53,7 +53,7 @@ pub fn is_ready(parts: &VecDeque<Part>) -> bool {
     parts.iter().all(|part| matches!(part, Part::Ready(_)))
 }
 
-/// Takes at most `len` bytes from the front, as far as they are ready.
+/// Takes up to `len` bytes from the front of `parts`, stopping at a deferred read.
 pub fn split_ready(parts: &mut VecDeque<Part>, len: usize) -> Bytes {
     if let [Part::Ready(bytes)] = parts.make_contiguous()
         && bytes.len() <= len

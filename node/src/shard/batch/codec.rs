@@ -65,7 +65,7 @@ pub(super) fn push_head(packed: &mut Vec<u8>, tag: u8, silent: bool, len: u32) {
 }
 
 impl Batch {
-    /// Whether it writes nothing.
+    /// Whether the batch has no writes.
     pub fn is_read_only(&self) -> bool {
         self.write_count() == 0
     }
@@ -73,7 +73,7 @@ impl Batch {
     /// Whether it is small and answered promptly, so that it can be coalesced with others.
     pub fn is_short(&self) -> bool {
         let is_brief = |spec: &&'static Spec| matches!(spec.effort, Effort::Short | Effort::Lent);
-        // A tenant's other commands may have to wait for their turn.
+        // A tenant's other commands may be delayed by the tenant scheduler.
         let is_get = |spec: &&'static Spec| spec.effort == Effort::Lent;
         self.split.is_none()
             && (self.tenant.is_none() || self.commands.iter().all(is_get))
@@ -118,10 +118,10 @@ impl Batch {
         packed
     }
 
-    /// Fills an empty batch with what another node has packed; `guard` is that of its session.
+    /// Decodes forwarded commands into an empty batch. `guard` is their session's WATCH guard.
     ///
     /// # Errors
-    /// [`Unreadable`]; the batch is of no use then.
+    /// Returns [`Unreadable`], after which the batch must be discarded.
     pub fn unpack(
         &mut self,
         commands: &ForwardedCommands,

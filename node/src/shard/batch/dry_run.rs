@@ -40,7 +40,7 @@ pub(crate) struct DryRunContext<'a> {
     pub(crate) stage: &'a mut dyn ScriptEnv,
     /// The number of databases.
     pub(crate) databases: u64,
-    /// The newest engine that every member has.
+    /// The latest engine version that all members support.
     pub(crate) engine_version: u16,
     /// How long an inline run may hold the engine; `None` in a long run.
     pub(crate) hold: Option<Duration>,
@@ -137,7 +137,7 @@ const SLOW_NANOS: u64 = 2_000_000;
 pub(super) struct RecordedReplies {
     /// The replies of all steps, back to back.
     replies: Vec<u8>,
-    /// Where the reply of each command ends.
+    /// The end offset of each command's reply.
     ends: Vec<usize>,
     steps: Vec<RecordedStep>,
     /// The dry run had all the effects of applying the batch.
@@ -155,7 +155,7 @@ struct RecordedStep {
     from: usize,
     /// Its commands' range in `ends`.
     ends: Range<usize>,
-    /// EXEC is counted with them.
+    /// Whether EXEC itself is counted among the step's commands.
     counts_exec: bool,
     effects: Effects,
 }
@@ -285,7 +285,7 @@ impl Batch {
             Err(StoreError::Refused(reply)) => WireError::Custom(reply.clone()),
             _ => return ended,
         };
-        // Only that step gets an error.
+        // Only the step that failed gets an error.
         if self.refuse_last_step(refusal) { Ok(DryRunEnd::Again) } else { ended }
     }
 
@@ -306,7 +306,8 @@ impl Batch {
         let mut needs_entry = false;
         for (number, step) in self.steps.iter().enumerate() {
             if step.source != Source::Write {
-                // A read has to see the data between two writes.
+                // A read must see the state between the writes around it, so the dry run is not
+                // final.
                 told.is_final &= step.source == Source::Raw;
                 made.steps.push(*step);
                 continue;
@@ -320,7 +321,7 @@ impl Batch {
             let counts = !is_cut_off && meter.counts(&op);
             if refusal.is_none() && !holds_scripts(&op) {
                 if let Some(staged) = self.staged {
-                    // Its entry will drop the stage first, too.
+                    // Mirror the log entry, which also drops the stage first.
                     let (spec, id) =
                         (CommandId::InternalDropStages.spec(), staged.id.to_le_bytes());
                     let words = [spec.name.as_bytes(), &id];
@@ -551,7 +552,7 @@ impl Batch {
         self.told.clear();
     }
 
-    /// The steps and the writes that its client sent.
+    /// Returns the steps and writes as the client sent them, before any dry run.
     pub(super) fn as_sent(&self) -> (&[Step], &[u8]) {
         let sent = self.sent.as_ref().map(|sent| (&sent.steps[..], &sent.writes[..]));
         sent.unwrap_or((&self.steps, &self.writes))
@@ -581,7 +582,7 @@ impl RecordedReplies {
         Cow::Owned(reply)
     }
 
-    /// Empties it for the batch's next use.
+    /// Clears the recorded replies for reuse.
     fn clear(&mut self) {
         if self.replies.capacity() > KEEP_BYTES {
             *self = RecordedReplies::default();
@@ -598,14 +599,14 @@ impl<'t> StepReply<'t> {
         &self.told.ends[self.known.ends.clone()]
     }
 
-    /// The reply of each of the step's commands.
+    /// Iterates over the replies to the step's commands.
     fn of_commands(&self) -> impl Iterator<Item = &'t [u8]> + use<'t> {
         let (replies, ends) = (&self.told.replies, self.ends());
         let starts = std::iter::once(&self.known.from).chain(ends);
         starts.zip(ends).map(move |(from, to)| &replies[*from..*to])
     }
 
-    /// Answers a step whose operation has been applied.
+    /// Emits the recorded reply of a step whose operation has been applied.
     pub(super) fn emit(
         &self,
         replies: &mut Vec<u8>,
@@ -631,7 +632,7 @@ impl<'t> StepReply<'t> {
     }
 }
 
-/// Whether an operation is a script, or a transaction that holds some.
+/// Whether an operation is a script, or a transaction that contains one.
 pub(super) fn holds_scripts(op: &OpRef<'_>) -> bool {
     let is_script = |op: &OpRef<'_>| op.command.spec().answered_by == AnsweredBy::Script;
     match op.command {

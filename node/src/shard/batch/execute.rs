@@ -21,7 +21,7 @@ use crate::shard::write_guard::WriteGuard;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchProgress {
     steps: usize,
-    /// Commands of those steps.
+    /// Number of commands in the completed steps.
     commands: usize,
     /// Number of those steps that had a dry run.
     answers: usize,
@@ -29,7 +29,7 @@ pub(crate) struct BatchProgress {
     hand_overs: (usize, usize),
 }
 
-/// The bytes of the steps that are left, by their source.
+/// The unconsumed part of each of a batch's buffers.
 struct RemainingBytes<'a> {
     writes: &'a [u8],
     reads: &'a [u8],
@@ -67,7 +67,7 @@ impl Batch {
     ) -> Result<(), ApplyError> {
         debug_assert!(copy.is_none_or(|copy| copy == self.writes));
         turn.engine().watches().set_origin(self.origin);
-        // The steps borrow their bytes while the rest of the batch changes.
+        // Move the buffers out, so that the steps can borrow them while the batch is mutated.
         let bytes = [&mut self.writes, &mut self.reads, &mut self.raw].map(std::mem::take);
         let left =
             RemainingBytes { writes: copy.unwrap_or(&bytes[0]), reads: &bytes[1], raw: &bytes[2] };
@@ -262,7 +262,7 @@ impl Batch {
     }
 }
 
-/// Whether another shard has keys of an operation.
+/// Whether another shard owns any of an operation's keys.
 pub(super) fn lacks(engine: &Engine, op: &OpRef<'_>) -> bool {
     engine.is_misrouted(op.command.spec(), Db(op.db), op.argv())
 }

@@ -119,7 +119,7 @@ impl Batch {
         self.writes.drain(..old_bytes);
     }
 
-    /// Makes it ready for another attempt.
+    /// Resets the batch for a retry.
     pub(crate) fn reset_for_retry(&mut self) {
         self.undo_dry_run();
         self.discard_replies();

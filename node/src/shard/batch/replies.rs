@@ -39,14 +39,14 @@ const LEGACY_ELSEWHERE_REPLY: &[u8] = b"-ELSEWHERE another shard has this key\r\
 /// A command extracted from a batch, for resending to another shard.
 #[derive(Clone, Debug)]
 pub struct SentCommand {
-    /// Its encoded operation.
+    /// The encoded operation.
     pub op: Vec<u8>,
-    /// Whether it goes through the log.
+    /// Whether the command is logged.
     pub writes: bool,
 }
 
 impl SentCommand {
-    /// The operation.
+    /// Decodes the operation.
     pub fn operation(&self) -> OpRef<'_> {
         OpRef::decode(&self.op).expect("encode_op and OpRef::decode agree")
     }
@@ -57,9 +57,9 @@ impl SentCommand {
 pub struct ExecutedCommand<'a> {
     /// Its command table entry.
     pub spec: &'static Spec,
-    /// Its arguments.
+    /// The command's arguments.
     pub argv: Argv<'a>,
-    /// Bytes of its reply.
+    /// The size of the reply.
     pub reply_bytes: usize,
 }
 

@@ -46,7 +46,7 @@ pub(super) struct TenantState {
     family: u64,
     /// The summed risk of its writes.
     risk: Risk,
-    /// One of them may need all of the time limit.
+    /// Whether any command may need the entire time limit.
     has_long: bool,
     /// One of them is too large for an inline run.
     is_large: bool,
@@ -54,22 +54,22 @@ pub(super) struct TenantState {
     has_upkeep: bool,
     /// It has yielded to other batches before its long run.
     is_late: bool,
-    /// It was taken out of the shard's queue, unexecuted.
+    /// Whether the batch was removed from the shard's queue without being executed.
     is_sent_back: bool,
-    /// Its tenant may add no data.
+    /// Whether the tenant is over its share and may not add data.
     is_above_share: bool,
     /// The limits of its speculative execution.
     allowance: Option<CommandLimits>,
 }
 
 impl Batch {
-    /// The tenant whose commands it has; the first, if an operator has mixed several.
+    /// Returns the batch's tenant. If an operator's batch spans several tenants, returns the first.
     #[inline]
     pub(crate) fn tenant(&self) -> Option<u64> {
         self.tenant.as_ref().map(|tenant| tenant.family)
     }
 
-    /// To be called with the database of the step that was added last.
+    /// Attributes the most recently added step to the tenant that owns `db`, if any.
     #[inline]
     pub(super) fn track_database(&mut self, db: u64) {
         if let Some(family) = database::tenant(db) {
@@ -107,7 +107,8 @@ impl Batch {
         }
     }
 
-    /// Whether further commands of its tenant have to wait for the next batch.
+    /// Whether the batch fills a scheduling turn, so that the tenant's further commands go in the
+    /// next batch.
     #[inline]
     pub fn fills_turn(&self) -> bool {
         let is_full = |it: &TenantState| {
@@ -178,7 +179,7 @@ impl Batch {
         }
     }
 
-    /// The refusal of a script's writes that may add data.
+    /// Returns the error for a script's data-adding writes, if its tenant is over its share.
     pub(super) fn growth_refusal(&self, op: &OpRef<'_>) -> Option<WireError> {
         let tenant = self.tenant.as_ref().filter(|it| it.is_above_share)?;
         (tenant_of(op) == Some(tenant.family)).then_some(ABOVE_SHARE)

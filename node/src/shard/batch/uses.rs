@@ -1,4 +1,4 @@
-//! The databases that a batch may use without writing to them.
+//! Finds the databases that a batch may access without writing to them.
 
 use cairn_engine::{OpEnv, Touch, Transaction, may_access_without_write};
 use cairn_protocol::command::CommandId;

@@ -18,8 +18,8 @@ pub(crate) struct EpochSize {
     /// Bytes of the blocks they replaced, which are freed two checkpoints later. Rewrites within
     /// one epoch add none.
     pub dead_bytes: u64,
-    /// The time that it took to apply them, which a replay takes again. One indexed write costs as much as hundreds
-    /// of plain ones.
+    /// Time spent applying the operations, which a replay would spend again. One indexed write
+    /// costs as much as hundreds of plain ones.
     pub work_nanos: u64,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct EpochPace {
     applied: [AtomicU64; 4],
     /// The totals when the last epoch was sealed.
     sealed: [AtomicU64; 4],
-    /// A sealed epoch is being made durable.
+    /// Whether a sealed epoch is being made durable.
     is_committing: AtomicBool,
     /// Writers wait for a checkpoint: they are a whole epoch ahead, or out of space.
     is_paused: AtomicBool,
@@ -52,7 +52,8 @@ struct EpochLimits {
 }
 
 impl EpochPace {
-    /// Calls `hurry` from now on when an epoch has reached `size`. To be called once, before the first write.
+    /// Registers `hurry` to be called whenever an epoch reaches `size`. Call once, before the first
+    /// write.
     pub(super) fn begin(&self, size: EpochSize, hurry: Box<dyn Fn() + Send + Sync>) {
         // A second call would be a wiring bug; the first value stays.
         let _ = self.epoch.set(EpochLimits { size: size.into(), hurry });
@@ -63,7 +64,7 @@ impl EpochPace {
         self.epoch.get().is_some()
     }
 
-    /// Changes how much an epoch may hold.
+    /// Changes the epoch size limits.
     pub(super) fn set_epoch_size(&self, size: EpochSize) {
         if let Some(epoch) = self.epoch.get() {
             *epoch.size.lock() = size;
@@ -77,12 +78,12 @@ impl EpochPace {
         }
     }
 
-    /// Operations applied since the start.
+    /// Returns the number of operations applied since startup.
     pub(super) fn applied_ops(&self) -> u64 {
         self.applied[0].load(Ordering::Relaxed)
     }
 
-    /// Bytes of operations applied since the start.
+    /// Returns the total size of the operations applied since startup.
     pub(super) fn applied_bytes(&self) -> u64 {
         self.applied[1].load(Ordering::Relaxed)
     }

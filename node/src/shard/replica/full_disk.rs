@@ -15,7 +15,7 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(30);
 pub enum Unready {
     /// It is catching up, and needs no intervention.
     Behind,
-    /// Any other reason, in words.
+    /// Any other reason, as human-readable text.
     Other(String),
 }
 

@@ -1,4 +1,4 @@
-//! Entries between proposing and applying.
+//! Tracks entries that have been proposed but not yet applied.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -20,7 +20,7 @@ pub(super) struct InFlight {
     /// The term in which it was proposed.
     pub(super) term: Term,
     pub(super) now_ms: u64,
-    /// The engine that it needs.
+    /// The engine version that it requires.
     pub(super) engine_version: u16,
     /// The random seed of its operations, which also identifies the entry on this node.
     pub(super) seed: u64,
@@ -36,7 +36,8 @@ pub(super) struct InFlight {
     pub(super) long_values: Option<Box<LongValues>>,
 }
 
-/// The bytes of an entry with long values. Its batches are applied from there, where the checksums are known.
+/// The payload of an entry with large values. Its batches are applied from this buffer, to reuse
+/// its checksums.
 #[derive(Debug)]
 pub(super) struct LongValues {
     pub(super) payload: ChecksummedBytes,
@@ -72,7 +73,7 @@ impl InFlight {
         }
     }
 
-    /// Its header, with `count` operations.
+    /// Builds the entry's header, for `count` operations.
     pub(super) fn header(&self, count: u32) -> EntryHeader {
         let InFlight { now_ms, engine_version, seed, evicts_behind, .. } = *self;
         EntryHeader { engine_version, count, now_ms, seed, evicts_behind, room_kib: 0 }
@@ -80,7 +81,7 @@ impl InFlight {
 }
 
 impl Replica {
-    /// Takes an entry that will not be applied here.
+    /// Removes and returns an in-flight entry that will not be applied here.
     pub(super) fn take_in_flight(&self, seed: u64) -> Option<InFlight> {
         self.take_from(&mut self.in_flight.lock(), seed)
     }

@@ -40,7 +40,7 @@ pub(super) struct Leadership {
     claimed: Mutex<Option<(NodeId, Instant)>>,
     /// When the pool was last reported as unsendable.
     unsendable: Mutex<Option<Instant>>,
-    /// When another member was last asked to lead because this one's disk is full.
+    /// When a leadership transfer was last requested because this node's disk is full.
     pub(super) made_way: Mutex<Option<Instant>>,
 }
 
@@ -104,7 +104,7 @@ impl Replica {
         self.view.lease(|| self.executor.now())
     }
 
-    /// Whether a lease that was held before a read is held after it.
+    /// Whether `lease`, obtained before a read, is still valid after it.
     #[inline]
     pub fn still_holds(&self, lease: Lease) -> bool {
         self.view.lease(|| self.executor.now()) == Some(lease)

@@ -23,9 +23,9 @@ pub(super) struct LogRetention {
     /// Future purge points, each with the cumulative log bytes up to it, including those present at
     /// startup.
     marks: Mutex<VecDeque<(LogId, u64)>>,
-    /// The pool needs no entry up to this one.
+    /// The index up to which the pool no longer needs the log.
     committed: Mutex<Option<LogIndex>>,
-    /// Bytes that the log held at the start.
+    /// The log's size at startup.
     held_bytes: AtomicU64,
     keep_bytes: AtomicU64,
     /// The offered snapshot, and the retention that it requires.

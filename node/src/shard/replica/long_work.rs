@@ -22,19 +22,19 @@ const REPORT_THRESHOLD: Duration = Duration::from_millis(100);
 /// A script or write that runs on its own thread.
 #[derive(Clone, Debug)]
 pub struct LongWork {
-    /// Its shard.
+    /// The blocked shard.
     pub shard: ShardId,
-    /// Its tenant, or the restricted user of a script; else empty.
+    /// The tenant, or a script's restricted user; otherwise empty.
     pub user: String,
-    /// Its database.
+    /// The command's database.
     pub db: u64,
-    /// Its command's name.
+    /// The command's name.
     pub command: &'static str,
     since: Instant,
 }
 
 impl LongWork {
-    /// For how long it has run.
+    /// Returns the elapsed time in milliseconds.
     pub fn millis(&self) -> u64 {
         clock::millis(self.since.elapsed())
     }

@@ -242,13 +242,14 @@ impl Replica {
         }
     }
 
-    /// Calls `hurry` when an epoch has reached `size`. To be set once, before the first write.
+    /// Registers `hurry` to be called whenever an epoch reaches `size`. Call once, before the first
+    /// write.
     pub(crate) fn set_pace(&self, size: EpochSize, hurry: Box<dyn Fn() + Send + Sync>) {
         self.pace.begin(size, hurry);
         self.pool_room.refresh(&self.read());
     }
 
-    /// Changes how much an epoch may hold.
+    /// Changes the epoch size limits.
     pub(crate) fn set_epoch_size(&self, size: EpochSize) {
         self.pace.set_epoch_size(size);
     }

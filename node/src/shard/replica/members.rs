@@ -38,9 +38,9 @@ const GONE_AFTER: Duration = Duration::from_secs(600);
 /// A member of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupMember {
-    /// Its id.
+    /// The member's node id.
     pub node: NodeId,
-    /// HOST:PORT of its peer port.
+    /// The member's peer address, as HOST:PORT.
     pub address: String,
     /// HOST:PORT for clients, if advertised.
     pub client_address: Option<String>,
@@ -96,21 +96,21 @@ impl GroupMember {
 /// A group's Raft status, as known to this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
-    /// The term it is in.
+    /// The current term.
     pub term: Term,
-    /// The last entry in its log.
+    /// The index of the last log entry.
     pub last: Option<LogIndex>,
     /// The commit index.
     pub committed: Option<LogIndex>,
-    /// The last entry that its log no longer holds.
+    /// The index of the last purged entry.
     pub purged: Option<LogIndex>,
     /// Remaining lease time, in milliseconds.
     pub lease_ms: u64,
     /// The election timeout, in milliseconds.
     pub election_ms: u64,
-    /// Milliseconds since its leader was heard; 0 on the leader, None for never.
+    /// Time since the leader's last message; 0 on the leader, and `None` if none has arrived.
     pub heard_ms: Option<u64>,
     /// Maximum staleness of local reads, in milliseconds. 0 on a leader with a quorum; `None` if it
     /// never caught up.
@@ -127,7 +127,7 @@ impl GroupStatus {
 /// The voters of the last applied membership.
 #[derive(Debug, Default)]
 struct CommittedVoters {
-    /// The log index after that membership's; 0 for none.
+    /// The log index of the committed membership, plus one; 0 if there is none.
     from: AtomicU64,
     voters: Mutex<BTreeSet<NodeId>>,
 }
@@ -139,11 +139,12 @@ pub(super) struct Membership {
     pub(super) confirming: Mutex<Confirmations>,
     /// Throttles log messages about failed admissions.
     pub(super) not_admitted: MessageThrottle,
-    /// This node has been a voter.
+    /// Whether this node has ever been a voter.
     pub(super) has_voted: AtomicBool,
     /// This node was removed from the group.
     taken_out: AtomicBool,
-    /// The engine version that the first shard has switched to, and so every node of the cluster has.
+    /// The engine version that the first shard has switched to, which every node therefore
+    /// supports.
     pub(super) cluster_version: AtomicU16,
     /// Log index, plus one, of the membership whose addresses the transport has.
     pub(super) named_for: AtomicU64,
@@ -196,7 +197,7 @@ async fn confirm_all(replica: Weak<Replica>, consensus: Consensus) {
     }
 }
 
-/// Ends when a round has taken too long.
+/// Resolves when a leadership confirmation round times out.
 async fn takes_too_long(replica: &Weak<Replica>) {
     let is_applying = || {
         replica.upgrade().is_some_and(|replica| replica.progress.is_aside.load(Ordering::SeqCst))
@@ -248,7 +249,7 @@ impl Replica {
         }
     }
 
-    /// The voters that the newest membership in this node's log leads to.
+    /// Returns the target voters of the latest membership in this node's log.
     pub(crate) fn newest_voters(&self) -> Vec<NodeId> {
         match self.consensus.get().filter(|_| !self.is_standalone()) {
             Some(consensus) => consensus.status().final_voters(),
@@ -313,7 +314,8 @@ impl Replica {
         }
     }
 
-    /// How many other members are known, to the leader, to have the entry `upto`.
+    /// Counts the other members whose match index is at least `upto`. Meaningful only on the
+    /// leader.
     pub(crate) fn replicas_with(&self, upto: LogIndex) -> usize {
         let (own, members) = (self.status().node, self.members());
         members.iter().filter(|m| m.node != own && m.matched >= Some(upto)).count()

@@ -27,7 +27,7 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for committing address changes.
 const READDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The one change of members that is under way.
+/// Tracks the membership change in progress. Only one runs at a time.
 #[derive(Debug, Default)]
 pub(super) struct MembershipChange(parking_lot::Mutex<ChangeState>);
 

@@ -14,11 +14,11 @@ use super::scripting::MAX_LOCK_HOLD;
 /// The last applied entry, and the one being applied.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The term of the last entry applied: that of its leader.
+    /// The term of the last applied entry.
     pub(super) term: AtomicU64,
-    /// The index of that entry.
+    /// The index of the last applied entry.
     pub(super) index: AtomicU64,
-    /// The index of the last entry whose operations have begun: readers may have seen a part of it.
+    /// The index of the last entry that has started applying. Readers may have seen part of it.
     pub(super) begun: AtomicU64,
     /// Notified when `index` advances.
     risen: Notify,
@@ -28,7 +28,7 @@ pub(super) struct Progress {
     pub(super) is_halfway: AtomicBool,
     /// The pool space reserved for the entry being applied.
     pub(super) demand: Mutex<Demand>,
-    /// The long script or write that other writes wait for.
+    /// Tracks the slow script or write that is blocking other writes.
     pub(super) long_work: super::long_work::LongWorkTracker,
 }
 
@@ -49,12 +49,12 @@ impl Progress {
 }
 
 impl Replica {
-    /// Whether an entry is being applied that takes long, or none may be applied yet.
+    /// Whether a slow entry is being applied on another thread, or applying is suspended.
     pub(crate) fn is_apply_offloaded(&self) -> bool {
         self.progress.is_aside.load(Ordering::SeqCst)
     }
 
-    /// Whether something waits for the next entry to be applied. It never waits for the engine.
+    /// Whether any work is waiting for an entry to be applied. Never blocks on the engine lock.
     pub(crate) fn has_waiting(&self) -> bool {
         self.is_apply_offloaded() || self.has_pending_submissions()
     }
@@ -75,12 +75,13 @@ impl Replica {
         }
     }
 
-    /// The last entry of which a reader may have seen anything here.
+    /// Returns the last index whose effects a local reader may have seen, even partially.
     pub(super) fn visible(&self) -> LogIndex {
         LogIndex(self.progress.begun.load(Ordering::Acquire)).max(self.applied())
     }
 
-    /// Waits until the entry `upto` is applied; false if that takes longer than `patience`.
+    /// Waits until the entry `upto` is applied. Returns false if the timeout `patience` expires
+    /// first.
     pub(crate) async fn applies_within(&self, upto: LogIndex, patience: Duration) -> bool {
         let applied = async {
             loop {

@@ -42,7 +42,7 @@ pub(super) struct FollowerReads {
     /// Number of read index requests with pending reads.
     asking: AtomicUsize,
     commits: Mutex<Commits>,
-    /// Reads are forwarded until then, in nanoseconds of the executor's clock; 0 for no pause.
+    /// Reads are forwarded until this time, in executor nanoseconds; 0 if not paused.
     paused_until: AtomicU64,
     misses_in_a_row: AtomicU32,
 }
@@ -97,7 +97,7 @@ impl Replica {
 
     /// The leader to ask for a read index, unless forwarding a read is likely to be faster.
     pub(crate) fn leader_to_ask(&self) -> Option<NodeId> {
-        // A pool that is larger than memory has its hot pages at the leader.
+        // If the pool exceeds memory, its hot pages are cached on the leader.
         let is_fit = !self.leads()
             && self.view.has_caught_up()
             && self.is_sound()

@@ -77,7 +77,7 @@ impl ReplicaConfig {
 pub struct ReplicaParts {
     /// The shard.
     pub shard: ShardId,
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
     /// The machine's boot id, or zeros.
     pub boot_id: [u8; 16],

@@ -37,7 +37,7 @@ enum EpochInterval {
     ByCost,
 }
 
-/// How many operations an epoch may hold.
+/// The limit on the number of operations per epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EpochOpsLimit {
     /// A configured count.

@@ -18,7 +18,7 @@ const MAX_SLEEP: Duration = Duration::from_millis(100);
 /// The replicas to drive. The list is replaced as a whole.
 type ReplicaList = Mutex<Arc<[Arc<Replica>]>>;
 
-/// One thread for any number of replicas.
+/// The thread that drives all of a node's replicas.
 pub struct DriverThread {
     attended: Arc<ReplicaList>,
     stop: Arc<AtomicBool>,
@@ -61,7 +61,7 @@ impl DriverThread {
         *attended = attended.iter().filter(|one| one.shard() != shard).cloned().collect();
     }
 
-    /// Ends the thread.
+    /// Stops and joins the thread.
     pub fn stop(self) {
         self.stop.store(true, Ordering::Release);
         if let Some(any) = self.attended.lock().first() {

@@ -31,7 +31,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Scrub progress, for INFO.
 #[derive(Debug, Default)]
 pub struct ScrubStats {
-    /// Passes through all pools since the start.
+    /// Number of passes over all pools since startup.
     pub passes: AtomicU64,
     /// Whether reads may skip verification.
     pub trusted: AtomicBool,
@@ -43,7 +43,7 @@ pub struct ScrubStats {
 pub struct PoolScrub {
     /// Extents checked in this round.
     pub extents_done: u64,
-    /// Extents of the pool when its last pass began.
+    /// The pool's extent count when its last pass began.
     pub extents: u64,
     /// Corrupt blocks found in the current or previous pass, whichever is more.
     pub damaged: u64,
@@ -86,7 +86,7 @@ struct Mailbox {
     ring: Condvar,
 }
 
-/// The thread that scrubs the pools of all replicas of the node, one after the other.
+/// The thread that scrubs all of the node's pools in turn.
 pub struct Scrubber {
     bell: Arc<Mailbox>,
     stats: Arc<ScrubStats>,
@@ -106,7 +106,7 @@ impl Scrubber {
         Ok(Scrubber { bell, stats, handle })
     }
 
-    /// Scrubs another replica's pool too.
+    /// Adds a replica's pool to those being scrubbed.
     pub fn add(&self, replica: Arc<Replica>) {
         let mut asked = self.bell.asked.lock();
         self.stats.trusted.store(false, Ordering::Relaxed);
@@ -125,7 +125,7 @@ impl Scrubber {
         Arc::clone(&self.stats)
     }
 
-    /// Ends the thread.
+    /// Stops and joins the thread.
     pub fn stop(self) {
         self.bell.asked.lock().stop = true;
         self.bell.ring.notify_one();
@@ -314,7 +314,7 @@ impl Worker {
         );
     }
 
-    /// Waits; true when it is to stop.
+    /// Sleeps for up to `pause`. Returns true if the thread must stop.
     fn sleep_or_stop(&self, pause: Duration) -> bool {
         let mut asked = self.bell.asked.lock();
         if !asked.stop {

@@ -104,7 +104,7 @@ impl DeliveryAttempt {
         Ok(sum)
     }
 
-    /// As [`Waiters::enqueue_unlogged`].
+    /// See [`Waiters::enqueue_unlogged`].
     pub(crate) fn enqueue_unlogged(&self, engine: &Engine, term: Term) -> bool {
         self.line.enqueue_unlogged(engine, &self.waiter, term)
     }
@@ -139,7 +139,7 @@ pub struct Recipient {
 pub struct DeliveryHeader {
     /// Recipient of the next operation's result.
     pub to: Recipient,
-    /// As in [`DeliveryAttempt::is_first`].
+    /// See [`DeliveryAttempt::is_first`].
     pub is_first: bool,
     /// How to retain the result. `None` if the client's node runs a build that reads it from its
     /// own replica.

@@ -12,7 +12,7 @@ use cairn_store::Db;
 /// A waiter's sequence number, in arrival order.
 pub type WaiterSeq = u64;
 
-/// The queues of all keys.
+/// The wait queues of all keys.
 #[derive(Debug, Default)]
 pub struct Queues {
     waiters: BTreeMap<WaiterSeq, Vec<KeyId>>,

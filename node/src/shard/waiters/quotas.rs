@@ -17,7 +17,7 @@ const REFILL_BYTES_PER_MS: u64 = 64 << 10;
 pub(super) struct DeliveryQuotas {
     used_bytes: BTreeMap<u64, u64>,
     refilled_ms: u64,
-    /// Keys whose clients wait for a refill.
+    /// Keys whose deliveries are deferred until their tenant's quota refills.
     put_off: BTreeSet<KeyId>,
 }
 

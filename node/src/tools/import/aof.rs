@@ -18,7 +18,7 @@ const LINE_BYTES_MAX: u64 = 1024;
 /// A command and its arguments.
 pub(super) type Command = Vec<Vec<u8>>;
 
-/// Why no further command can be read.
+/// An error while reading an AOF.
 #[derive(Debug)]
 pub(super) enum AofError {
     /// The file ends within a command or a transaction.
@@ -36,12 +36,12 @@ pub(super) struct AofReader<R> {
 }
 
 impl<R: BufRead> AofReader<R> {
-    /// `from` begins at this offset of its file.
+    /// Creates a reader. `offset` is the position of `from` in its file.
     pub(super) fn new(from: R, offset: u64) -> AofReader<R> {
         AofReader { from, read_bytes: offset, valid_bytes: offset }
     }
 
-    /// The next command, or all commands of the next transaction; None at the end.
+    /// Reads the next command, or all commands of the next transaction. Returns `None` at EOF.
     pub(super) fn next_unit(&mut self) -> Result<Option<Vec<Command>>, AofError> {
         let is = |command: &Command, name: &[u8]| command[0].eq_ignore_ascii_case(name);
         let Some(first) = self.next_command()? else { return Ok(None) };
@@ -112,7 +112,7 @@ impl<R: BufRead> AofReader<R> {
 mod tests {
     use super::*;
 
-    /// The number of commands before the end, the valid bytes, and the error.
+    /// Reads `bytes` to the end. Returns the command count, the valid length and any error.
     fn read(bytes: &[u8]) -> (usize, u64, Option<AofError>) {
         let (mut reader, mut count) = (AofReader::new(bytes, 0), 0);
         loop {

@@ -12,7 +12,8 @@ use super::key_ttls::{request_all, scan_keys};
 use crate::ops::config::HealthArgs;
 use crate::tools::peer::Peer;
 
-/// More than a thousand years, and half the range of a field's expiry time.
+/// The offset added to expiry times: over a thousand years, and half the range of a field's expiry
+/// time.
 const OFFSET_MS: u64 = 1 << 45;
 
 /// Times after the year 3084 are clamped.
@@ -35,7 +36,7 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, Vec<u8>)> {
         () if is(0, "HSETEX") => {
             let mut at = 2;
             while at < write.len() && !is(at, "PXAT") {
-                // Options may follow the fields, and a field may be named like one.
+                // Options may follow the fields, and a field may have the same name as an option.
                 let pairs = write.get(at + 1).and_then(parse_u64).filter(|_| is(at, "FIELDS"));
                 at += pairs.map_or(1, |pairs| 2 + 2 * pairs.min(write.len() as u64) as usize);
             }

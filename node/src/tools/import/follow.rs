@@ -125,7 +125,7 @@ struct Follower<'a> {
     report: ProgressReporter,
     decoder: RequestDecoder,
     writes: u64,
-    /// When the last write came.
+    /// When the last write arrived.
     written: Instant,
     /// Replication lag in bytes at the last query. `None` if the source did not reply, for example
     /// during a slow script.

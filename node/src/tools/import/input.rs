@@ -11,7 +11,7 @@ use crate::ops::redis_files::{
     DetectedFiles, HEAD_BYTES, MANIFEST_SUFFIX, Source, aux_field, is_rdb,
 };
 
-/// No manifest that Redis writes comes near this size.
+/// Size limit for a manifest, far above any that Redis writes.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
 /// The files of one data set.
@@ -21,9 +21,9 @@ pub(super) enum Input {
     Aof(Vec<Part>),
 }
 
-/// One open file.
+/// An open input file.
 pub(super) struct Part {
-    /// Its name, for messages.
+    /// The file's name, for messages.
     pub(super) name: String,
     pub(super) bytes: Box<dyn Read>,
     pub(super) len_bytes: Option<u64>,
@@ -146,7 +146,8 @@ fn read_manifest(path: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(names.iter().map(|name| path.with_file_name(name)).collect())
 }
 
-/// The names of the base and of the incremental files. Each line has pairs of words: `file NAME seq 1 type b`.
+/// Returns the names of the base and incremental files. Each line has key-value pairs: `file NAME
+/// seq 1 type b`.
 fn parse_manifest(text: &str) -> Result<Vec<String>, String> {
     let (mut base, mut increments, mut last_seq) = (None, Vec::new(), 0);
     for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#')) {

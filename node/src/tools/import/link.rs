@@ -71,7 +71,7 @@ enum Phase {
     Writes,
 }
 
-/// The receiving end.
+/// The replica's end of a replication link.
 pub(super) struct Link {
     source: SourceServer,
     wire: Wire,

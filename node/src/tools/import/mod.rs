@@ -108,10 +108,10 @@ fn load_rdb(args: &ImportArgs, part: Part) -> Result<(Loaded, Result<(), String>
     Ok((done, read.map_err(|why| format!("{name}: {why}"))))
 }
 
-/// The expiry times that a load postpones, because writes follow that may extend them.
+/// Which expiry times a load postpones, because later writes may extend them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Postponed {
-    /// Keys that have expired are left out.
+    /// No expiry time is postponed, and expired keys are skipped.
     Nothing,
     Keys,
     KeysAndFields,
@@ -336,7 +336,7 @@ fn pluralize(count: u64, one: &str, many: &str) -> String {
 
 /// Loads function libraries into the target one by one.
 struct Libraries {
-    /// None: they are only counted.
+    /// The target node; `None` to only count the libraries.
     node: Option<Arc<HealthArgs>>,
     existing: ImportExisting,
     count: u64,

@@ -26,7 +26,7 @@ const NAMED_MAX: u64 = 100;
 /// Applies all parts to `args.node`. `allows_truncated` is Redis's `aof-load-truncated`.
 ///
 /// # Errors
-/// A part is corrupt, or the node refuses something. The node's data are then incomplete.
+/// A part is corrupt, or the node rejects a command. The node's data is then incomplete.
 pub(super) fn replay(
     parts: Vec<Part>,
     args: &ImportArgs,
@@ -77,7 +77,7 @@ struct Replay<'a> {
     target: Peer,
     translator: Translator,
     requests: Vec<u8>,
-    /// For each request that awaits its reply: the start of its command, and whether it changes no keys.
+    /// For each request in flight: a prefix of its command, and whether it changes no keys.
     sent: Vec<(String, bool)>,
     has_field_ttls: bool,
     /// Number of commands skipped because the target rejected them.
@@ -112,7 +112,7 @@ impl Replay<'_> {
         self.flush().map(|()| end)
     }
 
-    /// Loads the RDB data that a file begins with. Returns the rest of the file, and its offset.
+    /// Loads a file's RDB preamble. Returns a reader for the rest of the file, and its offset.
     fn load_preamble(
         &mut self,
         from: Box<dyn Read>,
@@ -152,7 +152,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Sends the batch. Each command succeeded when it was logged, so an error means that data would differ.
+    /// Sends the batch. Every logged command originally succeeded, so an error means that the data
+    /// would diverge.
     fn flush(&mut self) -> Result<(), String> {
         self.target.write(&self.requests)?;
         self.requests.clear();

@@ -1,7 +1,9 @@
-//! Imports that go through a private node: Redis's files at a node's first start, and an AOF for a running node.
+//! Imports through a private node: Redis's files at a node's first startup, or an AOF for a running
+//! node.
 //!
-//! The commands of an AOF only make sense in an empty, unsharded node: RPUSH would append to a key that the target
-//! has already, and FLUSHALL would delete the others. So the target gets the keys that the replay results in.
+//! An AOF can only be replayed into an empty, unsharded node: on the target, RPUSH would append to
+//! an existing key, and FLUSHALL would delete unrelated keys. So the AOF is replayed privately, and
+//! the resulting keys are copied to the target.
 
 use std::path::Path;
 
@@ -20,7 +22,8 @@ use crate::ops::{entropy, host};
 use crate::tools::peer::Peer;
 use crate::tools::{eprint_line, snapshot};
 
-/// A replay may need this multiple of the memory that its result takes: no key expires until it ends.
+/// Memory allowed for a replay, as a multiple of the final data size. No key expires until the
+/// replay ends.
 const HEADROOM: u64 = 2;
 
 /// Loads Redis's files into a new pool in `dir`, for a node with these settings.
@@ -52,7 +55,7 @@ pub fn load_redis_files(settings: &Settings, source: &Source, dir: &Path) -> Res
     private.stop()
 }
 
-/// `cairn import` of an AOF.
+/// Runs `cairn import` for an AOF.
 pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), String> {
     let mut memory_bytes = (host::memory_bytes().unwrap_or(0) / 2).max(MIN_MEMORY_BYTES);
     if !args.check {

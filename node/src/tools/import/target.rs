@@ -136,7 +136,7 @@ impl ImportCounters {
     }
 }
 
-/// How keys are written.
+/// Options for writing keys to the target.
 #[derive(Clone, Copy)]
 pub(super) struct WriteOptions {
     /// How to handle existing keys.
@@ -423,10 +423,10 @@ impl Requests<'_> {
     }
 }
 
-/// The databases of a target that have keys.
+/// Lists the target's non-empty databases.
 ///
 /// # Errors
-/// The target does not answer, or refuses INFO.
+/// The target does not respond, or rejects INFO.
 pub(super) fn databases_with_keys(peer: &mut Peer) -> Result<Vec<u64>, String> {
     let about = peer.info("keyspace")?;
     let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();

@@ -91,7 +91,7 @@ pub(super) fn missing_database_message(db: u64) -> String {
     format!("the target has no database {db}")
 }
 
-/// Scripts by their digests.
+/// Script bodies, keyed by SHA-1 digest.
 #[derive(Default)]
 pub(super) struct ScriptBodies(HashMap<Sha, Arc<[u8]>>);
 

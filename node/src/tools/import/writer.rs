@@ -86,10 +86,10 @@ impl Writer {
         self.peer.write(requests).map_err(|why| unknown_outcome_message(&why))
     }
 
-    /// The next reply.
+    /// Reads the next reply.
     ///
     /// # Errors
-    /// As [`Writer::write`].
+    /// See [`Writer::write`].
     pub(super) fn receive(&mut self) -> Result<Value, String> {
         self.used = clock::now();
         self.peer.receive().map_err(|why| unknown_outcome_message(&why))

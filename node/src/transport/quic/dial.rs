@@ -23,12 +23,12 @@ const CERTIFICATE_ALERTS: [u64; 9] =
 /// The alert for a certificate that has expired or is not yet valid.
 const CERTIFICATE_EXPIRED: u64 = 256 + 45;
 
-/// Why there is no connection.
+/// Why a connection attempt failed.
 #[derive(Debug)]
 pub(super) enum DialError {
     /// The peer refused the connection.
     Refused(Refused),
-    /// Anything else.
+    /// Any other failure.
     Failed(String),
 }
 

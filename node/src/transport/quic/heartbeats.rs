@@ -33,7 +33,7 @@ struct QueuedHeartbeat {
     answer: oneshot::Sender<Answer>,
 }
 
-/// Heartbeats that wait to be sent to a peer.
+/// The heartbeats queued for one peer.
 #[derive(Default)]
 pub(super) struct HeartbeatQueue(Mutex<QueueState>);
 

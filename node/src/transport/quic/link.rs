@@ -59,7 +59,7 @@ pub(super) struct Link {
     inner: Mutex<Inner>,
 }
 
-/// What to do for a call that needs a connection.
+/// The next step for a call that needs a connection.
 enum ConnectStep {
     Use(Connection),
     Wait(watch::Receiver<Attempt>),
@@ -145,7 +145,7 @@ pub(super) struct SilenceMonitor {
 }
 
 impl SilenceMonitor {
-    /// To be called every [`PROBE_INTERVAL`].
+    /// Checks whether the connection has gone silent. Call every [`PROBE_INTERVAL`].
     pub fn check(&mut self, connection: &Connection, answers: &AtomicU64) {
         let now = (connection.stats().udp_rx.datagrams, answers.load(Ordering::Relaxed));
         let before = self.before.replace(now).unwrap_or(now);
@@ -197,7 +197,7 @@ impl Link {
         Link { node, class, inner: Mutex::new(inner) }
     }
 
-    /// The peer and the class.
+    /// Returns the peer and traffic class that identify this link.
     pub fn key(&self) -> (NodeId, Class) {
         (self.node, self.class)
     }
@@ -341,7 +341,7 @@ impl Link {
     pub fn admit(self: &Arc<Self>, limits: &Limits, len_bytes: usize) -> Option<CallPermit> {
         let mut inner = self.inner.lock();
         let is_full = inner.status.waiting_calls >= u64::from(limits.calls_max)
-            // One request is let through whatever its length.
+            // A request of any size is admitted if nothing else is in flight.
             || inner.waiting_bytes > 0
                 && inner.waiting_bytes + len_bytes > limits.calls_bytes_max;
         if is_full {

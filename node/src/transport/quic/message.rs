@@ -14,7 +14,7 @@ const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// Error code of a cancelled stream.
 const CANCELLED: VarInt = VarInt::from_u32(1);
 
-/// Why no message was read.
+/// An error while reading a message.
 #[derive(Debug)]
 pub(super) enum ReadMessageError {
     /// The bytes are not a valid message.
@@ -41,7 +41,7 @@ impl From<ReadError> for ReadMessageError {
     }
 }
 
-/// The receiving end of a stream.
+/// Reads messages from a QUIC stream.
 pub(super) struct MessageReader {
     stream: RecvStream,
     /// Bytes received but not yet consumed.
@@ -69,7 +69,7 @@ impl MessageReader {
         Ok(body)
     }
 
-    /// Waits for the next byte; false at the end of the stream.
+    /// Waits for more data. Returns false at the end of the stream.
     pub async fn has_more(&mut self) -> Result<bool, ReadError> {
         while self.arrived.is_empty() {
             match self.next().await? {
@@ -130,7 +130,7 @@ impl MessageWriter {
     /// Sends the chunks and finishes the stream.
     pub async fn send(&mut self, mut pieces: Vec<Bytes>) -> Result<(), WriteError> {
         self.stream.write_all_chunks(&mut pieces).await?;
-        // It fails only on a stream that was ended or reset, which this one was not.
+        // Cannot fail, since the stream has not been finished or reset.
         let _ = self.stream.finish();
         self.is_complete = true;
         Ok(())

@@ -82,9 +82,9 @@ const LINGER: Duration = Duration::from_millis(50);
 /// Application close codes, sent along with a reason text.
 mod close_code {
     use super::VarInt;
-    /// The node stops.
+    /// The node is shutting down.
     pub const STOPPING: VarInt = VarInt::from_u32(0);
-    /// The peer is not accepted.
+    /// The peer was rejected.
     pub const REFUSED: VarInt = VarInt::from_u32(1);
     /// The peer has opened a newer connection.
     pub const REPLACED: VarInt = VarInt::from_u32(2);
@@ -105,7 +105,7 @@ pub struct Options {
     pub advertise: String,
     /// HOST:PORT advertised to clients. Empty if it follows from `advertise`.
     pub client_advertise: String,
-    /// Its cluster, or [`ClusterId::NONE`].
+    /// The node's cluster, or [`ClusterId::NONE`].
     pub cluster: ClusterId,
     /// The machine's boot id, or zeros.
     pub boot_id: [u8; 16],
@@ -186,10 +186,10 @@ impl Limits {
     }
 }
 
-/// Why a transport was not started.
+/// Why the transport failed to start.
 #[derive(Debug)]
 pub enum NetError {
-    /// The address cannot be listened on.
+    /// Binding the listen address failed.
     Bind {
         /// The listen address.
         address: SocketAddr,
@@ -253,7 +253,7 @@ struct Peer {
     address: Mutex<String>,
     hello: Mutex<Option<Hello>>,
     links: [Arc<Link>; CLASSES],
-    /// How many calls it has answered.
+    /// Number of calls that the peer has answered.
     answers: AtomicU64,
     beats: HeartbeatQueue,
     shortcut: Mutex<FastPath>,
@@ -313,7 +313,7 @@ impl Peer {
     }
 }
 
-/// A refusal that was logged.
+/// The last logged refusal, for rate limiting warnings.
 struct LastWarning {
     at: Instant,
     from: IpAddr,
@@ -344,7 +344,7 @@ struct Net {
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     /// Cached DNS results for peers' HOST:PORT names.
     names: Mutex<HashMap<String, Vec<SocketAddr>>>,
-    /// The newest connection of each class that each peer has made to this node.
+    /// The latest inbound connection for each peer and traffic class.
     guests: Mutex<HashMap<(NodeId, Class), InboundConnection>>,
     /// Multiplexed streams, by connection id.
     trunks: Mutex<BTreeMap<usize, Arc<MuxStream>>>,
@@ -355,7 +355,7 @@ struct Net {
     /// Number of incoming connections. `gate` tracks the unauthenticated ones.
     connections: AtomicUsize,
     gate: HandshakeGate,
-    /// Requests that are being read, handled or answered.
+    /// Number of incoming requests in progress.
     answering: AtomicUsize,
     is_closed: AtomicBool,
     client: Mutex<quinn::ClientConfig>,
@@ -369,9 +369,9 @@ struct Net {
 /// A runtime and the endpoint it drives.
 struct IoRuntime {
     runtime: Handle,
-    /// None once it is closed.
+    /// `None` once the endpoint is closed.
     endpoint: Mutex<Option<Endpoint>>,
-    /// Closed once the thread has ended and its socket with it.
+    /// This channel closes once the thread has exited and released its socket.
     ended: watch::Receiver<()>,
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
@@ -425,7 +425,7 @@ impl IoRuntime {
     fn stop(&self) {
         *self.endpoint.lock() = None;
         if let Some(stop) = self.stop.lock().take() {
-            // It fails if the thread has ended already.
+            // Fails only if the thread has already exited.
             let _ = stop.send(());
         }
     }
@@ -448,7 +448,7 @@ impl IoRuntime {
 impl Drop for IoThread {
     fn drop(&mut self) {
         let Some(thread) = self.thread.take() else { return };
-        // A handler may hold the last reference: a thread cannot wait for itself.
+        // A handler may drop the last reference, and a thread cannot join itself.
         if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
             tracing::error!("thread {} panicked", self.name);
         }
@@ -567,7 +567,7 @@ impl Net {
         }
     }
 
-    /// Waits until all requests are answered, or [`CLOSE_TIMEOUT`] is over.
+    /// Waits up to [`CLOSE_TIMEOUT`] for all incoming requests to be answered.
     async fn drain_requests(&self) {
         let answered = async {
             while self.answering.load(Ordering::Relaxed) > 0 {

@@ -34,7 +34,7 @@ pub(super) fn is_short(envelope: &Envelope) -> bool {
     envelope::BYTES + envelope.body_len() <= MAX_MESSAGE_BYTES
 }
 
-/// The sending end, and the calls that wait for their replies.
+/// The sending half of a multiplexed stream, and its pending calls.
 pub(super) struct MuxStream {
     pub connection: Connection,
     to: NodeId,
@@ -46,18 +46,18 @@ pub(super) struct MuxStream {
 #[derive(Default)]
 struct State {
     unsent: Vec<u8>,
-    /// By request id.
+    /// The pending calls, keyed by request id.
     calls: BTreeMap<u64, PendingCall>,
-    /// When deadlines are checked next; None while no call waits.
+    /// The time of the next deadline check; `None` while no call is pending.
     next_check: Option<Instant>,
-    /// A call has timed out, and no reply has come since.
+    /// Whether a call has timed out and no reply has arrived since.
     is_late: bool,
     has_ended: bool,
 }
 
 struct PendingCall {
     due: Instant,
-    /// Gets None when the call times out.
+    /// Delivers the reply, or `None` if the call times out.
     reply: oneshot::Sender<Option<(Envelope, Bytes)>>,
 }
 
@@ -91,7 +91,7 @@ impl Drop for MuxGuard {
         self.net.trunks.lock().remove(&self.trunk.connection.stable_id());
         let ended = State { has_ended: true, ..State::default() };
         let before = std::mem::replace(&mut *self.trunk.state.lock(), ended);
-        // Callers are woken without the lock.
+        // Wake the callers outside the lock.
         drop(before);
     }
 }
@@ -143,14 +143,14 @@ impl MuxStream {
         reason.map_or_else(|| "this node is shutting down".to_owned(), |reason| dial::why(&reason))
     }
 
-    /// Whether a call waits for that reply.
+    /// Whether a pending call is waiting for `reply`.
     pub fn awaits(&self, reply: &Envelope) -> bool {
         let mut state = self.state.lock();
         state.is_late = false;
         state.calls.contains_key(&reply.request_id)
     }
 
-    /// Gives a reply to its call.
+    /// Delivers a reply to its pending call.
     pub fn complete(&self, envelope: Envelope, body: Bytes) {
         let mut state = self.state.lock();
         state.is_late = false;
@@ -167,7 +167,8 @@ impl MuxStream {
         self.queue(self.state.lock(), pieces);
     }
 
-    /// Sends a reply on a stream of its own; None if the peer has gone, or does not want it.
+    /// Sends a reply on a dedicated stream. Returns `None` if the peer has disconnected or stopped
+    /// the stream.
     pub async fn send_on_new_stream(&self, pieces: Vec<Bytes>) -> Option<MessageWriter> {
         let mut outbox = MessageWriter::new(self.connection.open_uni().await.ok()?);
         outbox.send(pieces).await.ok().map(|()| outbox)

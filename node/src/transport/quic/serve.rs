@@ -316,7 +316,7 @@ impl Session {
     /// Reads the peer's multiplexed stream, or a large reply.
     async fn listen(self: Arc<Self>, trunk: Arc<MuxStream>, mut inbox: MessageReader) {
         if let Err(ReadMessageError::Wire(error)) = self.read_messages(&trunk, &mut inbox).await {
-            // The start of the next message is unknown.
+            // Framing is lost, so close the connection.
             trunk.connection.close(close_code::REFUSED, self.net.refuse(&error).text.as_bytes());
         }
     }
@@ -394,7 +394,7 @@ impl Session {
         let mut stamp = self.net.stamp(self.node, ShardId::NONE);
         stamp.request_id = 0;
         let _answering = RequestGuard::new(&self.net);
-        // Held to the end.
+        // The memory permit is held until the reply is sent.
         let mut room = None;
         let reply = match self.open(&mut inbox, &mut room).await {
             ReadOutcome::Request(envelope, request) => {

@@ -146,7 +146,7 @@ pub(super) fn has_jumbo_frames(address: SocketAddr) -> bool {
     address.ip().is_loopback() || mtus.any(|mtu| mtu > PACKET_BYTES_MAX.into())
 }
 
-/// A UDP socket with buffers as large as the kernel allows.
+/// Binds a UDP socket with buffers as large as the kernel allows.
 pub(super) fn bind(address: SocketAddr) -> Result<UdpSocket, NetError> {
     let socket = open(address).map_err(|source| NetError::Bind { address, source })?;
     warn_of_small_buffers(&socket);

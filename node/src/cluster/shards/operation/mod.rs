@@ -1,21 +1,26 @@
-//! Operations that all shards take part in atomically: snapshots, rollbacks and flushes.
+//! Atomic cluster-wide operations: snapshots, rollbacks and flushes.
 //!
-//! The coordinator, which is the leader of the first shard, runs a two-phase commit and keeps its state in the shard
-//! map:
+//! The coordinator, which is the leader of the first shard, runs a two-phase commit and keeps its
+//! state in the shard map:
 //!
-//! 1. It records that an operation is being prepared. That keeps other operations and new migrations out.
-//! 2. It checks that every shard answers and can do its part, and has all of them block their clients.
-//! 3. It records the action. From here on the operation is completed, whoever coordinates.
-//! 4. Each shard executes its part and lets its clients go on.
-//! 5. It clears the record.
+//! 1. It records that an operation is being prepared, which excludes other operations and new
+//!    migrations.
+//! 2. It checks that every shard responds and can do its part, and has all of them block their
+//!    clients.
+//! 3. It records the action. This is the commit point: any later coordinator completes the
+//!    operation.
+//! 4. Each shard executes its part and unblocks its clients.
+//! 5. The coordinator clears the record.
 //!
-//! A successor aborts what is not yet committed and repeats the rest. Each step carries a
-//! [fencing token](cairn_protocol::fence), so a shard applies it once and ignores a former coordinator. A snapshot is
-//! committed last, by step 5, since taking it can fail: a successor drops its parts.
+//! A successor aborts an uncommitted operation and retries a committed one. Each step carries a
+//! [fencing token](cairn_protocol::fence), so a shard applies it once and ignores a former
+//! coordinator. Creating a snapshot can fail, so it commits only in step 5; before that, a
+//! successor drops its parts.
 //!
 //! Before the switch to engine version 5 there are no tokens, and only a rollback is recorded.
 //!
-//! [`request`] brings a client's command to the coordinator, and [`steps`] the steps to the shards.
+//! [`request`] forwards a client's command to the coordinator, and [`steps`] sends the steps to the
+//! shards.
 
 mod request;
 mod steps;
@@ -77,8 +82,8 @@ impl ShardManager {
         first.is_standalone() || first.read_data().store().has_engine_v5()
     }
 
-    /// Completes or aborts what a former coordinator has left, whenever this node coordinates. It is a task of its own,
-    /// so that no repair of replicas waits behind a shard that does not answer.
+    /// Completes or aborts a former coordinator's operations whenever this node is the coordinator.
+    /// Runs as a separate task, so that an unresponsive shard cannot delay replica repair.
     pub(super) async fn resume_operations(&self) {
         let mut last_error = String::new();
         loop {
@@ -100,7 +105,7 @@ impl ShardManager {
         }
     }
 
-    /// Waits for the operations that run here.
+    /// Acquires the operation lock, waiting up to [`QUEUE_TIMEOUT`].
     pub(super) async fn lock_operations(&self) -> Result<MutexGuard<'_, ()>, Failure> {
         tokio::select! {
             biased;
@@ -148,13 +153,14 @@ struct Coordination<'k> {
 }
 
 impl<'k> Coordination<'k> {
-    /// None unless this node coordinates.
+    /// Returns `None` unless this node is the coordinator.
     fn new(keeper: &'k ShardManager) -> Option<Coordination<'k>> {
         let map = keeper.stored_map().filter(|_| keeper.is_coordinator())?;
         Some(Coordination { keeper, map, has_fences: keeper.has_fences() })
     }
 
-    /// The shards that have keys or are to get some, in rising order. Shards without any must not hold anything up.
+    /// Returns the shards that own or are receiving keys, in ascending order. Other shards must not
+    /// delay an operation.
     fn shards(&self) -> Vec<ShardId> {
         let mut shards: Vec<ShardId> =
             self.map.owned().iter().flat_map(|owned| [owned.shard, owned.before]).collect();
@@ -163,7 +169,8 @@ impl<'k> Coordination<'k> {
         shards
     }
 
-    /// The token of a step. Between two operations the map's revision serves as the id: it lies between theirs.
+    /// Returns a step's fencing token. Between operations the id is the map's revision, which falls
+    /// between their ids.
     fn fence(&self, step: FenceStep) -> Option<Fence> {
         let id = self.map.operation.as_ref().map_or(self.map.revision, |operation| operation.id);
         self.has_fences.then(|| Fence::new(id, step))
@@ -196,12 +203,12 @@ impl<'k> Coordination<'k> {
         }
     }
 
-    /// Makes sure that no shard will refuse its part, and blocks the clients.
+    /// Verifies that no shard will reject its part, and blocks the clients.
     async fn prepare(&self, action: &Action) -> Result<(), Failure> {
         self.check_migration(action)?;
         let shards = self.shards();
-        // A shard that takes no writes, as during a long script, must not keep the others blocked. The probe is a
-        // release that belongs before this operation.
+        // A shard that cannot accept writes, such as during a long script, must not keep the others
+        // blocked. Probe it with a release whose token precedes this operation.
         let probe = self
             .fence(FenceStep::Release)
             .map(|fence| Fence::new(fence.id() - 1, FenceStep::Release));
@@ -215,7 +222,8 @@ impl<'k> Coordination<'k> {
         let checks = lists.into_iter().map(|names| check(action, &names?));
         let checks: Vec<Result<(), String>> = checks.collect();
         match action {
-            // Shards that are down drop their parts when they are back. Older builds left some in a few shards only.
+            // Unavailable shards drop their parts when they recover. Older builds could leave a
+            // snapshot on only some shards.
             Action::Drop(_) if checks.iter().any(Result::is_ok) => return Ok(()),
             _ => checks.into_iter().collect::<Result<(), String>>()?,
         }
@@ -259,7 +267,7 @@ impl<'k> Coordination<'k> {
             Ok(()) => "TRYAGAIN the shards had no common moment".to_owned().into(),
             Err(failure) => failure,
         };
-        // Parts that this does not reach are dropped in the background.
+        // Any parts that the abort misses are dropped in the background.
         match self.abort_create(name).await {
             Err(Failure::Deposed) => Err(Failure::Deposed),
             _ => Err(failure),
@@ -290,7 +298,8 @@ impl<'k> Coordination<'k> {
         self.complete(&action).await
     }
 
-    /// Older builds record a rollback unchecked, and let the first of the shards refuse it for later snapshots.
+    /// Whether a recorded action can run. Older builds record a rollback unchecked, and rely on the
+    /// first participating shard to reject it if later snapshots exist.
     async fn is_possible(&self, action: &Action) -> Result<bool, String> {
         let Action::Rollback { name, drops_later } = action else { return Ok(true) };
         for (shard, place) in self.shards().into_iter().zip(0..) {
@@ -302,7 +311,8 @@ impl<'k> Coordination<'k> {
         Ok(true)
     }
 
-    /// Has each shard do its part of a committed action. One that is down stays blocked, and holds up no other.
+    /// Executes a committed action on every shard. An unavailable shard stays blocked without
+    /// delaying the others.
     async fn complete(&mut self, action: &Action) -> Result<(), Failure> {
         let (keeper, release) = (self.keeper, self.fence(FenceStep::Release));
         let execute = self.fence(FenceStep::Execute);
@@ -345,7 +355,8 @@ impl<'k> Coordination<'k> {
         join_all(shards.into_iter().map(|shard| self.keeper.release(shard, fence))).await;
     }
 
-    /// Commits the next state to the map. With a `request`, that request's outcome is decided.
+    /// Commits the next state to the map. Passing a `request` id also decides that request's
+    /// outcome.
     async fn record(&mut self, state: State, request: Option<u64>) -> Result<(), Failure> {
         let keeper = self.keeper;
         keeper.shards.first().replica().executor().may_pause(PausePoint::BeforeStep).await;
@@ -382,7 +393,7 @@ impl<'k> Coordination<'k> {
     }
 }
 
-/// Whether a shard with these snapshots can do its part.
+/// Checks that a shard with the snapshots `names` can execute `action`.
 fn check(action: &Action, names: &[Vec<u8>]) -> Result<(), String> {
     let checked = match action {
         Action::Create(name) => check_create(name, names),

@@ -10,18 +10,19 @@ use super::{Failure, POLL_INTERVAL};
 use crate::shard::replica::Role;
 use crate::transport::CallError;
 
-/// Longer than a coordinator can take to commit: it may wait for its queue, an earlier operation, and two rounds.
+/// Exceeds a coordinator's maximum time to commit: it may wait for its queue, an earlier operation,
+/// and two rounds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
-/// The id of a request in the form of released builds, which is never retried.
+/// The id of requests in the format of released builds. They are never retried.
 const UNFENCED: u64 = 0;
 
-/// An operation that a node asks for.
+/// A request to the coordinator to run an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in super::super) struct OperationRequest {
     pub(super) action: Action,
-    /// Random, and the same in each attempt.
+    /// A random id, reused in retries.
     pub(super) id: u64,
-    /// In a retry: the revision of the map that the node knew before its first attempt.
+    /// Set in retries: the map revision that the sender knew before its first attempt.
     retried_since: Option<u64>,
 }
 
@@ -47,7 +48,7 @@ impl OperationRequest {
         Some(OperationRequest { action: Action::decode(action)?, id, retried_since })
     }
 
-    /// Whether a coordinator would recognise a second attempt.
+    /// Whether the coordinator can deduplicate a retry.
     pub(in super::super) fn can_be_retried(&self) -> bool {
         self.id != UNFENCED
     }
@@ -55,7 +56,7 @@ impl OperationRequest {
     /// Whether another attempt at this request was committed.
     ///
     /// # Errors
-    /// The map cannot tell any more, since it keeps only the last operation.
+    /// The outcome is unknown, because the map records only the last operation.
     pub(super) fn is_committed(&self, last: Committed) -> Result<bool, Failure> {
         if self.can_be_retried() && last.request == self.id {
             return Ok(true);
@@ -102,7 +103,7 @@ impl ShardManager {
         })
     }
 
-    /// None if the request has certainly not been begun.
+    /// Sends the request to the coordinator. Returns `None` if it definitely did not start.
     async fn ask_coordinator(
         &self,
         leader: NodeId,

@@ -1,4 +1,5 @@
-//! Sends one step of an operation to one shard. Errors are replies, with their codes.
+//! Sends one step of an operation to one shard. Errors are client replies, including the error
+//! code.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 
 impl ShardManager {
-    /// The names of a shard's snapshots, the newest first.
+    /// Returns the names of a shard's snapshots, newest first.
     pub(super) async fn snapshots_of(&self, shard: ShardId) -> Result<Vec<Vec<u8>>, String> {
         let words = [&b"CAIRN.SNAPSHOT"[..], b"LIST"];
         let spec = CommandId::SnapshotList.spec();
@@ -77,7 +78,8 @@ impl ShardManager {
                 (CommandId::SnapshotCreate, &[b"CAIRN.SNAPSHOT", b"CREATE", name])
             }
             Action::Drop(name) => (CommandId::SnapshotDrop, &[b"CAIRN.SNAPSHOT", b"DROP", name]),
-            // Later snapshots were checked for before the commit. No shard may refuse now.
+            // The check for later snapshots preceded the commit. No shard may reject the rollback
+            // now.
             Action::Rollback { name, .. } => {
                 (CommandId::SnapshotRollback, &[b"CAIRN.SNAPSHOT", b"ROLLBACK", name, b"DROPLATER"])
             }
@@ -97,7 +99,8 @@ impl ShardManager {
         }
     }
 
-    /// A shard's reply to the command that `fill` adds, which is retried until [`STEP_TIMEOUT`].
+    /// Runs the command that `fill` adds and returns the shard's reply, retrying for up to
+    /// [`STEP_TIMEOUT`].
     async fn ask_shard(
         &self,
         shard: ShardId,
@@ -148,7 +151,7 @@ impl ShardManager {
     }
 }
 
-/// Whether a retry within moments would get the same error.
+/// Whether an immediate retry would fail with the same error.
 fn is_final(error: &str) -> bool {
     use Cause::{Busy, NoRoom, NoSnapshot, ShardFull, Superseded};
     matches!(Cause::of(error), Some(Busy | NoRoom | NoSnapshot | ShardFull | Superseded))

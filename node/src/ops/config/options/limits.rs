@@ -87,7 +87,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         change: Mutability::Live,
         several: false,
         set: |s, text| {
-            // A value of the store is 512 MiB at most, so a longer argument could never be kept.
+            // Stored values are limited to 512 MiB, so a larger argument could never be stored.
             s.proto_max_bulk_len = at_least(memory_value(text)?, 1 << 20)?.min(512 << 20);
             Ok(())
         },

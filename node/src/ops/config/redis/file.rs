@@ -13,7 +13,8 @@ use crate::ops::text;
 /// Maximum include depth, which stops include cycles.
 const DEPTH_MAX: usize = 16;
 
-/// Whether the file of `--config` is a redis.conf. Its name does not tell: TOML may be called cairn.conf.
+/// Whether the `--config` file is a redis.conf. The name is not enough: a TOML file may be called
+/// cairn.conf.
 pub fn is_redis_conf(path: &Path, text: &str) -> bool {
     let is_directive = |line: &str| {
         let (name, rest) = line.split_once([' ', '\t']).unwrap_or(("=", ""));
@@ -30,14 +31,14 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Appends the directives of a file.
+/// Reads a file and appends its directives to `out`.
 pub(super) fn read(path: &Path, depth: usize, out: &mut Vec<Directive>) -> Result<(), ConfigError> {
     let text = text::read_commented(path)
         .map_err(|reason| ConfigError::File { path: path.to_owned(), reason })?;
     parse(path, &text, depth, out)
 }
 
-/// Appends the directives of a file's text.
+/// Parses `text` and appends its directives to `out`.
 pub fn parse(
     path: &Path,
     text: &str,
@@ -64,7 +65,7 @@ pub(super) fn split(source: String, line: &str) -> Result<Directive, ConfigError
     Ok(Directive { source, name, args: words.collect() })
 }
 
-/// Appends a directive, or those that it includes.
+/// Appends a directive to `out`, expanding `include`.
 pub(super) fn add(
     directive: Directive,
     depth: usize,

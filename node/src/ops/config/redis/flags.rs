@@ -1,4 +1,5 @@
-//! Takes a redis.conf and Redis's flags out of a command line. Such a flag has any number of values: `--save 60 1`.
+//! Extracts a redis.conf path and Redis-style flags from a command line. Such flags take any number
+//! of values: `--save 60 1`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
@@ -13,15 +14,15 @@ use crate::ops::text;
 /// A command line, split into Cairn's arguments and Redis directives.
 #[derive(Debug, Default)]
 pub struct SplitCommandLine {
-    /// The program's name, and the words that are Cairn's own.
+    /// The program name and Cairn's own arguments.
     pub own: Vec<OsString>,
-    /// The redis.conf before the flags.
+    /// The redis.conf path that precedes the flags, if any.
     pub file: Option<PathBuf>,
     /// The file's directives, followed by those from flags.
     pub directives: Vec<Directive>,
 }
 
-/// Whether the program was called by a link that has the name of Redis's or Valkey's `tool`.
+/// Whether the binary was invoked as `redis-<tool>` or `valkey-<tool>`.
 pub fn is_invoked_as(program: &OsStr, tool: &str) -> bool {
     let name = Path::new(program).file_name().and_then(OsStr::to_str).unwrap_or_default();
     ["redis-", "valkey-"].iter().any(|product| name.strip_prefix(product) == Some(tool))
@@ -86,7 +87,7 @@ impl SplitCommandLine {
                 }
                 continue;
             }
-            // A list in a compose file often has a flag and its value in one word.
+            // Compose files often put a flag and its value in a single argument.
             let attached = rest.strip_prefix('=');
             let mut directive = file::split(
                 "the command line".to_owned(),

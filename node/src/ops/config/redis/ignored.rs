@@ -8,7 +8,8 @@ pub(super) const TUNING: &str = "Cairn's internals differ";
 pub(super) const ENCODINGS: &str =
     "encoding limits are stored with the data, and CONFIG SET changes them";
 
-/// Each reason with the patterns of its directives. Source: CONFIG GET of Redis 8.8 and Valkey 9.1.
+/// Pairs of a reason and the patterns of the directives ignored for it. Source: CONFIG GET of Redis
+/// 8.8 and Valkey 9.1.
 const ROWS: &[(&str, &str)] = &[
     (
         "every write is kept in the log and the pool",

@@ -27,9 +27,9 @@ use super::values::memory_value;
 pub struct Directive {
     /// Its origin, for error messages.
     pub source: String,
-    /// Its name, in lower case.
+    /// The name, in lower case.
     pub name: String,
-    /// Its arguments, without quotes.
+    /// The arguments, unquoted.
     pub args: Vec<String>,
 }
 
@@ -76,7 +76,8 @@ const CLAMPED: [(&str, RangeInclusive<u64>); 4] = [
 /// Substrings of the file names of modules whose commands are built in.
 const MODULES: [&str; 2] = ["json", "search"];
 
-/// Directives that CONFIG GET does not list, each with the one value that holds here, and advice for any other.
+/// Directives that CONFIG GET does not list, as (name, only accepted value, advice for other
+/// values).
 const UNSUPPORTED: [(&str, Option<&str>, &str); 9] = [
     ("gopher-enabled", Some("no"), "have clients use the Redis protocol"),
     ("loadmodule", None, "JSON and search are built in; leave other modules out"),
@@ -99,7 +100,7 @@ pub(super) fn row_of(name: &str) -> Option<&'static OptionRow> {
     OPTIONS.iter().find(|row| row.config_name == name || row.name == name)
 }
 
-/// The default of a limit on encodings.
+/// Returns the default of the encoding limit `name`.
 fn default_of_limit(name: &str) -> Option<i64> {
     LIMITS
         .iter()
@@ -128,7 +129,7 @@ pub(super) fn apply(
     let dir = last("dir").and_then(|dir| dir.args.first()).map_or(Path::new(""), Path::new);
     for (at, directive) in directives.iter().enumerate() {
         let name = directive.name.as_str();
-        // An empty password must not open a node that has one from elsewhere.
+        // An empty password must not override one set elsewhere.
         if directive.is_empty_password() {
             settings.password_hint = Some(PasswordHint::empty(&directive.source, name));
             continue;
@@ -161,7 +162,7 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// For Redis `port 0` means no TCP port.
+/// Applies Redis's `port 0`, which disables TCP.
 fn serve_socket_only(settings: &mut Settings) -> Result<(), &'static str> {
     if settings.unixsocket.as_ref().is_none_or(|path| path.as_os_str().is_empty()) {
         return Err("nothing is left to listen on: name a port, a tls-port or a unixsocket");
@@ -208,7 +209,7 @@ fn value_for(row: &OptionRow, directive: &Directive, dir: &Path) -> Result<Strin
             memory_value(&value).map_or(value, clamp)
         }
         "appendfsync" if value.eq_ignore_ascii_case("no") => "everysec".to_owned(),
-        // Redis changes to `dir`, so relative paths begin there.
+        // Redis changes its working directory to `dir`, so resolve relative paths against it.
         name if is_path && name != "dir" => dir.join(value).display().to_string(),
         _ => value,
     })

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Client;
 
 impl Client {
-    /// Notes the bytes of its subscriptions, its transaction, and the keys that it watches or waits for.
+    /// Records the memory used by the client's subscriptions, transaction, and watched or awaited
+    /// keys.
     pub fn set_retained_bytes(&self, bytes: usize) {
         self.kept_bytes.store(bytes as u64, Relaxed);
     }
@@ -29,7 +30,8 @@ impl Client {
     }
 }
 
-/// Closes the largest of these clients until all hold `bytes_max` at most. Returns how many it has closed.
+/// Closes the clients that use the most memory until the total is at most `bytes_max`. Returns the
+/// number closed.
 pub fn close_largest(
     clients: Vec<Arc<Client>>,
     bytes_max: u64,

@@ -51,12 +51,13 @@ impl Client {
         *self.moving_endpoint.lock() = wanted;
     }
 
-    /// The kind of address that it wants when this node stops; None if it wants no notice.
+    /// Returns the endpoint type requested for shutdown notifications, or `None` if they are
+    /// disabled.
     pub fn moving_endpoint(&self) -> Option<EndpointType> {
         *self.moving_endpoint.lock()
     }
 
-    /// Its class.
+    /// Returns the client's class for output buffer limits.
     pub fn class(&self) -> Class {
         let subscribes = self.subscriptions.iter().any(|count| count.load(Ordering::Relaxed) > 0);
         if subscribes { Class::PubSub } else { Class::Normal }

@@ -30,39 +30,39 @@ use crate::server::acl::user::{DEFAULT, User};
 /// A client's user name and self-reported names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientNames {
-    /// The user that it has logged in as.
+    /// The name of the authenticated user.
     pub user: Vec<u8>,
-    /// CLIENT SETNAME.
+    /// Set by CLIENT SETNAME.
     pub name: String,
-    /// CLIENT SETINFO LIB-NAME.
+    /// Set by CLIENT SETINFO LIB-NAME.
     pub lib_name: String,
-    /// CLIENT SETINFO LIB-VER.
+    /// Set by CLIENT SETINFO LIB-VER.
     pub lib_version: String,
 }
 
-/// One connection as others see it.
+/// The state of a connection that is shared with other tasks.
 #[derive(Debug)]
 pub struct Client {
     /// Increasing, and unique within the process.
     pub id: u64,
-    /// The peer.
+    /// The remote address.
     pub address: SocketAddr,
-    /// This end.
+    /// The local address.
     pub local: SocketAddr,
-    /// The path, if it came by the Unix socket.
+    /// The socket path, for a Unix socket connection.
     pub unixsocket: Option<String>,
     /// Connected by Unix socket as the node's OS user or root, so it can access the node's files
     /// anyway.
     pub is_own_user: bool,
     /// The socket's file descriptor.
     pub fd: i32,
-    /// Which io thread serves it.
+    /// The index of the I/O thread that serves the connection.
     pub io_thread: AtomicUsize,
-    /// When it was accepted.
+    /// When the connection was accepted.
     pub since: Instant,
     /// Queued push messages.
     pub outbox: Outbox,
-    /// How many channels, patterns and shard channels it subscribes to, by `SubscriptionKind`.
+    /// Counts of channel, pattern and shard channel subscriptions, indexed by `SubscriptionKind`.
     subscriptions: [AtomicU32; 3],
     /// When the outbox exceeded the soft limit, in milliseconds after `since`; 0 while below it.
     crowded_since_ms: AtomicU64,
@@ -83,7 +83,7 @@ pub struct Client {
     waker: Mutex<Option<Waker>>,
     task: Mutex<Option<AbortHandle>>,
     killed: AtomicBool,
-    /// It is killed, and gets no more replies.
+    /// Whether the client was killed and must get no further replies.
     is_hung_up: AtomicBool,
     /// The blocking state; see [`Client::block`].
     blocked: AtomicU8,
@@ -98,11 +98,11 @@ pub struct Client {
     resp3: AtomicBool,
     db: AtomicU64,
     last_command: AtomicU16,
-    /// Commands queued since MULTI, -1 without one; their bytes; keys watched.
+    /// Number of commands queued since MULTI, or -1 outside a transaction.
     queued: AtomicI64,
     queued_bytes: AtomicU64,
     watched: AtomicU64,
-    /// Milliseconds after `since` of the last bytes from the client.
+    /// When the client last sent data, in milliseconds after `since`.
     active_ms: AtomicU64,
     /// Whether a request is being served, and when that was last observed (milliseconds after
     /// `since`).
@@ -118,14 +118,15 @@ pub struct Client {
     output_since_ms: AtomicU64,
     kept_bytes: AtomicU64,
     names_bytes: AtomicU64,
-    /// [`Client::memory_bytes`] and [`Client::retained_bytes`] as its tenant's account knows them.
+    /// The values of [`Client::memory_bytes`] and [`Client::retained_bytes`] last charged to the
+    /// tenant's account.
     pub(super) counted_bytes: AtomicU64,
     pub(super) counted_kept_bytes: AtomicU64,
     /// Authentication is required and still pending.
     pub lacks_login: AtomicBool,
 }
 
-/// The kind of address that a client wants to be sent to when its node stops.
+/// The kind of address to which a client asks to be redirected when its node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndpointType {
     /// An address in the nodes' network.
@@ -154,20 +155,20 @@ const TO_FAIL: u8 = 3;
 /// Client state that is updated after each batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Activity {
-    /// The database in use.
+    /// The selected database.
     pub db: u64,
-    /// The protocol spoken.
+    /// The RESP version.
     pub proto: Proto,
     /// The last command.
     pub last: CommandId,
-    /// Commands queued since MULTI and their bytes.
+    /// The count and size of the commands queued since MULTI; `None` outside a transaction.
     pub queued: Option<(usize, usize)>,
-    /// Keys watched.
+    /// Number of watched keys.
     pub watched: usize,
 }
 
 impl Client {
-    /// A client that has just connected.
+    /// Creates the state of a newly accepted connection.
     pub fn new(id: u64, address: SocketAddr, local: SocketAddr, fd: i32) -> Client {
         Client {
             id,
@@ -220,24 +221,24 @@ impl Client {
         }
     }
 
-    /// Its user; None until its connection has begun.
+    /// Returns the client's user, or `None` until the connection is initialized.
     pub fn user(&self) -> Option<Arc<User>> {
         self.user.lock().clone()
     }
 
-    /// The tenant that it has logged in as.
+    /// Returns the family number of the authenticated tenant, if any.
     pub fn tenant(&self) -> Option<u64> {
         Some(self.user.lock().as_ref()?.tenant()?.db)
     }
 
-    /// Whether it may have messages sent to another connection.
+    /// Whether this client may redirect messages to `other`.
     pub fn may_reach(&self, other: &Client) -> bool {
         self.user().is_none_or(|own| {
             other.user().map_or(!own.is_db_restricted(), |other| own.may_reach(&other))
         })
     }
 
-    /// Its database, by the number that its tenant knows.
+    /// Returns the selected database's number as the client's tenant sees it.
     fn shown_db(&self) -> u64 {
         database::visible_number(self.tenant(), self.db.load(Ordering::Relaxed))
     }
@@ -264,7 +265,7 @@ impl Client {
         awaited.insert(db);
     }
 
-    /// The families of named databases whose numbers its connection holds.
+    /// Returns the families of the named databases that this connection refers to by number.
     pub fn named_families(&self) -> BTreeSet<u64> {
         let mut held = vec![self.db.load(Ordering::Relaxed)];
         held.extend(self.awaited.lock().iter());
@@ -300,7 +301,7 @@ impl Client {
         self.no_touch.store(on, Ordering::Relaxed);
     }
 
-    /// Notes a batch that was read at `now`.
+    /// Records the client's state after a batch that was read at `now`.
     pub fn note(&self, now: Instant, activity: Activity) {
         self.active_ms.store(self.age_ms(now), Ordering::Relaxed);
         self.db.store(activity.db, Ordering::Relaxed);
@@ -318,7 +319,7 @@ impl Client {
         self.watched.load(Ordering::Relaxed)
     }
 
-    /// Notes how many bytes of an incomplete request are held.
+    /// Records the buffered size of an incomplete request.
     pub fn note_query(&self, bytes: usize) {
         self.query_bytes.store(bytes as u64, Ordering::Relaxed);
     }
@@ -352,7 +353,8 @@ impl Client {
         }
     }
 
-    /// Milliseconds since the last bytes from the client, or since it was last seen being answered.
+    /// Returns the time since the client last sent data or was last seen with a request in
+    /// progress.
     pub fn idle_ms(&self, now: Instant) -> u64 {
         let [active_ms, answered_ms] =
             [&self.active_ms, &self.answered_ms].map(|ms| ms.load(Ordering::Relaxed));
@@ -365,7 +367,7 @@ impl Client {
         self.shard_wait_since_ms.store(since_ms, Ordering::Relaxed);
     }
 
-    /// Milliseconds for which its batch has been waiting for a shard.
+    /// Returns how long the client's batch has been waiting for a shard.
     pub fn shard_wait_ms(&self, now: Instant) -> u64 {
         let since_ms = self.shard_wait_since_ms.load(Ordering::Relaxed).checked_sub(1);
         since_ms.map_or(0, |since_ms| self.age_ms(now).saturating_sub(since_ms))
@@ -393,12 +395,12 @@ impl Client {
         (Duration::from_millis(ms), takes)
     }
 
-    /// Lets others wake the connection's task.
+    /// Registers the waker of the connection's task.
     pub fn set_waker(&self, waker: Waker) {
         *self.waker.lock() = Some(waker);
     }
 
-    /// Tells the connection to close, and wakes it up for that.
+    /// Marks the connection as killed and wakes it so that it closes.
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.wake();
@@ -410,7 +412,7 @@ impl Client {
         self.kill();
     }
 
-    /// Whether it is to get no more replies.
+    /// Whether the connection must close without sending further replies.
     pub fn is_hung_up(&self) -> bool {
         self.is_hung_up.load(Ordering::Relaxed)
     }
@@ -435,7 +437,7 @@ impl Client {
         }
     }
 
-    /// Whether it was told to close.
+    /// Whether the connection has been killed.
     pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
     }
@@ -511,7 +513,7 @@ impl Client {
         clock::millis(now.saturating_duration_since(self.since))
     }
 
-    /// The last command that it sent.
+    /// Returns the client's most recent command.
     pub fn last_command(&self) -> Option<CommandId> {
         CommandId::from_u16(self.last_command.load(Ordering::Relaxed))
     }
@@ -620,25 +622,25 @@ pub enum Class {
 pub enum ClientPredicate {
     /// The client's id is one of these.
     Ids(Vec<u64>),
-    /// Its class.
+    /// The client's class.
     Class(Class),
-    /// The peer, as CLIENT LIST prints it.
+    /// The remote address, as formatted by CLIENT LIST.
     Address(String),
     /// The peer's IP address.
     Ip(String),
     /// The local address.
     Local(String),
-    /// The user that it has logged in as.
+    /// The name of the authenticated user.
     User(Vec<u8>),
-    /// All of these letters are among its flags.
+    /// Flag letters, all of which the client must have.
     Flags(String),
-    /// CLIENT SETNAME.
+    /// The name set by CLIENT SETNAME.
     Name(String),
-    /// CLIENT SETINFO LIB-NAME.
+    /// The library name set by CLIENT SETINFO.
     LibName(String),
-    /// CLIENT SETINFO LIB-VER.
+    /// The library version set by CLIENT SETINFO.
     LibVersion(String),
-    /// The database in use.
+    /// The selected database.
     Db(u64),
     /// The client has announced that it follows redirects.
     Redirected,
@@ -673,7 +675,7 @@ impl Filter {
     }
 }
 
-/// All connections.
+/// The registry of all client connections.
 #[derive(Debug, Default)]
 pub struct Registry {
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
@@ -718,7 +720,7 @@ impl Registry {
         self.clients.lock().len()
     }
 
-    /// Whether there are none.
+    /// Whether no clients are connected.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -733,7 +735,8 @@ impl Registry {
         self.clients.lock().values().filter(|client| client.is_blocked_or_paused()).count() as u64
     }
 
-    /// Closes the oldest connection that has not logged in, to make room for a new one; false if there is none.
+    /// Closes the oldest unauthenticated connection to admit a new one. Returns false if there is
+    /// none.
     pub fn close_one_without_login(&self) -> bool {
         let clients = self.clients.lock();
         let oldest =

@@ -40,7 +40,7 @@ impl From<WireError> for KeyOpError {
 }
 
 impl Connection {
-    /// Answers a command about an artifact.
+    /// Executes an artifact command.
     pub(super) async fn run_artifact_command(
         &mut self,
         scratch: &mut Scratch,
@@ -73,7 +73,7 @@ impl Connection {
         self.session.draft = None;
         let held = self.reserve_draft(len_bytes).await?;
         let shelf = Arc::clone(&self.thread.shared.artifacts.shelf);
-        // A descriptor would let a tenant grow the file, and keep it beyond its draft.
+        // A descriptor would let a tenant grow the file, and keep it after the draft is dropped.
         let passes = self.client.unixsocket.is_some()
             && self.session.user.tenant().is_none()
             && !self.session.is_silent();
@@ -272,7 +272,7 @@ fn checked_key(key: &[u8]) -> Result<&[u8], String> {
     }
 }
 
-/// The step that gives the key its artifact, by the option at `at`.
+/// Parses the optional NX at position `at` into the step that binds the artifact to its key.
 fn last_step(argv: Argv<'_>, at: usize) -> Result<ArtifactStep, WireError> {
     match argv.get(at) {
         None => Ok(ArtifactStep::Set),

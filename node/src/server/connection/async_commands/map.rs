@@ -1,4 +1,4 @@
-//! CAIRN.MAP: a string or an artifact as a descriptor, passed over the Unix socket.
+//! CAIRN.MAP: passes a file descriptor for a string or artifact over the Unix socket.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -34,7 +34,7 @@ enum LocalLookup {
 }
 
 impl Connection {
-    /// Answers the length of a string or an artifact, and passes a descriptor with the reply.
+    /// Replies with the length of a string or artifact, and attaches its file descriptor.
     pub(super) async fn map(
         &mut self,
         scratch: &mut Scratch,
@@ -104,7 +104,7 @@ impl Connection {
         let (pool, now_ms) = {
             let engine = replica.read_data();
             let now_ms = replica.wall_ms().max(engine.store().clock_ms());
-            // STRLEN counts the key as used, and knows whether this shard still has it.
+            // STRLEN records the access, and checks that this shard still owns the key.
             let (words, at) = ([&b"STRLEN"[..], key], OpEnv { now_ms, seed: 0 });
             let (spec, touch) = (CommandId::StrLen.spec(), self.session.touch);
             let w = &mut Writer::suppressed();
@@ -157,7 +157,8 @@ impl Connection {
         fill_in_background(value, copy).await.map(LocalLookup::Found)
     }
 
-    /// Mapped values share the memory limit with the data, and the open files with the clients.
+    /// Reserves a file for a value. Mapped values share the memory limit with the data, and the
+    /// open file limit with the clients.
     fn reserve(&self, source: Source, len_bytes: u64) -> Result<Arc<MappedValue>, String> {
         let (shared, settings) = (&self.thread.shared, self.thread.settings());
         let used = |router: &Arc<Router>| router.replica().read_data().store().usage().live_bytes;

@@ -31,7 +31,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum attempts for keys that are modified concurrently.
 const MAX_ATTEMPTS: u32 = 10;
 
-/// A key as it is sent.
+/// A key serialized for transfer.
 struct DumpedKey<'a> {
     key: &'a [u8],
     payload: Vec<u8>,
@@ -40,7 +40,7 @@ struct DumpedKey<'a> {
 }
 
 impl Connection {
-    /// Sends keys to another server, and answers.
+    /// Sends keys to another server, then replies.
     pub(super) async fn migrate(
         &mut self,
         scratch: &mut Scratch,
@@ -71,7 +71,8 @@ impl Connection {
     ) -> Result<bool, KeyOpError> {
         let (mut target, mut first_error) = (None, None);
         let (mut left, mut tries) = (&migration.keys[..], 0);
-        // The target has these from an earlier try. Its own keys are replaced only on request.
+        // Keys that the target received in an earlier attempt. Its own keys are overwritten only
+        // with REPLACE.
         let mut outdated = HashSet::<&[u8]>::new();
         while !left.is_empty() {
             let group = self.next_group(left);
@@ -169,7 +170,7 @@ impl Connection {
                     let now_ms = self.thread.shared.first_replica().wall_ms();
                     deadline.unsigned_abs().saturating_sub(now_ms).max(1)
                 }
-                // It has expired meanwhile.
+                // The key expired in the meantime.
                 Value::Int(-2) => continue,
                 _ => 0,
             };
@@ -204,7 +205,7 @@ impl Connection {
     }
 }
 
-/// The server that gets the keys.
+/// A connection to the target server.
 struct Target {
     stream: TcpStream,
     patience: Duration,
@@ -269,7 +270,7 @@ impl Target {
         Ok(errors)
     }
 
-    /// The next reply, if it is an error.
+    /// Reads the next reply, and returns its text if it is an error.
     async fn error(&mut self) -> Result<Option<String>, String> {
         let failed = || "IOERR error or timeout reading to target instance".to_owned();
         loop {

@@ -81,7 +81,8 @@ impl Connection {
             }
         };
         self.apply_session_limits();
-        // Earlier replies must not wait for these. A descriptor comes with the first byte of its reply.
+        // Flush so that these do not delay earlier replies. Also, a descriptor is attached to the
+        // first byte of its reply.
         if let FollowUp::Wait(_)
         | FollowUp::Populate(_)
         | FollowUp::Backup(_)
@@ -192,7 +193,7 @@ impl Connection {
         Ok(())
     }
 
-    /// DEBUG DIGEST, of the shards that this node has.
+    /// Computes DEBUG DIGEST over the shards with a local replica.
     async fn digest(&self) -> Result<String, Box<dyn Error>> {
         let pin = |router: &Arc<Router>| router.replica().pin(&self.thread.stats);
         let pinned: Vec<_> = self.thread.shared.shards.with_data().iter().map(pin).collect();
@@ -233,7 +234,7 @@ impl Connection {
             way.batch().push_encoded(spec, |out| encode_limits(out, &changes.limits));
             way.run().await;
             replace_by_error(&way, &mut scratch.out, from);
-            // This node may have missed that shards were added.
+            // This node's map may lack recently added shards.
             self.thread.shared.keeper.refresh_map(&self.thread.stats).await;
             for other in
                 self.thread.shared.shards.table().routes().filter(|it| it.shard() != ShardId::FIRST)

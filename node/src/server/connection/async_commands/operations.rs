@@ -67,7 +67,7 @@ fn name(argv: Argv<'_>) -> Result<Vec<u8>, WireError> {
     Ok(name.to_vec())
 }
 
-/// Puts a code in front of an error that has none, as those of older coordinators do.
+/// Prefixes `ERR` to an error without a code, such as one from an older coordinator.
 fn with_error_code(why: String) -> String {
     let code = why.split(' ').next().unwrap_or_default();
     match !code.is_empty() && code.bytes().all(|byte| byte.is_ascii_uppercase()) {

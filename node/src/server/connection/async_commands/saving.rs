@@ -12,12 +12,13 @@ use crate::server::connection::{Connection, Disconnected};
 use crate::server::rdb::{self, PANICKED, RunningSave};
 
 const NOT_SYNCED: &str = "the data could not be written to storage: see the log";
-/// Redis sends empty lines while it prepares a snapshot, so that neither the client nor a proxy times out.
+/// The interval between keepalive newlines while a snapshot is prepared. As in Redis, they prevent
+/// client and proxy timeouts.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: u64 = 256 << 10;
 
 impl Connection {
-    /// Syncs the log, writes the RDB file if the node keeps one, and answers.
+    /// Syncs the log, writes the RDB file if the node maintains one, and replies.
     pub(in crate::server::connection) async fn save(&self, save: Save, out: &mut Vec<u8>) {
         let outcome = self.try_save(save).await;
         let mut w = Writer::new(out, self.session.proto);

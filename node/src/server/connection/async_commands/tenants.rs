@@ -122,7 +122,7 @@ impl Connection {
         Ok(self.credentials(name, &token))
     }
 
-    /// CONFIG SET
+    /// CONFIG SET for a tenant, which can change only `notify-keyspace-events`.
     async fn configure_tenant(&self, argv: Argv<'_>) -> Reply {
         if argv.len() != 4 || !argv[2].eq_ignore_ascii_case(b"notify-keyspace-events") {
             return Err(WireError::Static("NOPERM a tenant can set only notify-keyspace-events"));
@@ -190,7 +190,7 @@ impl Connection {
         ]))
     }
 
-    /// Asks for the size of this tenant's data before an INFO, if this node has no replica of them.
+    /// Fetches the tenant's data size for INFO, if this node has no replica of the data.
     pub(super) async fn fetch_remote_family_size(&self) {
         if let Some((account, db)) = self.session.account().zip(self.session.user.home())
             && local_data_bytes(&self.thread.shared, db).is_none()
@@ -201,12 +201,12 @@ impl Connection {
         }
     }
 
-    /// The bytes that a tenant's limit counts, as the leader has them.
+    /// Fetches from the leader the bytes that count against a tenant's limit.
     pub(super) async fn read_family_bytes(&self, db: u64) -> Result<u64, WireError> {
         Ok(count_in(&field(&self.read_family(db).await?.0, "family-bytes")))
     }
 
-    /// The reply of CAIRN.DB INFO, and the keys of the first sixteen databases.
+    /// Fetches a family's CAIRN.DB INFO reply and the key counts of its first 16 databases.
     async fn read_family(&self, db: u64) -> Result<(Value, Vec<u64>), WireError> {
         let fill = |batch: &mut Batch| {
             for db in (0..CLASSIC).map(|member| database::relative(db, member)) {
@@ -228,7 +228,7 @@ impl Connection {
         Ok(Value::Simple("OK".to_owned()))
     }
 
-    /// Reads and changes tenants for this client.
+    /// Returns a [`TenantStore`] that acts on this client's behalf.
     pub(super) fn tenants(&self) -> TenantStore<'_> {
         TenantStore::new(&self.thread.shared, self.multi_shard_executor())
     }

@@ -1,4 +1,4 @@
-//! WAIT and WAITAOF: a client that waits until enough replicas have what it wrote.
+//! WAIT and WAITAOF: block a client until enough replicas have its writes.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const POLL_INTERVALS: [Duration; 5] = [
 ];
 
 impl Connection {
-    /// Waits for what WAIT or WAITAOF asks for, and answers it.
+    /// Waits for the acknowledgments requested by WAIT or WAITAOF, then replies.
     pub(super) async fn wait_for_replicas(
         &self,
         waiting: WaitRequest,

@@ -32,7 +32,7 @@ use table::Table;
 pub struct PubSub {
     /// Subscribers are ordered by client id.
     table: RwLock<Table<BTreeMap<u64, Arc<Client>>>>,
-    /// The other nodes.
+    /// The Pub/Sub state of the other nodes.
     pub neighbours: PubSubPeers,
 }
 
@@ -110,7 +110,7 @@ impl PubSub {
         count
     }
 
-    /// How many clients of all nodes would get what is published to `channel` now.
+    /// Counts the clients across the cluster that would receive a message on `channel`.
     pub fn receivers(&self, channel: Channel<'_>) -> usize {
         let here: usize =
             self.table.read().matching(channel).map(|(_, clients)| clients.len()).sum();
@@ -130,7 +130,7 @@ impl PubSub {
         names.into_iter().collect()
     }
 
-    /// The bytes of the patterns that a tenant has on this node.
+    /// Returns the total size of a tenant's subscribed patterns on this node.
     pub fn pattern_bytes(&self, tenant: u64) -> usize {
         self.table
             .read()
@@ -139,7 +139,7 @@ impl PubSub {
             .sum()
     }
 
-    /// The subscriptions of a client of this node.
+    /// Returns a local client's subscriptions.
     pub fn subscriptions_of(&self, client: u64) -> Vec<(SubscriptionKind, Bytes)> {
         let mut found = Vec::new();
         for ((_, subject), names) in self.table.read().spaces() {
@@ -149,12 +149,13 @@ impl PubSub {
         found
     }
 
-    /// Whether any client of this node subscribes to something.
+    /// Whether any local client has a subscription.
     pub fn has_subscriptions(&self) -> bool {
         self.table.read().spaces().next().is_some()
     }
 
-    /// How many channels, patterns and shard channels clients of this node subscribe to: those of one tenant, or all.
+    /// Counts the channels, patterns and shard channels with local subscribers. `only` restricts
+    /// this to one tenant.
     pub fn counts(&self, only: Option<u64>) -> [usize; 3] {
         let mut counts = [0; 3];
         for ((tenant, subject), names) in self.table.read().spaces() {
@@ -173,7 +174,7 @@ impl PubSub {
 
     /// Starts a stream to a peer with the current subscriptions. Changes and messages follow.
     fn open(&self, neighbour: &PubSubPeer) {
-        // While this is held no subscription changes.
+        // Holding the lock prevents concurrent subscription changes.
         let table = self.table.read();
         neighbour.open(table.spaces().flat_map(|((tenant, subject), names)| {
             names

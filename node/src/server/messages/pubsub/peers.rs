@@ -33,7 +33,7 @@ const BATCH_BYTES: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub struct PubSubPeers(RwLock<Vec<Arc<PubSubPeer>>>);
 
-/// Another node.
+/// The Pub/Sub state of one peer.
 #[derive(Debug)]
 pub struct PubSubPeer {
     /// The peer's id.
@@ -119,7 +119,7 @@ impl PubSubPeers {
         self.0.read().iter().map(count).sum()
     }
 
-    /// How many of their clients would get what is published to `channel`.
+    /// Counts the clients of all peers that would receive a message on `channel`.
     pub fn receivers(&self, channel: Channel<'_>) -> usize {
         let count = |neighbour: &Arc<PubSubPeer>| neighbour.receivers(channel);
         self.0.read().iter().map(count).sum()
@@ -150,12 +150,12 @@ impl PubSubPeer {
         self.told.read().get(space, name).map_or(0, |count| *count as usize)
     }
 
-    /// How many of its clients get what is published to `channel`.
+    /// Counts the peer's clients that would receive a message on `channel`.
     fn receivers(&self, channel: Channel<'_>) -> usize {
         self.told.read().matching(channel).map(|(_, count)| *count as usize).sum()
     }
 
-    /// Begins a stream with these items.
+    /// Opens a new stream, starting with `items`.
     pub fn open(&self, items: impl Iterator<Item = Bytes>) {
         let mut outgoing = self.outgoing.lock();
         let items: VecDeque<_> = items.map(|item| (item, None)).collect();
@@ -246,7 +246,7 @@ impl PubSubPeer {
         !outgoing.is_open || outgoing.bytes == 0 && !outgoing.is_sending
     }
 
-    /// Waits until there is something to send, or a new stream to begin.
+    /// Waits until there are items to send or a new stream must be opened.
     pub fn wait(&self) -> impl Future<Output = ()> + '_ {
         let has_more = self.outgoing.lock().bytes > 0;
         async move {
@@ -326,7 +326,7 @@ mod tests {
         assert!(there.outgoing.lock().tenant_bytes.is_empty());
     }
 
-    /// Two nodes that know each other.
+    /// Creates the state of two connected peers.
     fn pair() -> (PubSubPeers, Arc<PubSubPeer>, Arc<PubSubPeer>) {
         let here = PubSubPeers::default();
         let there = here.set(&[NodeId(2)]).remove(0);

@@ -15,11 +15,11 @@ use crate::server::clients::registry::Client;
 pub struct Subscriber {
     pubsub: Arc<PubSub>,
     client: Arc<Client>,
-    /// The tenant whose channels they are.
+    /// The tenant that owns the channels, if any.
     tenant: Option<u64>,
-    /// The memory that they take.
+    /// Memory used by the subscriptions.
     pub bytes: usize,
-    /// By [`SubscriptionKind`].
+    /// The subscribed names, indexed by [`SubscriptionKind`].
     names: [BTreeSet<Bytes>; 3],
 }
 
@@ -30,7 +30,7 @@ impl Subscriber {
         Subscriber { pubsub, client, tenant, bytes: 0, names: Default::default() }
     }
 
-    /// Subscribes, unless it does already.
+    /// Adds a subscription, unless it already exists.
     pub fn add(&mut self, subject: SubscriptionKind, name: &[u8]) {
         let names = &mut self.names[subject as usize];
         if !names.contains(name) {
@@ -42,7 +42,7 @@ impl Subscriber {
         }
     }
 
-    /// Ends a subscription, if there is one.
+    /// Removes a subscription, if it exists.
     pub fn remove(&mut self, subject: SubscriptionKind, name: &[u8]) {
         let names = &mut self.names[subject as usize];
         if let Some(name) = names.take(name) {
@@ -52,7 +52,7 @@ impl Subscriber {
         }
     }
 
-    /// All names it subscribes to.
+    /// Returns the subscribed names of one kind.
     pub fn names(&self, subject: SubscriptionKind) -> Vec<Bytes> {
         self.names[subject as usize].iter().cloned().collect()
     }
@@ -63,7 +63,7 @@ impl Subscriber {
         if subject == SubscriptionKind::ShardChannel { shard_channels } else { channels + patterns }
     }
 
-    /// Whether it subscribes to nothing.
+    /// Whether the client has no subscriptions.
     pub fn is_idle(&self) -> bool {
         self.names.iter().all(BTreeSet::is_empty)
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_protocol::cluster::pubsub::{Channel, SubscriptionKind};
 use cairn_protocol::glob;
 
-/// A tenant's channels, patterns or shard channels; without a tenant, those of all other users.
+/// A subscription namespace: a tenant (`None` for all other users) and a subscription kind.
 pub type Space = (Option<u64>, SubscriptionKind);
 
 /// A value for each subscribed name.
@@ -15,12 +15,12 @@ pub type Space = (Option<u64>, SubscriptionKind);
 pub struct Table<T>(BTreeMap<Space, HashMap<Bytes, T>>);
 
 impl<T: Default> Table<T> {
-    /// The value of a name, which is made if there is none.
+    /// Returns the value for `name`, inserting the default if absent.
     pub fn entry(&mut self, space: Space, name: Bytes) -> &mut T {
         self.0.entry(space).or_default().entry(name).or_default()
     }
 
-    /// Forgets a name.
+    /// Removes a name.
     pub fn remove(&mut self, space: Space, name: &[u8]) {
         let Some(names) = self.0.get_mut(&space) else { return };
         names.remove(name);
@@ -29,22 +29,23 @@ impl<T: Default> Table<T> {
         }
     }
 
-    /// The value of a name.
+    /// Returns the value for `name`.
     pub fn get(&self, space: Space, name: &[u8]) -> Option<&T> {
         self.0.get(&space)?.get(name)
     }
 
-    /// All names of one space.
+    /// Iterates over the names and values in one namespace.
     pub fn names(&self, space: Space) -> impl Iterator<Item = (&Bytes, &T)> {
         self.0.get(&space).into_iter().flatten()
     }
 
-    /// All spaces that have names.
+    /// Iterates over the non-empty namespaces.
     pub fn spaces(&self) -> impl Iterator<Item = (&Space, &HashMap<Bytes, T>)> {
         self.0.iter()
     }
 
-    /// The values that a message concerns: its channel's, and those of patterns, each with its pattern.
+    /// Iterates over the values for `channel` itself and for each matching pattern, paired with the
+    /// pattern.
     pub fn matching(&self, channel: Channel<'_>) -> impl Iterator<Item = (Option<&Bytes>, &T)> {
         let Channel { tenant, is_sharded, name } = channel;
         let subject =

@@ -21,7 +21,7 @@ use crate::shard::waiters::delivery_attempt::DeliveryAttempt;
 const EFFORT_BYTES_MAX: u64 = 256 << 10;
 
 impl Batch {
-    /// Whether all its operations may change nothing.
+    /// Whether every operation is a poll that could turn out to be a no-op.
     #[inline]
     pub(crate) fn may_be_polls(&self) -> bool {
         self.write_count > 0
@@ -67,7 +67,8 @@ impl Batch {
         true
     }
 
-    /// Executes a command or a transaction, and notes its reply. False if it needs a log entry.
+    /// Speculatively executes a command or transaction and records its reply. Returns false if it
+    /// needs a log entry.
     fn record_poll(
         &self,
         engine: &mut Engine,
@@ -107,7 +108,7 @@ impl Batch {
         self.split.iter_mut().for_each(Vec::clear);
     }
 
-    /// The first attempt of a blocking command, if the batch is only that.
+    /// Returns the first attempt of a blocking command, if the batch contains nothing else.
     pub(crate) fn first_attempt(&self) -> Option<&DeliveryAttempt> {
         match &self.hand_overs[..] {
             [only] if only.is_first && self.steps.is_empty() => Some(only),
@@ -125,7 +126,8 @@ impl Batch {
             && is_null_reply(&reply)
     }
 
-    /// Puts the client of that attempt into the wait queue of `term`. False if the attempt has to be logged.
+    /// Adds the client of [`Self::first_attempt`] to the wait queue of `term`. Returns false if the
+    /// attempt must be logged.
     pub(crate) fn enqueue_unlogged(&mut self, engine: &Engine, term: Term) -> bool {
         let is_queued = self.first_attempt().is_some_and(|it| it.enqueue_unlogged(engine, term));
         if is_queued {

@@ -41,7 +41,7 @@ pub(crate) enum EntrySource<'p> {
     Piece(StageChunk<'p>, Arc<Checksums>, Vec<u8>),
 }
 
-/// The batches of an entry.
+/// The batches of an entry proposed by this node.
 pub(crate) struct LocalBatches {
     pub(super) entry: InFlight,
     /// Number of batches applied, and progress within the next.
@@ -70,7 +70,7 @@ impl<'p> EntryRun<'p> {
         EntryRun { applying, source, size: (0, 0), dead_before: None, is_long: false }
     }
 
-    /// Executes the operations that are left.
+    /// Executes the remaining operations.
     pub(super) fn execute(
         &mut self,
         replica: &Replica,
@@ -161,7 +161,7 @@ impl LocalBatches {
             batch.set_apply_nanos(turn.lap());
             drop(batch);
             if !is_last {
-                // Lets waiting readers in between two connections' batches.
+                // Yield the lock to waiting readers between batches.
                 turn.yield_if_due();
             }
         }

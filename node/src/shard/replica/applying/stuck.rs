@@ -46,12 +46,12 @@ const POLL_INTERVAL_RANGE: (Duration, Duration) =
 const REPLY_TIMEOUT: Duration = Duration::from_millis(300);
 /// After this long, the stall is reported to the operator and a lost proposal is retried.
 const LONG_STALL: Duration = Duration::from_secs(2);
-/// Terms whose leaders are remembered.
+/// Number of recent terms whose leaders are remembered.
 const MAX_TERMS: usize = 64;
 /// The exit code of a process whose memory cannot be trusted (`EX_SOFTWARE`).
 const EXIT_BROKEN: i32 = 70;
 
-/// An operation that has failed.
+/// An operation that could not be applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(super) at: OpPosition,
@@ -61,7 +61,8 @@ pub(crate) struct Failure {
     cause: Option<AbortCause>,
     /// Set if this operation is the abort record of an operation that this replica has executed.
     executed: Option<AbortedOp>,
-    /// Later transactions of its entry may be scripts that saw its writes.
+    /// Whether later transactions in the entry may be scripts that observed this operation's
+    /// writes.
     may_have_scripts: bool,
     reason: String,
 }
@@ -78,13 +79,13 @@ pub(super) enum Resumption {
 /// A replica's state for handling failed operations.
 #[derive(Debug)]
 pub(crate) struct Failures {
-    /// Nothing may be proposed, and no epoch may end.
+    /// Whether proposing entries and sealing epochs are suspended.
     is_held: AtomicBool,
     /// The failure it is stalled on, and the status it reports to peers.
     stands: Mutex<Option<(Failure, OpStatus)>>,
     /// Last index covered by a pool pulled from a peer. openraft has yet to deliver these entries.
     pub(crate) pulled_upto: AtomicU64,
-    /// An earlier run may have applied the entries before this one.
+    /// Entries before this index may have been applied by a previous run.
     new_from: LogIndex,
     /// The last operation retried with more space, and whether that was the most it could ever have
     /// had.

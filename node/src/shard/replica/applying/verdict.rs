@@ -49,16 +49,16 @@ pub(super) struct MemberReport {
 pub(super) enum Leaders {
     /// The leaders since it was proposed.
     Known(Vec<NodeId>),
-    /// Any of the voters.
+    /// Any of the voters may have been the leader.
     AmongVoters,
-    /// The voters have changed since, so any node.
+    /// The voters have since changed, so any node may have been a leader.
     Unknown,
 }
 
 /// The action to take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Nothing yet.
+    /// Take no action yet.
     Wait,
     /// The leader aborts the operation: no node can have acknowledged it.
     Void,

@@ -23,7 +23,7 @@ use crate::shard::replica::{Replica, refuse};
 pub(super) enum Admission {
     /// The operations fit, and need at most this much space.
     Fits(Demand),
-    /// Its estimate does not fit, and may be far too high.
+    /// The estimate does not fit but may be far too high, so speculative execution must decide.
     NeedsTrial,
     /// It may fit once the submissions before it are applied.
     Later,

@@ -19,7 +19,7 @@ impl Replica {
         self.submit_all(std::iter::once(Arc::clone(submission)));
     }
 
-    /// Queues batches that have started.
+    /// Queues started submissions, or rejects them if the replica has stopped.
     pub(crate) fn submit_all(&self, submissions: impl Iterator<Item = Arc<Submission>>) {
         match self.stopped.load(Ordering::Acquire) {
             true => submissions.for_each(|submission| self.refuse(&submission)),

@@ -15,7 +15,7 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::refuse;
 
-/// The evictions for an entry, before its writes.
+/// The evictions that precede an entry's writes.
 #[derive(Debug, Default)]
 struct EntryEvictions {
     evicting: Option<Arc<Submission>>,
@@ -29,7 +29,7 @@ impl Proposer {
     /// without submissions means that all were answered here. Returns `None` if proposing must wait
     /// for pool space.
     pub(super) fn build_entry(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
-        // No estimate can see those indexes yet.
+        // Wait for in-flight index changes, which estimates cannot see yet.
         self.awaits_indexes = self.awaits_indexes && !replica.in_flight.lock().is_empty();
         if self.awaits_indexes {
             return None;

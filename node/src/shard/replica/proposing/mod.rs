@@ -52,7 +52,7 @@ pub(super) struct Proposer {
     /// switch.
     upgrade_due: Option<Instant>,
     seeds: Seeds,
-    /// Batches that were taken from the queue and have no entry yet.
+    /// Batches taken from the queue but not yet placed in an entry.
     taken: VecDeque<Arc<Submission>>,
     /// Tracks the wait for pool space.
     room_wait: SpaceWait,
@@ -67,7 +67,7 @@ pub(super) struct Proposer {
     long: Option<LargeEntry>,
     /// Until this time, no batch is executed speculatively to check whether it needs an entry.
     polls_from: Instant,
-    /// An entry in flight changes which indexes cover a database.
+    /// Whether an in-flight entry changes a database's indexes.
     awaits_indexes: bool,
 }
 
@@ -166,7 +166,7 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
     if let Some(alone) = replica.alone.get() {
         alone.propose(payload);
     } else if let Some(consensus) = replica.consensus.get() {
-        // The checks that the entry has passed hold only in this term.
+        // The entry's admission checks are valid only in this term.
         let answers: Weak<Replica> = Arc::downgrade(replica);
         consensus.propose(payload, term, answers, seed);
     }

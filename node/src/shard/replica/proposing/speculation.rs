@@ -42,7 +42,7 @@ const LARGE_BYTES: u64 = 1 << 20;
 struct SpeculationOutcome {
     /// The submissions that ran to completion.
     submissions: Vec<Arc<Submission>>,
-    /// Why the next one did not.
+    /// Why the next submission did not complete.
     stopped: Option<Interruption>,
     /// The error that stopped it, if any.
     fatal: Option<Fatal>,

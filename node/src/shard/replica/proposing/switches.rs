@@ -29,7 +29,7 @@ pub(crate) const UPGRADE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before a version switch is proposed again.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether a shard's clock is to be set back.
+/// Whether a shard's clock is so far ahead of the wall clock that it must be reset.
 fn is_far_ahead(clock_ms: u64, wall_ms: u64) -> bool {
     clock_ms > wall_ms.saturating_add(MAX_CLOCK_LEAD_MS)
 }

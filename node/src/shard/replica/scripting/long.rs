@@ -76,7 +76,7 @@ pub(crate) enum ScriptOutcome {
     Rehearsed(SpeculationUsage),
     /// It hit the memory limit, and keys may be evicted for it.
     Full(SpeculationUsage),
-    /// It has filled the pool.
+    /// It ran out of pool space.
     NoRoom(SpeculationUsage),
     /// It exceeded a limit and will be rejected on the next run.
     Again,
@@ -130,7 +130,7 @@ impl<'r> TimeSlicedEngine<'r> {
         }
     }
 
-    /// A write takes as long again when it is applied, so its time counts twice.
+    /// Charges a write's time a second time, since applying it will take as long again.
     fn charge_write(&mut self, start: Instant) -> Result<(), Fatal> {
         let nanos = clock::nanos_since(start);
         self.write_nanos += nanos;
@@ -271,7 +271,7 @@ impl Scripting {
         self.long.runs.load(Ordering::SeqCst)
     }
 
-    /// Whether a script has ended and is to be proposed.
+    /// Whether a script has finished and is ready to be proposed.
     pub(crate) fn has_ended(&self) -> bool {
         self.long.has_ended.load(Ordering::SeqCst)
     }

@@ -81,7 +81,7 @@ fn without_fuel_limit<T: Default>(work: impl FnOnce() -> T) -> T {
     fuel::within(FuelLimits::NONE, work).unwrap_or_default()
 }
 
-/// The interpreter of one replica, and the server as its scripts see it.
+/// A replica's script interpreter, and the server interface exposed to scripts.
 #[derive(Default)]
 pub struct Scripting {
     /// The interpreter, and the term in which its script cache was loaded.

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::*;
 
-/// Never answers.
+/// Returns a handler that never replies.
 fn silent() -> Arc<dyn Handler> {
     Arc::new(|_: Incoming| -> BoxFuture<Result<Reply, Refused>> {
         Box::pin(std::future::pending())
@@ -24,7 +24,7 @@ fn spawn_call(a: &QuicTransport, call: Call) -> std::thread::JoinHandle<Result<R
     thread
 }
 
-/// A node under the same id at the same address.
+/// Starts a node again with the same id and address.
 fn restart(node: u64, listen: SocketAddr) -> QuicTransport {
     let transport = QuicTransport::start(Options { listen, ..options(node) }).expect("a transport");
     transport.serve(echo_handler());
@@ -390,7 +390,7 @@ fn a_peer_that_restarts_says_so_and_is_reached_again() {
         matches!(&outcome, Err(CallError::Broken { why, .. }) if why == "it was restarted"),
         "{outcome:?}"
     );
-    // It did not have to wait for the idle timeout, nor for the deadline.
+    // The call waited for neither the idle timeout nor its deadline.
     assert_in_time(start, Duration::from_secs(3));
     assert_eq!(wait(a.call(read_index_call())), read_index_reply());
     assert_eq!(a.peers()[0].links[0].reconnects, 1);
@@ -513,7 +513,7 @@ fn a_call_longer_than_a_message_may_be_is_not_sent() {
     assert!(matches!(outcome, Err(CallError::TooLong { .. })), "{outcome:?}");
 }
 
-/// Certificates as an operator would have them issued.
+/// Uses certificates like those that an operator would issue.
 #[test]
 fn certificates_from_files_name_their_nodes() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -77,7 +77,7 @@ impl Impostor {
         assert_eq!(envelope.kind, Kind::Hello);
     }
 
-    /// Why the other side closed the connection.
+    /// Waits for the peer to close the connection, and returns the reason.
     fn end(&self) -> ConnectionError {
         self.runtime.block_on(self.connection.closed())
     }
@@ -146,7 +146,8 @@ fn garbage_datagrams_do_not_disturb_calls() {
     for round in 0..20_000 {
         let len = 8 + chance.below(1400);
         let mut bytes = chance.bytes(len);
-        // A fifth each looks like the start of a handshake, or like a packet of a connection.
+        // One in five resembles the start of a handshake, and another a packet of an established
+        // connection.
         match round % 5 {
             0 => bytes[..5].copy_from_slice(&[0xc3, 0, 0, 0, 1]),
             1 => bytes[0] = 0x43,
@@ -479,7 +480,7 @@ fn a_node_of_no_cluster_may_introduce_itself_and_no_more() {
 fn claims_of_another_identity_are_refused() {
     let (a, b) = pair();
     let read = Request::ReadIndex(ReadIndexRequest);
-    // In the first message: in its envelope, and in the Hello itself.
+    // A false identity in the first message, either in the envelope or in the Hello itself.
     let in_envelope = request(5, CLUSTER, &Request::Hello(hello_of(5)));
     let in_hello = request(9, CLUSTER, &Request::Hello(hello_of(5)));
     for bytes in [in_envelope, in_hello] {
@@ -539,7 +540,7 @@ fn announced_lengths_are_bounded_and_enforced() {
         assert_eq!(refused.code, RefusedCode::Malformed);
         assert!(refused.text.contains("limit"), "{}", refused.text);
     }
-    // Less than announced, and more.
+    // Send fewer bytes than announced, then more.
     let less = Envelope { payload_len: envelope::PAYLOAD_BYTES_MAX as u32, ..envelope };
     assert_eq!(impostor.refusal_of(&less.encode()).code, RefusedCode::Malformed);
     let more = [&read[..], b"and more"].concat();
