@@ -42,7 +42,8 @@ impl Client {
         self.upload(key.as_ref(), len_bytes, source, false).await.map(drop)
     }
 
-    /// As [`Client::put_artifact`], unless the key exists. Returns whether it was stored.
+    /// Like [`Client::put_artifact`], but only if the key is missing. Returns whether the artifact
+    /// was stored.
     pub async fn put_artifact_if_absent(
         &self,
         key: impl AsRef<[u8]>,

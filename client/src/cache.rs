@@ -23,10 +23,11 @@ pub struct Cache {
 }
 
 impl Client {
-    /// Opens a cache of about `bytes_max` for this handle's database, on a connection of its own.
+    /// Opens a cache of about `bytes_max` bytes for this handle's database, on a dedicated
+    /// connection.
     ///
     /// # Errors
-    /// As [`Client::open`]. The server must speak RESP3 and allow CLIENT TRACKING.
+    /// See [`Client::open`]. The server must support RESP3 and allow CLIENT TRACKING.
     pub async fn open_cache(&self, bytes_max: usize) -> Result<Cache, Error> {
         let options = self.options().clone().select(self.database_id());
         let options = Options { cache_bytes: Some(bytes_max), route_to_leaders: false, ..options };
@@ -37,7 +38,7 @@ impl Client {
 /// # Errors
 /// All methods: see [`Error`].
 impl Cache {
-    /// GET.
+    /// GET: returns the key's value, from the cache if possible.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("GET").arg(key)).await
     }

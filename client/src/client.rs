@@ -40,7 +40,7 @@ const SESSION_COMMAND_ERROR: &str = "WATCH, MULTI, SELECT, AUTH and RESET are no
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<ClientInner>,
-    /// `None` is the database that the connections have selected.
+    /// The database of this handle. `None` means the one that the connections have selected.
     pub(crate) database: Option<DatabaseId>,
 }
 
@@ -69,10 +69,10 @@ impl Client {
         Self::open(options).await
     }
 
-    /// Connects. Each host is tried once.
+    /// Connects with the given options, trying each host once.
     ///
     /// # Errors
-    /// As [`Client::connect`]: a wrong password is an [`Error::Server`] whose code is WRONGPASS.
+    /// See [`Client::connect`]. A wrong password is an [`Error::Server`] with the code `WRONGPASS`.
     pub async fn open(options: Options) -> Result<Self, Error> {
         let hosts = Hosts::new(options);
         let link = Link::open(hosts.clone()).await?;
@@ -90,10 +90,10 @@ impl Client {
         })
     }
 
-    /// Sends a request and reads its reply as a `T`.
+    /// Sends a request and converts its reply to a `T`.
     ///
     /// # Errors
-    /// See [`Error`]; [`Error::action`] says what may be done.
+    /// See [`Error`], and [`Error::action`] for how to recover.
     pub async fn call<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
         let span = debug_span!("command", command = cmd.name());
         let mut replies =
@@ -172,7 +172,7 @@ impl Client {
         self.send_on(&connection, request.clone(), stamp).await
     }
 
-    /// Sends a command once, on this connection.
+    /// Sends a command on `connection`, without retries.
     pub(crate) async fn call_on<T: FromValue>(
         &self,
         connection: &Connection,
@@ -183,7 +183,7 @@ impl Client {
         read(replies.pop().unwrap_or(Value::Null))
     }
 
-    /// Sends a request once, and waits for its replies.
+    /// Sends a request without retries, and waits for its replies.
     pub(crate) async fn send_on(
         &self,
         connection: &Connection,
@@ -242,7 +242,7 @@ impl Client {
         }
     }
 
-    /// The shared connection.
+    /// Returns the shared connection.
     pub(crate) async fn connection(&self) -> Result<Connection, Error> {
         self.shared.link.connection().await
     }

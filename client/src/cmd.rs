@@ -64,13 +64,13 @@ impl Cmd {
         self.arg(IntText::unsigned(value).as_bytes())
     }
 
-    /// Adds a word if `present`.
+    /// Adds `word` as an argument if `present` is true.
     #[must_use]
     pub fn flag(self, word: &str, present: bool) -> Self {
         if present { self.arg(word) } else { self }
     }
 
-    /// The name and the arguments.
+    /// Iterates over the command name and the arguments.
     pub(crate) fn words(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.body[..];
         std::iter::from_fn(move || {

@@ -21,7 +21,7 @@ const KEEPALIVE_RETRIES: u32 = 3;
 
 /// Connects and performs the handshake, both within the connect timeout.
 pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket, Error> {
-    // The error of a failed connection would print the URL's password.
+    // Reject URLs early: a connection error would print the password.
     if address.contains("://") || address.contains('@') && !address.starts_with('/') {
         return Err(Error::Usage(
             "an address is host:port; use Options::from_url for a URL".into(),

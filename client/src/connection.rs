@@ -47,7 +47,7 @@ struct Handle {
 struct Submission {
     request: Arc<Request>,
     stamp: Option<Stamp>,
-    /// Dropping it tells the caller that nothing was sent.
+    /// The reply channel. Dropping it signals that the request was not sent.
     reply: oneshot::Sender<Outcome>,
 }
 
@@ -94,7 +94,7 @@ impl Connection {
         Self { host, handle: Arc::new(Handle { submit, clock, shared }) }
     }
 
-    /// Whether new requests should use it.
+    /// Returns whether the connection is usable for new requests.
     pub(crate) fn is_usable(&self) -> bool {
         self.handle.shared.is_usable.load(Relaxed)
     }
@@ -104,7 +104,7 @@ impl Connection {
         self.handle.shared.is_usable.store(false, Relaxed);
     }
 
-    /// Uses the cache, if the connection has one.
+    /// Calls `f` with the connection's cache, if it has one.
     pub(crate) fn with_cache<T>(&self, f: impl FnOnce(&mut CacheStore) -> T) -> Option<T> {
         lock(&self.handle.shared.state).cache.as_mut().map(f)
     }
@@ -118,7 +118,7 @@ impl Connection {
         self.handle.clock.as_ref().map(|clock| f(&mut lock(clock)))
     }
 
-    /// The cluster's time, if the node offers `CAIRN.ONCE` now.
+    /// Returns the estimated cluster time, if `CAIRN.ONCE` is currently available on the node.
     pub(crate) fn time_us(&self) -> Option<u64> {
         let now = Instant::now();
         let (time_us, is_due) = self.with_clock(|it| (it.time_us(now), it.begin_refresh(now)))?;
@@ -195,7 +195,7 @@ async fn run(
         state.cache = None;
         state.inflight.abandon().for_each(|reply| drop(reply.send(Err(error.clone()))));
     }
-    // Dropping the channel could miss a submission that is just arriving.
+    // Drain the channel: dropping it could miss a concurrent submission.
     while submissions.recv().await.is_some() {}
 }
 

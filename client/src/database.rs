@@ -12,9 +12,11 @@ use crate::error::Error;
 /// # Errors
 /// All methods: see [`Error`].
 impl Client {
-    /// A handle for a database, branch or snapshot: `4711`, `"ada"` or `"ada/run1"`. It costs as much as a clone.
+    /// Returns a handle for a database, branch or snapshot: `4711`, `"ada"` or `"ada/run1"`. This
+    /// is as cheap as a clone.
     ///
-    /// Only Cairn supports it. With another server the handle's commands fail with [`Error::Usage`].
+    /// Only Cairn supports such handles. With another server, their commands fail with
+    /// [`Error::Usage`].
     #[must_use]
     pub fn database(&self, id: impl Into<DatabaseId>) -> Self {
         let (mut handle, id) = (self.clone(), id.into().resolve_relative(|| self.database_id()));
@@ -22,19 +24,19 @@ impl Client {
         handle
     }
 
-    /// The number or the name of this handle's database.
+    /// Returns the number or name of this handle's database.
     #[must_use]
     pub fn database_id(&self) -> DatabaseId {
         self.database.clone().unwrap_or_else(|| self.options().selected())
     }
 
-    /// A handle that reads a snapshot which [`Client::db_snapshot`] has taken.
+    /// Returns a handle for reading a snapshot taken with [`Client::db_snapshot`].
     pub async fn open_snapshot(&self, name: impl AsRef<[u8]>) -> Result<Self, Error> {
         Ok(self.database(self.call::<u64>(Cmd::new("CAIRN.DB NUMBER").arg(name)).await?))
     }
 
-    /// A handle for a new branch of this database. The branch stays until [`Client::db_forget`], or
-    /// until it has been unused for `ttl`.
+    /// Creates a branch of this database and returns its handle. The branch lasts until
+    /// [`Client::db_forget`] deletes it, or until it has been unused for `ttl`.
     pub async fn new_branch(&self, ttl: Option<Duration>) -> Result<Self, Error> {
         Ok(self.database(self.db_branch(None, ttl).await?))
     }

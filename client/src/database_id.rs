@@ -11,7 +11,7 @@ use cairn_protocol::slot_map::Unit;
 pub enum DatabaseId {
     /// A database number.
     Number(u64),
-    /// A name such as `ada`, or `ada/run1` for a branch. Only Cairn has names.
+    /// A name such as `ada`, or `ada/run1` for a branch. Only Cairn supports named databases.
     Name(Arc<str>),
 }
 

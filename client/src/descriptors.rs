@@ -21,11 +21,11 @@ use crate::retry::{Effect, RetryState};
 use crate::socket::Socket;
 
 impl Client {
-    /// CAIRN.MAP: a read-only file with the key's artifact or string, to read or to map. Its bytes
-    /// never change, and it outlives the key and the node.
+    /// CAIRN.MAP: opens the key's artifact or string as a read-only file, which can be
+    /// memory-mapped. The file is immutable and outlives the key and the node.
     ///
     /// # Errors
-    /// See [`Error`]. [`Error::Usage`] unless the client's address is a Unix socket.
+    /// See [`Error`]. Returns [`Error::Usage`] unless the client's address is a Unix socket.
     pub async fn open_file(&self, key: impl AsRef<[u8]>) -> Result<Option<File>, Error> {
         if !self.options().address.starts_with('/') {
             return Err(Error::Usage("Client::open_file needs a unix:// URL".into()));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_protocol::error::{Retry, code_of, retry_of};
 use cairn_protocol::resp::ValueError;
 
-/// An error of the client or of the server. Cheap to clone: one lost connection fails many requests.
+/// A client or server error. Cheap to clone, because one lost connection fails many requests.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -18,11 +18,12 @@ pub enum Error {
         /// The underlying error.
         source: Arc<io::Error>,
     },
-    /// The connection was gone before the request was sent.
+    /// The connection was lost before the request was sent.
     NotSent,
-    /// The connection was lost after the request was sent: whether it was executed is not known.
+    /// The connection was lost after the request was sent. The request may have been executed.
     ConnectionLost(Arc<io::Error>),
-    /// No reply within [`crate::Options::reply_timeout`]: whether it was executed is not known.
+    /// No reply arrived within [`crate::Options::reply_timeout`]. The request may have been
+    /// executed.
     Timeout,
     /// The server sent invalid RESP.
     Protocol(ValueError),
@@ -35,7 +36,7 @@ pub enum Error {
         /// A summary of the actual reply.
         got: String,
     },
-    /// The program asked for something invalid or unsupported; nothing was executed.
+    /// The call was invalid or unsupported; nothing was executed.
     Usage(String),
     /// The caller's file, reader or writer for an artifact failed.
     Io(Arc<io::Error>),
@@ -78,7 +79,7 @@ impl Error {
         }
     }
 
-    /// The code of a server's error: `ERR`, `WRONGTYPE`, ...
+    /// Returns the code of a server error, such as `ERR` or `WRONGTYPE`.
     #[must_use]
     pub fn code(&self) -> Option<&str> {
         match self {

@@ -38,7 +38,7 @@ pub(crate) async fn perform_handshake(socket: &mut Socket, options: &Options) ->
         required.push(Cmd::new("CLIENT TRACKING ON"));
     }
     let required_count = required.len();
-    // Servers before 7.2 refuse these; nothing depends on them.
+    // Servers before 7.2 reject these commands, which is harmless.
     let optional = [
         Cmd::new("CLIENT SETINFO LIB-NAME").arg(env!("CARGO_PKG_NAME")),
         Cmd::new("CLIENT SETINFO LIB-VER").arg(env!("CARGO_PKG_VERSION")),

@@ -62,7 +62,7 @@ async fn ping_until_timeout(address: &str, options: &Options, limit: Duration) {
     }
 }
 
-/// Returns the socket for the next ping.
+/// Pings the node, connecting first if needed. Returns the socket to reuse for the next ping.
 async fn ping(socket: Option<Socket>, address: &str, options: &Options) -> Option<Socket> {
     if let Some(mut socket) = socket {
         return socket.round_trip(&[Cmd::new("PING")]).await.ok().map(|_| socket);

@@ -64,7 +64,7 @@ impl Hosts {
         }
     }
 
-    /// All connections to a host share one heartbeat.
+    /// Returns the host's heartbeat, which all connections to the host share.
     fn heartbeat(self: &Arc<Self>, host: usize) -> Option<Arc<Heartbeat>> {
         let limit = self.options.silence_timeout?;
         let mut known = self.heartbeats[host].lock().unwrap_or_else(PoisonError::into_inner);

@@ -18,10 +18,10 @@ pub(crate) struct Incoming {
     reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     limits: Limits,
     decoder: ValueDecoder,
-    /// Whether the decoder holds a part of a reply.
+    /// Whether the decoder holds a partial reply.
     is_within_reply: bool,
     buf: Vec<u8>,
-    /// How much of `buf` was decoded.
+    /// Number of bytes of `buf` already decoded.
     taken: usize,
     /// A partly received large string, and its full length including CRLF.
     long: Option<(Vec<u8>, usize)>,

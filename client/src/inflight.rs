@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use cairn_protocol::resp::Value;
 
-/// Batches of requests that wait for their replies, each with a token of its owner.
+/// Batches of requests awaiting replies, each with a token that identifies its owner.
 #[derive(Debug)]
 pub(crate) struct Inflight<T> {
     batches: VecDeque<Batch<T>>,

@@ -19,12 +19,13 @@ use crate::reply::List;
 /// The block time is finite, so that failures hours apart each get a full retry budget.
 const XREAD: &str = "XREAD COUNT 256 BLOCK 5000 STREAMS";
 
-/// A [`Stream`] that fetches the next page when the last is used up. It ends after an error.
+/// A [`Stream`] that fetches pages on demand. It ends after an error.
 #[must_use = "a stream fetches nothing until it is read"]
 pub struct Items<'a, T>(BoxStream<'a, Result<T, Error>>);
 
 impl<'a, T: Send + 'a> Items<'a, T> {
-    /// `fetch` returns the page at a cursor, and the next cursor unless the page is the last.
+    /// Creates a stream. `fetch` returns the page at a cursor and the next cursor, which is `None`
+    /// after the last page.
     fn new<C: Send + 'a, F>(first: C, fetch: impl Fn(C) -> F + Send + 'a) -> Self
     where
         F: Future<Output = Result<(Vec<T>, Option<C>), Error>> + Send + 'a,
@@ -113,7 +114,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         after: &str,
     ) -> Result<Items<'static, Entry>, Error> {
-        // A repeated `$` would skip the entries that came between two reads.
+        // Resolve `$` once: resending it would skip entries added between two reads.
         let after = if after == "$" { self.last_id(key.as_ref()).await? } else { after.to_owned() };
         let (client, xread) = (self.clone(), Cmd::new(XREAD).arg(key));
         Ok(Items::new(after, move |after| {

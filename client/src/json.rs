@@ -35,7 +35,7 @@ impl<T: DeserializeOwned> FromValue for Json<T> {
 /// # Errors
 /// All methods: see [`Error`]. JSON that does not fit the type is an [`Error::UnexpectedReply`].
 impl Client {
-    /// SET: stores a value as a string of JSON.
+    /// SET: serializes a value to JSON and stores it as a string.
     pub async fn set_value(
         &self,
         key: impl AsRef<[u8]>,
@@ -44,7 +44,7 @@ impl Client {
         self.set(key, Json(value).encode()?).await
     }
 
-    /// GET: reads a string of JSON.
+    /// GET: reads a string and deserializes it from JSON.
     pub async fn get_value<T: DeserializeOwned>(
         &self,
         key: impl AsRef<[u8]>,

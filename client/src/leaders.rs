@@ -26,7 +26,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Leaders {
     table: Arc<RwLock<RoutingTable>>,
-    /// The tasks end when this is dropped.
+    /// Background tasks, aborted on drop.
     _tasks: JoinSet<()>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Leaders {
 struct RoutingTable {
     /// Sorted by slot.
     ranges: Vec<LeaderRange>,
-    /// One for each host.
+    /// The node id and connection of each host.
     nodes: Vec<Option<(NodeId, Connection)>>,
 }
 
@@ -66,7 +66,7 @@ impl Leaders {
         Ok(Self { table, _tasks: tasks })
     }
 
-    /// The connection to the leader of `unit`, if there is one now.
+    /// Returns the connection to the leader of `unit`, if one is available.
     pub(crate) fn connection(&self, unit: Unit) -> Option<Connection> {
         let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
         let leader = table.leader(unit.get())?;
@@ -87,7 +87,7 @@ impl RoutingTable {
 }
 
 impl LeaderRange {
-    /// Reads `[first, last, [host, port, id], ...]`. An id begins with the node's number.
+    /// Parses `[first, last, [host, port, id], ...]`. The id starts with the node's number.
     fn parse(value: &Value) -> Option<Self> {
         let Value::Array(parts) = value else { return None };
         let [Value::Int(first), Value::Int(last), Value::Array(node), ..] = &parts[..] else {

@@ -50,9 +50,9 @@ impl Attempt {
 /// The next step after an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextAction {
-    /// The caller gets this outcome.
+    /// Return this attempt's outcome to the caller.
     Answer,
-    /// The caller gets the outcome of the attempt in doubt.
+    /// Return the outcome of the in-doubt attempt to the caller.
     GiveUp,
     /// This attempt is not in doubt: retry.
     Retry,

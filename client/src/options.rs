@@ -21,7 +21,7 @@ pub struct Options {
     pub username: Option<String>,
     /// The password; without one the client does not authenticate.
     pub password: Option<String>,
-    /// The database.
+    /// The database number to select.
     pub database: u16,
     /// A 64-bit database number, such as that of a branch. Overrides `database`.
     pub database_number: Option<u64>,
@@ -37,7 +37,7 @@ pub struct Options {
     pub queue_capacity: usize,
     /// Size limits for replies.
     pub limits: Limits,
-    /// `None` connects without TLS.
+    /// TLS settings; `None` disables TLS.
     pub tls: Option<Tls>,
     /// How long to retry a request after its first failure, [where that is safe](crate#failures).
     pub retry_for: Option<Duration>,
@@ -53,8 +53,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// The defaults for `host:port`: database 0, 5 s to connect, no reply timeout, 4096 requests,
-    /// and no [`Options::failover`].
+    /// Returns the defaults for `host:port`: database 0, a 5 s connect timeout, no reply timeout, a
+    /// queue of 4096 requests, and no [`Options::failover`].
     #[must_use]
     pub fn new(address: impl Into<String>) -> Self {
         Self {
@@ -136,14 +136,14 @@ impl Options {
         self
     }
 
-    /// Selects a database by any number, such as that of a branch or a snapshot.
+    /// Selects a database by a 64-bit number, such as that of a branch or snapshot.
     #[must_use]
     pub fn database_number(mut self, number: u64) -> Self {
         (self.database_number, self.database_name) = (Some(number), None);
         self
     }
 
-    /// Selects a database by a name such as `ada`, or a branch by one such as `ada/run1`.
+    /// Selects a database (`ada`) or a branch (`ada/run1`) by name.
     #[must_use]
     pub fn database_name(self, name: &str) -> Self {
         self.select(name.into())

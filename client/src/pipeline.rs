@@ -45,20 +45,21 @@ impl<'a> Pipeline<'a> {
         self.cmds.is_empty()
     }
 
-    /// Sends the requests. One result each, in order: a request that fails does not fail the others.
+    /// Sends the requests and returns one result per request, in order. A failed request does not
+    /// affect the others.
     ///
     /// # Errors
-    /// When the connection fails, all of them do.
+    /// A connection failure fails the whole pipeline.
     pub async fn execute(self) -> Result<Vec<Result<Value, Error>>, Error> {
         let replies = self.send(false).await?;
         Ok(replies.into_iter().map(read).collect())
     }
 
-    /// Sends the requests, and reads their replies as a tuple or a `Vec`.
+    /// Sends the requests and converts their replies to a tuple or a `Vec`.
     ///
     /// # Errors
-    /// The first error among the replies; the other requests were executed all the same. A tuple of
-    /// the wrong length is an [`Error::Usage`], and nothing is sent.
+    /// Returns the first error among the replies; the other requests were still executed. A tuple
+    /// of the wrong length is an [`Error::Usage`], and nothing is sent.
     pub async fn query<T: FromReplies>(self) -> Result<T, Error> {
         T::from_replies(self.check_reply_count::<T>()?.send(false).await?)
     }
@@ -70,7 +71,7 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Puts the requests between MULTI and EXEC.
+    /// Wraps the requests in MULTI and EXEC.
     pub(crate) fn into_transaction(self) -> Arc<Request> {
         Request::transaction(self.client.database.clone(), self.cmds)
     }

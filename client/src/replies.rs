@@ -5,16 +5,16 @@ use cairn_protocol::resp::Value;
 use crate::error::Error;
 use crate::reply::{FromValue, read, unexpected};
 
-/// The replies of several commands: a tuple with a type for each, a `Vec` of one type, or `()` to
-/// check them only for errors.
+/// A type that the replies of several commands convert to: a tuple with one element per reply, a
+/// `Vec`, or `()` to check only for errors.
 pub trait FromReplies: Sized {
-    /// The number of replies, if the type fixes it.
+    /// The number of replies required, or `None` for any number.
     const COUNT: Option<usize> = None;
 
-    /// Reads the replies.
+    /// Converts the replies.
     ///
     /// # Errors
-    /// The first reply that is an error, or of another type.
+    /// Fails at the first reply that is an error or has an unexpected type.
     fn from_replies(replies: Vec<Value>) -> Result<Self, Error>;
 }
 

@@ -7,10 +7,10 @@ use crate::error::Error;
 
 /// A type that a reply can be converted to. The RESP2 equivalents of RESP3 types are accepted.
 pub trait FromValue: Sized {
-    /// Reads a reply that is not an error.
+    /// Converts a non-error reply.
     ///
     /// # Errors
-    /// [`Error::UnexpectedReply`] when it is of another type.
+    /// [`Error::UnexpectedReply`] if the reply has the wrong type.
     fn from_value(value: Value) -> Result<Self, Error>;
 }
 
@@ -34,7 +34,7 @@ impl FromValue for Value {
     }
 }
 
-/// OK, or any other status.
+/// Accepts `OK` or any other status reply.
 impl FromValue for () {
     fn from_value(value: Value) -> Result<Self, Error> {
         match value {

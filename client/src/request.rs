@@ -15,22 +15,23 @@ use crate::stamps::Stamp;
 /// records.
 const STAMPED_MAX: usize = 4096;
 
-/// The caller and the connection share a request, so a retry needs no copy of it.
+/// Commands that are sent together. Shared by the caller and the connection, so retries need no
+/// copy.
 #[derive(Debug)]
 pub(crate) struct Request {
     cmds: Cmds,
-    /// `None` is the database that the connection has selected.
+    /// The target database. `None` means the one that the connection has selected.
     pub(crate) database: Option<DatabaseId>,
     pub(crate) effect: Effect,
-    /// If so, the first command is MULTI and the last one ends the transaction.
+    /// Whether this is a transaction: the first command is MULTI and the last one ends it.
     pub(crate) is_transaction: bool,
-    /// The position after the last command that writes.
+    /// One past the index of the last write command.
     writes_end: usize,
 }
 
 #[derive(Debug)]
 enum Cmds {
-    /// Saves an allocation.
+    /// A single command, stored inline to avoid an allocation.
     One([Cmd; 1]),
     Many(Vec<Cmd>),
 }

@@ -26,7 +26,7 @@ pub(crate) enum Effect {
     /// A transient error proves nothing: a script may return one after writing, and a multi-shard
     /// command may be partly executed.
     Unknown,
-    /// Later commands depend on the connection's state, which a new connection lacks.
+    /// Changes connection state that later commands depend on, and that a reconnect would lose.
     Session,
 }
 
@@ -87,7 +87,7 @@ impl RetryState {
     }
 }
 
-/// True if another attempt may succeed, and can execute no write twice even without a stamp.
+/// Returns whether a retry may succeed and cannot duplicate a write, even without a stamp.
 pub(crate) fn may_retry(
     effect: Effect,
     is_transaction: bool,

@@ -10,7 +10,8 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::json::Json;
 
-/// Keeps each [web session](crate#web-sessions) as a string of JSON that expires with it.
+/// Stores each [web session](crate#web-sessions) as JSON in a string key that expires with the
+/// session.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     client: Client,
@@ -18,7 +19,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// A store in the client's database. A key is `prefix` followed by the session's id.
+    /// Creates a store in the client's database. Each key is `prefix` followed by the session id.
     #[must_use]
     pub fn new(client: Client, prefix: impl Into<String>) -> Self {
         Self { client, prefix: prefix.into() }
@@ -28,7 +29,7 @@ impl Sessions {
         format!("{}{id}", self.prefix)
     }
 
-    /// Returns whether the condition held.
+    /// Stores the record under a SET condition, and returns whether it was stored.
     async fn set_if(&self, condition: &str, record: &Record) -> Result<bool> {
         let text = Json(record).encode().map_err(|why| StoreError::Encode(why.to_string()))?;
         // SET accepts an expiry time in the past, but it must be positive.
@@ -49,7 +50,7 @@ impl SessionStore for Sessions {
     }
 
     async fn save(&self, record: &Record) -> Result<()> {
-        // A slow request must not bring back a session whose user has logged out meanwhile.
+        // XX keeps a slow request from restoring a session whose user has since logged out.
         self.set_if("XX", record).await.map(drop)
     }
 

@@ -17,7 +17,7 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// Writes the three words of the prefix for the command at `step` of a pipeline.
+    /// Writes the three-argument `CAIRN.ONCE` prefix for the command at index `step` of a pipeline.
     pub(crate) fn encode(&self, step: usize, out: &mut Writer<'_>) {
         out.bulk(b"CAIRN.ONCE");
         out.bulk(&self.id);

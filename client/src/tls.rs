@@ -24,7 +24,7 @@ const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// The settings of TLS. Files are in PEM, and are read once. For anything else, convert a
+/// TLS settings. Files must be in PEM format and are read once. For other setups, convert from a
 /// [`rustls::ClientConfig`].
 pub struct Tls {
     /// The wrapper keeps `Options` usable in `catch_unwind`.
@@ -66,7 +66,7 @@ impl Tls {
         Ok(config.into())
     }
 
-    /// The server's certificate must name the host of `address`.
+    /// Performs the TLS handshake. The server's certificate must match the host of `address`.
     pub(crate) async fn connect(
         &self,
         address: &str,

@@ -18,8 +18,9 @@ const SUPPORTED: &str = "db, client_name, connect_timeout, reply_timeout, retry_
 type Query<'a> = BTreeMap<&'a str, String>;
 
 impl Options {
-    /// Reads `redis://user:password@host:port,host:port/db?option=value`, the same with `rediss://`,
-    /// or `unix:///path`. [`Options::failover`] is on. The [manual](crate#connect) lists the options.
+    /// Parses `redis://user:password@host:port,host:port/db?option=value`, the same with
+    /// `rediss://`, or `unix:///path`. Enables [`Options::failover`]. The [manual](crate#connect)
+    /// lists the options.
     ///
     /// # Errors
     /// [`Error::Usage`] for a malformed URL, an unsupported option, or an unusable certificate.
@@ -47,7 +48,7 @@ impl Options {
         query.into_iter().try_fold(options.failover(), with_option)
     }
 
-    /// The URL of the same hosts for a tenant, whose name and token need no escapes.
+    /// Returns a tenant's URL for the same hosts. Tenant names and tokens need no escaping.
     pub(crate) fn url_for(&self, name: &str, token: &str) -> String {
         if self.address.starts_with('/') {
             let escaped = |byte: u8| match byte.is_ascii_alphanumeric() || b"/-._".contains(&byte) {
@@ -69,7 +70,7 @@ fn parse_hosts(hosts: &str, database: &str) -> Result<Options, Error> {
     options.other_addresses = addresses;
     match database {
         "" => Ok(options),
-        // It may be the end of a password that has a slash.
+        // This may be the tail of a password that contains an unescaped slash.
         _ if database.contains('@') => {
             Err(url_error("write @ in the database as %40, and / in a password as %2F"))
         }
@@ -139,7 +140,7 @@ fn with_option(mut options: Options, (name, value): (&str, String)) -> Result<Op
     Ok(options)
 }
 
-/// Zero turns an option off.
+/// Parses a duration in seconds. Zero yields `None`, which disables the option.
 fn seconds(name: &str, text: &str) -> Result<Option<Duration>, Error> {
     let time = Duration::try_from_secs_f64(number(name, text)?);
     let time = time.map_err(|_| url_error(&format!("{name} is out of range")))?;

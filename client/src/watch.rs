@@ -62,11 +62,11 @@ impl Watch {
         self.client.call_on(&self.dedicated.connection, cmd).await
     }
 
-    /// Executes the pipeline as a transaction. `None` means that nothing was done, because a key has
-    /// changed or the watch was lost: begin again.
+    /// Executes the pipeline as a transaction. Returns `None` if it was aborted because a key
+    /// changed or the watch was lost; the caller should then start over.
     ///
     /// # Errors
-    /// As [`Pipeline::query_atomically`].
+    /// See [`Pipeline::query_atomically`].
     pub async fn commit<T: FromReplies>(self, pipeline: Pipeline<'_>) -> Result<Option<T>, Error> {
         let Self { client, dedicated } = self;
         let is_own = Arc::ptr_eq(client.hosts(), pipeline.client.hosts());

@@ -11,7 +11,7 @@ pub const KEY_BYTES_MAX: usize = 1024;
 pub struct ArtifactId(pub [u8; 16]);
 
 impl ArtifactId {
-    /// Reads the 32 digits that [`Display`](fmt::Display) writes.
+    /// Parses the 32 hex digits that [`Display`](fmt::Display) writes.
     #[must_use]
     pub fn parse(text: &str) -> Option<ArtifactId> {
         let id = ArtifactId(u128::from_str_radix(text, 16).ok()?.to_be_bytes());

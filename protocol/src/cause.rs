@@ -11,7 +11,7 @@ use crate::error::{WireError, code_of};
 /// An error cause that affects a node's control flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// An index or an alias has this name.
+    /// An index or alias with this name already exists.
     NameTaken,
     /// An index is being dropped with its keys, and some keys remain.
     KeysLeft,
@@ -27,11 +27,11 @@ pub enum Cause {
     ShardFull,
     /// Another quota, the pool or the storage device is full.
     NoRoom,
-    /// Another shard has the keys.
+    /// Another shard owns the keys.
     Elsewhere,
     /// A script is blocking the shard.
     Busy,
-    /// The same request may succeed soon.
+    /// A transient failure: a retry may succeed.
     TryAgain,
     /// The shard cannot currently store a dedup record for the command.
     NoReceipt,

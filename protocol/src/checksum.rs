@@ -36,7 +36,7 @@ struct Chunk {
 }
 
 impl Checksums {
-    /// The checksums of `head` followed by one value.
+    /// Computes the checksums of `head` followed by one value.
     #[must_use]
     pub fn of_value(head: &[u8], value: &[u8]) -> Checksums {
         let mut all = Checksums::default();
@@ -73,7 +73,7 @@ impl Checksums {
         self.crc = update(self.crc, tail);
     }
 
-    /// The checksum of all the bytes.
+    /// Returns the checksum of the whole buffer.
     #[must_use]
     pub fn crc(&self) -> u32 {
         self.crc
@@ -82,7 +82,7 @@ impl Checksums {
     /// Computes [`update`] without reading the bytes. Returns `None` if they are not a known chunk.
     #[must_use]
     pub fn update(&self, crc: u32, bytes: &[u8]) -> Option<u32> {
-        /// The effect of each bit of a checksum, one chunk later.
+        /// Each bit of a CRC, shifted forward by the length of one chunk.
         static SHIFTED: LazyLock<[u32; 32]> =
             LazyLock::new(|| std::array::from_fn(|bit| combine(1 << bit, 0, CHUNK_BYTES)));
         let found = self.chunks.binary_search_by_key(&bytes.as_ptr().addr(), |it| it.address);
@@ -135,13 +135,13 @@ impl ChecksummedBytes {
         ChecksummedBytes { bytes: bytes.into(), checksums: None }
     }
 
-    /// The bytes alone.
+    /// Returns the bytes, discarding the checksums.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.bytes
     }
 
-    /// The checksum, if it is known.
+    /// Returns the checksum, if known.
     #[must_use]
     pub fn crc(&self) -> Option<u32> {
         self.checksums.as_deref().map(Checksums::crc)
@@ -154,7 +154,7 @@ impl ChecksummedBytes {
         self.checksums.as_ref().filter(|all| !all.chunks.is_empty())
     }
 
-    /// As [`update`].
+    /// Like [`update`], but reuses the known checksum if there is one.
     pub(crate) fn update(&self, crc: u32) -> u32 {
         self.crc().map_or_else(|| update(crc, self), |own| combine(crc, own, self.len()))
     }
@@ -187,7 +187,8 @@ mod tests {
         (0..len).map(|at| (at % 251) as u8).collect()
     }
 
-    /// An MSET with values of these lengths, and a transaction with the same.
+    /// Builds an entry that holds an MSET with values of these lengths, and a transaction with the
+    /// same MSET.
     fn entry(first: usize, second: usize) -> Vec<u8> {
         let mut set = Vec::new();
         let words: [&[u8]; 5] = [b"MSET", b"a", &value(first), b"b", &value(second)];

@@ -17,12 +17,12 @@ use crate::slot::{SLOTS, SlotId};
 
 /// Number of standard Redis databases, which every build supports.
 pub const CLASSIC: u64 = 16;
-/// Clients choose numbers below this one.
+/// Exclusive upper bound on the database numbers that clients choose.
 pub const FAMILIES: u64 = 1 << 31;
 /// Exclusive bound on member indexes, so that JavaScript and Lua can represent database numbers
 /// exactly.
 pub const MEMBERS: u64 = 1 << 21;
-/// The hidden database of staged arguments and system records. No client can name it.
+/// The hidden database of staged arguments and system records. Clients cannot select it.
 pub const STAGE: u64 = FAMILIES;
 /// The engine version that introduced databases beyond the standard 16.
 pub const ENGINE_VERSION: u16 = 3;
@@ -74,21 +74,21 @@ pub const fn is_allocated(db: u64) -> bool {
     family(db) >= FAMILIES + SLOTS as u64
 }
 
-/// The tenant that a database belongs to, by the number of its family.
+/// Returns the tenant that owns a database, if any, as the tenant's family number.
 #[must_use]
 #[inline]
 pub const fn tenant(db: u64) -> Option<u64> {
     if family(db) >= FAMILIES + TENANT_MARK as u64 * SLOTS as u64 { Some(family(db)) } else { None }
 }
 
-/// The family that a slot allocates under a serial number.
+/// Returns the family number that `slot` allocates for `serial`.
 #[must_use]
 #[inline]
 pub const fn allocated(slot: SlotId, serial: u32) -> u64 {
     FAMILIES + serial as u64 * SLOTS as u64 + slot.get() as u64 * GATHER % SLOTS as u64
 }
 
-/// The serial number of an allocated family.
+/// Returns the serial number of an allocated family.
 #[must_use]
 pub const fn serial(db: u64) -> u32 {
     (db % FAMILIES / SLOTS as u64) as u32

@@ -29,14 +29,14 @@ pub enum Family<'a> {
     Current,
     /// A user-visible database number.
     Number(u64),
-    /// A name.
+    /// A database name.
     Named(&'a [u8]),
 }
 
 /// A database argument other than a plain number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DatabaseName<'a> {
-    /// Its family.
+    /// The database family: the part before the slash.
     pub family: Family<'a>,
     /// The name of a branch in that family.
     pub branch: Option<&'a [u8]>,
@@ -88,7 +88,7 @@ pub fn is_valid_database_name(name: &[u8]) -> bool {
     is_valid_branch_name(name) && name.iter().any(u8::is_ascii_alphabetic)
 }
 
-/// The name of a tenant's database: `@acme` for the tenant `acme`.
+/// Returns the name of a tenant's database: `@acme` for the tenant `acme`.
 #[must_use]
 pub fn of_tenant(tenant: &[u8]) -> Vec<u8> {
     [b"@", tenant].concat()

@@ -1,6 +1,6 @@
-//! Every error that crosses the wire: its code, its text, and what a client may do about it.
+//! Error replies: their codes, messages and retry policies.
 //!
-//! Texts are those of Redis 7.2; the first word is the code that clients branch on.
+//! The messages match Redis 7.2's. The first word is the code that clients branch on.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -25,25 +25,25 @@ pub enum WireError {
     MustBePositive,
     /// An offset that is negative or too large.
     OffsetOutOfRange,
-    /// INCR and DECR beyond an `i64`.
+    /// INCR or DECR would overflow an `i64`.
     Overflow,
-    /// INCRBYFLOAT beyond its range.
+    /// INCRBYFLOAT would produce NaN or infinity.
     NanOrInfinity,
     /// A string longer than `proto-max-bulk-len`.
     StringTooLong,
-    /// A key that must exist does not.
+    /// A required key is missing.
     NoSuchKey,
-    /// Source and destination are one key.
+    /// The source and destination are the same key.
     SameObject,
     /// A database index that is not an integer.
     InvalidDb,
-    /// A database index beyond the last one.
+    /// A database index that is out of range.
     DbOutOfRange,
     /// A cursor that is not an integer.
     InvalidCursor,
-    /// An expire time that is not positive or overflows, in the command of this name.
+    /// An expire time that is not positive or overflows. Carries the command name.
     InvalidExpire(&'static str),
-    /// The number of arguments does not satisfy the arity of the command of this name.
+    /// A wrong number of arguments. Carries the command name.
     WrongArity(&'static str),
     /// An unknown command, with its name and first arguments truncated as in Redis.
     UnknownCommand {
@@ -65,7 +65,7 @@ pub enum WireError {
     NoAuth,
     /// Wrong user or password.
     WrongPass,
-    /// The user may not do this; the rest of the text after the code.
+    /// Permission denied. Carries the message without the code.
     NoPerm(String),
     /// HELLO requested an unsupported protocol version.
     NoProto,
@@ -75,10 +75,10 @@ pub enum WireError {
     Moved {
         /// The slot.
         slot: SlotId,
-        /// `host:port` of its leader.
+        /// `host:port` of the slot's leader.
         address: String,
     },
-    /// The slot is served elsewhere, for this request.
+    /// A redirection for this request only.
     Ask {
         /// The slot.
         slot: SlotId,
@@ -90,38 +90,38 @@ pub enum WireError {
     /// The shard does not own the request's keys, so the sender must reroute it. Never sent to
     /// clients.
     Elsewhere,
-    /// No leader for the slot; the rest of the text after the code.
+    /// The slot has no leader. Carries the message without the code.
     ClusterDown(&'static str),
     /// The node is not ready.
     Loading,
-    /// A script runs too long.
+    /// The server is busy with a long-running script.
     Busy,
-    /// This replica takes no writes.
+    /// This replica does not accept writes.
     ReadOnly,
     /// Some cluster member does not support the named command yet.
     NotUpgraded(&'static str),
     /// Stored data failed an integrity check. The text gives the location and the remedy.
     Corrupt(String),
-    /// Any other error: code and text.
+    /// Any other error, as a static message that starts with its code.
     Static(&'static str),
-    /// Any other error: code and text.
+    /// Any other error, as an owned message that starts with its code.
     Custom(String),
 }
 
 /// How a client may retry after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// The same request will fail again: tell the caller.
+    /// Report the error: the same request would fail again.
     Never,
-    /// Ask the node that the error names.
+    /// Resend the request to the node named in the error.
     Redirect,
     /// Fetch the slot map again, then retry.
     Refresh,
-    /// Wait a little, then retry.
+    /// Retry after a short delay.
     Later,
 }
 
-/// Codes after which a request may succeed elsewhere or later. Every other code: [`Retry::Never`].
+/// The retry policy of each retryable error code. All other codes map to [`Retry::Never`].
 const RETRY: [(&str, Retry); 9] = [
     ("MOVED", Retry::Redirect),
     ("ASK", Retry::Redirect),
@@ -140,7 +140,7 @@ pub fn retry_of(code: &str) -> Retry {
     RETRY.iter().find(|(known, _)| *known == code).map_or(Retry::Never, |(_, retry)| *retry)
 }
 
-/// The code of an error's text: its first word.
+/// Returns the code of an error message, which is its first word.
 #[must_use]
 pub fn code_of(text: &str) -> &str {
     text.split(' ').next().unwrap_or(text)
@@ -156,7 +156,7 @@ impl WireError {
         matches!(self, WireError::Elsewhere)
     }
 
-    /// The error for a request whose first argument names no command.
+    /// Creates the error for an unknown command.
     #[must_use]
     #[cold]
     pub fn unknown_command(argv: Argv<'_>) -> Self {
@@ -174,7 +174,7 @@ impl WireError {
         Self::UnknownCommand { name, args }
     }
 
-    /// The error for an unknown subcommand of a container.
+    /// Creates the error for an unknown subcommand of `container`.
     #[must_use]
     #[cold]
     pub fn unknown_subcommand(name: &[u8], container: &str) -> Self {
@@ -182,8 +182,8 @@ impl WireError {
         Self::UnknownSubcommand { name, container: container.to_ascii_uppercase() }
     }
 
-    /// The whole text: code, space, message. Never holds CR or LF from a request's bytes once
-    /// written by [`crate::resp::Writer::error`].
+    /// Returns the full text: the code, a space and the message. [`crate::resp::Writer::error`]
+    /// replaces any CR or LF quoted from a request.
     #[must_use]
     pub fn text(&self) -> Cow<'_, str> {
         match self {
@@ -248,12 +248,12 @@ impl WireError {
             }
             Self::ReadOnly => "READONLY You can't write against a read only replica.",
             Self::Static(text) => text,
-            // Variants with a payload are worded by `text`.
+            // Variants with a payload are formatted by `text`.
             _ => "ERR",
         }
     }
 
-    /// The code: the first word of the text.
+    /// Returns the error code, which is the first word of the text.
     #[must_use]
     pub fn code(&self) -> Cow<'_, str> {
         match self.text() {
@@ -277,8 +277,8 @@ impl fmt::Display for WireError {
 
 impl std::error::Error for WireError {}
 
-/// At most `max` bytes of `bytes`, up to the first NUL as C's `%.*s` stops there. Bytes that are
-/// not UTF-8 are replaced: the text is a Rust string.
+/// Converts at most `max` bytes to a string, stopping at the first NUL like C's `%.*s`. Invalid
+/// UTF-8 is replaced.
 fn quoted(bytes: &[u8], max: usize) -> String {
     let bytes = &bytes[..bytes.len().min(max)];
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());

@@ -5,7 +5,7 @@
 
 use std::num::NonZeroU64;
 
-/// The steps of an operation on one shard, in their order. An operation may leave some out.
+/// The steps of an operation on one shard, in order. An operation may skip some.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceStep {
     /// Clients are blocked.
@@ -18,28 +18,29 @@ pub enum FenceStep {
 
 const STEP_BITS: u32 = 2;
 
-/// An operation's id and a step. Later steps and later operations compare greater.
+/// A fencing token: an operation id and a step. Later steps and later operations compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fence(NonZeroU64);
 
 impl Fence {
-    /// For a shard that is restored from a backup. It is always accepted and clears the stored token, which may be
-    /// newer than the restored shard map.
+    /// The token for a shard restored from a backup. It is always accepted and clears the stored
+    /// token, which may be newer than the restored shard map.
     pub const RESET: Fence = Fence(NonZeroU64::MAX);
 
-    /// The token of a step. An id is the revision of the shard map that recorded the operation.
+    /// Creates the token for a step. `id` is the revision of the shard map that recorded the
+    /// operation.
     #[must_use]
     pub fn new(id: u64, step: FenceStep) -> Fence {
         Fence(NonZeroU64::new(id << STEP_BITS | step as u64).expect("no step is zero"))
     }
 
-    /// The id of its operation.
+    /// Returns the operation's id.
     #[must_use]
     pub fn id(self) -> u64 {
         self.0.get() >> STEP_BITS
     }
 
-    /// Whether the operation is over for a shard that has applied this step.
+    /// Returns whether this is the release step, which ends the operation on a shard.
     #[must_use]
     pub fn is_release(self) -> bool {
         self == Fence::new(self.id(), FenceStep::Release)

@@ -127,7 +127,7 @@ pub fn shorten_deadline(by: u64) {
     }
 }
 
-/// The time until the deadline; `u64::MAX` without one.
+/// Returns the time until the deadline, or `u64::MAX` if there is none.
 #[must_use]
 pub fn time_left() -> u64 {
     let FuelLimits { now, deadline, .. } = BOUND.get();

@@ -15,7 +15,7 @@ use crate::seeds;
 
 pub use peers::{payloads, sample_payload};
 
-/// Small limits, so that a few bytes reach them.
+/// Limits small enough for short inputs to reach.
 const TIGHT: Limits = Limits {
     max_bulk_bytes: 300,
     max_args: 20,
@@ -38,7 +38,7 @@ pub fn requests(data: &[u8]) {
     assert_eq!(whole, feed_requests(limits, bytes.chunks(piece)), "pieces of {piece}");
 }
 
-/// The requests found, and the text of the error that ended them.
+/// The decoded requests, and the error message if decoding failed.
 type Requests = (Vec<Vec<Vec<u8>>>, Option<String>);
 
 fn feed_requests<'a>(limits: Limits, pieces: impl Iterator<Item = &'a [u8]>) -> Requests {
@@ -143,7 +143,8 @@ pub fn globs(data: &[u8]) {
     if text.is_empty() {
         assert_eq!(found, pattern.is_empty());
     } else if let Some((b'*', rest)) = pattern.split_first().map(|(b, rest)| (*b, rest)) {
-        // A leading star matches if the rest matches any tail; stars match the empty tail.
+        // A leading `*` matches if the rest of the pattern matches any suffix. Only stars match the
+        // empty suffix.
         let mut starts = starts;
         let tail_matches = |tail: &[u8]| match tail {
             [] => rest.iter().all(|&byte| byte == b'*'),
@@ -160,9 +161,10 @@ pub fn globs(data: &[u8]) {
     }
 }
 
-/// Runs `body` with `count` rising seeds, and names the one that fails. The quick tier runs a hundredth of them.
+/// Runs `body` with `count` consecutive seeds, and reports the seed of a failure. The quick tier
+/// runs 1% of them.
 ///
-/// `CAIRN_ROUNDS` gives another count; [`crate::seeds`] has the other variables.
+/// `CAIRN_ROUNDS` overrides the count. See [`crate::seeds`] for the other variables.
 pub fn rounds(count: u64, mut body: impl FnMut(&mut Rng)) {
     let count =
         seeds::setting("CAIRN_ROUNDS").unwrap_or(seeds::by_tier(count.div_ceil(100), count));
@@ -179,7 +181,7 @@ pub fn rounds(count: u64, mut body: impl FnMut(&mut Rng)) {
 pub struct Rng(pub u64);
 
 impl Rng {
-    /// The next number.
+    /// Returns the next random number.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -188,12 +190,12 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `n`, which is not 0.
+    /// Returns a random number in `0..n`. `n` must not be 0.
     pub fn below(&mut self, n: usize) -> usize {
         (self.next_u64() % n as u64) as usize
     }
 
-    /// Up to `max` bytes, mostly from the alphabet of the protocols.
+    /// Returns up to `max` random bytes, biased towards protocol syntax.
     pub fn bytes(&mut self, max: usize) -> Vec<u8> {
         const ALPHABET: &[u8] = b"*$+-:_,#(!=%~>|0123456789\r\n\r\n \"'\\xatf?[]^";
         let len = self.below(max + 1);
@@ -235,7 +237,7 @@ pub fn sample_requests(rng: &mut Rng) -> Vec<u8> {
     out
 }
 
-/// A reply of any type.
+/// Generates a random reply of any type.
 pub fn sample_value(rng: &mut Rng, depth: usize) -> Value {
     let text = |rng: &mut Rng| String::from_utf8_lossy(&rng.bytes(8)).replace(['\r', '\n'], " ");
     let items = |rng: &mut Rng| -> Vec<Value> {
@@ -270,7 +272,7 @@ pub fn sample_double(rng: &mut Rng) -> f64 {
     }
 }
 
-/// An entry of a few operations, some with staged arguments.
+/// Generates a random entry with a few operations, some with staged arguments.
 pub fn sample_entry(rng: &mut Rng) -> Vec<u8> {
     use crate::command::CommandId;
     use crate::database;

@@ -1,11 +1,12 @@
-//! Glob patterns as KEYS, SCAN and CONFIG GET match them.
+//! Glob matching for KEYS, SCAN and CONFIG GET.
 //!
-//! Source: the KEYS page and the behaviour of Redis's `stringmatchlen`, unclosed classes and
-//! trailing backslashes included. It looks back at the last `*` only, so its work is bounded by
-//! pattern length times text length whatever the pattern; Redis's recursion is not.
+//! Source: the KEYS page and the behaviour of Redis's `stringmatchlen`, including unclosed classes
+//! and trailing backslashes. The matcher backtracks only to the last `*`, so unlike Redis's
+//! recursive one it always runs in O(pattern length * text length).
 
-/// Whether `text` as a whole matches `pattern`: `*` any run of bytes, `?` any byte, `[a-z]` and
-/// `[^a-z]` classes, `\` the next byte as it is. With `ignore_case`, ASCII letters match either case.
+/// Returns whether all of `text` matches `pattern`. `*` matches any run of bytes, `?` matches any
+/// byte, `[a-z]` and `[^a-z]` are classes, and `\` escapes the next byte. With `ignore_case`, ASCII
+/// letters match either case.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
     if text.is_empty() {
@@ -14,7 +15,8 @@ pub fn matches(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
         return pattern.is_empty();
     }
     let (mut p, mut t) = (0, 0);
-    // Where to resume when what follows the last `*` fails: one byte further into the text.
+    // The backtracking point: on a mismatch, retry from the last `*`, one byte further into the
+    // text.
     let mut resume: Option<(usize, usize)> = None;
     loop {
         if pattern.get(p) == Some(&b'*') {
@@ -61,8 +63,8 @@ fn step(pattern: &[u8], byte: u8, ignore_case: bool) -> Option<usize> {
     }
 }
 
-/// Matches a class whose `[` has been read; also how many bytes it takes, `]` included. A class
-/// that the pattern does not close ends with the pattern.
+/// Matches `byte` against a class, starting after its `[`. Also returns the class's length,
+/// including `]`. An unclosed class extends to the end of the pattern.
 fn class_matches(class: &[u8], byte: u8, ignore_case: bool) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
     let mut at = usize::from(negated);

@@ -24,11 +24,11 @@ macro_rules! id {
 }
 
 id! {
-    /// A node of the cluster. Never reused: a wiped node comes back under a new one.
+    /// A node's id. Never reused: a wiped node rejoins with a new id.
     NodeId(u64)
 }
 id! {
-    /// A shard: one Raft group, holding a set of hash slots.
+    /// A shard's id. A shard is one Raft group that owns a set of hash slots.
     ShardId(u32)
 }
 id! {
@@ -36,7 +36,7 @@ id! {
     Epoch(u64)
 }
 id! {
-    /// A position in a shard's log, from 1; 0 is "before the first".
+    /// A 1-based index into a shard's log. 0 precedes the first entry.
     LogIndex(u64)
 }
 id! {
@@ -53,14 +53,14 @@ impl ClusterId {
     /// No cluster yet.
     pub const NONE: Self = Self([0; 16]);
 
-    /// Whether a node under this id belongs to no cluster yet.
+    /// Returns whether this is the placeholder of a node that has not joined a cluster.
     #[must_use]
     pub fn is_none(self) -> bool {
         self == Self::NONE
     }
 }
 
-/// Thirty-two hexadecimal digits.
+/// Formats the id as 32 hex digits.
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -76,7 +76,7 @@ impl ShardId {
 }
 
 impl LogIndex {
-    /// The position after this one.
+    /// Returns the next index.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)

@@ -5,10 +5,10 @@
 
 mod grisu;
 
-/// The longest text of an `i64` or `u64`.
+/// Maximum length of an `i64` or `u64` in decimal.
 pub const MAX_INT_TEXT: usize = 20;
 
-/// A decimal integer written into a buffer of its own.
+/// An integer formatted as decimal text in an inline buffer.
 #[derive(Clone, Copy)]
 pub struct IntText {
     buf: [u8; MAX_INT_TEXT],
@@ -16,7 +16,7 @@ pub struct IntText {
 }
 
 impl IntText {
-    /// The decimal text of `value`.
+    /// Formats a signed integer.
     #[must_use]
     pub fn signed(value: i64) -> Self {
         let mut text = Self::unsigned(value.unsigned_abs());
@@ -27,7 +27,7 @@ impl IntText {
         text
     }
 
-    /// The decimal text of `value`.
+    /// Formats an unsigned integer.
     #[must_use]
     #[inline]
     pub fn unsigned(value: u64) -> Self {
@@ -36,15 +36,15 @@ impl IntText {
         Self { buf, start }
     }
 
-    /// The text.
+    /// Returns the formatted text.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.buf[usize::from(self.start)..]
     }
 }
 
-/// Writes the digits of `value` so that they end before `end`; returns where they start. `buf` has
-/// at least [`MAX_INT_TEXT`] bytes there.
+/// Writes the digits of `value` so that they end at offset `end`, and returns their start offset.
+/// `buf` must have at least [`MAX_INT_TEXT`] bytes before `end`.
 #[inline]
 pub(crate) fn write_before(buf: &mut [u8], end: usize, mut value: u64) -> usize {
     let mut at = end;
@@ -79,14 +79,14 @@ const fn pairs() -> [u8; 200] {
     pairs
 }
 
-/// Reads an `i64` as Redis's `string2ll` does: an optional `-`, no `+`, no spaces, no leading
-/// zeros, nothing after it. `None` when it is anything else or does not fit.
+/// Parses an `i64` like Redis's `string2ll`: an optional `-` and digits, with no `+`, spaces,
+/// leading zeros or trailing bytes. Returns `None` on invalid input or overflow.
 #[must_use]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     match text {
         [b'-', digits @ ..] => {
             let magnitude = parse_u64(digits)?;
-            // "-0" is not the text of any integer.
+            // "-0" is not canonical.
             if magnitude == 0 || magnitude > i64::MIN.unsigned_abs() {
                 return None;
             }
@@ -96,8 +96,8 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Reads a `u64`: digits only, no sign, no leading zeros. `None` when it is anything else or does
-/// not fit.
+/// Parses a `u64`: digits only, with no sign or leading zeros. Returns `None` on invalid input or
+/// overflow.
 #[must_use]
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     match text {
@@ -116,10 +116,11 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     Some(value)
 }
 
-/// Reads an amount such as `100`, `64kb`, `1g`, `512MiB` into bytes.
+/// Parses a size such as `100`, `64kb`, `1g` or `512MiB` into bytes.
 ///
-/// Units as in redis.conf, in any case: `k`, `m`, `g`, `t` are powers of 1000; `kb`, `mb`, `gb`,
-/// `tb` (and `kib` ..., and `Ki` ... as Kubernetes has them) powers of 1024. Returns None for anything else, or past 2^64.
+/// Units are case-insensitive and follow redis.conf: `k`, `m`, `g` and `t` are powers of 1000, and
+/// `kb`, `mb`, `gb` and `tb` are powers of 1024, as are the `kib` and Kubernetes-style `Ki` forms.
+/// Returns `None` on invalid input or overflow.
 #[must_use]
 pub fn parse_bytes(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -139,8 +140,9 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(scale)
 }
 
-/// Reads a double as Redis's `string2d` does: `strtod`'s grammar (decimal, hexadecimal, `inf`,
-/// `infinity`, any case), no spaces around it, no NaN, no overflow, and no underflow to zero.
+/// Parses a double like Redis's `string2d`, using `strtod`'s case-insensitive grammar (decimal,
+/// hexadecimal, `inf`, `infinity`). Rejects surrounding spaces, NaN, overflow, and underflow to
+/// zero.
 #[must_use]
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     let (negative, unsigned) = split_sign(text);
@@ -188,7 +190,7 @@ impl Magnitude {
 fn magnitude(unsigned: &[u8]) -> Option<Magnitude> {
     match unsigned {
         [b'0', b'x' | b'X', digits @ ..] => hexadecimal(digits),
-        // A second sign or `nan` would pass std's parser.
+        // Check the first byte: std's parser would accept a second sign or `nan`.
         [b'0'..=b'9' | b'.', ..] => decimal(unsigned),
         _ if unsigned.eq_ignore_ascii_case(b"inf")
             || unsigned.eq_ignore_ascii_case(b"infinity") =>
@@ -206,7 +208,8 @@ fn decimal(text: &[u8]) -> Option<Magnitude> {
     Some(Magnitude::of_digits(value, is_zero))
 }
 
-/// `digits[.digits][p[+-]exponent]` of a hexadecimal float, rounded to nearest even once.
+/// Parses the `digits[.digits][p[+-]exponent]` of a hexadecimal float, rounding once to nearest
+/// even.
 fn hexadecimal(text: &[u8]) -> Option<Magnitude> {
     let (mantissa, exponent) = match text.iter().position(|b| matches!(b, b'p' | b'P')) {
         Some(p) => (&text[..p], decimal_exponent(&text[p + 1..])?),
@@ -225,7 +228,7 @@ fn hexadecimal(text: &[u8]) -> Option<Magnitude> {
             bits = bits << 4 | u64::from(digit);
             scale -= if after_point { 4 } else { 0 };
         } else {
-            // Beyond 58 bits a digit only says whether the rest is nonzero.
+            // Digits beyond 58 bits only contribute to the sticky bit.
             sticky |= digit != 0;
             scale += if after_point { 0 } else { 4 };
         }
@@ -246,12 +249,12 @@ fn decimal_exponent(text: &[u8]) -> Option<i32> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    // Far beyond a double's range every exponent means the same.
+    // Clamp: all exponents far beyond a double's range give the same result.
     let value = digits.iter().fold(0i32, |v, b| (v * 10 + i32::from(b - b'0')).min(100_000_000));
     Some(if negative { -value } else { value })
 }
 
-/// `bits * 2^scale`, rounded to nearest even; infinite on overflow.
+/// Returns `bits * 2^scale`, rounded to nearest even, or infinity on overflow.
 fn scaled(bits: u64, scale: i64) -> f64 {
     if bits == 0 {
         return 0.0;
@@ -260,7 +263,7 @@ fn scaled(bits: u64, scale: i64) -> f64 {
     if top > 1023 {
         return f64::INFINITY;
     }
-    // The place of the result's last bit: 52 below the top one, or a subnormal's fixed place.
+    // The exponent of the result's lowest bit: 52 below the top bit, or fixed for a subnormal.
     let last = (top - 52).max(-1074);
     let drop = last - scale;
     let mantissa = match drop {
@@ -272,7 +275,7 @@ fn scaled(bits: u64, scale: i64) -> f64 {
         }
         _ => 0,
     };
-    // Both factors are exact, and so is their product: a mantissa of at most 53 bits in place.
+    // Both factors are exact, and so is their product, since the mantissa has at most 53 bits.
     if last >= -1022 {
         mantissa as f64 * f64::from_bits(((last + 1023) as u64) << 52)
     } else {
@@ -280,8 +283,8 @@ fn scaled(bits: u64, scale: i64) -> f64 {
     }
 }
 
-/// Appends `value` as Redis 7.2 prints a double: `inf`, `-inf`, `nan`, integers plainly, else about
-/// the shortest digits that read back the same, with an exponent only where that is shorter.
+/// Appends `value` as Redis 7.2 prints a double: `inf`, `-inf`, `nan`, a plain integer, or else the
+/// near-shortest digits that round-trip, with an exponent only if that is shorter.
 pub fn push_f64(out: &mut Vec<u8>, value: f64) {
     // 2^62: up to here, Redis prints an integral double as an integer.
     const PLAIN_MAX: f64 = 4_611_686_018_427_387_904.0;
@@ -298,8 +301,8 @@ pub fn push_f64(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// Appends a finite or infinite `value` as C's `%.17g` does, which Redis's ZSCAN still prints: 17
-/// significant digits without the zeros at their end.
+/// Appends a non-NaN `value` like C's `%.17g`, which Redis's ZSCAN still uses: 17 significant
+/// digits without trailing zeros.
 pub fn push_f64_17_digits(out: &mut Vec<u8>, value: f64) {
     if value == 0.0 || !value.is_finite() {
         return push_f64(out, value);
@@ -340,7 +343,7 @@ fn push_shortest(out: &mut Vec<u8>, value: f64) {
     push_digits(out, &digits, last + digits.len() as i32 - 1);
 }
 
-/// Places `d.ddd * 10^exponent` by the rules of Redis's `fpconv`.
+/// Formats `d.ddd * 10^exponent` by the rules of Redis's `fpconv`.
 fn push_digits(out: &mut Vec<u8>, digits: &[u8], exponent: i32) {
     let count = digits.len() as i32;
     let last = exponent - count + 1;
@@ -356,7 +359,7 @@ fn push_digits(out: &mut Vec<u8>, digits: &[u8], exponent: i32) {
     }
 }
 
-/// `d.ddd`
+/// Appends the digits as `d.ddd`.
 fn push_mantissa(out: &mut Vec<u8>, digits: &[u8]) {
     out.push(digits[0]);
     if digits.len() > 1 {

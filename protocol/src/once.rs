@@ -56,9 +56,9 @@ impl SenderKind {
 /// An operation's dedup id, with the settings that a replica needs to produce its reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DedupId {
-    /// The kind of its sender.
+    /// The kind of sender.
     pub kind: SenderKind,
-    /// The sender.
+    /// The sender's id.
     pub sender: u64,
     /// The request's time, in microseconds since the Unix epoch.
     pub time_us: u64,
@@ -66,7 +66,7 @@ pub struct DedupId {
     pub step: u8,
     /// The part number within a multi-shard command or a node's batch; 0 means the whole.
     pub part: u16,
-    /// The protocol of the reply.
+    /// The RESP version of the reply.
     pub proto: Proto,
     /// Another attempt may be in flight, so the reply is recorded even for a script that writes
     /// nothing.
@@ -111,7 +111,7 @@ impl DedupId {
     }
 }
 
-/// Reads a client's `time_us` or `time_us-step`.
+/// Parses a client's timestamp: `time_us` or `time_us-step`.
 #[must_use]
 pub fn parse_time(word: &[u8]) -> Option<(u64, u32)> {
     // Fast path: present-day timestamps have 16 digits.

@@ -40,9 +40,9 @@ use crate::fence::Fence;
 use crate::once::{DEDUP_ID_BYTES, DedupId};
 use crate::resp::Argv;
 
-/// The version of the layout above.
+/// The version of the entry format.
 pub const VERSION: u8 = 1;
-/// Bytes of an entry's header.
+/// Size of an entry's header.
 pub const ENTRY_HEADER_BYTES: usize = 32;
 /// Size of an operation's fixed header.
 pub const OP_HEADER_BYTES: usize = 12;
@@ -66,7 +66,7 @@ const STAGE_ID_BYTES: usize = 8;
 pub struct EntryHeader {
     /// The engine version to apply the entry with. Raised once every replica supports it.
     pub engine_version: u16,
-    /// How many operations follow.
+    /// Number of operations in the entry.
     pub count: u32,
     /// The proposer's time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
@@ -96,7 +96,7 @@ pub fn encode_entry_header(out: &mut Vec<u8>, header: &EntryHeader) {
 /// Appends one operation.
 ///
 /// # Panics
-/// When it is longer than [`OP_BYTES_MAX`]: the proposer stages large arguments.
+/// If the operation exceeds [`OP_BYTES_MAX`]. The proposer must stage large arguments first.
 pub fn encode_op(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>) {
     encode(out, command, db, argv, &[]);
 }
@@ -113,11 +113,11 @@ pub fn encode_op_head(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv
     set_len(&mut out[start..], len);
 }
 
-/// Appends one operation, some of whose arguments were staged: `staged` holds the position and the
-/// stage id of each, by rising position; what `argv` holds there is ignored.
+/// Appends an operation with staged arguments. `staged` lists their positions and stage ids, sorted
+/// by position. The values in `argv` at those positions are ignored.
 ///
 /// # Panics
-/// As [`encode_op`].
+/// See [`encode_op`].
 pub fn encode_op_staged(
     out: &mut Vec<u8>,
     command: CommandId,
@@ -238,7 +238,7 @@ fn push_args_staged(out: &mut Vec<u8>, argv: Argv<'_>, staged: &[(usize, u64)]) 
 /// An error in decoding an entry. Offsets are from the entry's first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpError {
-    /// Written by a newer build.
+    /// The entry was written by a newer build.
     Version {
         /// The entry's format version.
         found: u8,
@@ -250,7 +250,7 @@ pub enum OpError {
     },
     /// A command this build does not know.
     UnknownCommand {
-        /// Its number.
+        /// The command number.
         number: u16,
         /// The byte offset.
         offset: usize,
@@ -294,7 +294,7 @@ pub struct EntryRef<'a> {
 }
 
 impl<'a> EntryRef<'a> {
-    /// Reads the header; the operations are checked as [`EntryRef::ops`] reaches them.
+    /// Decodes the header. The operations are validated lazily by [`EntryRef::ops`].
     ///
     /// # Errors
     /// See [`OpError`].
@@ -322,7 +322,7 @@ impl<'a> EntryRef<'a> {
         Ok(Self { header, body })
     }
 
-    /// The header.
+    /// Returns the entry's header.
     #[must_use]
     pub fn header(&self) -> &EntryHeader {
         &self.header
@@ -359,7 +359,7 @@ pub fn op_chunks(mut body: &[u8], bytes: usize) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The operations of an entry, or of a transaction.
+/// An iterator over the operations of an entry or a transaction.
 #[derive(Clone, Debug)]
 pub struct Ops<'a> {
     /// Number of operations still expected; `None` reads to the end.
@@ -401,7 +401,7 @@ impl<'a> Iterator for Ops<'a> {
 pub struct OpRef<'a> {
     /// The command to execute.
     pub command: CommandId,
-    /// The database, as SELECT chose it, or [`database::STAGE`].
+    /// The selected database, or [`database::STAGE`].
     pub db: u64,
     flags: u8,
     argv: Argv<'a>,
@@ -410,16 +410,17 @@ pub struct OpRef<'a> {
 }
 
 impl<'a> OpRef<'a> {
-    /// The operation that [`encode_op`] would make of these, without a copy of its arguments.
+    /// Creates the same operation as [`encode_op`], but borrows the arguments instead of copying
+    /// them.
     #[must_use]
     pub fn new(command: CommandId, db: u64, argv: Argv<'a>) -> Self {
         Self { command, db, flags: 0, argv, once: None, fence: None }
     }
 
-    /// Reads one operation that fills `bytes`.
+    /// Decodes one operation that spans all of `bytes`.
     ///
     /// # Errors
-    /// See [`OpError`]; offsets count from the operation.
+    /// See [`OpError`]. Offsets are relative to the start of the operation.
     #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, OpError> {
         let (op, len) = Self::split_first(bytes, 0)?;
@@ -494,7 +495,8 @@ impl<'a> OpRef<'a> {
         Ok(())
     }
 
-    /// The arguments, the command's name first. A staged one reads as the bytes of its id.
+    /// Returns the arguments, starting with the command name. A staged argument appears as the
+    /// bytes of its stage id.
     #[must_use]
     #[inline]
     pub fn argv(&self) -> Argv<'a> {
@@ -508,7 +510,7 @@ impl<'a> OpRef<'a> {
         self.once.map(DedupId::decode)
     }
 
-    /// Its fencing token, if it is a step of a cluster operation.
+    /// Returns the fencing token, if this is a step of a cluster operation.
     #[must_use]
     #[inline]
     pub fn fence(&self) -> Option<Fence> {
@@ -523,14 +525,14 @@ impl<'a> OpRef<'a> {
         if self.fence.is_some() { needed.max(FENCES_VERSION) } else { needed }
     }
 
-    /// Whether some argument is staged.
+    /// Returns whether any argument is staged.
     #[must_use]
     #[inline]
     pub fn has_staged(&self) -> bool {
         self.flags & FLAG_STAGED != 0
     }
 
-    /// The stage id of argument `i`, if that is staged.
+    /// Returns the stage id of argument `i`, if it is staged.
     #[must_use]
     pub fn staged(&self, i: usize) -> Option<u64> {
         if !self.argv.is_staged(i) {
@@ -622,7 +624,7 @@ mod tests {
             b"delab",
         ];
         assert_eq!(out, wanted.concat());
-        // Numbers that need a second byte.
+        // Command numbers that need two bytes.
         for (command, number) in
             [(CommandId::ZAdd, [0x40, 1]), (CommandId::InternalStage, [0, 0xff])]
         {

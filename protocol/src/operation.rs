@@ -12,14 +12,14 @@ pub enum Action {
     Drop(Vec<u8>),
     /// Roll back to a snapshot.
     Rollback {
-        /// Its name.
+        /// The snapshot's name.
         name: Vec<u8>,
         /// Whether newer snapshots may be dropped.
         drops_later: bool,
     },
-    /// Empty database 0.
+    /// Flush database 0.
     FlushDb,
-    /// Empty all databases.
+    /// Flush all databases.
     FlushAll,
 }
 
@@ -59,7 +59,7 @@ impl Action {
         })
     }
 
-    /// The command that asks for it.
+    /// Returns the name of the command that requests this action.
     #[must_use]
     pub fn command_name(&self) -> &'static str {
         match self {
@@ -75,19 +75,20 @@ impl Action {
 /// The cluster-wide operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The revision of the map that recorded it, and so the id in its [tokens](crate::fence). 0 for a rollback that
-    /// began before engine version 5.
+    /// The revision of the map that recorded the operation, used as the id in its [fencing
+    /// tokens](crate::fence). 0 for a rollback that began before engine version 5.
     pub id: u64,
-    /// None while it is being prepared: shards may block their clients, and nothing else has changed.
+    /// The action to execute. `None` in the prepare phase, when shards may block their clients but
+    /// nothing else has changed.
     pub action: Option<Action>,
 }
 
-/// The last operation whose outcome is decided, by which a retry of its request is recognised.
+/// The last operation whose outcome was decided. Used to recognise a retry of its request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Committed {
-    /// The revision of the map that decided it.
+    /// The revision of the map that recorded the decision.
     pub revision: u64,
-    /// The random id of its request.
+    /// The random id of the operation's request.
     pub request: u64,
 }
 

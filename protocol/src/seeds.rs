@@ -10,13 +10,13 @@
 use std::ops::Range;
 use std::str::FromStr;
 
-/// The seeds of a test that runs `full` of them in the full tier.
+/// Returns the seeds for a test. `full` is the number to run in the full tier.
 #[must_use]
 pub fn seeds(full: u64) -> Range<u64> {
     exactly(setting("CAIRN_SEEDS").unwrap_or(by_tier(1, full)))
 }
 
-/// `count` seeds in any tier, or the one to replay.
+/// Returns `count` seeds regardless of the tier, or only the seed to replay if `CAIRN_SEED` is set.
 #[must_use]
 pub fn exactly(count: u64) -> Range<u64> {
     let (first, count) = match setting::<u64>("CAIRN_SEED") {
@@ -26,10 +26,10 @@ pub fn exactly(count: u64) -> Range<u64> {
     first..first + count
 }
 
-/// The value for the tier that is running.
+/// Returns `quick` or `full`, depending on the current test tier.
 ///
 /// # Panics
-/// If `CAIRN_TIER` names no tier.
+/// If `CAIRN_TIER` is not a valid tier.
 pub fn by_tier<T>(quick: T, full: T) -> T {
     match std::env::var("CAIRN_TIER").as_deref() {
         Ok("quick") | Err(_) => quick,

@@ -1,11 +1,11 @@
-//! Hash slots: which of the 16384 a key belongs to.
+//! Maps keys to the 16384 hash slots.
 //!
 //! Source: the Redis cluster specification, "Key distribution model" and "Hash tags".
 
 use std::fmt;
 use std::sync::OnceLock;
 
-/// How many hash slots there are.
+/// Number of hash slots.
 pub const SLOTS: u16 = 16384;
 
 /// A hash slot, always below [`SLOTS`].
@@ -13,13 +13,13 @@ pub const SLOTS: u16 = 16384;
 pub struct SlotId(u16);
 
 impl SlotId {
-    /// The slot of that number, or `None` from [`SLOTS`] on.
+    /// Returns the slot with this number, or `None` if it is not below [`SLOTS`].
     #[must_use]
     pub const fn new(slot: u16) -> Option<Self> {
         if slot < SLOTS { Some(Self(slot)) } else { None }
     }
 
-    /// The number, below [`SLOTS`].
+    /// Returns the slot number, which is below [`SLOTS`].
     #[must_use]
     pub const fn get(self) -> u16 {
         self.0
@@ -32,7 +32,7 @@ impl fmt::Display for SlotId {
     }
 }
 
-/// The slot that `key` belongs to: CRC16 of its hash tag, modulo 16384.
+/// Returns the slot of `key`: the CRC16 of its hash tag, modulo 16384.
 #[must_use]
 pub fn slot_of(key: &[u8]) -> SlotId {
     SlotId(crc16(hash_tag(key)) % SLOTS)
@@ -72,7 +72,8 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// CRC-16/XMODEM (polynomial 0x1021, initial value 0, not reflected), eight bytes a step.
+/// Computes CRC-16/XMODEM (polynomial 0x1021, initial value 0, not reflected), eight bytes at a
+/// time.
 #[must_use]
 pub fn crc16(bytes: &[u8]) -> u16 {
     let mut crc = 0u16;
@@ -171,7 +172,7 @@ mod tests {
 
     #[test]
     fn slots_match_redis() {
-        // Answers of CLUSTER KEYSLOT.
+        // The expected values come from CLUSTER KEYSLOT.
         assert_eq!(slot_of(b"foo").get(), 12182);
         assert_eq!(slot_of(b"somekey").get(), 11058);
         assert_eq!(slot_of(b"foo{hash_tag}").get(), 2515);

@@ -12,7 +12,7 @@ use crate::ids::{NodeId, ShardId};
 use crate::operation::{Action, Committed, Operation};
 use crate::slot::{SLOTS, SlotId, slot_of};
 
-/// The databases 1 to 15, each a unit.
+/// Number of databases (1 to 15) that each migrate as a single unit.
 const WHOLE_DATABASES: u16 = 15;
 /// The first line of an encoded map, with the format version.
 const FORMAT_HEADER: &str = "cairn-shards 1";
@@ -29,7 +29,7 @@ impl Unit {
     /// The last unit.
     pub const LAST: Unit = Unit(Unit::COUNT - 1);
 
-    /// The unit of that number.
+    /// Returns the unit with this number, if it is in range.
     #[must_use]
     pub const fn new(number: u16) -> Option<Unit> {
         if number < Unit::COUNT { Some(Unit(number)) } else { None }
@@ -59,7 +59,7 @@ impl Unit {
         }
     }
 
-    /// Its number.
+    /// Returns the unit's number.
     #[must_use]
     pub const fn get(self) -> u16 {
         self.0
@@ -145,7 +145,7 @@ impl fmt::Display for UnitRange {
 /// The target placement of a shard's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardPlacement {
-    /// The nodes.
+    /// The nodes assigned a replica of the shard.
     pub nodes: Vec<NodeId>,
     /// The node that bootstraps the shard's Raft group and adds the others; `None` once that is
     /// done.
@@ -155,7 +155,7 @@ pub struct ShardPlacement {
 /// The ownership of a range of units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeOwner {
-    /// The units.
+    /// The range of units.
     pub run: UnitRange,
     /// The owner, or the target of a migration.
     pub shard: ShardId,
@@ -331,7 +331,7 @@ impl ShardMap {
         if let Some(Operation { id, action }) = &self.operation {
             let action = action.as_ref().map_or("prepare".to_owned(), Action::encode);
             let _ = match action.strip_prefix('r').filter(|_| *id == 0) {
-                // Coordinators of older builds resume this form.
+                // A coordinator on an older build can resume a rollback in this format.
                 Some(rollback) => writeln!(text, "rollback {rollback}"),
                 None => writeln!(text, "operation {id} {action}"),
             };

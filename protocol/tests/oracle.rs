@@ -41,7 +41,7 @@ impl Redis {
         self.send_all(bytes, 1).remove(0)
     }
 
-    /// The replies to a pipeline.
+    /// Sends a pipeline and returns its replies.
     fn ask_all(&mut self, requests: &[Vec<&str>]) -> Vec<Value> {
         let mut bytes = Vec::new();
         for words in requests {
@@ -76,7 +76,7 @@ impl Redis {
 }
 
 impl Redis {
-    /// A new connection, for after a protocol error; RESP2 as every connection starts.
+    /// Reconnects after a protocol error. The new connection uses RESP2.
     fn reconnect(&mut self) {
         self.server.stream = UnixStream::connect(&self.server.socket).unwrap();
     }
@@ -105,10 +105,10 @@ fn names() -> impl Iterator<Item = &'static str> {
     TABLE.iter().filter(is_known).map(|spec| spec.name)
 }
 
-/// Commands that 7.2 gave another argument.
+/// Commands that gained an argument in Redis 7.2.
 const REVISED: [&str; 2] = ["zrank", "zrevrank"];
 
-/// Commands whose arguments 7.2 describes in other words.
+/// Commands whose arguments Redis 7.2 documents differently.
 const REWORDED: [&str; 20] = [
     "acl|cat",
     "bitcount",
@@ -133,7 +133,7 @@ const REWORDED: [&str; 20] = [
     "geosearchstore",
 ];
 
-/// Commands that scripts may call since 7.2, and WAIT, which is said to block since then.
+/// Commands that scripts may call since Redis 7.2, and WAIT, which 7.2 flags as blocking.
 const UNBLOCKED: [&str; 7] =
     ["wait", "blpop", "brpop", "blmove", "brpoplpush", "bzpopmin", "bzpopmax"];
 
@@ -154,7 +154,8 @@ const EXTENDED: [&str; 13] = [
     "geosearchstore",
 ];
 
-/// Our wording is our own, so only a text's presence is compared, and the versions of a history.
+/// Strips prose, since Cairn's wording differs. Only a text's presence and a history's versions are
+/// compared.
 fn without_prose(field: &Value, value: Value) -> Value {
     let version = |change| match change {
         Value::Array(mut pair) => pair.remove(0),
@@ -202,7 +203,7 @@ fn command_info_matches_redis() {
     for name in names() {
         let words = ["command", "info", name];
         let [mut ours, mut theirs] = [ours(&words), redis.ask(&words)].map(|v| normalize(v, &[]));
-        // The last field holds the subcommands, of which we have fewer; each has a row of its own.
+        // Skip the last field, the subcommands: Cairn has fewer, and each is compared separately.
         for reply in [&mut ours, &mut theirs] {
             let Value::Array(rows) = reply else { panic!("{reply:?}") };
             let Value::Array(row) = &mut rows[0] else { panic!("{name}: {rows:?}") };
@@ -211,7 +212,8 @@ fn command_info_matches_redis() {
                 row.remove(1);
             }
             if name == "msetnx" {
-                // Redis says that it may be split over shards, and go-redis then does so.
+                // Redis's tips allow splitting this command across shards, which go-redis then
+                // does.
                 row.remove(7);
             }
             if UNBLOCKED.contains(&name) {

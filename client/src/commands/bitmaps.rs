@@ -56,7 +56,7 @@ pub enum BitOp {
 /// An integer field within a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BitField {
-    /// Whether it may be negative.
+    /// Whether the field is a signed integer.
     pub is_signed: bool,
     /// Width in bits: at most 64, or 63 if unsigned.
     pub bits: u8,
@@ -70,9 +70,9 @@ pub enum Overflow {
     /// Wrap around.
     #[default]
     Wrap,
-    /// The nearest value that the field can hold.
+    /// Clamp to the field's minimum or maximum.
     Saturate,
-    /// Nothing is written, and the reply is `None`.
+    /// Skip the write and return `None`.
     Fail,
 }
 
@@ -110,7 +110,7 @@ impl BitFieldOp {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when a key holds another type.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
     /// SETBIT: returns the previous bit. The string grows as needed.
     pub async fn set_bit(
@@ -155,7 +155,8 @@ impl Client {
             .map(bit_position)
     }
 
-    /// BITOP: the length of the result, which is that of the longest source.
+    /// BITOP: stores the result in `destination` and returns its length, which equals the longest
+    /// source's.
     pub async fn bit_op(
         &self,
         op: BitOp,
@@ -198,7 +199,7 @@ impl Client {
     }
 }
 
-/// BITPOS answers -1 when there is no such bit.
+/// Converts a BITPOS reply, in which -1 means not found.
 fn bit_position(place: i64) -> Option<u64> {
     u64::try_from(place).ok()
 }

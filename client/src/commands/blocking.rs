@@ -56,7 +56,7 @@ impl Client {
         self.wait(cmd, patience, |reply| push_back("LPUSH", reply)).await
     }
 
-    /// BRPOP: as [`Client::blpop`], but the last element.
+    /// BRPOP: like [`Client::blpop`], but pops the last element.
     pub async fn brpop(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -126,7 +126,7 @@ impl Client {
         self.bzpop("BZPOPMIN", keys, patience).await
     }
 
-    /// BZPOPMAX: as [`Client::bzpop_min`], but the member with the highest score.
+    /// BZPOPMAX: like [`Client::bzpop_min`], but pops the member with the highest score.
     pub async fn bzpop_max(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,

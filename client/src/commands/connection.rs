@@ -1,11 +1,11 @@
-//! Commands about the connection and the server.
+//! Connection and server commands.
 
 use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::error::Error;
 
 impl Client {
-    /// Whether the server answers.
+    /// PING: checks that the server responds.
     ///
     /// # Errors
     /// See [`Error`].

@@ -1,4 +1,4 @@
-//! The selected database as a whole: CAIRN.DB.
+//! Database management (CAIRN.DB).
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::reply::{FromValue, List, Pairs, unexpected};
 /// Information about a database, branch or snapshot. Fields missing from the reply are zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Database {
-    /// The number by which it is selected.
+    /// The database number, as passed to SELECT.
     pub db: u64,
     /// The name of the snapshot, database or branch.
     pub name: Vec<u8>,
@@ -23,11 +23,11 @@ pub struct Database {
     pub keys: u64,
     /// Total size of the keys, in bytes.
     pub bytes: u64,
-    /// When it was last used, in ms since the Unix epoch.
+    /// Time of last use, in ms since the Unix epoch.
     pub used_ms: u64,
     /// Time to live after the last use, in ms; 0 means no expiry.
     pub ttl_ms: u64,
-    /// The branches of its family.
+    /// Database numbers of the branches in this database's family.
     pub branches: Vec<u64>,
 }
 
@@ -55,7 +55,7 @@ pub enum Other<'a> {
     Database(u64),
 }
 
-/// A page of the keys in which a database differs from another state.
+/// One page of the keys that differ between a database and the state it is compared with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
     /// Cursor of the next page; 0 after the last.
@@ -87,7 +87,7 @@ impl FromValue for Database {
     }
 }
 
-/// A reply that has a cursor, and `N` lists after it.
+/// Parses a reply that consists of a cursor and `N` lists.
 fn page<T: FromValue, const N: usize>(reply: List<Value>) -> Result<(u64, [Vec<T>; N]), Error> {
     let mut parts = reply.0.into_iter();
     let cursor = parts.next().and_then(|cursor| cursor.as_bytes().and_then(parse_u64));
@@ -103,7 +103,7 @@ pub(super) fn command(subcommand: &str) -> Cmd {
     Cmd::new("CAIRN.DB").arg(subcommand)
 }
 
-/// Adds the state to compare with. None is the base of a branch.
+/// Adds the state to compare with. `None` means the branch's base.
 pub(super) fn with_other(cmd: Cmd, other: Option<Other<'_>>) -> Cmd {
     match other {
         Some(Other::Snapshot(name)) => cmd.arg("SNAPSHOT").arg(name),
@@ -118,7 +118,7 @@ fn branch(snapshot: Option<&[u8]>, ttl: Option<Duration>) -> Cmd {
     with_option(cmd, "TTL", ttl.map(millis))
 }
 
-/// A subcommand whose first argument is a database.
+/// Builds a subcommand whose first argument is a database.
 pub(super) fn command_about(subcommand: &str, database: impl Into<DatabaseId>) -> Cmd {
     database.into().with_text(|text| command(subcommand).arg(text))
 }

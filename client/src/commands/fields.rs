@@ -23,31 +23,31 @@ pub enum FieldExpiry {
     Deleted,
 }
 
-/// When HSETEX sets fields.
+/// The condition of an HSETEX.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SetFieldsIf {
     /// Always.
     #[default]
     Always,
-    /// Only when all of them exist (FXX).
+    /// Only if all the fields exist (FXX).
     AllExist,
-    /// Only when none of them exists (FNX).
+    /// Only if none of the fields exist (FNX).
     NoneExists,
-    /// Only when the hash exists (XX), as in Valkey.
+    /// Only if the hash exists (XX), as in Valkey.
     KeyExists,
-    /// Only when it does not (NX), as in Valkey.
+    /// Only if the hash does not exist (NX), as in Valkey.
     KeyMissing,
 }
 
-/// Appends `FIELDS`, how many there are, and the fields.
+/// Appends `FIELDS`, the field count and the fields.
 fn add_fields(cmd: Cmd, fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Cmd {
     let fields: Vec<_> = fields.into_iter().collect();
     cmd.arg("FIELDS").uint(fields.len() as u64).args(fields)
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when the key holds another type, and an error when no
-/// field is named.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if the key holds another type. An empty
+/// field list is an error.
 impl Client {
     /// HPEXPIRE and HPEXPIREAT: returns the result for each field.
     pub async fn hexpire(
@@ -88,8 +88,8 @@ impl Client {
         Ok(told.into_iter().map(left).collect())
     }
 
-    /// HPEXPIRETIME: when each field expires, in milliseconds since the Unix epoch; `None` when it does not
-    /// expire or does not exist.
+    /// HPEXPIRETIME: returns each field's expiry time in ms since the Unix epoch, or `None` if the
+    /// field is missing or has no TTL.
     pub async fn hexpire_time_ms(
         &self,
         key: impl AsRef<[u8]>,
@@ -126,7 +126,7 @@ impl Client {
         self.call::<List<_>>(add_fields(cmd, fields)).await.map(|list| list.0)
     }
 
-    /// HSETEX: whether the fields were set, all or none.
+    /// HSETEX: sets the fields atomically and returns whether they were set.
     pub async fn hset_ex<F: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,

@@ -11,9 +11,9 @@ use crate::reply::{FromValue, List, read, unexpected};
 /// Geographic coordinates, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Position {
-    /// From -180 to 180, eastwards.
+    /// Degrees east, from -180 to 180.
     pub longitude: f64,
-    /// From -85.05112878 to 85.05112878, northwards.
+    /// Degrees north, from -85.05112878 to 85.05112878.
     pub latitude: f64,
 }
 
@@ -72,7 +72,7 @@ pub enum GeoOrder {
 /// The limit on search results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum GeoCount {
-    /// All.
+    /// No limit.
     #[default]
     All,
     /// The first N in sort order, or the nearest N if no order is given.
@@ -97,7 +97,7 @@ pub struct GeoSearch<'a> {
 }
 
 impl<'a> GeoSearch<'a> {
-    /// All members in that area, in no order.
+    /// Matches all members within the area, unsorted.
     #[must_use]
     pub fn new(centre: Centre<'a>, reach: Reach, unit: Unit) -> Self {
         Self { centre, reach, unit, order: None, count: GeoCount::All }
@@ -133,7 +133,7 @@ fn order_and_count(cmd: Cmd, order: Option<GeoOrder>, count: GeoCount) -> Cmd {
 /// A GEOSEARCH query within a polygon, as in Valkey 9.0.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct GeoPolygon<'a> {
-    /// Three vertices at least.
+    /// The polygon's vertices, at least three.
     pub vertices: &'a [Position],
     /// The sort order, by distance from the centroid of the vertices.
     pub order: Option<GeoOrder>,
@@ -168,7 +168,7 @@ impl FromValue for Position {
     }
 }
 
-/// A member that was found.
+/// A member returned by a search.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GeoFound {
     /// The member's name.
@@ -194,9 +194,9 @@ impl FromValue for GeoFound {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when a key holds another type.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
-    /// GEOADD: how many members are new.
+    /// GEOADD: returns the number of members added.
     pub async fn geoadd<M: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -236,7 +236,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("GEOHASH").arg(key).args(members)).await.map(|list| list.0)
     }
 
-    /// GEOSEARCH: the members in an area.
+    /// GEOSEARCH: returns the members in an area.
     pub async fn geosearch(
         &self,
         key: impl AsRef<[u8]>,
@@ -256,8 +256,8 @@ impl Client {
         self.call::<List<_>>(cmd).await.map(|list| list.0)
     }
 
-    /// GEOSEARCH with BYPOLYGON, WITHDIST and WITHCOORD: the members in a polygon, with their distances from its
-    /// middle in metres.
+    /// GEOSEARCH with BYPOLYGON, WITHDIST and WITHCOORD: returns the members in a polygon, with
+    /// their distances from its centroid in metres.
     pub async fn geosearch_polygon(
         &self,
         key: impl AsRef<[u8]>,
@@ -267,7 +267,7 @@ impl Client {
         self.call::<List<_>>(cmd).await.map(|list| list.0)
     }
 
-    /// GEOSEARCHSTORE with BYPOLYGON: as [`Client::geosearch_store`].
+    /// GEOSEARCHSTORE with BYPOLYGON: like [`Client::geosearch_store`], for a polygon.
     pub async fn geosearch_store_polygon(
         &self,
         to: impl AsRef<[u8]>,

@@ -10,9 +10,9 @@ use crate::reply::{List, Pairs};
 pub type Field = (Vec<u8>, Vec<u8>);
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when the key holds another type.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
-    /// HSET: how many of the fields are new.
+    /// HSET: returns the number of fields added.
     pub async fn hset<F: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -33,7 +33,7 @@ impl Client {
         self.call(Cmd::new("HSETNX").arg(key).arg(field).arg(value)).await
     }
 
-    /// HGET: the field's value, or `None` when there is no such field.
+    /// HGET: returns the field's value, or `None` if the field is missing.
     pub async fn hget(
         &self,
         key: impl AsRef<[u8]>,
@@ -42,7 +42,7 @@ impl Client {
         self.call(Cmd::new("HGET").arg(key).arg(field)).await
     }
 
-    /// HMGET: the value of each field, or `None` where there is none.
+    /// HMGET: returns each field's value, or `None` for a missing field.
     pub async fn hmget(
         &self,
         key: impl AsRef<[u8]>,
@@ -56,17 +56,17 @@ impl Client {
         self.call::<Pairs<_, _>>(Cmd::new("HGETALL").arg(key)).await.map(|pairs| pairs.0)
     }
 
-    /// HKEYS: the names of all fields.
+    /// HKEYS: returns all field names.
     pub async fn hkeys(&self, key: impl AsRef<[u8]>) -> Result<Vec<Vec<u8>>, Error> {
         self.call::<List<_>>(Cmd::new("HKEYS").arg(key)).await.map(|list| list.0)
     }
 
-    /// HVALS: the values of all fields.
+    /// HVALS: returns all field values.
     pub async fn hvals(&self, key: impl AsRef<[u8]>) -> Result<Vec<Vec<u8>>, Error> {
         self.call::<List<_>>(Cmd::new("HVALS").arg(key)).await.map(|list| list.0)
     }
 
-    /// HDEL: how many of the fields existed.
+    /// HDEL: returns the number of fields deleted.
     pub async fn hdel(
         &self,
         key: impl AsRef<[u8]>,
@@ -75,7 +75,7 @@ impl Client {
         self.call(Cmd::new("HDEL").arg(key).args(fields)).await
     }
 
-    /// HLEN: how many fields there are.
+    /// HLEN: returns the number of fields.
     pub async fn hlen(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("HLEN").arg(key)).await
     }
@@ -89,7 +89,7 @@ impl Client {
         self.call(Cmd::new("HEXISTS").arg(key).arg(field)).await
     }
 
-    /// HSTRLEN: the length of the field's value in bytes, 0 when there is no such field.
+    /// HSTRLEN: returns the length of the field's value in bytes, or 0 if the field is missing.
     pub async fn hstrlen(
         &self,
         key: impl AsRef<[u8]>,
@@ -159,7 +159,7 @@ impl Client {
         self.call::<List<_>>(cmd).await.map(|list| list.0)
     }
 
-    /// HRANDFIELD with WITHVALUES: as [`Client::hrand_fields`], with their values.
+    /// HRANDFIELD with WITHVALUES: like [`Client::hrand_fields`], but also returns the values.
     pub async fn hrand_fields_with_values(
         &self,
         key: impl AsRef<[u8]>,

@@ -5,9 +5,9 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when a key holds something else.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
-    /// PFADD: whether the count may have changed.
+    /// PFADD: returns whether the estimated cardinality may have changed.
     pub async fn pf_add(
         &self,
         key: impl AsRef<[u8]>,

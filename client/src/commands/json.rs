@@ -13,22 +13,22 @@ use crate::reply::{FromValue, List};
 /// Options of JSON.SET. The default sets the value unconditionally, without rounding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JsonSetOptions {
-    /// Only if the path has a match (`Some(true)`, XX), or only if it has none (`Some(false)`, NX).
+    /// Set only if the path exists (`Some(true)`, XX), or only if it does not (`Some(false)`, NX).
     pub exists: Option<bool>,
     /// The type to which arrays of numbers are rounded (FPHA).
     pub precision: Option<Precision>,
 }
 
-/// A type of floating point numbers.
+/// A floating-point format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
     /// bfloat16: 16 bits, with the range of `f32`.
     Bf16,
-    /// 16 bits.
+    /// Half precision (16 bits).
     Fp16,
-    /// 32 bits.
+    /// Single precision (32 bits).
     Fp32,
-    /// 64 bits.
+    /// Double precision (64 bits).
     Fp64,
 }
 
@@ -51,7 +51,7 @@ fn path_command(name: &str, key: impl AsRef<[u8]>, path: &str) -> Cmd {
 /// All methods: see [`Error`]; a server error for a key of another type, an invalid path or invalid
 /// JSON. Most also fail if the key does not exist.
 impl Client {
-    /// JSON.SET: whether the value was set.
+    /// JSON.SET: returns whether the value was set.
     pub async fn json_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -69,7 +69,7 @@ impl Client {
         self.call::<Option<()>>(cmd).await.map(|done| done.is_some())
     }
 
-    /// JSON.MSET: each key with a path and a value.
+    /// JSON.MSET: sets several values, each given as `(key, path, value)`.
     pub async fn json_mset<K: AsRef<[u8]>>(&self, values: &[(K, &str, &str)]) -> Result<(), Error> {
         let add =
             |cmd: Cmd, (key, path, value): &(K, &str, &str)| cmd.arg(key).arg(path).arg(value);
@@ -89,12 +89,12 @@ impl Client {
             .map(|done| done.is_some())
     }
 
-    /// JSON.GET without a path: the whole document, if the key exists.
+    /// JSON.GET without a path: returns the whole document, if the key exists.
     pub async fn json_document(&self, key: impl AsRef<[u8]>) -> Result<Option<String>, Error> {
         self.call(Cmd::new("JSON.GET").arg(key)).await
     }
 
-    /// JSON.GET: an array of the matches, if the key exists.
+    /// JSON.GET: returns a JSON array of the matches, if the key exists.
     pub async fn json_get(
         &self,
         key: impl AsRef<[u8]>,
@@ -103,7 +103,7 @@ impl Client {
         self.call(path_command("JSON.GET", key, path)).await
     }
 
-    /// JSON.MGET: the same for each key that holds a document.
+    /// JSON.MGET: returns a JSON array of the matches for each key that holds a document.
     pub async fn json_mget(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -112,17 +112,17 @@ impl Client {
         self.call_per_match(Cmd::new("JSON.MGET").args(keys).arg(path)).await
     }
 
-    /// JSON.DEL: how many values were deleted.
+    /// JSON.DEL: returns the number of values deleted.
     pub async fn json_del(&self, key: impl AsRef<[u8]>, path: &str) -> Result<u64, Error> {
         self.call(path_command("JSON.DEL", key, path)).await
     }
 
-    /// JSON.CLEAR: how many containers were emptied, and numbers set to 0.
+    /// JSON.CLEAR: empties containers and sets numbers to 0. Returns the number of values cleared.
     pub async fn json_clear(&self, key: impl AsRef<[u8]>, path: &str) -> Result<u64, Error> {
         self.call(path_command("JSON.CLEAR", key, path)).await
     }
 
-    /// JSON.TOGGLE: the new values.
+    /// JSON.TOGGLE: negates booleans and returns their new values.
     pub async fn json_toggle(
         &self,
         key: impl AsRef<[u8]>,
@@ -131,7 +131,7 @@ impl Client {
         self.call_per_match(path_command("JSON.TOGGLE", key, path)).await
     }
 
-    /// JSON.TYPE: the names of the types; none if the key does not exist.
+    /// JSON.TYPE: returns the type name of each match, or an empty list if the key is missing.
     pub async fn json_type(&self, key: impl AsRef<[u8]>, path: &str) -> Result<Vec<String>, Error> {
         let reply: Option<List<Value>> = self.call(path_command("JSON.TYPE", key, path)).await?;
         let mut names = Vec::new();
@@ -156,7 +156,7 @@ impl Client {
         self.call_for_numbers(path_command("JSON.NUMINCRBY", key, path).arg(by)).await
     }
 
-    /// JSON.NUMMULTBY, in the same way.
+    /// JSON.NUMMULTBY: multiplies numbers and returns their new values.
     pub async fn json_num_mult_by(
         &self,
         key: impl AsRef<[u8]>,
@@ -166,7 +166,8 @@ impl Client {
         self.call_for_numbers(path_command("JSON.NUMMULTBY", key, path).arg(by)).await
     }
 
-    /// JSON.STRAPPEND: the new lengths in bytes. `value` is JSON text, with its quotes.
+    /// JSON.STRAPPEND: returns the strings' new lengths in bytes. `value` is JSON text, including
+    /// the quotes.
     pub async fn json_str_append(
         &self,
         key: impl AsRef<[u8]>,
@@ -176,7 +177,7 @@ impl Client {
         self.call_per_match(path_command("JSON.STRAPPEND", key, path).arg(value)).await
     }
 
-    /// JSON.STRLEN: lengths in bytes.
+    /// JSON.STRLEN: returns the strings' lengths in bytes.
     pub async fn json_str_len(
         &self,
         key: impl AsRef<[u8]>,
@@ -185,7 +186,7 @@ impl Client {
         self.call_per_match(path_command("JSON.STRLEN", key, path)).await
     }
 
-    /// JSON.ARRAPPEND: the new lengths.
+    /// JSON.ARRAPPEND: returns the arrays' new lengths.
     pub async fn json_arr_append(
         &self,
         key: impl AsRef<[u8]>,
@@ -195,7 +196,7 @@ impl Client {
         self.call_per_match(path_command("JSON.ARRAPPEND", key, path).args(values)).await
     }
 
-    /// JSON.ARRINSERT: the new lengths. A negative index counts from the end.
+    /// JSON.ARRINSERT: returns the arrays' new lengths. A negative index counts from the end.
     pub async fn json_arr_insert(
         &self,
         key: impl AsRef<[u8]>,
@@ -216,7 +217,7 @@ impl Client {
         self.call_per_match(path_command("JSON.ARRINDEX", key, path).arg(value)).await
     }
 
-    /// JSON.ARRLEN
+    /// JSON.ARRLEN: returns the arrays' lengths.
     pub async fn json_arr_len(
         &self,
         key: impl AsRef<[u8]>,
@@ -225,7 +226,8 @@ impl Client {
         self.call_per_match(path_command("JSON.ARRLEN", key, path)).await
     }
 
-    /// JSON.ARRPOP: the removed elements; `None` also for an empty array. -1 is the last element.
+    /// JSON.ARRPOP: returns the removed elements, with `None` for an empty array. Index -1 is the
+    /// last element.
     pub async fn json_arr_pop(
         &self,
         key: impl AsRef<[u8]>,
@@ -235,7 +237,8 @@ impl Client {
         self.call_per_match(path_command("JSON.ARRPOP", key, path).int(index)).await
     }
 
-    /// JSON.ARRTRIM: the new lengths. The elements at `start` and `stop` stay.
+    /// JSON.ARRTRIM: keeps the elements from `start` to `stop` inclusive and returns the new
+    /// lengths.
     pub async fn json_arr_trim(
         &self,
         key: impl AsRef<[u8]>,
@@ -246,7 +249,7 @@ impl Client {
         self.call_per_match(path_command("JSON.ARRTRIM", key, path).int(start).int(stop)).await
     }
 
-    /// JSON.OBJKEYS: the names of the members, in their order.
+    /// JSON.OBJKEYS: returns each object's member names, in order.
     pub async fn json_obj_keys(
         &self,
         key: impl AsRef<[u8]>,
@@ -257,7 +260,7 @@ impl Client {
         Ok(all.into_iter().map(|names| names.map(|names| names.0)).collect())
     }
 
-    /// JSON.OBJLEN
+    /// JSON.OBJLEN: returns the number of members of each object.
     pub async fn json_obj_len(
         &self,
         key: impl AsRef<[u8]>,

@@ -19,19 +19,19 @@ pub enum Ttl {
     Left(Duration),
 }
 
-/// When EXPIRE changes the time to live.
+/// The condition under which EXPIRE changes the TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExpireIf {
     /// Always.
     #[default]
     Always,
-    /// Only when the key has none (NX).
+    /// Only if the key has no TTL (NX).
     Unlimited,
-    /// Only when the key has one (XX).
+    /// Only if the key has a TTL (XX).
     Limited,
-    /// Only when it becomes longer (GT).
+    /// Only if the new TTL is longer (GT).
     Longer,
-    /// Only when it becomes shorter (LT).
+    /// Only if the new TTL is shorter (LT).
     Shorter,
 }
 
@@ -61,7 +61,7 @@ pub struct ScanOptions<'a> {
 /// # Errors
 /// All methods: see [`Error`].
 impl Client {
-    /// DEL: how many of the keys existed.
+    /// DEL: returns the number of keys deleted.
     pub async fn del(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -93,7 +93,7 @@ impl Client {
         self.call(Cmd::new("TOUCH").args(keys)).await
     }
 
-    /// TYPE: `string`, `list`, ...; `none` when the key does not exist.
+    /// TYPE: returns the type name, such as `string` or `list`, or `none` if the key is missing.
     pub async fn key_type(&self, key: impl AsRef<[u8]>) -> Result<String, Error> {
         self.call(Cmd::new("TYPE").arg(key)).await
     }
@@ -107,14 +107,14 @@ impl Client {
         })
     }
 
-    /// PEXPIRETIME: when the key expires, in milliseconds since the Unix epoch; `None` when it does
-    /// not expire or does not exist.
+    /// PEXPIRETIME: returns the expiry time in ms since the Unix epoch, or `None` if the key is
+    /// missing or has no TTL.
     pub async fn expire_time_ms(&self, key: impl AsRef<[u8]>) -> Result<Option<u64>, Error> {
         let at: i64 = self.call(Cmd::new("PEXPIRETIME").arg(key)).await?;
         Ok(u64::try_from(at).ok())
     }
 
-    /// PEXPIRE and PEXPIREAT: whether the time to live was changed.
+    /// PEXPIRE and PEXPIREAT: returns whether the TTL was changed.
     pub async fn expire(
         &self,
         key: impl AsRef<[u8]>,
@@ -133,7 +133,7 @@ impl Client {
         self.call(Cmd::new("PERSIST").arg(key)).await
     }
 
-    /// RENAME: replaces `to`; an error when `from` does not exist.
+    /// RENAME: renames `from`, overwriting `to`. Fails if `from` is missing.
     pub async fn rename(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Result<(), Error> {
         self.call(Cmd::new("RENAME").arg(from).arg(to)).await
     }
@@ -147,8 +147,8 @@ impl Client {
         self.call(Cmd::new("RENAMENX").arg(from).arg(to)).await
     }
 
-    /// COPY, to another database if one is named: whether it was copied. Without `replace` an
-    /// existing `to` stays.
+    /// COPY: copies a key, optionally to another database, and returns whether it was copied. An
+    /// existing `to` is overwritten only with `replace`.
     pub async fn copy(
         &self,
         from: impl AsRef<[u8]>,
@@ -205,7 +205,7 @@ impl Client {
         Ok((next, keys))
     }
 
-    /// DUMP: the value in Redis's serialisation, or `None` when the key does not exist.
+    /// DUMP: returns the value in Redis's serialisation format, or `None` if the key is missing.
     pub async fn dump(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("DUMP").arg(key)).await
     }
@@ -251,7 +251,7 @@ impl Client {
         self.call(Cmd::new("RANDOMKEY")).await
     }
 
-    /// DBSIZE: how many keys there are.
+    /// DBSIZE: returns the number of keys.
     pub async fn db_size(&self) -> Result<u64, Error> {
         self.call(Cmd::new("DBSIZE")).await
     }
@@ -276,7 +276,7 @@ impl Client {
         self.call(Cmd::new("OBJECT ENCODING").arg(key)).await
     }
 
-    /// OBJECT IDLETIME: how long ago the key was last accessed, to the second.
+    /// OBJECT IDLETIME: returns the time since the key was last accessed, in whole seconds.
     pub async fn object_idle_time(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>, Error> {
         let seconds: Option<u64> = self.call(Cmd::new("OBJECT IDLETIME").arg(key)).await?;
         Ok(seconds.map(Duration::from_secs))
@@ -287,7 +287,7 @@ impl Client {
         self.call(Cmd::new("OBJECT FREQ").arg(key)).await
     }
 
-    /// MEMORY USAGE: about how many bytes the key takes, or `None` when it does not exist.
+    /// MEMORY USAGE: returns the key's approximate size in bytes, or `None` if it is missing.
     pub async fn memory_usage(&self, key: impl AsRef<[u8]>) -> Result<Option<u64>, Error> {
         self.call(Cmd::new("MEMORY USAGE").arg(key)).await
     }

@@ -73,7 +73,7 @@ impl PositionOptions {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when the key holds another type.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
     /// LPUSH: prepends the elements one by one and returns the new length.
     pub async fn lpush(
@@ -93,7 +93,7 @@ impl Client {
         self.call(Cmd::new("RPUSH").arg(key).args(elements)).await
     }
 
-    /// LPUSHX: as [`Client::lpush`], but only to a list that exists; 0 when it does not.
+    /// LPUSHX: like [`Client::lpush`], but does nothing and returns 0 if the list is missing.
     pub async fn lpush_x(
         &self,
         key: impl AsRef<[u8]>,
@@ -102,7 +102,7 @@ impl Client {
         self.call(Cmd::new("LPUSHX").arg(key).args(elements)).await
     }
 
-    /// RPUSHX: as [`Client::rpush`], but only to a list that exists; 0 when it does not.
+    /// RPUSHX: like [`Client::rpush`], but does nothing and returns 0 if the list is missing.
     pub async fn rpush_x(
         &self,
         key: impl AsRef<[u8]>,
@@ -111,7 +111,7 @@ impl Client {
         self.call(Cmd::new("RPUSHX").arg(key).args(elements)).await
     }
 
-    /// LPOP: takes the first element, or `None` when there is no list.
+    /// LPOP: pops the first element. Returns `None` if the list is missing.
     pub async fn lpop(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("LPOP").arg(key)).await
     }
@@ -126,7 +126,7 @@ impl Client {
         Ok(popped.map(|list| list.0).unwrap_or_default())
     }
 
-    /// RPOP: takes the last element, or `None` when there is no list.
+    /// RPOP: pops the last element. Returns `None` if the list is missing.
     pub async fn rpop(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("RPOP").arg(key)).await
     }
@@ -155,12 +155,12 @@ impl Client {
         Ok(popped.map(|(key, elements)| (key, elements.0)))
     }
 
-    /// LLEN: how many elements there are.
+    /// LLEN: returns the number of elements.
     pub async fn llen(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("LLEN").arg(key)).await
     }
 
-    /// LINDEX: the element at an index, which counts from the end when negative.
+    /// LINDEX: returns the element at `index`. A negative index counts from the end.
     pub async fn lindex(
         &self,
         key: impl AsRef<[u8]>,
@@ -179,8 +179,8 @@ impl Client {
         self.call(Cmd::new("LSET").arg(key).int(index).arg(element)).await
     }
 
-    /// LRANGE: the elements from `start` to `stop`, both included, which count from the end when
-    /// negative.
+    /// LRANGE: returns the elements from `start` to `stop` inclusive. Negative indices count from
+    /// the end.
     pub async fn lrange(
         &self,
         key: impl AsRef<[u8]>,
@@ -225,7 +225,7 @@ impl Client {
         self.call(Cmd::new("LREM").arg(key).int(count).arg(element)).await
     }
 
-    /// LPOS: the index of a matching element.
+    /// LPOS: returns the index of a matching element.
     pub async fn lpos(
         &self,
         key: impl AsRef<[u8]>,

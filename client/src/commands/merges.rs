@@ -14,7 +14,7 @@ const CHANGES_PER_PAGE: u64 = 1000;
 /// The side that wins conflicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Winner {
-    /// The origin.
+    /// The origin database, into which the branch is merged.
     Ours,
     /// The branch.
     Theirs,
@@ -27,7 +27,7 @@ pub struct MergeOptions {
     pub winner: Option<Winner>,
     /// Identical changes on both sides do not conflict. Unsuitable for counters.
     pub allow_equal: bool,
-    /// Nothing changes, and the reply lists the conflicts.
+    /// Report the conflicts without changing anything.
     pub dry_run: bool,
     /// Delete the branch after the merge.
     pub forget: bool,
@@ -54,9 +54,9 @@ pub struct Merged {
 pub struct Conflict {
     /// The name of a key, or of an index.
     pub key: Vec<u8>,
-    /// `key`, `field`, `member`, `path` or `index`.
+    /// The kind of conflict: `key`, `field`, `member`, `path` or `index`.
     pub kind: String,
-    /// The field, member or path.
+    /// The conflicting field, member or path.
     pub part: Option<Vec<u8>>,
 }
 
@@ -64,9 +64,9 @@ pub struct Conflict {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyChanges {
-    /// Its type in the other state, as TYPE names it.
+    /// The key's type in the other state, as reported by TYPE.
     pub old_type: String,
-    /// Its type here.
+    /// The key's type in this database.
     pub new_type: String,
     /// Expiry time in the other state, in ms since the Unix epoch.
     pub old_deadline_ms: Option<u64>,
@@ -78,14 +78,14 @@ pub struct KeyChanges {
     pub changes: Vec<Change>,
 }
 
-/// A part of a value that differs.
+/// A change to one part of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// A field, member, path, index or id; None for a whole string.
+    /// The changed field, member, path, index or id; `None` for a whole string.
     pub part: Option<Vec<u8>>,
-    /// Its text in the other state, if it is there.
+    /// The part's value in the other state, if present.
     pub old: Option<Vec<u8>>,
-    /// Its text here.
+    /// The part's value in this database, if present.
     pub new: Option<Vec<u8>>,
 }
 

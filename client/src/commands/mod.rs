@@ -35,17 +35,17 @@ use cairn_protocol::number::parse_u64;
 use crate::cmd::Cmd;
 use crate::error::Error;
 
-/// When a key expires.
+/// A relative or absolute expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// After this long, to the millisecond.
+    /// A TTL, with millisecond precision.
     In(Duration),
-    /// At this many milliseconds since the Unix epoch.
+    /// A Unix timestamp in milliseconds.
     AtMs(u64),
 }
 
 impl Expiry {
-    /// `PX` and `PXAT` of SET and GETEX.
+    /// Adds the `PX` or `PXAT` option of SET and GETEX.
     fn add_to(self, cmd: Cmd) -> Cmd {
         match self {
             Self::In(time) => cmd.arg("PX").uint(millis(time)),

@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::subscription::{Subscription, TopicKind, Topics};
 
 /// # Errors
-/// All methods: see [`Error`]; the server's NOPERM when the user may not use a channel.
+/// All methods: see [`Error`]. The code is `NOPERM` if the user has no access to a channel.
 impl Client {
     /// PUBLISH: sends a message to a channel's subscribers and returns their number on this node.
     /// Subscribers on other nodes receive it too, but are not counted.

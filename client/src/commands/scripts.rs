@@ -98,7 +98,7 @@ impl Client {
         let keys: Vec<_> = keys.into_iter().collect();
         let args: Vec<_> = args.into_iter().collect();
         match self.call(script.to_cmd_by_hash(&keys, &args)).await {
-            // Nothing was executed.
+            // The script did not run, so it is safe to resend.
             Err(error) if error.code() == Some("NOSCRIPT") => {
                 self.call(script.to_cmd(&keys, &args)).await
             }
@@ -141,7 +141,7 @@ impl Client {
         self.call::<String>(Cmd::new("SCRIPT LOAD").arg(&script.source)).await.map(drop)
     }
 
-    /// SCRIPT EXISTS: whether the server has each of the scripts.
+    /// SCRIPT EXISTS: returns whether each script is cached on the server.
     pub async fn script_exists(
         &self,
         scripts: impl IntoIterator<Item = &Script>,
@@ -155,7 +155,7 @@ impl Client {
         self.call(Cmd::new("SCRIPT FLUSH")).await
     }
 
-    /// SCRIPT KILL: ends the script that is running, unless it has written already.
+    /// SCRIPT KILL: stops the running script, unless it has already written.
     pub async fn script_kill(&self) -> Result<(), Error> {
         self.call(Cmd::new("SCRIPT KILL")).await
     }

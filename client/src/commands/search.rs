@@ -32,13 +32,13 @@ pub enum IndexOn {
 /// Options of FT.SEARCH. The default returns the first ten documents with all their fields.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SearchOptions<'a> {
-    /// Only these fields (RETURN).
+    /// Return only these fields (RETURN).
     pub fields: Option<&'a [&'a [u8]]>,
     /// The field to sort by (SORTBY), and whether the order is descending.
     pub sort_by: Option<(&'a [u8], bool)>,
     /// Offset and maximum count (LIMIT).
     pub limit: Option<(u64, u64)>,
-    /// Values that the query names as `$name` (PARAMS).
+    /// Parameters that the query references as `$name` (PARAMS).
     pub params: &'a [(&'a [u8], &'a [u8])],
 }
 
@@ -48,7 +48,7 @@ pub type Document = (Vec<u8>, Vec<Field>);
 /// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// How many documents match, returned or not.
+    /// Total number of matching documents, including those not returned.
     pub total: u64,
     /// The keys that are returned, each with its fields.
     pub documents: Vec<Document>,
@@ -58,7 +58,7 @@ impl FromValue for Found {
     fn from_value(value: Value) -> Result<Found, Error> {
         let (mut total, mut documents) = (0, Vec::new());
         if let Value::Map(parts) = value {
-            // RESP3 names each part.
+            // In RESP3, the reply is a map.
             for (name, part) in parts {
                 match Vec::<u8>::from_value(name)?.as_slice() {
                     b"total_results" => total = u64::from_value(part)?,
@@ -94,7 +94,7 @@ impl FromValue for Found {
 /// # Errors
 /// All methods: see [`Error`]; a server error if the index does not exist or the query is invalid.
 impl Client {
-    /// FT.CREATE: an index over the keys whose names begin with one of `prefixes`.
+    /// FT.CREATE: creates an index over the keys that start with one of `prefixes`.
     pub async fn ft_create(
         &self,
         index: impl AsRef<[u8]>,
@@ -118,7 +118,7 @@ impl Client {
         self.call(cmd).await
     }
 
-    /// FT.DROPINDEX; `with_keys` (DD) deletes the keys as well.
+    /// FT.DROPINDEX: drops an index. With `with_keys` (DD), also deletes the indexed keys.
     pub async fn ft_drop_index(
         &self,
         index: impl AsRef<[u8]>,
@@ -127,7 +127,7 @@ impl Client {
         self.call(Cmd::new("FT.DROPINDEX").arg(index).flag("DD", with_keys)).await
     }
 
-    /// FT._LIST: the names of all indexes.
+    /// FT._LIST: returns the names of all indexes.
     pub async fn ft_list(&self) -> Result<Vec<Vec<u8>>, Error> {
         self.call::<List<_>>(Cmd::new("FT._LIST")).await.map(|list| list.0)
     }

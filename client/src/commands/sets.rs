@@ -7,9 +7,9 @@ use crate::error::Error;
 use crate::reply::List;
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when a key holds another type.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
-    /// SADD: how many of the members are new.
+    /// SADD: returns the number of members added.
     pub async fn sadd(
         &self,
         key: impl AsRef<[u8]>,
@@ -18,7 +18,7 @@ impl Client {
         self.call(Cmd::new("SADD").arg(key).args(members)).await
     }
 
-    /// SREM: how many of the members were there.
+    /// SREM: returns the number of members removed.
     pub async fn srem(
         &self,
         key: impl AsRef<[u8]>,
@@ -27,7 +27,7 @@ impl Client {
         self.call(Cmd::new("SREM").arg(key).args(members)).await
     }
 
-    /// SISMEMBER: whether it is a member.
+    /// SISMEMBER: returns whether `member` is in the set.
     pub async fn sis_member(
         &self,
         key: impl AsRef<[u8]>,
@@ -36,7 +36,7 @@ impl Client {
         self.call(Cmd::new("SISMEMBER").arg(key).arg(member)).await
     }
 
-    /// SMISMEMBER: whether each is a member.
+    /// SMISMEMBER: returns whether each of `members` is in the set.
     pub async fn smis_member(
         &self,
         key: impl AsRef<[u8]>,
@@ -45,7 +45,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("SMISMEMBER").arg(key).args(members)).await.map(|list| list.0)
     }
 
-    /// SCARD: how many members there are.
+    /// SCARD: returns the number of members.
     pub async fn scard(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("SCARD").arg(key)).await
     }

@@ -1,4 +1,4 @@
-//! Snapshots of all the data: CAIRN.SNAPSHOT.
+//! Snapshots of the whole dataset (CAIRN.SNAPSHOT).
 
 use cairn_protocol::resp::Value;
 
@@ -10,9 +10,9 @@ use crate::reply::{FromValue, List, Pairs, unexpected};
 /// Information about a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Its name.
+    /// The snapshot's name.
     pub name: Vec<u8>,
-    /// When it was taken, in ms since the Unix epoch.
+    /// Creation time, in ms since the Unix epoch.
     pub taken_ms: u64,
     /// Index of the last log entry that it fully includes.
     pub log_index: u64,
@@ -91,7 +91,7 @@ impl Client {
         self.call(cmd("CREATE").arg(name)).await
     }
 
-    /// CAIRN.SNAPSHOT DROP.
+    /// CAIRN.SNAPSHOT DROP: deletes a snapshot.
     pub async fn snapshot_drop(&self, name: impl AsRef<[u8]>) -> Result<(), Error> {
         self.call(cmd("DROP").arg(name)).await
     }
@@ -106,7 +106,7 @@ impl Client {
         self.call(if later == LaterSnapshots::Drop { cmd.arg("DROPLATER") } else { cmd }).await
     }
 
-    /// CAIRN.SNAPSHOT LIST: the newest first.
+    /// CAIRN.SNAPSHOT LIST: returns all snapshots, newest first.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
         Ok(self.call::<List<Snapshot>>(cmd("LIST")).await?.0)
     }

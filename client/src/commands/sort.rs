@@ -5,7 +5,7 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::List;
 
-/// Options of SORT. The default sorts all elements as numbers, the smallest first.
+/// Options of SORT. The default sorts all elements numerically, in ascending order.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SortOptions<'a> {
     /// Sort by the values of external keys (BY); `*` in the pattern is replaced by the element.
@@ -14,7 +14,7 @@ pub struct SortOptions<'a> {
     pub limit: Option<(u64, u64)>,
     /// Return the values of external keys (GET) instead of the elements; `#` is the element itself.
     pub get: &'a [&'a [u8]],
-    /// The largest first (DESC).
+    /// Sort in descending order (DESC).
     pub descending: bool,
     /// Sort lexicographically instead of numerically (ALPHA).
     pub alphabetic: bool,
@@ -36,7 +36,7 @@ impl SortOptions<'_> {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when the key holds no list, set or sorted set.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if the key is not a list, set or sorted set.
 impl Client {
     /// SORT_RO: returns the sorted elements of a list, set or sorted set. A GET pattern that finds
     /// nothing yields `None`.

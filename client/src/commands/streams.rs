@@ -13,9 +13,9 @@ use crate::reply::{FromValue, List, Pairs, read};
 /// An entry of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its id: `milliseconds-number`.
+    /// The entry's id, as `milliseconds-sequence`.
     pub id: String,
-    /// Its fields with their values; none when it was deleted after it had been delivered.
+    /// The field-value pairs. Empty if the entry was deleted after delivery.
     pub fields: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -48,14 +48,14 @@ impl FromValue for Claimed {
     }
 }
 
-/// Caps on a read of several streams, which are served in the order given; 0 is no cap.
+/// Limits on a read of several streams, which are served in the order given. 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadCaps {
-    /// Entries of each stream (COUNT).
+    /// Maximum number of entries per stream (COUNT).
     pub count: u64,
-    /// Entries of all streams (MAXCOUNT).
+    /// Maximum number of entries across all streams (MAXCOUNT).
     pub total_count: u64,
-    /// Bytes of all entries (MAXSIZE). The last entry may go beyond them.
+    /// Maximum total size in bytes (MAXSIZE). The last entry may exceed the limit.
     pub total_bytes: u64,
 }
 
@@ -76,7 +76,7 @@ pub enum References {
     Keep,
     /// Remove it from all pending entries lists (DELREF).
     Delete,
-    /// It is deleted only if all groups have read and acknowledged it.
+    /// Delete the entry only if all groups have read and acknowledged it.
     Acked,
 }
 
@@ -95,7 +95,7 @@ impl References {
 pub enum Deletion {
     /// The entry does not exist, or was not pending in the group.
     Missing,
-    /// It is deleted.
+    /// The entry was deleted.
     Deleted,
     /// The entry was kept, because a group still references it.
     Referenced,
@@ -130,7 +130,7 @@ pub enum Keep<'a> {
     Last(u64),
     /// At least the last N entries (`MAXLEN ~`). Cheaper, and usually the best choice.
     About(u64),
-    /// The entries from this id on.
+    /// The entries with this id or a greater one (MINID).
     From(&'a str),
 }
 
@@ -147,7 +147,7 @@ impl Keep<'_> {
 /// A consumer of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Consumer<'a> {
-    /// The group.
+    /// The group's name.
     pub group: &'a str,
     /// The consumer's name.
     pub name: &'a str,
@@ -168,8 +168,8 @@ fn with_streams<K: AsRef<[u8]>>(cmd: Cmd, streams: &[(K, &str)]) -> Cmd {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when the key holds another type, and its NOGROUP
-/// when there is no such group.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if the key holds another type, and `NOGROUP`
+/// if the group is missing.
 impl Client {
     /// XADD: appends an entry and returns its server-generated id.
     pub async fn xadd<F: AsRef<[u8]>, V: AsRef<[u8]>>(
@@ -180,7 +180,7 @@ impl Client {
         self.call(with_fields(Cmd::new("XADD").arg(key).arg("*"), fields)).await
     }
 
-    /// XADD that trims the stream as well.
+    /// XADD: like [`Client::xadd`], but also trims the stream.
     pub async fn xadd_trimming<F: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -204,12 +204,13 @@ impl Client {
         self.call(with_fields(cmd, fields)).await
     }
 
-    /// XLEN: how many entries there are.
+    /// XLEN: returns the number of entries.
     pub async fn xlen(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("XLEN").arg(key)).await
     }
 
-    /// XRANGE: up to `count` entries from `start` to `end`; `-` and `+` are the first and the last.
+    /// XRANGE: returns up to `count` entries from `start` to `end`. `-` and `+` are the lowest and
+    /// highest ids.
     pub async fn xrange(
         &self,
         key: impl AsRef<[u8]>,
@@ -221,7 +222,7 @@ impl Client {
         Ok(entries.map(|entries| entries.0).unwrap_or_default())
     }
 
-    /// XREVRANGE: as [`Client::xrange`], the last entry first.
+    /// XREVRANGE: like [`Client::xrange`], in reverse order.
     pub async fn xrange_reverse(
         &self,
         key: impl AsRef<[u8]>,
@@ -256,7 +257,7 @@ impl Client {
         self.xread_capped(streams, ReadCaps { count, ..ReadCaps::default() }).await
     }
 
-    /// As [`Client::xread`], with caps on the whole reply.
+    /// Like [`Client::xread`], with limits on the whole reply.
     pub async fn xread_capped<K: AsRef<[u8]>>(
         &self,
         streams: &[(K, &str)],
@@ -278,7 +279,7 @@ impl Client {
         self.xread_group_capped(consumer, streams, ReadCaps { count, ..ReadCaps::default() }).await
     }
 
-    /// As [`Client::xread_group`], with caps on the whole reply.
+    /// Like [`Client::xread_group`], with limits on the whole reply.
     pub async fn xread_group_capped<K: AsRef<[u8]>>(
         &self,
         consumer: Consumer<'_>,
@@ -289,7 +290,7 @@ impl Client {
         self.call(with_streams(caps.add_to(cmd), streams)).await.map(entries_by_stream)
     }
 
-    /// XACK: how many of these entries were pending for the group.
+    /// XACK: acknowledges entries and returns the number that were pending.
     pub async fn xack(
         &self,
         key: impl AsRef<[u8]>,
@@ -383,7 +384,7 @@ impl Client {
         self.call(Cmd::new("XGROUP CREATE").arg(key).arg(group).arg(id).arg("MKSTREAM")).await
     }
 
-    /// XGROUP DESTROY: whether there was such a group.
+    /// XGROUP DESTROY: deletes a group and returns whether it existed.
     pub async fn xgroup_destroy(&self, key: impl AsRef<[u8]>, group: &str) -> Result<bool, Error> {
         self.call(Cmd::new("XGROUP DESTROY").arg(key).arg(group)).await
     }

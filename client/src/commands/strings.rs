@@ -12,9 +12,9 @@ pub enum SetIf {
     /// Always.
     #[default]
     Always,
-    /// Only when the key exists.
+    /// Only if the key exists (XX).
     Exists,
-    /// Only when it does not.
+    /// Only if the key does not exist (NX).
     Missing,
 }
 
@@ -33,9 +33,9 @@ pub enum SetTtl {
 /// Options of SET. The default is unconditional, without a TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetOptions {
-    /// The condition.
+    /// The condition under which the value is set.
     pub condition: SetIf,
-    /// The time to live.
+    /// The effect on the key's TTL.
     pub ttl: SetTtl,
 }
 
@@ -110,7 +110,7 @@ pub struct IncrOptions<N> {
     pub upper: Option<N>,
     /// Clamp an out-of-bounds result. Otherwise the increment is skipped.
     pub saturate: bool,
-    /// The time to live.
+    /// The effect on the key's TTL.
     pub ttl: IncrTtl,
 }
 
@@ -132,9 +132,9 @@ impl<N: ToString> IncrOptions<N> {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when the key holds another type.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
-    /// GET: the value, or `None` when the key does not exist.
+    /// GET: returns the value, or `None` if the key is missing.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("GET").arg(key)).await
     }
@@ -153,7 +153,7 @@ impl Client {
         self.call(Cmd::new("SET").arg(key).arg_owned(value)).await
     }
 
-    /// SET with options: whether the value was set.
+    /// SET with options: returns whether the value was set.
     pub async fn set_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -277,7 +277,7 @@ impl Client {
         self.call(Cmd::new("APPEND").arg(key).arg(value)).await
     }
 
-    /// STRLEN: the length in bytes; 0 when the key does not exist.
+    /// STRLEN: returns the length in bytes, or 0 if the key is missing.
     pub async fn strlen(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("STRLEN").arg(key)).await
     }
@@ -317,7 +317,7 @@ impl Client {
         self.call(options.add_to(Cmd::new("INCREX").arg(key).arg("BYINT").int(by))).await
     }
 
-    /// INCREX with BYFLOAT: as [`Client::incr_ex`].
+    /// INCREX with BYFLOAT: like [`Client::incr_ex`], for floating-point numbers.
     pub async fn incr_ex_by_float(
         &self,
         key: impl AsRef<[u8]>,
@@ -338,7 +338,8 @@ impl Client {
         self.call(Cmd::new("SETRANGE").arg(key).uint(offset).arg(value)).await
     }
 
-    /// GETRANGE: the bytes from `start` to `end`, both included, negative ones from the end.
+    /// GETRANGE: returns the bytes from `start` to `end` inclusive. Negative offsets count from the
+    /// end.
     pub async fn get_range(
         &self,
         key: impl AsRef<[u8]>,
@@ -348,12 +349,12 @@ impl Client {
         self.call(Cmd::new("GETRANGE").arg(key).int(start).int(end)).await
     }
 
-    /// LCS: the longest common subsequence of two values.
+    /// LCS: returns the longest common subsequence of two values.
     pub async fn lcs(&self, a: impl AsRef<[u8]>, b: impl AsRef<[u8]>) -> Result<Vec<u8>, Error> {
         self.call(Cmd::new("LCS").arg(a).arg(b)).await
     }
 
-    /// LCS with LEN: its length.
+    /// LCS with LEN: returns the length of the longest common subsequence.
     pub async fn lcs_len(&self, a: impl AsRef<[u8]>, b: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("LCS").arg(a).arg(b).arg("LEN")).await
     }

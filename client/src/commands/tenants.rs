@@ -81,9 +81,9 @@ impl fmt::Debug for Credentials {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tenant {
-    /// Its name.
+    /// The tenant's name.
     pub name: String,
-    /// Whether its logins are refused.
+    /// Whether the tenant is suspended and cannot log in.
     pub is_suspended: bool,
     /// See [`TenantLimits::max_bytes`].
     pub max_bytes: u64,
@@ -163,7 +163,8 @@ fn command(subcommand: &str) -> Cmd {
 }
 
 /// # Errors
-/// All methods: see [`Error`]. The codes are `TENANTEXISTS` for a name that is taken, and `NOSUCHTENANT` for one that is not.
+/// All methods: see [`Error`]. The code is `TENANTEXISTS` if the name is taken, and `NOSUCHTENANT`
+/// if the tenant does not exist.
 impl Client {
     /// Creates a tenant.
     pub async fn tenant_create(
@@ -192,7 +193,7 @@ impl Client {
         Ok((super::cursor(&next)?, names))
     }
 
-    /// Closes a tenant's connections, and refuses new ones. Its data stay.
+    /// Closes a tenant's connections and rejects new ones. Its data is kept.
     pub async fn tenant_suspend(&self, name: &str) -> Result<(), Error> {
         self.call(command("SUSPEND").arg(name)).await
     }

@@ -10,19 +10,19 @@ use crate::reply::{List, Pairs};
 /// The storage precision of vector components.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Quantization {
-    /// NOQUANT
+    /// 32-bit floats (NOQUANT).
     Float,
-    /// Q8
+    /// 8-bit quantization (Q8).
     #[default]
     Byte,
-    /// BIN
+    /// Binary quantization (BIN).
     Bit,
 }
 
-/// Options of VADD. The first two must be the same for all elements of a set.
+/// Options of VADD. `quantization` and `reduce` must be the same for all elements of a set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VAddOptions<'a> {
-    /// The precision of the set.
+    /// The precision at which vectors are stored.
     pub quantization: Quantization,
     /// Reduce vectors to this many dimensions (REDUCE).
     pub reduce: Option<u64>,
@@ -35,7 +35,7 @@ pub struct VAddOptions<'a> {
 pub enum Like<'a> {
     /// An element of the set.
     Element(&'a [u8]),
-    /// Any vector.
+    /// An explicit vector.
     Vector(&'a [f32]),
 }
 
@@ -48,7 +48,7 @@ pub struct VSimOptions<'a> {
     pub filter: Option<&'a str>,
     /// EF: a higher search effort improves recall.
     pub effort: Option<u64>,
-    /// TRUTH: all elements are compared.
+    /// Run an exact search that compares all elements (TRUTH).
     pub is_exact: bool,
 }
 
@@ -61,9 +61,9 @@ fn with_option(cmd: Cmd, name: &str, value: Option<impl ToString>) -> Cmd {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when a key holds something else.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
-    /// VADD: whether the element is new.
+    /// VADD: returns whether the element is new.
     pub async fn vadd(
         &self,
         key: impl AsRef<[u8]>,
@@ -78,7 +78,8 @@ impl Client {
         self.call(with_option(cmd, "SETATTR", options.attributes)).await
     }
 
-    /// VSIM: the most similar elements first, with scores from 1 (the same direction) to 0 (the opposite).
+    /// VSIM: returns elements by descending similarity, with scores from 1 (same direction) to 0
+    /// (opposite).
     pub async fn vsim(
         &self,
         key: impl AsRef<[u8]>,
@@ -95,7 +96,7 @@ impl Client {
         self.call::<Pairs<_, _>>(cmd.arg("WITHSCORES")).await.map(|pairs| pairs.0)
     }
 
-    /// VREM: whether the element was there.
+    /// VREM: removes an element and returns whether it existed.
     pub async fn vrem(
         &self,
         key: impl AsRef<[u8]>,
@@ -104,7 +105,7 @@ impl Client {
         self.call(Cmd::new("VREM").arg(key).arg(element)).await
     }
 
-    /// VISMEMBER: whether the element is there.
+    /// VISMEMBER: returns whether the element exists.
     pub async fn vismember(
         &self,
         key: impl AsRef<[u8]>,
@@ -113,7 +114,7 @@ impl Client {
         self.call(Cmd::new("VISMEMBER").arg(key).arg(element)).await
     }
 
-    /// VCARD: the number of elements.
+    /// VCARD: returns the number of elements.
     pub async fn vcard(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("VCARD").arg(key)).await
     }
@@ -123,7 +124,7 @@ impl Client {
         self.call(Cmd::new("VDIM").arg(key)).await
     }
 
-    /// VGETATTR: the element's attributes.
+    /// VGETATTR: returns the element's attributes.
     pub async fn vgetattr(
         &self,
         key: impl AsRef<[u8]>,
@@ -132,7 +133,8 @@ impl Client {
         self.call(Cmd::new("VGETATTR").arg(key).arg(element)).await
     }
 
-    /// VSETATTR: whether the element is there. An empty text removes its attributes.
+    /// VSETATTR: sets the element's attributes, or removes them if `attributes` is empty. Returns
+    /// whether the element exists.
     pub async fn vsetattr(
         &self,
         key: impl AsRef<[u8]>,

@@ -11,7 +11,7 @@ use crate::reply::{List, Pairs};
 /// A member and its score.
 pub type Scored = (Vec<u8>, f64);
 
-/// Which members ZADD touches. The default: all that are given.
+/// Options of ZADD. The default adds or updates every given member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ZAddOptions {
     /// The membership condition (NX or XX).
@@ -35,12 +35,12 @@ pub enum ZAddIf {
 /// The condition on a member's new score. New members are added regardless.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ZAddCompare {
-    /// Anything.
+    /// Update regardless of the current score.
     #[default]
     Any,
-    /// Greater than the old one.
+    /// Update only if the new score is greater (GT).
     Greater,
-    /// Less than the old one.
+    /// Update only if the new score is less (LT).
     Less,
 }
 
@@ -104,11 +104,11 @@ impl LexEnd<'_> {
 /// A range of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ZRange<'a> {
-    /// By rank, both included, negative ones from the end.
+    /// By rank, inclusive. Negative ranks count from the end.
     Rank(i64, i64),
-    /// By score, the lower end first.
+    /// By score, lower bound first.
     Score(ScoreEnd, ScoreEnd),
-    /// By member, the lower end first: for sets whose members all have the same score.
+    /// Lexicographic, lower bound first. For sets whose members all have the same score.
     Lex(LexEnd<'a>, LexEnd<'a>),
 }
 
@@ -181,7 +181,7 @@ pub enum Aggregate {
     Count,
 }
 
-/// Options of ZUNION and ZINTER. The default adds scores as they are.
+/// Options of ZUNION and ZINTER. The default sums the unweighted scores.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Combine<'a> {
     /// A score multiplier per set, or empty.
@@ -206,9 +206,9 @@ impl Combine<'_> {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's WRONGTYPE when a key holds another type.
+/// All methods: see [`Error`]. The code is `WRONGTYPE` if a key holds another type.
 impl Client {
-    /// ZADD: how many members are new.
+    /// ZADD: returns the number of members added.
     pub async fn zadd<M: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -217,7 +217,7 @@ impl Client {
         self.call(with_members(Cmd::new("ZADD").arg(key), members)).await
     }
 
-    /// ZADD with CH and options: how many members are new or have another score now.
+    /// ZADD with CH and options: returns the number of members added or updated.
     pub async fn zadd_with<M: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -259,7 +259,7 @@ impl Client {
         self.call(Cmd::new("ZREM").arg(key).args(members)).await
     }
 
-    /// ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX: how many members were removed.
+    /// ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX: returns the number of members removed.
     pub async fn zrem_range(&self, key: impl AsRef<[u8]>, range: ZRange<'_>) -> Result<u64, Error> {
         let name = match range {
             ZRange::Rank(..) => "ZREMRANGEBYRANK",
@@ -287,12 +287,12 @@ impl Client {
         self.call::<List<_>>(Cmd::new("ZMSCORE").arg(key).args(members)).await.map(|list| list.0)
     }
 
-    /// ZCARD: how many members there are.
+    /// ZCARD: returns the number of members.
     pub async fn zcard(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("ZCARD").arg(key)).await
     }
 
-    /// ZCOUNT: how many members have a score in the range.
+    /// ZCOUNT: returns the number of members with a score in the range.
     pub async fn zcount(
         &self,
         key: impl AsRef<[u8]>,
@@ -330,7 +330,7 @@ impl Client {
         self.call(Cmd::new("ZREVRANK").arg(key).arg(member)).await
     }
 
-    /// ZRANK with WITHSCORE: the rank and the score.
+    /// ZRANK with WITHSCORE: returns the member's rank and score.
     pub async fn zrank_with_score(
         &self,
         key: impl AsRef<[u8]>,
@@ -339,7 +339,7 @@ impl Client {
         self.call(Cmd::new("ZRANK").arg(key).arg(member).arg("WITHSCORE")).await
     }
 
-    /// ZREVRANK with WITHSCORE: the rank from the highest and the score.
+    /// ZREVRANK with WITHSCORE: returns the member's rank in descending order, and its score.
     pub async fn zrev_rank_with_score(
         &self,
         key: impl AsRef<[u8]>,
@@ -348,7 +348,7 @@ impl Client {
         self.call(Cmd::new("ZREVRANK").arg(key).arg(member).arg("WITHSCORE")).await
     }
 
-    /// ZRANGE: the members of a range.
+    /// ZRANGE: returns the members in a range.
     pub async fn zrange(
         &self,
         key: impl AsRef<[u8]>,
@@ -359,7 +359,7 @@ impl Client {
         self.call::<List<_>>(cmd).await.map(|list| list.0)
     }
 
-    /// ZRANGE with WITHSCORES: not for ranges by member.
+    /// ZRANGE with WITHSCORES: returns members and scores. Lexicographic ranges are not supported.
     pub async fn zrange_with_scores(
         &self,
         key: impl AsRef<[u8]>,
@@ -406,7 +406,7 @@ impl Client {
         Ok(popped.map(|(key, members)| (key, members.0)))
     }
 
-    /// ZUNION with WITHSCORES: the members of any of the sets.
+    /// ZUNION with WITHSCORES: returns the union of the sets.
     pub async fn zunion(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -416,7 +416,7 @@ impl Client {
         self.call::<Pairs<_, _>>(cmd).await.map(|pairs| pairs.0)
     }
 
-    /// ZINTER with WITHSCORES: the members of all of the sets.
+    /// ZINTER with WITHSCORES: returns the intersection of the sets.
     pub async fn zinter(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -426,7 +426,7 @@ impl Client {
         self.call::<Pairs<_, _>>(cmd).await.map(|pairs| pairs.0)
     }
 
-    /// ZDIFF with WITHSCORES: the members of the first set that are in none of the others.
+    /// ZDIFF with WITHSCORES: returns the members of the first set that are in no other set.
     pub async fn zdiff(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -464,7 +464,7 @@ impl Client {
         self.call(with_keys(Cmd::new("ZDIFFSTORE").arg(to), keys)).await
     }
 
-    /// ZINTERCARD: how many members are in all of the sets, counted up to `limit` if there is one.
+    /// ZINTERCARD: returns the size of the intersection, optionally capped at `limit`.
     pub async fn zinter_card(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,

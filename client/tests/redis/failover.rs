@@ -1,4 +1,4 @@
-//! Several servers in one URL.
+//! Failover between the servers listed in one URL.
 
 use cairn_client::{Client, Cmd, Error};
 use cairn_needs::needs;

@@ -44,7 +44,7 @@ impl Tool {
             Tool::Model(args) => runtime.block_on(model::run(args, options)),
             Tool::Tenant(args) => runtime.block_on(tenant::run(args, options)),
         };
-        // A read of standard input cannot be cancelled.
+        // Do not wait for tasks: a read from stdin cannot be cancelled.
         runtime.shutdown_background();
         outcome.map_err(|error| base::terminal::escaped(&error.to_string()))
     }

@@ -53,18 +53,20 @@ struct ConnectionArgs {
     /// PEM file with a client certificate
     #[arg(long, global = true, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// PEM file with its unencrypted key
+    /// PEM file with the client certificate's unencrypted key
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
 }
 
-/// Kubernetes sets `CAIRN_PORT=tcp://...` for a service named `cairn`. That counts as unset, as does an empty value.
+/// Parses a port. An empty value counts as unset, as does the `CAIRN_PORT=tcp://...` that
+/// Kubernetes sets for a service named `cairn`.
 fn port(text: &str) -> Result<u16, std::num::ParseIntError> {
     if text.is_empty() || text.contains("://") { Ok(DEFAULT_PORT) } else { text.parse() }
 }
 
 impl ConnectionArgs {
-    /// Credentials and TLS files in the URL take precedence over the flags.
+    /// Builds the connection options. Credentials and TLS files in the URL take precedence over the
+    /// flags.
     fn options(&self) -> Result<Options, Box<dyn Error>> {
         let wants_tls = self.tls || self.cacert.is_some() || self.cert.is_some();
         let (mut options, needs_tls) = match &self.url {

@@ -1,4 +1,4 @@
-//! `cairn-tools` without a server. `tests/tests/e2e/client_tools.rs` runs it against one.
+//! Tests of `cairn-tools` that need no server. The others are in `tests/tests/e2e/client_tools.rs`.
 
 use std::process::Command;
 

@@ -33,7 +33,7 @@ pub enum ArtifactRequest {
 /// An artifact that a node needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NeededArtifact {
-    /// The artifact.
+    /// The artifact's descriptor.
     pub artifact: Artifact,
     /// A key in one of the node's pools references it. Otherwise it is still being sealed, or a
     /// backup needs it.
@@ -47,7 +47,7 @@ pub struct NeededArtifact {
 pub struct NeededArtifacts {
     /// The shards for which the list is complete.
     pub shards: Vec<ShardId>,
-    /// The artifacts.
+    /// The needed artifacts.
     pub artifacts: Vec<NeededArtifact>,
 }
 
@@ -56,7 +56,7 @@ pub struct NeededArtifacts {
 pub enum ArtifactReply {
     /// The node has stored the artifact.
     Held,
-    /// The node is fetching it.
+    /// The node is still fetching the artifact.
     UnderWay,
     /// The request failed, for this reason.
     Failed(String),

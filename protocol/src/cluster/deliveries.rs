@@ -67,7 +67,7 @@ pub struct QueuePosition {
 /// The result delivered to a blocked client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeliveryResult {
-    /// The reply to its operation.
+    /// The reply to the blocked client's operation.
     Reply(Bytes),
     /// Its keys have migrated to another shard.
     Elsewhere,

@@ -85,7 +85,7 @@ macro_rules! kinds {
         pub enum Kind { $($(#[doc = $doc])+ $name = $number,)+ }
 
         impl Kind {
-            /// Every kind.
+            /// All message kinds.
             pub const ALL: &[Kind] = &[$(Kind::$name,)+];
 
             fn from_number(number: u8) -> Option<Kind> {
@@ -102,15 +102,15 @@ kinds! {
     Introduce = 2,
     /// Bootstraps a cluster from these nodes.
     Found = 3,
-    /// A node asks to become a member.
+    /// A request to join the cluster.
     Join = 4,
     /// A combined heartbeat for all Raft groups that two nodes share.
     Heartbeat = 5,
     /// Entries for a follower's log.
     Append = 6,
-    /// A candidate asks for a vote.
+    /// A candidate's vote request.
     Vote = 7,
-    /// A node asks whether it could win a vote.
+    /// A pre-vote request, which checks whether the sender could win an election.
     PreVote = 8,
     /// A leadership transfer.
     TransferLeader = 9,
@@ -120,7 +120,7 @@ kinds! {
     SnapshotChunk = 11,
     /// Completes a snapshot transfer.
     SnapshotEnd = 12,
-    /// A client's commands, for the shard's leader.
+    /// Client commands forwarded to the shard's leader.
     Forward = 13,
     /// Requests the index that must be applied before a linearizable read.
     ReadIndex = 14,
@@ -135,7 +135,7 @@ kinds! {
 pub struct Envelope {
     /// The message type.
     pub kind: Kind,
-    /// Whether it answers a request of that kind.
+    /// Whether the message is a reply rather than a request.
     pub is_reply: bool,
     /// Feature bits that the receiver must support.
     pub features: u64,
@@ -147,7 +147,7 @@ pub struct Envelope {
     pub to: NodeId,
     /// Chosen by the requester and echoed in the reply.
     pub request_id: u64,
-    /// The shard it concerns, or [`ShardId::NONE`].
+    /// The shard that the message concerns, or [`ShardId::NONE`].
     pub shard: ShardId,
     /// Head size in bytes.
     pub head_len: u32,
@@ -167,7 +167,7 @@ pub enum EnvelopeError {
     },
     /// The sender is not a Cairn node.
     Magic {
-        /// Its first bytes.
+        /// The bytes found instead of the magic number.
         found: [u8; 4],
     },
     /// A different protocol version.
@@ -177,14 +177,14 @@ pub enum EnvelopeError {
     },
     /// The header was corrupted in transit.
     HeaderCrc,
-    /// Features this build does not know.
+    /// The message requires features that this build does not support.
     Features {
-        /// Their bits.
+        /// The unsupported feature bits.
         unknown: u64,
     },
-    /// A kind of message this build does not know.
+    /// The message kind is unknown to this build.
     Kind {
-        /// Its number.
+        /// The number of the unknown kind.
         number: u8,
     },
     /// Reserved bytes are set.
@@ -201,7 +201,7 @@ pub enum EnvelopeError {
     },
     /// The head or payload was corrupted in transit.
     BodyCrc,
-    /// From a node of another cluster.
+    /// The sender belongs to another cluster.
     Cluster {
         /// The sender's cluster.
         found: ClusterId,
@@ -215,11 +215,11 @@ pub enum EnvelopeError {
         /// The id in the certificate.
         wanted: NodeId,
     },
-    /// Meant for another node.
+    /// The message is addressed to another node.
     To {
         /// The intended recipient.
         found: NodeId,
-        /// This node.
+        /// This node's id.
         wanted: NodeId,
     },
 }

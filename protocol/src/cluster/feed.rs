@@ -30,9 +30,10 @@ pub enum FeedItemKind {
     Event(u64),
     /// A key was changed by this client session; 0 if by no particular client.
     Changed(u64),
-    /// Any key may have changed: of this database, or of all.
+    /// Any key may have changed in the given database, or in all databases if `None`.
     AllChanged(Option<u64>),
-    /// A script has published a message; whether to a shard channel, and for which tenant.
+    /// A script published a message. Carries whether the channel is a shard channel, and the
+    /// tenant.
     Published(bool, Option<u64>),
 }
 
@@ -67,7 +68,7 @@ impl FeedItem<'_> {
         out.extend_from_slice(&self.index.0.to_le_bytes());
         out.extend_from_slice(&number.to_le_bytes());
         for part in [self.name, self.rest] {
-            // Keys and messages are arguments of commands: 512 MiB at most.
+            // The cast is safe: keys and messages are command arguments, of at most 512 MiB.
             out.extend_from_slice(&(part.len() as u32).to_le_bytes());
         }
         out.extend_from_slice(self.name);

@@ -32,7 +32,7 @@ pub const REPORT: u32 = 1 << 16;
 pub const READ_INDEX: u32 = 1 << 17;
 /// [`PeerRequest::Uses`]. Sent only to nodes that support it.
 const USES: u32 = 1 << 18;
-/// [`PeerRequest::Users`].
+/// The flag of [`PeerRequest::Users`].
 const USERS: u32 = 1 << 19;
 
 /// [`PeerRequest::Wait`] and [`PeerRequest::StillWait`]. Echoed if supported. Older builds execute the operation
@@ -85,12 +85,12 @@ pub const UNLOGGED: u32 = 16;
 /// Reply flag for a tenant's commands: `count` is their execution time in microseconds.
 pub const TIMED: u32 = 128;
 
-/// Commands of a client, to be executed in order.
+/// A client's commands, to be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedCommands {
-    /// Whether any of them writes.
+    /// Whether any of the commands is a write.
     pub kind: ForwardKind,
-    /// The client's connection.
+    /// The id of the client's connection.
     pub session: u64,
     /// RESP version of the replies: 2 or 3.
     pub resp: u8,
@@ -102,7 +102,7 @@ pub struct ForwardedCommands {
     pub touches: bool,
     /// Number of commands.
     pub count: u32,
-    /// Their encoded steps.
+    /// The commands, as encoded steps.
     pub steps: Bytes,
 }
 
@@ -155,7 +155,7 @@ pub enum PeerRequest {
     },
     /// Register a client's watched keys.
     Watch {
-        /// The client's connection.
+        /// The id of the client's connection.
         session: u64,
         /// WATCH commands, encoded (`crate::op`).
         keys: Bytes,
@@ -164,7 +164,7 @@ pub enum PeerRequest {
     },
     /// Clear a client's watches, after it disconnects or unwatches.
     Forget {
-        /// The client's connection.
+        /// The id of the client's connection.
         session: u64,
     },
     /// Fetch the next chunk of a large reply.
@@ -275,13 +275,14 @@ fn index_bytes(index: Option<LogIndex>) -> Bytes {
     index.map_or(Bytes::new(), |index| index.0.to_le_bytes().to_vec().into())
 }
 
-/// The index at the front of a payload.
+/// Decodes the log index at the start of a payload.
 #[must_use]
 pub fn index_of(payload: &Bytes) -> Option<LogIndex> {
     payload.first_chunk().map(|bytes| LogIndex(u64::from_le_bytes(*bytes)))
 }
 
-/// The payload that answers [`PeerRequest::InStep`]: the entry's index, then the shard's voters, in eight bytes each.
+/// Encodes the reply to [`PeerRequest::InStep`]: the entry's index, then the shard's voters, eight
+/// bytes each.
 #[must_use]
 pub fn encode_in_step(upto: LogIndex, voters: &[NodeId]) -> Bytes {
     let numbers = std::iter::once(upto.0).chain(voters.iter().map(|node| node.0));

@@ -15,18 +15,18 @@ use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 pub struct Vote {
     /// The term.
     pub term: Term,
-    /// The candidate; None before the first vote.
+    /// The candidate voted for; `None` before the first vote.
     pub node: Option<NodeId>,
-    /// Whether that node leads the term.
+    /// Whether the candidate has won the election for this term.
     pub committed: bool,
 }
 
-/// A position in a shard's log: the term it was proposed in, and its index.
+/// Identifies an entry in a shard's log by its term and index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogId {
-    /// The term of the leader that proposed it.
+    /// The term of the leader that proposed the entry.
     pub term: Term,
-    /// The index.
+    /// The entry's index in the log.
     pub index: LogIndex,
 }
 
@@ -55,9 +55,9 @@ pub struct Entry {
 /// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// HOST:PORT of its peer port, at most [`super::wire::TEXT_BYTES_MAX`] bytes.
+    /// The node's peer address as HOST:PORT, at most [`super::wire::TEXT_BYTES_MAX`] bytes.
     pub address: String,
 }
 
@@ -66,7 +66,7 @@ pub struct Member {
 pub struct Hello {
     /// The sender.
     pub node: NodeId,
-    /// Its cluster.
+    /// The sender's cluster.
     pub cluster: ClusterId,
     /// The minimum and maximum supported protocol versions.
     pub versions: (u16, u16),
@@ -103,7 +103,7 @@ pub struct Introduce {
     pub expect: u32,
     /// The configured number of shards.
     pub shards: u32,
-    /// The cluster it belongs to, or none.
+    /// The sender's cluster, if it has joined one.
     pub cluster: ClusterId,
     /// The nodes discovered so far, including the sender.
     pub met: Vec<Member>,
@@ -129,7 +129,7 @@ pub struct BootstrapReply {
     pub cluster: ClusterId,
 }
 
-/// A node asks to become a member.
+/// A request to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
     /// The joining node.
@@ -146,7 +146,7 @@ pub struct Join {
 /// The reply to a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// It is a member now.
+    /// The requester is now a member.
     Accepted {
         /// The cluster's id.
         cluster: ClusterId,
@@ -165,7 +165,7 @@ pub enum Joined {
 /// One group's part of a heartbeat, equivalent to an empty AppendEntries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupHeartbeat {
-    /// The group.
+    /// The shard whose Raft group this is for.
     pub shard: ShardId,
     /// The leader's vote.
     pub vote: Vote,
@@ -186,16 +186,16 @@ pub struct Heartbeat {
     pub groups: Vec<GroupHeartbeat>,
 }
 
-/// One group's answer.
+/// One group's part of a heartbeat reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupHeartbeatReply {
-    /// The group.
+    /// The shard whose Raft group this is for.
     pub shard: ShardId,
     /// The local replica's reply; `None` if this node has no replica of the group.
     pub outcome: Option<AppendReply>,
 }
 
-/// The answer to a heartbeat.
+/// The reply to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
     /// The heartbeat's sequence number.
@@ -206,7 +206,7 @@ pub struct HeartbeatReply {
     pub groups: Vec<GroupHeartbeatReply>,
 }
 
-/// Entries for a follower.
+/// A Raft AppendEntries request, which replicates entries to a follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendEntries {
     /// The leader's vote.
@@ -215,7 +215,7 @@ pub struct AppendEntries {
     pub prev: Option<LogId>,
     /// The last committed entry.
     pub commit: Option<LogId>,
-    /// The entries, in order; together within
+    /// The entries, in order. Their total size is at most
     /// [`PAYLOAD_BYTES_MAX`](super::envelope::PAYLOAD_BYTES_MAX).
     pub entries: Vec<Entry>,
 }
@@ -229,7 +229,7 @@ pub enum AppendReply {
     Partial(Option<LogId>),
     /// The follower's log does not contain the preceding entry.
     Conflict,
-    /// It has seen a later term.
+    /// The follower has seen a higher term.
     HigherVote(Vote),
 }
 
@@ -238,7 +238,7 @@ pub enum AppendReply {
 pub struct VoteRequest {
     /// The requested vote.
     pub vote: Vote,
-    /// The last entry of its log.
+    /// The last entry in the candidate's log.
     pub last: Option<LogId>,
     /// Whether this is a leadership transfer, which overrides the leader's lease.
     pub leadership_transfer: bool,
@@ -269,16 +269,16 @@ pub struct TransferLeader {
 /// The successor's reply to a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferReply {
-    /// It campaigns.
+    /// The successor is starting an election.
     Accepted,
-    /// It has seen another vote.
+    /// The successor's vote differs from the one in the request.
     VoteChanged {
         /// The vote in the request.
         expected: Vote,
         /// The successor's vote.
         actual: Vote,
     },
-    /// Its log has not caught up.
+    /// The successor's log has not caught up.
     LogNotFlushed {
         /// The entry required by the request.
         expected: Option<LogId>,
@@ -298,11 +298,11 @@ pub struct SnapshotBegin {
     pub id: SnapshotId,
     /// The leader's vote.
     pub vote: Vote,
-    /// The last entry it includes.
+    /// The last entry that the snapshot includes.
     pub last: Option<LogId>,
     /// The log id of the last membership entry that it includes.
     pub membership_at: Option<LogId>,
-    /// Bytes that the receiver must reserve.
+    /// Space that the receiver must reserve, in bytes.
     pub reserve_bytes: u64,
     /// The pool's description, as the store encodes it.
     pub head: Bytes,
@@ -317,9 +317,9 @@ pub struct SnapshotChunk {
     pub vote: Vote,
     /// The chunk's index, from 0.
     pub chunk: u64,
-    /// How many records it holds.
+    /// Number of records in the chunk.
     pub records: u32,
-    /// The records.
+    /// The encoded records.
     pub payload: Bytes,
 }
 
@@ -337,7 +337,7 @@ pub struct SnapshotEnd {
 /// The receiver's progress in a snapshot transfer: the reply to begin, chunk and end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotProgress {
-    /// The receiver's vote: a later one than the sender's ends the transfer.
+    /// The receiver's vote. If it is higher than the sender's, the transfer is aborted.
     pub vote: Vote,
     /// The next chunk expected.
     pub next_chunk: u64,
@@ -354,7 +354,7 @@ pub enum ForwardKind {
     Read,
 }
 
-/// Commands of a client, for the shard's leader.
+/// Client commands forwarded to the shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forward {
     /// Whether the batch writes.
@@ -367,7 +367,7 @@ pub struct Forward {
     pub resp: u8,
     /// Flags defined by the forwarding layer.
     pub flags: u32,
-    /// How many commands the payload holds.
+    /// Number of commands in the payload.
     pub count: u32,
     /// The commands, encoded (`crate::op`).
     pub payload: Bytes,
@@ -376,9 +376,9 @@ pub struct Forward {
 /// The outcome of forwarded commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forwarded {
-    /// They were executed.
+    /// The commands were executed.
     Done {
-        /// How many replies the payload holds.
+        /// Number of replies in the payload.
         count: u32,
         /// Flags defined by the forwarding layer.
         flags: u32,
@@ -416,7 +416,7 @@ pub struct Messages {
     pub stream: u64,
     /// Sequence number within the stream, from 0.
     pub sequence: u64,
-    /// The bytes.
+    /// The chunk's bytes.
     pub payload: Bytes,
 }
 
@@ -428,12 +428,12 @@ pub struct MessagesAck {
     pub in_step: bool,
 }
 
-/// Why a node did not accept a request.
+/// The reason why a node rejected a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusedCode {
     /// An unsupported protocol version or feature.
     Version,
-    /// Another cluster.
+    /// The sender belongs to another cluster.
     Cluster,
     /// The sender or recipient id is wrong.
     Identity,

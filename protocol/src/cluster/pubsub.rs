@@ -45,9 +45,9 @@ impl SubscriptionKind {
 pub struct Channel<'a> {
     /// The owning tenant; `None` for the channels of all other users.
     pub tenant: Option<u64>,
-    /// It is a shard channel.
+    /// Whether this is a shard channel.
     pub is_sharded: bool,
-    /// Its name.
+    /// The channel's name.
     pub name: &'a [u8],
 }
 
@@ -56,18 +56,18 @@ pub struct Channel<'a> {
 pub enum PubSubItem {
     /// A published message.
     Message {
-        /// The tenant that has the channel.
+        /// The tenant that owns the channel.
         tenant: Option<u64>,
-        /// To a shard channel.
+        /// Whether the channel is a shard channel.
         is_sharded: bool,
-        /// The channel.
+        /// The channel's name.
         channel: Bytes,
-        /// The message.
+        /// The message body.
         payload: Bytes,
     },
     /// The sender's current subscriber count for a channel or pattern.
     Subscribers {
-        /// Their tenant.
+        /// The subscribers' tenant.
         tenant: Option<u64>,
         /// The kind of subscription.
         subject: SubscriptionKind,

@@ -53,14 +53,14 @@ pub enum WireError {
     Unexpected {
         /// The type received.
         kind: Kind,
-        /// Whether it was a reply.
+        /// Whether the message was a reply.
         is_reply: bool,
     },
     /// The message exceeds a size limit; the sender must split it.
     TooLong {
-        /// The kind.
+        /// The message kind.
         kind: Kind,
-        /// "head" or "payload".
+        /// The oversized part: "head" or "payload".
         part: &'static str,
         /// The part's size in bytes.
         len: usize,
@@ -106,7 +106,7 @@ pub struct Addressing {
     pub to: NodeId,
     /// Echoed in the reply.
     pub request_id: u64,
-    /// The shard it concerns, or [`ShardId::NONE`].
+    /// The shard that the message concerns, or [`ShardId::NONE`].
     pub shard: ShardId,
 }
 
@@ -289,7 +289,7 @@ fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
 trait Field: Sized {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError>;
     fn take<D: Decoder<Context = Bytes>>(from: &mut D) -> Result<Self, DecodeError>;
-    /// Adds the payload, in the order in which [`Field::take`] takes it.
+    /// Collects the payload buffers, in the order in which [`Field::take`] consumes them.
     fn gather(&self, _: &mut Vec<ChecksummedBytes>) {}
 }
 
@@ -462,7 +462,7 @@ impl Field for Bytes {
     }
 }
 
-/// Payload, as [`Bytes`].
+/// Encoded as payload, like [`Bytes`].
 impl Field for ChecksummedBytes {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
         (self.len() as u64).encode(to)

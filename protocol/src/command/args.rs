@@ -5,7 +5,7 @@ pub use crate::number::{parse_f64, parse_i64, parse_u64};
 use crate::error::WireError;
 use crate::resp::Argv;
 
-/// Reads arguments one after the other.
+/// A cursor that consumes a command's arguments in order.
 #[derive(Clone, Copy, Debug)]
 pub struct Args<'a> {
     argv: Argv<'a>,
@@ -31,61 +31,61 @@ impl<'a> Args<'a> {
         self.left() == 0
     }
 
-    /// The position of the next argument.
+    /// Returns the position of the next argument.
     #[must_use]
     pub fn position(&self) -> usize {
         self.next
     }
 
-    /// The next argument, without taking it.
+    /// Returns the next argument without consuming it.
     #[must_use]
     pub fn peek(&self) -> Option<&'a [u8]> {
         self.argv.get(self.next)
     }
 
-    /// Takes the next argument. Not an `Iterator`: a missing argument is a syntax error.
+    /// Consumes the next argument.
     ///
     /// # Errors
-    /// Syntax error when there is none.
+    /// A syntax error if no argument is left, which is why this type is not an `Iterator`.
     pub fn take(&mut self) -> Result<&'a [u8], WireError> {
         let arg = self.peek().ok_or(WireError::Syntax)?;
         self.next += 1;
         Ok(arg)
     }
 
-    /// Takes a signed integer.
+    /// Consumes a signed integer.
     ///
     /// # Errors
-    /// Syntax error when there is none, [`WireError::NotInteger`] when it is not one.
+    /// A syntax error if no argument is left, or [`WireError::NotInteger`] if it is not an integer.
     pub fn int(&mut self) -> Result<i64, WireError> {
         parse_i64(self.take()?).ok_or(WireError::NotInteger)
     }
 
-    /// Takes an integer that must not be negative.
+    /// Consumes a non-negative integer.
     ///
     /// # Errors
-    /// As [`Args::int`]; [`WireError::MustBePositive`] when it is negative.
+    /// Those of [`Args::int`], or [`WireError::MustBePositive`] if the integer is negative.
     pub fn uint(&mut self) -> Result<u64, WireError> {
         u64::try_from(self.int()?).map_err(|_| WireError::MustBePositive)
     }
 
-    /// Takes a double.
+    /// Consumes a double.
     ///
     /// # Errors
-    /// Syntax error when there is none, [`WireError::NotFloat`] when it is not one.
+    /// A syntax error if no argument is left, or [`WireError::NotFloat`] if it is not a number.
     pub fn float(&mut self) -> Result<f64, WireError> {
         parse_f64(self.take()?).ok_or(WireError::NotFloat)
     }
 
-    /// Takes the next argument if it is this word, in any case.
+    /// Consumes the next argument if it equals `word`, ignoring case. Returns whether it did.
     pub fn keyword(&mut self, word: &str) -> bool {
         let found = self.peek().is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         self.next += usize::from(found);
         found
     }
 
-    /// Takes this word and the argument after it, if both are there. A word that comes last is
-    /// left: the caller's fall-through makes it the syntax error that Redis answers.
+    /// Consumes the keyword `word` and returns the value after it. A trailing keyword without a
+    /// value is not consumed, so that the caller reports a syntax error, as Redis does.
     pub fn keyword_with_value(&mut self, word: &str) -> Option<&'a [u8]> {
         if self.left() < 2 || !self.keyword(word) {
             return None;

@@ -136,7 +136,7 @@ pub(super) fn read_options(argv: Argv<'_>) -> impl Iterator<Item = (&'static str
     })
 }
 
-/// key [key ...] timeout
+/// Parses `key [key ...] timeout`.
 fn parse_pop(
     db: u64,
     argv: Argv<'_>,
@@ -152,7 +152,7 @@ fn parse_pop(
     Ok(BlockingRequest { op: encoded(command, db, &words), longest, shape })
 }
 
-/// timeout numkeys key [key ...] end [COUNT count]
+/// Parses `timeout numkeys key [key ...] end [COUNT count]`.
 fn parse_mpop(db: u64, argv: Argv<'_>, command: CommandId) -> Result<BlockingRequest, WireError> {
     // As in Redis, errors in the other arguments take precedence.
     let longest = timeout(&argv[1])
@@ -184,7 +184,7 @@ fn check_mpop_args(argv: Argv<'_>, command: CommandId) -> Result<(), WireError> 
     }
 }
 
-/// source destination [end end] timeout [option ...]
+/// Parses `source destination [end end] timeout [option ...]`.
 fn parse_move(
     db: u64,
     argv: Argv<'_>,
@@ -225,7 +225,7 @@ fn timeout(text: &[u8]) -> Result<Option<Duration>, WireError> {
     Ok((millis > 0.0).then(|| Duration::from_millis(millis as u64)))
 }
 
-/// A number that is too large or too small for a double, though not for Redis's long doubles.
+/// Parses a number that overflows or underflows a double, but that Redis accepts as a long double.
 fn beyond_double(text: &[u8]) -> Option<f64> {
     let is_plain = text.first().is_some_and(|b| !b.is_ascii_whitespace() && *b != 11);
     let value = parse_f64_as_c(text).filter(|_| is_plain && !text.contains(&0))?;
@@ -240,7 +240,7 @@ pub fn blocking_key_positions<'a>(op: &OpRef<'a>) -> impl Iterator<Item = usize>
     found.filter(move |(_, flags)| reads || flags.contains(KeyFlags::DELETE)).map(|(at, _)| at)
 }
 
-/// How many elements a key must have before `op` takes any.
+/// Returns the number of elements that a key must hold before `op` pops any.
 #[must_use]
 pub fn required_len(op: &OpRef<'_>) -> u64 {
     let argv = op.argv();
@@ -249,7 +249,7 @@ pub fn required_len(op: &OpRef<'_>) -> u64 {
     if is_exact { moved_count(argv) } else { 1 }
 }
 
-/// How many elements a move between lists takes at most.
+/// Returns the maximum number of elements that a list move transfers.
 #[must_use]
 pub fn moved_count(argv: Argv<'_>) -> u64 {
     argv.get(6).and_then(parse_u64).unwrap_or(1)

@@ -83,7 +83,7 @@ pub fn with_numbers(
     Ok(words)
 }
 
-/// Whether a command names a database that older builds do not have.
+/// Returns whether a command references a database number that older builds do not support.
 pub(super) fn references_extended_db(command: CommandId, argv: Argv<'_>) -> bool {
     numeric_args(command, argv).any(|(_, db)| database::is_extended(db))
 }

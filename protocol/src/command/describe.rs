@@ -39,7 +39,7 @@ fn subcommands(spec: &Spec) -> impl Iterator<Item = &'static Spec> + Clone + use
     TABLE.iter().filter(move |sub| sub.parent == parent)
 }
 
-/// COMMAND INFO: the named commands, or all of them when none is named.
+/// Handles COMMAND INFO for the named commands, or for all if none is named.
 fn info(names: Argv<'_>, out: &mut Writer<'_>) {
     if names.is_empty() {
         out.array(top_level().count());
@@ -54,7 +54,7 @@ fn info(names: Argv<'_>, out: &mut Writer<'_>) {
     }
 }
 
-/// One row as COMMAND INFO shows it.
+/// Writes one command's COMMAND INFO entry.
 fn row(spec: &'static Spec, out: &mut Writer<'_>) {
     let (first, last, step) = first_last_step(spec.keys);
     out.array(10);
@@ -143,7 +143,7 @@ fn field(name: &str, text: &str, out: &mut Writer<'_>) {
     out.bulk(text.as_bytes());
 }
 
-/// COMMAND DOCS: the named commands that exist, or all of them when none is named.
+/// Handles COMMAND DOCS for the named commands, or for all if none is named. Skips unknown names.
 fn docs(names: Argv<'_>, out: &mut Writer<'_>) {
     let specs: Vec<&Spec> = if names.is_empty() {
         top_level().collect()
@@ -258,7 +258,7 @@ fn argument(arg: &Arg, out: &mut Writer<'_>) {
     }
 }
 
-/// COMMAND LIST, all or filtered.
+/// Handles COMMAND LIST, with an optional filter.
 fn list(argv: Argv<'_>, out: &mut Writer<'_>) -> Result<(), WireError> {
     let mut args = Args::new(argv, 2);
     let mut wanted: Filter<'_> = Box::new(|_| true);
@@ -291,7 +291,7 @@ fn filter<'a>(by: &[u8], value: &'a [u8]) -> Result<Filter<'a>, WireError> {
     Err(WireError::Syntax)
 }
 
-/// COMMAND GETKEYS and GETKEYSANDFLAGS of a whole request.
+/// Handles COMMAND GETKEYS and GETKEYSANDFLAGS for `request`.
 fn keys(request: Argv<'_>, with_flags: bool, out: &mut Writer<'_>) -> Result<(), WireError> {
     let spec = find(request).ok_or(WireError::Static("ERR Invalid command specified"))?;
     // A shard channel is routed like a key, but is not one.
@@ -321,7 +321,7 @@ fn keys(request: Argv<'_>, with_flags: bool, out: &mut Writer<'_>) -> Result<(),
     Ok(())
 }
 
-/// The row of a request, whatever its arity.
+/// Looks up a request's table row without checking the arity.
 fn find(request: Argv<'_>) -> Option<&'static Spec> {
     let spec = lookup(request.get(0)?)?;
     match request.get(1) {

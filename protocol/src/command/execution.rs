@@ -69,14 +69,14 @@ pub enum Space {
     /// Rewrites the parts of a JSON document that its paths match, with the given values.
     Document,
 
-    /// A copy of a key, maybe in another database.
+    /// Stores a copy of a key, possibly in another database.
     Copy,
     /// Stores a value computed from other keys.
     Made,
     /// Stores the value of the DUMP payload in the third argument.
     Restored,
 
-    /// The definition of an index, or an alias of one.
+    /// Stores an index definition or alias.
     Definition,
     /// Frees an index, and optionally some of its keys.
     Index,
@@ -116,7 +116,7 @@ pub enum Space {
 }
 
 impl Space {
-    /// Whether the handler takes staged arguments over without copying them.
+    /// Returns whether the handler takes ownership of staged arguments without copying them.
     #[must_use]
     pub const fn adopts_values(self) -> bool {
         matches!(self, Self::Values)
@@ -177,7 +177,7 @@ pub enum ChangedKeys {
     Named,
     /// A subset of those listed from the second argument on.
     Evicted,
-    /// Any.
+    /// Any key may change.
     Any,
     /// Those that its nested operations change.
     OfOperations,
@@ -186,7 +186,7 @@ pub enum ChangedKeys {
 /// How a command is routed when the data is sharded by hash slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shards {
-    /// None: the node answers by itself.
+    /// No shard: the node handles the command locally.
     Node,
     /// The shard that owns its keys; rejected if they span shards. Internal operations apply to the
     /// shard that they are proposed to.
@@ -202,7 +202,7 @@ pub enum Shards {
 }
 
 impl Shards {
-    /// Whether the command is about the indexes of a whole database.
+    /// Returns whether the command operates on the indexes of a whole database.
     #[must_use]
     pub const fn spans_indexes(self) -> bool {
         matches!(self, Self::All(Merge::Documents | Merge::Definitions | Merge::Catalogue))
@@ -214,7 +214,7 @@ impl Shards {
 pub enum Merge {
     /// OK if all succeed, otherwise the first error.
     Ok,
-    /// Their sum.
+    /// The sum of the replies.
     Sum,
     /// Their minimum.
     Min,
@@ -244,9 +244,9 @@ pub enum Timing {
     /// Immediately: its reply depends neither on earlier writes nor on a protocol switch, and it
     /// neither closes the connection nor blocks. Queued inside MULTI.
     AtOnce,
-    /// As [`Timing::InTurn`], and never queued.
+    /// Like [`Timing::InTurn`], but not queued inside MULTI.
     InTurnUnqueued,
-    /// As [`Timing::AtOnce`], and never queued.
+    /// Like [`Timing::AtOnce`], but not queued inside MULTI.
     AtOnceUnqueued,
 }
 
@@ -260,7 +260,7 @@ impl Timing {
         }
     }
 
-    /// Whether it is queued between MULTI and EXEC.
+    /// Returns whether the command is queued between MULTI and EXEC.
     #[must_use]
     pub const fn is_queued(self) -> bool {
         match self {

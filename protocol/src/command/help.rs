@@ -3,7 +3,8 @@
 use super::id::CommandId;
 use crate::resp::Writer;
 
-/// Answers HELP of a container, or of DEBUG; any other command has none and answers an empty array.
+/// Writes the HELP reply of a container command or DEBUG. Writes an empty array for any other
+/// command.
 pub fn answer(container: CommandId, out: &mut Writer<'_>) {
     let lines = container.spec().docs.help;
     let head = format!(

@@ -20,7 +20,7 @@ macro_rules! command_ids {
             /// Every command, in declaration order.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// The command of that number, if this build knows it.
+            /// Returns the command with this number, if this build knows it.
             #[must_use]
             #[inline]
             pub const fn from_u16(number: u16) -> Option<Self> {

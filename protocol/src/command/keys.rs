@@ -1,16 +1,16 @@
-//! Which arguments of a request are keys, from its row's key specifications.
+//! Finds the keys among a request's arguments, using the command's key specifications.
 
 use super::spec::{ArgCondition, Begin, ByOption, Find, KeyFlags, KeySpec, Spec};
 use crate::number::parse_u64;
 use crate::resp::Argv;
 
-/// The positions of the keys of `argv`, whose row is `spec`, in the order of the specifications.
-/// Positions that `argv` does not have are left out.
+/// Returns the positions of the keys in `argv`, in the order of `spec`'s key specifications. Skips
+/// positions beyond the end of `argv`.
 pub fn keys_of<'a>(spec: &'static Spec, argv: Argv<'a>) -> impl Iterator<Item = usize> + use<'a> {
     keys_and_flags(spec, argv).map(|(position, _)| position)
 }
 
-/// The key of a command that always has exactly one. That is far quicker than [`keys_of`].
+/// Returns the key of a command that always takes exactly one. Much faster than [`keys_of`].
 #[inline]
 #[must_use]
 pub fn only_key<'a>(spec: &Spec, argv: Argv<'a>) -> Option<&'a [u8]> {
@@ -102,7 +102,7 @@ fn sort_destination(argv: Argv<'_>) -> Option<usize> {
     found
 }
 
-/// The flags of a key once the arguments are known.
+/// Returns a key's flags for the given arguments.
 fn actual_flags(keys: &KeySpec, argv: Argv<'_>) -> KeyFlags {
     let Some(ByOption { cases, otherwise }) = keys.by_option else { return keys.flags };
     let found = cases.iter().find(|(when, _)| condition_holds(*when, argv));

@@ -11,20 +11,20 @@ const EMPTY: u16 = u16::MAX;
 /// Open addressing by [`hash`] of parent and short name; entries are row indexes.
 static INDEX: [u16; BUCKETS] = index();
 
-/// The row of a command by its name, which may be a container but not a subcommand.
+/// Looks up a top-level command by name. Finds containers, but not their subcommands.
 #[must_use]
 #[inline(always)]
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
     find(None, name)
 }
 
-/// The row of a subcommand.
+/// Looks up a subcommand of `container`.
 #[must_use]
 pub fn lookup_subcommand(container: CommandId, name: &[u8]) -> Option<&'static Spec> {
     find(Some(container), name)
 }
 
-/// The row of a full name such as `config|set`.
+/// Looks up a command by its full name, such as `config|set`.
 #[must_use]
 pub fn lookup_full(name: &[u8]) -> Option<&'static Spec> {
     match memchr::memchr(b'|', name) {
@@ -49,15 +49,16 @@ fn find(parent: Option<CommandId>, name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// Whether `name` is `lower` in any case. Names are short: a loop beats the general comparison.
+/// Returns whether `name` equals `lower`, ignoring case. Names are short, so a loop beats the
+/// general comparison.
 #[inline]
 fn same(lower: &[u8], name: &[u8]) -> bool {
     lower.len() == name.len()
         && lower.iter().zip(name).all(|(lower, b)| *lower == b.to_ascii_lowercase())
 }
 
-/// Mixes parent, length, and the first and last bytes with the case bit set: enough to tell the
-/// names of the table apart, and bounded for any name.
+/// Hashes the parent, the length, and the first and last bytes with the case bit set. This
+/// distinguishes the table's names and takes constant time.
 #[inline]
 const fn hash(parent: Option<CommandId>, name: &[u8]) -> usize {
     let seed = match parent {
@@ -73,7 +74,7 @@ const fn hash(parent: Option<CommandId>, name: &[u8]) -> usize {
     (mixed >> (u64::BITS - BUCKETS.ilog2())) as usize
 }
 
-/// The first and the last bytes, up to eight each; they overlap in short names.
+/// Returns up to eight bytes from each end of `name`. They overlap in short names.
 #[inline]
 const fn ends(name: &[u8]) -> (u64, u64) {
     if let (Some(front), Some(back)) = (name.first_chunk(), name.last_chunk()) {

@@ -36,22 +36,22 @@ pub(super) fn create(argv: Argv<'_>) -> bool {
     argv.get(0) == Some(CREATE_UNICODE)
 }
 
-/// CAIRN.DB SET with a schedule.
+/// Detects CAIRN.DB SET with a schedule.
 pub(super) fn schedule(argv: Argv<'_>) -> bool {
     argv.iter().any(|word| is_one_of(word, &["SCHEDULE"]))
 }
 
-/// CAIRN.DB DIFF against the base of a branch.
+/// Detects CAIRN.DB DIFF against the base of a branch.
 pub(super) fn diff_from_base(argv: Argv<'_>) -> bool {
     argv.get(3).is_some_and(|word| is_one_of(word, &["BASE"]))
 }
 
-/// BITOP DIFF, DIFF1, ANDOR and ONE.
+/// Detects BITOP DIFF, DIFF1, ANDOR and ONE.
 pub(super) fn bitop(argv: Argv<'_>) -> bool {
     argv.get(1).is_some_and(|name| is_one_of(name, &["DIFF", "DIFF1", "ANDOR", "ONE"]))
 }
 
-/// ZUNIONSTORE and ZINTERSTORE with AGGREGATE COUNT.
+/// Detects ZUNIONSTORE and ZINTERSTORE with AGGREGATE COUNT.
 pub(super) fn counting_store(argv: Argv<'_>) -> bool {
     let keys = argv.get(2).and_then(parse_u64).and_then(|count| usize::try_from(count).ok());
     let first = keys.unwrap_or(0).saturating_add(3);
@@ -59,7 +59,7 @@ pub(super) fn counting_store(argv: Argv<'_>) -> bool {
         .any(|at| is_one_of(&argv[at], &["AGGREGATE"]) && is_one_of(&argv[at + 1], &["COUNT"]))
 }
 
-/// GEOSEARCHSTORE with BYPOLYGON, which may also be the name of a member.
+/// Detects GEOSEARCHSTORE with the BYPOLYGON option, ignoring a member of that name.
 pub(super) fn polygon_store(argv: Argv<'_>) -> bool {
     (3..argv.len()).any(|at| {
         is_one_of(&argv[at], &["BYPOLYGON"]) && !is_one_of(&argv[at - 1], &["FROMMEMBER"])
@@ -96,7 +96,7 @@ pub struct XAddNewerOptions {
 }
 
 impl XAddNewerOptions {
-    /// Reads the options of XADD.
+    /// Parses the options of XADD.
     #[must_use]
     pub fn of(argv: Argv<'_>) -> XAddNewerOptions {
         let (mut add, mut args) = (XAddNewerOptions::default(), Args::new(argv, 2));
@@ -140,7 +140,7 @@ pub(super) fn claiming_read(argv: Argv<'_>) -> bool {
     read_options(argv).any(|(option, _)| option == "CLAIM")
 }
 
-/// XREAD or XREADGROUP with a cap on the whole reply.
+/// Detects XREAD or XREADGROUP with a limit on the whole reply.
 pub(super) fn capped_read(argv: Argv<'_>) -> bool {
     read_options(argv).any(|(option, _)| matches!(option, "MAXCOUNT" | "MAXSIZE"))
 }
@@ -150,7 +150,7 @@ pub(super) fn is_long_consumer(name: Option<&[u8]>) -> bool {
     name.is_some_and(|name| name.len() > 1000)
 }
 
-/// XREADGROUP for such a consumer.
+/// Detects XREADGROUP with a consumer name that satisfies `is_long_consumer`.
 pub(super) fn reads_for_long_name(argv: Argv<'_>) -> bool {
     let mut args = Args::new(argv, 1);
     while !args.is_empty() && !args.keyword("STREAMS") {

@@ -5,10 +5,11 @@ use super::spec::Spec;
 use crate::error::WireError;
 use crate::resp::Argv;
 
-/// The row that answers `argv`: the subcommand's for containers. Checks the arity.
+/// Returns the table row for `argv`, which for a container is the subcommand's row. Checks the
+/// arity.
 ///
 /// # Errors
-/// Unknown command, unknown subcommand, wrong number of arguments: worded as Redis 7.2 words them.
+/// An unknown command or subcommand, or a wrong number of arguments, with Redis 7.2's message.
 pub fn resolve(argv: Argv<'_>) -> Result<&'static Spec, WireError> {
     let name = argv.get(0).unwrap_or_default();
     let mut spec = lookup(name).ok_or_else(|| WireError::unknown_command(argv))?;

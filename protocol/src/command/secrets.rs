@@ -8,10 +8,10 @@ use crate::resp::Argv;
 /// The replacement for a secret, as in Redis.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// Where a command's secrets are.
+/// The location of a command's secret arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Secret {
-    /// All arguments from this one on.
+    /// All arguments from this position on.
     From(u16),
     /// This many arguments after any occurrence of the keyword, since the request may be malformed.
     After(&'static str, u16),
@@ -20,7 +20,7 @@ pub enum Secret {
 }
 
 impl Secret {
-    /// Whether this makes the argument at `position` a secret.
+    /// Returns whether this rule marks the argument at `position` as secret.
     fn covers(self, argv: Argv<'_>, position: usize) -> bool {
         match self {
             Secret::From(first) => position >= usize::from(first),

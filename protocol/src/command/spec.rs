@@ -34,12 +34,12 @@ macro_rules! bits {
                 self.0 & other.0 == other.0
             }
 
-            /// Redis's names of the bits that are set.
+            /// Returns Redis's names for the bits that are set.
             pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
                 Self::NAMES.iter().filter(move |(bit, _)| self.contains(*bit)).map(|(_, name)| *name)
             }
 
-            /// The bit of that name, in any case.
+            /// Returns the bit with this name, ignoring case.
             #[must_use]
             pub fn named(name: &[u8]) -> Option<Self> {
                 let same = |text: &str| text.as_bytes().eq_ignore_ascii_case(name);
@@ -64,13 +64,13 @@ bits! {
         WRITE = "write",
         /// Reads data and changes none.
         READONLY = "readonly",
-        /// May need more memory: refused when it is full.
+        /// May allocate memory, so it is rejected at the memory limit.
         DENYOOM = "denyoom",
         /// Administrative.
         ADMIN = "admin",
         /// Publish and subscribe.
         PUBSUB = "pubsub",
-        /// Not for scripts.
+        /// Not allowed in scripts.
         NOSCRIPT = "noscript",
         /// May block.
         BLOCKING = "blocking",
@@ -80,7 +80,7 @@ bits! {
         STALE = "stale",
         /// Not shown to MONITOR.
         SKIP_MONITOR = "skip_monitor",
-        /// Not logged as slow.
+        /// Excluded from the slow log.
         SKIP_SLOWLOG = "skip_slowlog",
         /// Allowed on a slot that this node is importing.
         ASKING = "asking",
@@ -88,15 +88,15 @@ bits! {
         FAST = "fast",
         /// Allowed before authentication.
         NO_AUTH = "no_auth",
-        /// May replicate though not a write.
+        /// May be replicated although it is not a write.
         MAY_REPLICATE = "may_replicate",
-        /// Not while other data are being loaded.
+        /// Not allowed during asynchronous loading.
         NO_ASYNC_LOADING = "no_async_loading",
-        /// Not within MULTI.
+        /// Not allowed inside MULTI.
         NO_MULTI = "no_multi",
         /// Key positions depend on the arguments.
         MOVABLEKEYS = "movablekeys",
-        /// Allowed while a script runs too long.
+        /// Allowed while a long-running script keeps the server busy.
         ALLOW_BUSY = "allow_busy",
         /// May be called without any of its keys.
         NO_MANDATORY_KEYS = "no_mandatory_keys",
@@ -106,7 +106,7 @@ bits! {
 bits! {
     /// ACL categories, as `ACL CAT` names them.
     Categories(u32) {
-        /// On keys of any type and on databases.
+        /// Operates on databases, or on keys of any type.
         KEYSPACE = "keyspace",
         /// Reads keys.
         READ = "read",
@@ -142,13 +142,13 @@ bits! {
         BLOCKING = "blocking",
         /// Potentially dangerous.
         DANGEROUS = "dangerous",
-        /// About the connection.
+        /// Connection management.
         CONNECTION = "connection",
         /// Transactions.
         TRANSACTION = "transaction",
         /// Scripts and functions.
         SCRIPTING = "scripting",
-        /// Indexes.
+        /// Search indexes.
         SEARCH = "search",
         /// JSON documents.
         JSON = "json",
@@ -190,11 +190,11 @@ pub enum Begin {
     Index(u16),
     /// After this keyword. Another option's value never counts as the keyword.
     Keyword {
-        /// The word, in upper case.
+        /// The keyword, in upper case.
         word: &'static str,
         /// The search start reported to clients; from the end if negative.
         from: i16,
-        /// Where options begin.
+        /// Position of the first option.
         first: u16,
         /// The other options, in upper case, each with its argument count.
         others: &'static [(&'static str, u16)],
@@ -204,25 +204,26 @@ pub enum Begin {
     /// After the last STORE or STOREDIST of GEORADIUS, if that is this word. Reported to clients as
     /// a search for the first.
     GeoStore {
-        /// The word, in upper case.
+        /// The keyword, in upper case.
         word: &'static str,
-        /// Where options begin.
+        /// Position of the first option.
         from: u16,
     },
     /// Not expressible as a key specification.
     Unknown,
 }
 
-/// How many keys follow, and how far apart.
+/// The number and spacing of the keys, from the start position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Find {
     /// From the first key to `last`.
     Range {
-        /// Relative to the first key; from the end of the arguments when negative.
+        /// Position of the last key: relative to the first key, or to the end of the arguments if
+        /// negative.
         last: i16,
-        /// Arguments from one key to the next.
+        /// The stride between keys, in arguments.
         step: u16,
-        /// With `last` -1: only the first 1/limit of the arguments; 0 and 1 mean all.
+        /// If `last` is -1, only the first 1/`limit` of the arguments are keys. 0 and 1 mean all.
         limit: u16,
     },
     /// A `numkeys` argument gives the count.
@@ -231,10 +232,10 @@ pub enum Find {
         count: u16,
         /// Offset of the first key from the start position.
         first: u16,
-        /// Arguments from one key to the next.
+        /// The stride between keys, in arguments.
         step: u16,
     },
-    /// As [`Begin::Unknown`].
+    /// Not expressible as a key specification, like [`Begin::Unknown`].
     Unknown,
 }
 
@@ -250,18 +251,18 @@ pub struct ByOption {
 /// A condition on a request's trailing arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArgCondition {
-    /// This option is among them.
+    /// The arguments include this option.
     Given {
-        /// The option.
+        /// The option's keyword.
         option: &'static str,
-        /// Where options begin.
+        /// Position of the first option.
         from: u16,
     },
     /// They consist only of these keywords, each followed by the given number of arguments.
     Only {
-        /// The words, in upper case.
+        /// The keywords, in upper case, each with its argument count.
         words: &'static [(&'static str, u16)],
-        /// Where they begin.
+        /// Position of the first keyword.
         from: u16,
     },
 }
@@ -271,25 +272,26 @@ pub enum ArgCondition {
 pub struct KeySpec {
     /// How the keys are accessed.
     pub flags: KeyFlags,
-    /// Where they start.
+    /// How to find the start position of the keys.
     pub begin: Begin,
     /// How to find them from the start position.
     pub find: Find,
-    /// A remark for COMMAND INFO, or empty.
+    /// A note shown by COMMAND INFO; may be empty.
     pub notes: &'static str,
     /// Argument-dependent flags, if any, which override `flags`.
     pub by_option: Option<ByOption>,
 }
 
 impl KeySpec {
-    /// Keys from argument `first` to `first + last` (`last` negative: from the end), every `step`.
+    /// Specifies keys at positions `first` to `first + last`, with stride `step`. A negative `last`
+    /// counts from the end.
     #[must_use]
     pub const fn range(first: u16, last: i16, step: u16, flags: KeyFlags) -> Self {
         let find = Find::Range { last, step, limit: 0 };
         Self { flags, begin: Begin::Index(first), find, notes: "", by_option: None }
     }
 
-    /// Keys after the argument `count`, which says how many.
+    /// Specifies keys that follow the `numkeys` argument at position `count`.
     #[must_use]
     pub const fn counted(count: u16, flags: KeyFlags) -> Self {
         let find = Find::Count { count: 0, first: 1, step: 1 };
@@ -303,13 +305,13 @@ impl KeySpec {
         Self { find, ..Self::counted(count, flags) }
     }
 
-    /// Keys that no specification can name.
+    /// Specifies keys whose positions a key specification cannot express.
     #[must_use]
     pub const fn unknown(flags: KeyFlags) -> Self {
         Self { flags, begin: Begin::Unknown, find: Find::Unknown, notes: "", by_option: None }
     }
 
-    /// The destination of SORT.
+    /// Specifies the destination key of SORT.
     #[must_use]
     pub const fn sort_store(flags: KeyFlags) -> Self {
         Self { begin: Begin::SortStore, ..Self::unknown(flags) }
@@ -383,17 +385,17 @@ pub enum Group {
     Json,
     /// Vector sets.
     VectorSet,
-    /// Dictionaries of suggestions.
+    /// Autocomplete suggestion dictionaries.
     Suggestion,
-    /// Indexes over keys.
+    /// Search indexes.
     Search,
     /// Transactions.
     Transactions,
     /// Publish and subscribe.
     PubSub,
-    /// The connection.
+    /// Connection management.
     Connection,
-    /// The server.
+    /// Server management.
     Server,
     /// Scripts and functions.
     Scripting,
@@ -406,7 +408,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// Redis's name of the group.
+    /// Returns Redis's name for the group.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -436,7 +438,7 @@ impl Group {
     }
 }
 
-/// Forms of a command that an older engine does not know.
+/// A form of a command that older engine versions do not support.
 #[derive(Clone, Copy, Debug)]
 struct NewerForm {
     version: u16,
@@ -446,17 +448,17 @@ struct NewerForm {
 /// A command's COMMAND DOCS entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Docs {
-    /// One sentence.
+    /// A one-sentence summary.
     pub summary: &'static str,
     /// The Redis version that introduced it.
     pub since: &'static str,
-    /// Cost in O notation; empty for containers.
+    /// Time complexity in big-O notation; empty for containers.
     pub complexity: &'static str,
-    /// Since when it is deprecated and what replaces it.
+    /// The version that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
     /// Whether it is an internal system command.
     pub syscmd: bool,
-    /// Version and change.
+    /// The change history, as `(version, description)` pairs.
     pub history: &'static [(&'static str, &'static str)],
     /// The arguments.
     pub args: &'static [Arg],
@@ -479,16 +481,16 @@ pub enum ArgType {
     Pattern,
     /// A Unix time.
     UnixTime,
-    /// A bare word.
+    /// A keyword without a value.
     PureToken,
-    /// One of several.
+    /// A choice between nested arguments.
     OneOf,
-    /// Several together.
+    /// A sequence of nested arguments.
     Block,
 }
 
 impl ArgType {
-    /// Redis's name of the type.
+    /// Returns Redis's name for the type.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -508,30 +510,30 @@ impl ArgType {
 /// An argument as COMMAND DOCS describes it.
 #[derive(Clone, Copy, Debug)]
 pub struct Arg {
-    /// Its name.
+    /// The argument's name.
     pub name: &'static str,
-    /// Its type.
+    /// The argument's type.
     pub kind: ArgType,
-    /// The row's key specification that covers it, or -1.
+    /// Index of the key specification that covers the argument, or -1.
     pub key_spec: i16,
-    /// The word that precedes it (or is it), or empty.
+    /// The keyword that precedes the value, or that is the whole argument. May be empty.
     pub token: &'static str,
     /// The version that introduced it, or empty.
     pub since: &'static str,
     /// The version that deprecated it, or empty.
     pub deprecated_since: &'static str,
-    /// May be left out.
+    /// Whether the argument may be omitted.
     pub optional: bool,
-    /// May be repeated.
+    /// Whether the argument may be repeated.
     pub multiple: bool,
-    /// The word is repeated too.
+    /// Whether the keyword is repeated with each value.
     pub multiple_token: bool,
     /// The nested arguments.
     pub args: &'static [Arg],
 }
 
 impl Arg {
-    /// A plain value.
+    /// Creates a plain value argument.
     #[must_use]
     pub const fn value(name: &'static str, kind: ArgType) -> Self {
         Self {
@@ -548,26 +550,26 @@ impl Arg {
         }
     }
 
-    /// A key, covered by the row's key specification of that index.
+    /// Creates a key argument, covered by the key specification at index `key_spec`.
     #[must_use]
     pub const fn key(name: &'static str, key_spec: i16) -> Self {
         Self::value(name, ArgType::Key).key_spec(key_spec)
     }
 
-    /// Covered by the row's key specification of that index.
+    /// Sets the index of the key specification that covers the argument.
     #[must_use]
     pub const fn key_spec(mut self, key_spec: i16) -> Self {
         self.key_spec = key_spec;
         self
     }
 
-    /// A bare word.
+    /// Creates a keyword argument without a value.
     #[must_use]
     pub const fn flag(name: &'static str, token: &'static str) -> Self {
         Self::value(name, ArgType::PureToken).token(token)
     }
 
-    /// One of `args`.
+    /// Creates a choice between `args`.
     #[must_use]
     pub const fn one_of(name: &'static str, args: &'static [Arg]) -> Self {
         let mut arg = Self::value(name, ArgType::OneOf);
@@ -575,7 +577,7 @@ impl Arg {
         arg
     }
 
-    /// All of `args`.
+    /// Creates a sequence of `args`.
     #[must_use]
     pub const fn block(name: &'static str, args: &'static [Arg]) -> Self {
         let mut arg = Self::value(name, ArgType::Block);
@@ -583,42 +585,42 @@ impl Arg {
         arg
     }
 
-    /// Preceded by this word.
+    /// Sets the keyword that precedes the value.
     #[must_use]
     pub const fn token(mut self, token: &'static str) -> Self {
         self.token = token;
         self
     }
 
-    /// Known since this version.
+    /// Sets the version that introduced the argument.
     #[must_use]
     pub const fn since(mut self, version: &'static str) -> Self {
         self.since = version;
         self
     }
 
-    /// Deprecated since this version.
+    /// Sets the version that deprecated the argument.
     #[must_use]
     pub const fn deprecated_since(mut self, version: &'static str) -> Self {
         self.deprecated_since = version;
         self
     }
 
-    /// May be left out.
+    /// Marks the argument as optional.
     #[must_use]
     pub const fn optional(mut self) -> Self {
         self.optional = true;
         self
     }
 
-    /// May be repeated.
+    /// Marks the argument as repeatable.
     #[must_use]
     pub const fn multiple(mut self) -> Self {
         self.multiple = true;
         self
     }
 
-    /// May be repeated with its word.
+    /// Marks the keyword as repeated with each value.
     #[must_use]
     pub const fn multiple_token(mut self) -> Self {
         self.multiple_token = true;
@@ -629,21 +631,21 @@ impl Arg {
 /// A row of the command table: all of a command's metadata.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Its number.
+    /// The command's id.
     pub id: CommandId,
-    /// Its full name in lower case: `get`, `config|set`.
+    /// The full name in lower case, such as `get` or `config|set`.
     pub name: &'static str,
-    /// The container it is a subcommand of.
+    /// The container command, if this is a subcommand.
     pub parent: Option<CommandId>,
-    /// Where the name without its container starts.
+    /// Offset in `name` of the part after the container's name.
     short_from: u8,
     /// Argument count, including the command and container names; -N means at least N.
     pub arity: i16,
-    /// Its flags; WRITE, READONLY and BLOCKING follow from `answered_by`.
+    /// The command flags. WRITE, READONLY and BLOCKING are derived from `answered_by`.
     pub flags: Flags,
-    /// Its ACL categories, implied ones included.
+    /// The ACL categories, including those implied by flags.
     pub categories: Categories,
-    /// Where its keys are.
+    /// The key specifications.
     pub keys: &'static [KeySpec],
     /// Position of the first argument that names a member of the first key's collection; 0 if none.
     pub member: u8,
@@ -657,7 +659,7 @@ pub struct Spec {
     pub reply: Reply,
     /// Its group in COMMAND DOCS. Nothing else depends on it.
     pub group: Group,
-    /// The type of its keys' values, which the table sets for a whole family of rows.
+    /// The value type that the command operates on. The table sets it for a whole group of rows.
     pub value_type: ValueType,
     /// Whether it uses access metadata, which is complete only on the leader.
     pub is_about_use: bool,
@@ -669,11 +671,11 @@ pub struct Spec {
     pub space: Space,
     /// The quantity that its execution time grows with.
     pub effort: Effort,
-    /// Which keys it changes.
+    /// The keys that the command changes.
     pub changes: ChangedKeys,
     /// How it is routed to shards.
     pub shards: Shards,
-    /// When the server answers it.
+    /// When the server executes the command, relative to earlier commands and to MULTI.
     pub timing: Timing,
     /// The engine version that introduced it. A cluster accepts a write only once every member
     /// supports that version.
@@ -683,11 +685,11 @@ pub struct Spec {
     pub better_with: u16,
     /// Forms that need a newer engine, if any.
     newer_forms: [Option<NewerForm>; 2],
-    /// It is an internal operation that a node sends for a client.
+    /// Whether this is an internal operation that a node sends on behalf of a client.
     is_for_client: bool,
-    /// Whether a tenant may send it; None where the flags decide.
+    /// Whether tenants may run the command; `None` derives this from the flags.
     for_tenants: Option<bool>,
-    /// Whether rows with subcommands follow.
+    /// Whether the command is a container, followed in the table by its subcommands.
     pub has_subcommands: bool,
     /// Its COMMAND DOCS entry.
     pub docs: Docs,
@@ -722,7 +724,7 @@ impl Spec {
         Self { space, effort, changes: ChangedKeys::Named, ..row }.flags(Flags::WRITE)
     }
 
-    /// A command that the server answers.
+    /// Creates a row for a command that the server handles outside the engine.
     #[must_use]
     pub const fn server(
         id: CommandId,
@@ -749,7 +751,7 @@ impl Spec {
         Self::new(id, name, arity, AnsweredBy::Script, Shards::One).flags(Flags::NONE)
     }
 
-    /// A command that the engine answers without looking at the data, and that takes long.
+    /// Creates a row for a slow engine command that accesses no data.
     #[must_use]
     pub const fn self_test(id: CommandId, name: &'static str, arity: i16) -> Self {
         let row = Self::new(id, name, arity, AnsweredBy::Read, Shards::One);
@@ -813,7 +815,7 @@ impl Spec {
         }
     }
 
-    /// A subcommand of `parent`.
+    /// Makes this a subcommand of `parent`.
     #[must_use]
     pub const fn within(mut self, parent: CommandId) -> Self {
         self.parent = Some(parent);
@@ -859,7 +861,7 @@ impl Spec {
         self
     }
 
-    /// Marks an internal operation that a node sends for a client.
+    /// Marks an internal operation that a node sends on behalf of a client.
     #[must_use]
     pub const fn for_client(mut self) -> Self {
         self.is_for_client = true;
@@ -874,7 +876,7 @@ impl Spec {
         self
     }
 
-    /// Whether a tenant may send it.
+    /// Returns whether tenants may run the command.
     #[must_use]
     pub const fn is_for_tenants(&self) -> bool {
         match self.for_tenants {
@@ -927,7 +929,7 @@ impl Spec {
         self
     }
 
-    /// Hints to clients.
+    /// Sets the command tips, which are hints for clients.
     #[must_use]
     pub const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
@@ -948,7 +950,7 @@ impl Spec {
         self
     }
 
-    /// The usual shape of the reply.
+    /// Sets the usual shape of the reply.
     #[must_use]
     pub const fn reply(mut self, reply: Reply) -> Self {
         self.reply = reply;
@@ -970,14 +972,14 @@ impl Spec {
         self
     }
 
-    /// Its cost in O notation.
+    /// Sets the time complexity, in big-O notation.
     #[must_use]
     pub const fn complexity(mut self, complexity: &'static str) -> Self {
         self.docs.complexity = complexity;
         self
     }
 
-    /// Deprecated since a version, replaced by something.
+    /// Marks the command as deprecated in version `since`, with `by` as its replacement.
     #[must_use]
     pub const fn deprecated(mut self, since: &'static str, by: &'static str) -> Self {
         self.docs.deprecated = Some((since, by));
@@ -991,14 +993,14 @@ impl Spec {
         self
     }
 
-    /// Versions and changes.
+    /// Sets the change history, as `(version, description)` pairs.
     #[must_use]
     pub const fn history(mut self, history: &'static [(&'static str, &'static str)]) -> Self {
         self.docs.history = history;
         self
     }
 
-    /// The arguments.
+    /// Sets the argument documentation.
     #[must_use]
     pub const fn args(mut self, args: &'static [Arg]) -> Self {
         self.docs.args = args;
@@ -1012,7 +1014,7 @@ impl Spec {
         self
     }
 
-    /// The categories that Redis derives from flags.
+    /// Adds the ACL categories that Redis derives from the flags.
     const fn with_implied_categories(mut self) -> Self {
         let rules = [
             (Flags::WRITE, Categories::WRITE),
@@ -1040,7 +1042,7 @@ impl Spec {
         self
     }
 
-    /// The name without its container: `set` of `config|set`.
+    /// Returns the name without the container, such as `set` for `config|set`.
     #[must_use]
     #[inline]
     pub const fn short_name(&self) -> &'static str {
@@ -1061,7 +1063,8 @@ impl Spec {
         self
     }
 
-    /// Whether it reads only keys or documents, which are the same in every replica.
+    /// Returns whether the command reads only keys or documents, which are identical on all
+    /// replicas.
     #[must_use]
     pub const fn is_read_at_any_replica(&self) -> bool {
         let is_about_data =
@@ -1069,7 +1072,7 @@ impl Spec {
         matches!(self.answered_by, AnsweredBy::Read) && is_about_data && !self.is_about_use
     }
 
-    /// Whether it goes through the log.
+    /// Returns whether the command is a write that goes through the log.
     #[must_use]
     pub const fn is_write(&self) -> bool {
         matches!(self.answered_by, AnsweredBy::Write)
@@ -1084,7 +1087,7 @@ impl Spec {
             || self.flags.contains(Flags::MAY_REPLICATE)
     }
 
-    /// Whether only a node itself may propose it.
+    /// Returns whether this is an internal operation, which only nodes may propose.
     #[must_use]
     pub const fn is_internal(&self) -> bool {
         self.id.number() as usize >= super::table::FIRST_INTERNAL

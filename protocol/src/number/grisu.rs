@@ -1,9 +1,10 @@
-//! The digits of doubles as Redis 7.2 chooses them: the algorithm Grisu2.
+//! The Grisu2 algorithm, with which Redis 7.2 converts doubles to decimal digits.
 //!
-//! They always read back as the same double, but about once in five hundred they are one digit more
-//! than the shortest. Redis prints those, and so do we.
-//! Source: Florian Loitsch, "Printing Floating-Point Numbers Quickly and Accurately with Integers",
-//! 2010; which of the powers that would do is taken is Redis's choice.
+//! The output always round-trips, but about once in 500 it is one digit longer than the shortest
+//! form. This matches Redis.
+//!
+//! Source: Florian Loitsch, "Printing Floating-Point Numbers Quickly and Accurately with
+//! Integers", 2010. Where several cached powers are valid, the choice follows Redis.
 
 /// Returns the digits of a positive finite double, and the decimal exponent of the last digit.
 pub(super) fn digits(value: f64) -> (Vec<u8>, i32) {
@@ -24,7 +25,7 @@ pub(super) fn digits(value: f64) -> (Vec<u8>, i32) {
     (digits, last - power_of_ten(power))
 }
 
-/// `fraction * 2^exponent`.
+/// The number `fraction * 2^exponent`.
 #[derive(Clone, Copy)]
 struct Scaled {
     fraction: u64,
@@ -41,7 +42,7 @@ impl Scaled {
         Self { fraction: self.fraction << bits, exponent: self.exponent - bits as i32 }
     }
 
-    /// The product, rounded to 64 bits.
+    /// Returns the product, rounded to 64 bits.
     fn times(self, other: Self) -> Self {
         let product = u128::from(self.fraction) * u128::from(other.fraction);
         let fraction = ((product + (1 << 63)) >> 64) as u64;
@@ -58,7 +59,7 @@ fn with_neighbours(value: f64) -> (Scaled, Scaled, Scaled) {
     let (fraction, exponent) =
         if exponent == 0 { (fraction, -1074) } else { (fraction | HIDDEN, exponent - 1075) };
     let upper = Scaled { fraction: (fraction << 1) + 1, exponent: exponent - 1 }.normalised();
-    // The neighbour below a power of two is only half as far.
+    // The gap below a power of two is half the gap above it.
     let down = if fraction == HIDDEN { 2 } else { 1 };
     let lower = Scaled { fraction: (fraction << down) - 1, exponent: exponent - down };
     let lower = lower.shifted_up((lower.exponent - upper.exponent) as u32);
@@ -111,7 +112,7 @@ impl Window {
     }
 }
 
-/// Adds a digit, unless it is a zero at the start.
+/// Appends a digit, skipping leading zeros.
 fn push_digit(digits: &mut Vec<u8>, digit: u64) {
     if digit != 0 || !digits.is_empty() {
         digits.push(b'0' + digit as u8);
@@ -135,8 +136,8 @@ fn approach(digits: &mut [u8], lower_below: u64, mut left: u64, unit: u64, value
 const POWER_FIRST: i32 = -348;
 const POWER_STEP: i32 = 8;
 
-/// The entry of [`POWERS`] that brings a number with this exponent between 2^-60 and 2^-32 times its
-/// fraction. Where two would do, the one that Redis happens to find first.
+/// Returns the index in [`POWERS`] of a power that scales this binary exponent into `-60..=-32`. If
+/// two qualify, picks the same one as Redis.
 fn power_for(exponent: i32) -> usize {
     const LOG10_OF_2: f64 = 0.301_029_995_663_981_14;
     let estimate = (f64::from(-(exponent + POWERS.len() as i32)) * LOG10_OF_2) as i32;
@@ -156,7 +157,7 @@ fn power_of_ten(power: usize) -> i32 {
 
 /// Returns the binary exponent of a cached power.
 fn power_exponent(power: usize) -> i32 {
-    // 1741647 / 2^19 is the binary logarithm of ten, near enough for these powers.
+    // 1741647 / 2^19 approximates log2(10) closely enough for these powers.
     ((power_of_ten(power) * 1_741_647) >> 19) - 63
 }
 
@@ -300,7 +301,7 @@ mod tests {
 
     #[test]
     fn powers_are_rounded_to_nearest() {
-        // Ten to the eighth times one power is the next, but for the rounding of both.
+        // Each power is 10^8 times the previous one, up to rounding error.
         for power in 1..POWERS.len() {
             let before = u128::from(POWERS[power - 1]) * 100_000_000;
             let shift = power_exponent(power) - power_exponent(power - 1);

@@ -20,7 +20,7 @@ impl Span {
 #[derive(Clone, Copy)]
 pub struct Argv<'a> {
     repr: Repr<'a>,
-    /// Arguments before this one are hidden ([`Argv::slice_from`]).
+    /// Index of the first visible argument; see [`Argv::slice_from`].
     first: usize,
 }
 
@@ -28,9 +28,9 @@ pub struct Argv<'a> {
 enum Repr<'a> {
     /// Ranges of a receive buffer.
     Spans { buf: &'a [u8], spans: &'a [Span] },
-    /// The body of an operation: cumulative ends, then the bytes.
+    /// The body of an encoded operation: the arguments' end offsets, then their bytes.
     Encoded { ends: &'a [[u8; 4]], bytes: &'a [u8] },
-    /// Slices from anywhere.
+    /// Independent slices, one per argument.
     Slices(&'a [&'a [u8]]),
 }
 
@@ -38,10 +38,11 @@ enum Repr<'a> {
 pub(crate) const STAGED_BIT: u32 = 1 << 31;
 
 impl<'a> Argv<'a> {
-    /// No arguments.
+    /// An empty argument list.
     pub const EMPTY: Argv<'static> = Argv { repr: Repr::Slices(&[]), first: 0 };
 
-    /// The caller has checked that every span lies within `buf`; a span that does not reads empty.
+    /// Creates a view of `spans`, which must be within `buf`. An out-of-bounds span yields an empty
+    /// argument.
     pub(crate) fn spans(buf: &'a [u8], spans: &'a [Span]) -> Self {
         Self { repr: Repr::Spans { buf, spans }, first: 0 }
     }
@@ -52,13 +53,13 @@ impl<'a> Argv<'a> {
         Self { repr: Repr::Encoded { ends, bytes }, first: 0 }
     }
 
-    /// Whether an argument of an operation is the id of a staged one.
+    /// Returns whether argument `i` of an operation is a stage id.
     pub(crate) fn is_staged(&self, i: usize) -> bool {
         let Repr::Encoded { ends, .. } = self.repr else { return false };
         ends.get(self.first + i).is_some_and(|end| u32::from_le_bytes(*end) & STAGED_BIT != 0)
     }
 
-    /// How many arguments there are, the name included.
+    /// Returns the number of arguments, including the command name.
     #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
@@ -70,13 +71,13 @@ impl<'a> Argv<'a> {
         all - self.first
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no arguments.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Argument `i`.
+    /// Returns argument `i`, if it exists.
     #[must_use]
     #[inline]
     pub fn get(&self, i: usize) -> Option<&'a [u8]> {
@@ -95,14 +96,14 @@ impl<'a> Argv<'a> {
         }
     }
 
-    /// The arguments from `i` on; none when there are fewer.
+    /// Returns the arguments from index `i` on, or an empty list if `i` is out of range.
     #[must_use]
     #[inline]
     pub fn slice_from(self, i: usize) -> Self {
         Self { first: self.first + i.min(self.len()), ..self }
     }
 
-    /// The first `count` arguments; all of them when there are fewer.
+    /// Returns at most the first `count` arguments.
     #[must_use]
     pub fn up_to(self, count: usize) -> Self {
         let end = self.first + count.min(self.len());
@@ -114,13 +115,13 @@ impl<'a> Argv<'a> {
         Self { repr, first: self.first }
     }
 
-    /// The arguments in order.
+    /// Iterates over the arguments in order.
     #[inline]
     pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         (0..self.len()).map(move |i| self.get(i).unwrap_or_default())
     }
 
-    /// Bytes of all arguments together.
+    /// Returns the total size of the arguments, in bytes.
     #[must_use]
     #[inline]
     pub fn total_bytes(self) -> usize {
@@ -129,7 +130,7 @@ impl<'a> Argv<'a> {
         total
     }
 
-    /// Like `iter().for_each`, but a client's request is walked without a match for each argument.
+    /// Like `iter().for_each`, but avoids a per-argument `match` for client requests.
     #[inline(always)]
     pub(crate) fn for_each(self, mut visit: impl FnMut(&'a [u8])) {
         let Repr::Spans { buf, spans } = self.repr else { return self.iter().for_each(visit) };

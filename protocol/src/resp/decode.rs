@@ -25,7 +25,7 @@ pub enum ProtocolError {
     UnauthenticatedBulk,
     /// An inline request exceeds the line length limit.
     InlineTooLong,
-    /// A quote that is not closed, or that is followed by more than a space.
+    /// A quote is unclosed, or is followed by something other than a space.
     UnbalancedQuotes,
     /// The argument count line exceeds the line length limit.
     MultibulkCountTooLong,
@@ -38,7 +38,7 @@ pub enum ProtocolError {
 }
 
 impl fmt::Display for ProtocolError {
-    /// The text of the error reply, code first.
+    /// Writes the text of the error reply, starting with its code.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ERR Protocol error: ")?;
         f.write_str(match self {
@@ -68,19 +68,20 @@ const TLS_HANDSHAKE: [u8; 2] = [22, 3];
 /// The argument positions of the complete requests in a buffer. Reusable.
 #[derive(Debug, Default)]
 pub struct Frames {
-    /// Arguments of all requests, one after the other.
+    /// The argument ranges of all requests, concatenated.
     spans: Vec<Span>,
     requests: Vec<Request>,
-    /// Arguments of inline requests, whose quotes and escapes are gone.
+    /// The unquoted, unescaped arguments of inline requests.
     unescaped: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Request {
-    /// The end of its arguments in `Frames::spans`; they start where those of the one before end.
+    /// End index of this request's arguments in `Frames::spans`. They start at the previous
+    /// request's end.
     end: u32,
     inline: bool,
-    /// How many of its first arguments are hidden.
+    /// Number of leading arguments that are hidden.
     hidden: u8,
 }
 
@@ -104,23 +105,23 @@ impl Frames {
         self.unescaped.shrink_to(KEPT_BYTES);
     }
 
-    /// How many requests there are.
+    /// Returns the number of requests.
     #[must_use]
     pub fn len(&self) -> usize {
         self.requests.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no requests.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    /// The arguments of request `i`, never empty; `buf` is the buffer given to the `decode` that
-    /// found it.
+    /// Returns the arguments of request `i`, of which there is at least one. `buf` must be the
+    /// buffer that the request was decoded from.
     ///
     /// # Panics
-    /// When there is no request `i`.
+    /// If `i` is out of range.
     #[must_use]
     #[inline(always)]
     pub fn argv<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
@@ -136,20 +137,20 @@ impl Frames {
         }
     }
 
-    /// How many arguments of request `i` are hidden.
+    /// Returns the number of hidden arguments of request `i`.
     ///
     /// # Panics
-    /// When there is no request `i`.
+    /// If `i` is out of range.
     #[must_use]
     #[inline]
     pub fn hidden(&self, i: usize) -> usize {
         self.requests[i].hidden.into()
     }
 
-    /// As [`Frames::argv`], with the hidden arguments.
+    /// Like [`Frames::argv`], but includes the hidden arguments.
     ///
     /// # Panics
-    /// When there is no request `i`.
+    /// If `i` is out of range.
     #[must_use]
     #[inline(always)]
     pub fn full_argv<'a>(&'a self, i: usize, buf: &'a [u8]) -> Argv<'a> {
@@ -164,28 +165,28 @@ impl Frames {
     }
 }
 
-/// Finds requests in what a connection has received.
+/// Decodes requests from a connection's receive buffer.
 ///
-/// It remembers how far an incomplete request was read, so that no byte is looked at twice.
+/// It keeps its position in an incomplete request, so that no byte is scanned twice.
 #[derive(Debug)]
 pub struct RequestDecoder {
     limits: Limits,
     pending: Pending,
-    /// Arguments found so far of the request that is pending, relative to its first byte.
+    /// The pending request's arguments decoded so far, relative to its first byte.
     spans: Vec<Span>,
     failed: Option<ProtocolError>,
 }
 
-/// How far the request at the front of the buffer has been read. Positions are from its first byte.
+/// Parser state of the request at the front of the buffer. Offsets are relative to its first byte.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pending {
-    /// Everything before this has been read, or searched for a line's end.
+    /// Offset up to which the input has been parsed or scanned for a line ending.
     at: usize,
-    /// Where the line that is being searched starts.
+    /// Start offset of the current line.
     line: usize,
-    /// Arguments still to come; 0 while the count is not known.
+    /// Number of remaining arguments; 0 until the count has been parsed.
     args_left: usize,
-    /// The length of the argument at `at`, once its line has been read.
+    /// Length of the argument at `at`, once its header has been parsed.
     bulk: Option<usize>,
 }
 
@@ -206,7 +207,7 @@ enum DecodeStep {
 }
 
 impl RequestDecoder {
-    /// Starts at a connection's first byte.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self { limits, pending: Pending::default(), spans: Vec::new(), failed: None }
@@ -217,15 +218,15 @@ impl RequestDecoder {
         self.limits = limits;
     }
 
-    /// Appends the complete requests at the front of `buf` to `frames`, up to `max_requests` of
-    /// them there, and returns how many bytes they take. The caller answers them, drops those bytes,
-    /// and calls again with the rest and what has arrived since.
+    /// Appends the complete requests at the front of `buf` to `frames`, until it holds
+    /// `max_requests`, and returns the number of bytes consumed. The caller handles the requests,
+    /// discards those bytes, and calls again with the remainder plus any new input.
     ///
-    /// `frames` must hold no requests of another buffer.
+    /// `frames` must not hold requests from another buffer.
     ///
     /// # Errors
-    /// The peer broke the protocol. `frames` holds the requests before that: they are to be
-    /// answered, then the error, then the connection is closed; the decoder stays failed.
+    /// The peer violated the protocol. The caller should answer the earlier requests in `frames`,
+    /// send the error, and close the connection. All later calls fail too.
     pub fn decode(
         &mut self,
         buf: &[u8],
@@ -259,7 +260,7 @@ impl RequestDecoder {
         self.pending.bulk.map_or(0, |len| (self.pending.at + len + 2).saturating_sub(buffered))
     }
 
-    /// Bytes that the decoder holds for an incomplete request, beside the caller's buffer.
+    /// Returns the bytes allocated for an incomplete request, excluding the caller's buffer.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.spans.capacity() * size_of::<Span>()
@@ -283,7 +284,7 @@ impl RequestDecoder {
             frames.spans.truncate(first);
             return self.start_multibulk(buf, start, frames);
         }
-        // A pending request is always at the front, so its spans are right as they are.
+        // A pending request is always at the front, so its spans need no adjustment.
         debug_assert_eq!(start, 0, "the caller drops what was consumed");
         let step = multibulk(&self.limits, &mut self.pending, buf, 0, &mut self.spans)?;
         if !matches!(step, DecodeStep::Incomplete) {
@@ -390,7 +391,8 @@ fn multibulk_fast_path(
     Some(at)
 }
 
-/// A line of `kind` and one to three digits at `at`: the number, and where the line ends.
+/// Parses a header line at `at` that consists of `kind` and one to three digits. Returns the number
+/// and the offset after the line.
 #[inline(always)]
 fn parse_short_header(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let digit = |b: u8| usize::from(b.wrapping_sub(b'0'));
@@ -442,7 +444,7 @@ fn multibulk(
                 len
             }
         };
-        // The terminator is skipped unseen, as Redis does.
+        // Skip the terminator without checking it, as Redis does.
         let end = state.at + len;
         if request.len() < end + 2 {
             state.bulk = Some(len);
@@ -457,7 +459,7 @@ fn multibulk(
     Ok(DecodeStep::Complete(start + state.at))
 }
 
-/// The line at `state.line`, its CR and LF left out; `None` when it is not complete. Moves past it.
+/// Consumes the line at `state.line` and returns it without CRLF, or `None` if it is incomplete.
 #[inline]
 fn next_line<'a>(
     limits: &Limits,

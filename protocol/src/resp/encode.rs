@@ -8,16 +8,16 @@ use crate::error::WireError;
 use crate::fuel;
 use crate::number::{IntText, MAX_INT_TEXT, push_f64, write_before};
 
-/// Appends replies to a buffer, or to nothing.
+/// Appends replies to a buffer, or discards them.
 ///
-/// A handler writes exactly one reply, or one header and as many elements as it announced.
+/// A handler writes exactly one reply, or one header followed by the declared number of elements.
 pub struct Writer<'a> {
     out: Option<&'a mut Vec<u8>>,
     proto: Proto,
 }
 
 impl<'a> Writer<'a> {
-    /// Replies go to the end of `buf`.
+    /// Creates a writer that appends to `buf`.
     #[must_use]
     pub fn new(buf: &'a mut Vec<u8>, proto: Proto) -> Self {
         Self { out: Some(buf), proto }
@@ -30,19 +30,19 @@ impl<'a> Writer<'a> {
         Writer { out: None, proto: Proto::Resp2 }
     }
 
-    /// Whether replies are dropped, so that work only done for the reply can be left out.
+    /// Returns whether replies are discarded, so that a handler can skip building them.
     #[must_use]
     pub fn is_suppressed(&self) -> bool {
         self.out.is_none()
     }
 
-    /// The protocol the replies are in.
+    /// Returns the RESP version of the replies.
     #[must_use]
     pub fn proto(&self) -> Proto {
         self.proto
     }
 
-    /// Where the next reply starts.
+    /// Returns the offset at which the next reply starts.
     #[must_use]
     #[inline]
     pub fn position(&self) -> usize {
@@ -62,28 +62,28 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// `+OK`
+    /// Writes `+OK`.
     #[inline]
     pub fn ok(&mut self) {
         self.put(b"+OK\r\n");
     }
 
-    /// A simple string; CR and LF become spaces.
+    /// Writes a simple string, replacing CR and LF with spaces.
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
 
-    /// An error reply.
+    /// Writes an error reply.
     pub fn error(&mut self, error: &WireError) {
         self.error_text(&error.text());
     }
 
-    /// An error reply by its text, code first; CR and LF become spaces.
+    /// Writes an error reply from text that starts with its code, replacing CR and LF with spaces.
     pub fn error_text(&mut self, text: &str) {
         self.line(b'-', text.as_bytes());
     }
 
-    /// An integer.
+    /// Writes an integer.
     #[inline]
     pub fn int(&mut self, value: i64) {
         if let Ok(digit @ 0..=9) = u8::try_from(value) {
@@ -92,11 +92,12 @@ impl<'a> Writer<'a> {
         self.header(b':', value < 0, value.unsigned_abs());
     }
 
-    /// A bulk string.
+    /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         if let Some(out) = &mut self.out {
-            // One reservation for header, bytes and end: the growth checks after it are cheap.
+            // Reserve once for the header, data and CRLF, so that the later capacity checks are
+            // cheap.
             reserve(out, bytes.len() + 25);
         }
         self.bulk_header(bytes.len());
@@ -104,7 +105,7 @@ impl<'a> Writer<'a> {
         self.end_bulk();
     }
 
-    /// Starts a bulk string of `len` bytes, to come by [`Writer::raw`] and end with
+    /// Starts a bulk string of `len` bytes. Write the data with [`Writer::raw`], then call
     /// [`Writer::end_bulk`].
     #[inline]
     pub fn bulk_header(&mut self, len: usize) {
@@ -136,12 +137,12 @@ impl<'a> Writer<'a> {
         self.by_proto(b"*-1\r\n", b"_\r\n");
     }
 
-    /// An array of `n` replies that follow.
+    /// Starts an array of `n` elements.
     pub fn array(&mut self, n: usize) {
         self.aggregate(b'*', n);
     }
 
-    /// A map of `n` pairs that follow; RESP2: an array of twice as many.
+    /// Starts a map of `n` pairs, or in RESP2 an array of `2 * n` elements.
     pub fn map(&mut self, n: usize) {
         match self.proto {
             Proto::Resp2 => self.aggregate(b'*', n * 2),
@@ -149,18 +150,18 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// A set of `n` replies that follow; RESP2: an array.
+    /// Starts a set of `n` elements, or in RESP2 an array.
     pub fn set(&mut self, n: usize) {
         self.aggregate(if self.proto == Proto::Resp2 { b'*' } else { b'~' }, n);
     }
 
-    /// A push message of `n` elements that follow; RESP2: an array.
+    /// Starts a push message of `n` elements, or in RESP2 an array.
     pub fn push(&mut self, n: usize) {
         self.aggregate(if self.proto == Proto::Resp2 { b'*' } else { b'>' }, n);
     }
 
-    /// Attributes of `n` pairs that follow, ahead of the reply they describe. Only RESP3 has them:
-    /// returns whether to write the pairs.
+    /// Starts `n` attribute pairs, which precede the reply that they describe. Returns whether the
+    /// caller should write the pairs, since only RESP3 has attributes.
     #[must_use]
     pub fn attribute(&mut self, n: usize) -> bool {
         if self.proto == Proto::Resp3 {
@@ -169,7 +170,7 @@ impl<'a> Writer<'a> {
         self.proto == Proto::Resp3
     }
 
-    /// A double; RESP2: its text as a bulk string.
+    /// Writes a double, or in RESP2 its text as a bulk string.
     pub fn double(&mut self, value: f64) {
         let mut text = Vec::with_capacity(32);
         push_f64(&mut text, value);
@@ -184,7 +185,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// A boolean; RESP2: 1 or 0.
+    /// Writes a boolean, or in RESP2 the integer 1 or 0.
     pub fn bool(&mut self, value: bool) {
         match (self.proto, value) {
             (Proto::Resp2, _) => self.int(value.into()),
@@ -193,7 +194,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// An integer of any size, as decimal text; RESP2: a bulk string.
+    /// Writes a big number from its decimal digits, or in RESP2 a bulk string.
     pub fn big_number(&mut self, digits: &str) {
         match self.proto {
             Proto::Resp2 => self.bulk(digits.as_bytes()),
@@ -201,7 +202,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Text with a three-letter format such as `txt`; RESP2: a bulk string.
+    /// Writes a verbatim string with a three-letter format such as `txt`, or in RESP2 a bulk
+    /// string.
     pub fn verbatim(&mut self, format: &[u8; 3], text: &str) {
         if self.proto == Proto::Resp2 {
             return self.bulk(text.as_bytes());
@@ -213,7 +215,7 @@ impl<'a> Writer<'a> {
         self.end_bulk();
     }
 
-    /// An integer as a bulk string, as INCRBYFLOAT's and CONFIG GET's replies are.
+    /// Writes an integer as a bulk string, as in the replies of INCRBYFLOAT and CONFIG GET.
     pub fn bulk_int(&mut self, value: i64) {
         self.bulk(IntText::signed(value).as_bytes());
     }
@@ -222,7 +224,8 @@ impl<'a> Writer<'a> {
         self.header(kind, false, n as u64);
     }
 
-    /// A line of a type and a number, built from its end and appended at once.
+    /// Writes a line with a type byte and a number. The line is built backwards and appended in one
+    /// copy.
     #[inline]
     fn header(&mut self, kind: u8, negative: bool, magnitude: u64) {
         const DIGITS_END: usize = MAX_INT_TEXT + 2;
@@ -238,7 +241,7 @@ impl<'a> Writer<'a> {
         self.put(&line[start..]);
     }
 
-    /// A line of text: whatever would end it early becomes a space, as in Redis.
+    /// Writes a line of text, replacing CR and LF with spaces as Redis does.
     fn line(&mut self, kind: u8, text: &[u8]) {
         let Some(out) = &mut self.out else { return };
         out.reserve(text.len() + 3);

@@ -22,7 +22,8 @@ pub(crate) fn split(line: &[u8], bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> 
     true
 }
 
-/// The words of `line`, which a redis.conf quotes in the same way; `None` if its quotes are wrong.
+/// Splits `line` into words. The same quoting rules apply to redis.conf. Returns `None` if the
+/// quoting is invalid.
 #[must_use]
 pub fn split_owned(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
@@ -35,7 +36,7 @@ fn skip_spaces(line: &[u8]) -> &[u8] {
     &line[spaces..]
 }
 
-/// C's `isspace`, which counts the vertical tab.
+/// Equivalent to C's `isspace`, which includes the vertical tab.
 fn is_space(b: u8) -> bool {
     matches!(b, b' ' | b'\t'..=b'\r')
 }
@@ -58,7 +59,7 @@ fn word(line: &[u8], out: &mut Vec<u8>) -> Option<usize> {
     Some(line.len())
 }
 
-/// `used` bytes of `line` end with a closing quote: a space or nothing must follow.
+/// Returns `used`, the offset after a closing quote, if a space or the end of the line follows.
 fn closing(line: &[u8], used: usize) -> Option<usize> {
     line.get(used).is_none_or(|b| is_space(*b)).then_some(used)
 }
@@ -86,7 +87,7 @@ fn double_quoted(line: &[u8], out: &mut Vec<u8>) -> Option<usize> {
     }
 }
 
-/// Reads up to and including the closing `'`; only that can be escaped.
+/// Reads up to and including the closing `'`. The only escape sequence is `\'`.
 fn single_quoted(line: &[u8], out: &mut Vec<u8>) -> Option<usize> {
     let mut at = 0;
     loop {

@@ -1,15 +1,15 @@
 //! Size limits on a peer's input.
 
-/// Bounds on what is decoded. Exceeding one is a protocol error, after which the connection closes.
+/// Decoder limits. Exceeding one is a protocol error, which closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of one bulk string (Redis: `proto-max-bulk-len`).
+    /// Maximum size of a bulk string (Redis: `proto-max-bulk-len`).
     pub max_bulk_bytes: usize,
-    /// Arguments of one request; elements of one reply.
+    /// Maximum number of arguments in a request, or of elements in a reply.
     pub max_args: usize,
-    /// Bytes of an inline request, and of any other line.
+    /// Maximum length of an inline request or any other line.
     pub max_inline_bytes: usize,
-    /// Bytes of one whole request (Redis: `client-query-buffer-limit`).
+    /// Maximum size of a whole request (Redis: `client-query-buffer-limit`).
     pub max_query_bytes: usize,
     /// Nesting depth of aggregates in a reply.
     pub max_depth: usize,

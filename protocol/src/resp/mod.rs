@@ -1,4 +1,4 @@
-//! RESP2 and RESP3: requests in, replies out, and the other way round for clients.
+//! RESP2 and RESP3 encoding and decoding, for both servers and clients.
 //!
 //! Sources: the Redis serialization protocol specification; the RESP3 specification.
 
@@ -29,7 +29,7 @@ pub enum Proto {
 }
 
 impl Proto {
-    /// The number that HELLO takes.
+    /// Returns the version number, as passed to HELLO.
     #[must_use]
     pub const fn number(self) -> i64 {
         match self {

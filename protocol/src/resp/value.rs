@@ -18,19 +18,19 @@ pub enum Value {
     Null,
     /// A status such as `OK`.
     Simple(String),
-    /// An error, code first.
+    /// An error message that starts with its code.
     Error(String),
     /// An integer.
     Int(i64),
-    /// A string of bytes.
+    /// A binary-safe bulk string.
     Bulk(Vec<u8>),
-    /// A list.
+    /// An array.
     Array(Vec<Value>),
-    /// Pairs, in the order sent.
+    /// A map's key-value pairs, in the order sent.
     Map(Vec<(Value, Value)>),
     /// A set, in the order sent.
     Set(Vec<Value>),
-    /// A message that answers no request.
+    /// An out-of-band push message.
     Push(Vec<Value>),
     /// A floating point number.
     Double(f64),
@@ -38,9 +38,9 @@ pub enum Value {
     Bool(bool),
     /// An integer of any size, in decimal.
     BigNumber(String),
-    /// Text with its format.
+    /// A verbatim string: text with a format tag.
     Verbatim {
-        /// `txt` or `mkd`.
+        /// The format: `txt` or `mkd`.
         format: [u8; 3],
         /// The text.
         text: String,
@@ -73,7 +73,7 @@ impl Value {
         }
     }
 
-    /// The bytes of a string of any kind.
+    /// Returns the bytes of any string variant, or `None` for other values.
     #[must_use]
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
@@ -100,11 +100,11 @@ impl From<&WireError> for Value {
 /// An invalid reply. The connection is unusable afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueError {
-    /// A first byte that names no type.
+    /// An unknown type byte.
     UnknownType(u8),
     /// An invalid length, number, boolean or null, or a missing terminator.
     Malformed(&'static str),
-    /// More than `Limits` allows.
+    /// A size or count exceeds `Limits`.
     TooLarge(&'static str),
     /// Aggregates nested deeper than `Limits::max_depth`.
     TooDeep,
@@ -130,7 +130,7 @@ pub struct ValueDecoder {
     limits: Limits,
     /// Incomplete aggregates, outermost first.
     open: Vec<Open>,
-    /// How much of the line at the front has been searched for its end.
+    /// Number of bytes of the current line already scanned for its ending.
     searched: usize,
     failed: Option<ValueError>,
 }
@@ -148,7 +148,7 @@ enum Aggregate {
     Set,
     Push,
     Map,
-    /// Dropped once complete.
+    /// Attributes, which are parsed and then discarded.
     Attribute,
 }
 
@@ -159,17 +159,18 @@ enum Item {
 }
 
 impl ValueDecoder {
-    /// Starts at a connection's first byte.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self { limits, open: Vec::new(), searched: 0, failed: None }
     }
 
-    /// Reads from the front of `buf` until a reply is complete or the bytes run out. Returns how
-    /// many bytes were taken, which the caller drops before the next call, and the reply.
+    /// Decodes from the front of `buf` until a reply is complete or the input runs out. Returns the
+    /// number of bytes consumed, which the caller must discard before the next call, and the reply
+    /// if it is complete.
     ///
     /// # Errors
-    /// The server broke the protocol; the decoder stays failed.
+    /// The server violated the protocol. All later calls fail too.
     pub fn decode(&mut self, buf: &[u8]) -> Result<(usize, Option<Value>), ValueError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -229,7 +230,7 @@ impl ValueDecoder {
         Ok(Some(value))
     }
 
-    /// Reads one item; `None` when it is not complete.
+    /// Decodes one item. Returns `None` if it is incomplete.
     fn item(&mut self, buf: &[u8]) -> Result<Option<(Item, usize)>, ValueError> {
         let Some(line_len) = self.line_len(buf)? else { return Ok(None) };
         let (kind, text, next) = (buf[0], &buf[1..line_len], line_len + 2);
@@ -241,10 +242,10 @@ impl ValueDecoder {
         Ok(Some((item, next)))
     }
 
-    /// Where the line at the front ends, its CR and LF not counted.
+    /// Returns the length of the first line without CRLF, or `None` if it is incomplete.
     fn line_len(&mut self, buf: &[u8]) -> Result<Option<usize>, ValueError> {
         let Some(found) = memchr::memchr(b'\r', &buf[self.searched.min(buf.len())..]) else {
-            // Errors and statuses are lines too, but no server sends one beyond this.
+            // This also limits errors and statuses, but no server sends any that long.
             if buf.len() > self.limits.max_inline_bytes {
                 return Err(ValueError::TooLarge("line"));
             }
@@ -314,7 +315,7 @@ impl ValueDecoder {
 }
 
 impl Aggregate {
-    /// The value of a complete aggregate; `None` for attributes.
+    /// Converts a complete aggregate to a value. Returns `None` for attributes.
     fn close(self, items: Vec<Value>) -> Option<Value> {
         Some(match self {
             Self::Array => Value::Array(items),
@@ -353,7 +354,7 @@ fn scalar(kind: u8, text: &[u8]) -> Result<Value, ValueError> {
     })
 }
 
-/// The specification allows a plus sign that servers do not send.
+/// Parses an integer. The specification allows a leading `+`, although servers do not send one.
 fn integer(text: &[u8]) -> Option<i64> {
     parse_i64(text.strip_prefix(b"+").unwrap_or(text))
 }

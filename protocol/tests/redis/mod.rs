@@ -6,10 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// A redis-server of our own; killed when dropped.
+/// A redis-server child process, killed on drop.
 pub struct Server {
     process: Child,
-    /// Where it listens.
+    /// The path of the server's Unix socket.
     pub socket: PathBuf,
     pub stream: UnixStream,
 }

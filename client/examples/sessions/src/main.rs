@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tower_sessions::cookie::time::Duration;
 use tower_sessions::{Expiry, Session, SessionManagerLayer};
 
-/// The nodes of `docker/cluster up`.
+/// The URL of the cluster that `docker/cluster up` starts.
 const CLUSTER: &str = "redis://127.0.0.1:6379,127.0.0.1:6380,127.0.0.1:6381";
 
 async fn visit(State(client): State<Client>, session: Session) -> Result<String, StatusCode> {

@@ -18,11 +18,11 @@ pub fn options_for(host: &str, port: u16) -> Options {
     Options::new(address).failover()
 }
 
-/// Returns the options for `--url`, and whether the caller must add TLS from its flags: it must if the scheme or
-/// `wants_tls` asks for TLS, and the URL names no TLS files.
+/// Returns the options for `--url`, and whether the caller must configure TLS from its flags. That
+/// is the case if the scheme or `wants_tls` requests TLS and the URL names no TLS files.
 ///
 /// # Errors
-/// What is wrong with the URL.
+/// A message that explains why the URL is invalid.
 pub fn parse_url(url: &str, wants_tls: bool) -> Result<(Options, bool), String> {
     let has_files = url.split_once('?').is_some_and(|(_, query)| query.contains("ssl_"));
     let plain =

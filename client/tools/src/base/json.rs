@@ -1,4 +1,4 @@
-//! Replies, bytes and times as JSON.
+//! Conversion of replies, bytes and timestamps to JSON.
 
 use cairn_client::Value;
 pub use serde_json::{Value as Json, json};
@@ -10,7 +10,7 @@ pub fn bytes_to_json(bytes: &[u8]) -> Json {
     str::from_utf8(bytes).map_or_else(|_| json!({"hex": hex(bytes)}), Json::from)
 }
 
-/// Fields get `_` in place of `-`, so that jq needs no quotes for them.
+/// Converts a reply to JSON. `-` in field names becomes `_`, so that they need no quoting in jq.
 pub fn reply_to_json(reply: &Value) -> Json {
     let name =
         |it: &Value| String::from_utf8_lossy(it.as_bytes().unwrap_or_default()).replace('-', "_");
@@ -23,13 +23,13 @@ pub fn reply_to_json(reply: &Value) -> Json {
     }
 }
 
-/// Milliseconds since 1970 as `2026-12-28T02:00:00Z`; null for none.
+/// Formats a Unix time in ms as `2026-12-28T02:00:00Z`. Returns null if the time is unset.
 pub fn time_to_json(ms: &Json) -> Json {
     let time = ms.as_i64().filter(|ms| *ms > 0).map(|ms| jiff::Timestamp::from_second(ms / 1000));
     json!(time.and_then(Result::ok).map(|time| time.to_string()))
 }
 
-/// The elements of an array. Other values have none.
+/// Returns the elements of an array, or an empty slice for any other value.
 pub fn items(list: &Json) -> &[Json] {
     list.as_array().map_or(&[], Vec::as_slice)
 }

@@ -7,7 +7,7 @@ use unicode_general_category::get_general_category;
 use super::Outcome;
 use super::json::Json;
 
-/// A longer cell does not widen its column.
+/// Maximum column width. A longer cell does not widen its column.
 const COLUMN_CHARS_MAX: usize = 60;
 
 /// A command's result, as JSON and as text lines.
@@ -21,7 +21,7 @@ impl Report {
         Report { json, lines: vec![line] }
     }
 
-    /// An object, with a line for each field.
+    /// Creates a report from a JSON object, with one line per field.
     pub fn fields(json: Json) -> Report {
         let rows =
             json.as_object().into_iter().flatten().map(|(name, it)| [name.clone(), plain(it)]);
@@ -47,7 +47,7 @@ pub fn warn(text: &str) {
     let _ = writeln!(io::stderr(), "warning: {}", escaped(text));
 }
 
-/// The same as Python's `str.isprintable`.
+/// Equivalent to Python's `str.isprintable`.
 pub fn is_printable(letter: char) -> bool {
     letter == ' ' || !get_general_category(letter).abbreviation().starts_with(['C', 'Z'])
 }
@@ -64,7 +64,7 @@ pub fn escaped(text: &str) -> String {
     shown
 }
 
-/// A value without JSON's quotes.
+/// Formats a value for display, without JSON quoting.
 pub fn plain(value: &Json) -> String {
     match (value, value["hex"].as_str()) {
         (_, Some(digits)) => format!("0x{digits}"),

@@ -1,4 +1,4 @@
-//! The command line of `cairn db`.
+//! Command-line arguments of `cairn db`.
 
 use crate::base::database;
 use crate::base::program::with_program_name;

@@ -1,4 +1,4 @@
-//! `cairn db`: the commands of CAIRN.DB for a terminal.
+//! `cairn db`: the command-line interface to CAIRN.DB.
 
 mod args;
 mod text;
@@ -125,7 +125,7 @@ async fn merge(client: &Client, args: MergeArgs, as_json: bool) -> Outcome {
     let winner = ours.then_some(Winner::Ours).or(theirs.then_some(Winner::Theirs));
     let options = MergeOptions { winner, allow_equal, dry_run, forget: forget && !dry_run };
     let (merged, is_refused) = match origin.db_merge(db, options).await {
-        // The error names only five conflicts.
+        // The error lists at most five conflicts, so get the rest from a dry run.
         Err(error) if error.code() == Some("CONFLICT") => (
             origin.db_merge(db, MergeOptions { dry_run: true, forget: false, ..options }).await?,
             true,

@@ -1,4 +1,4 @@
-//! The longer reports of `cairn db`.
+//! Formatting of the multi-line reports of `cairn db`.
 
 use cairn_client::commands::merges::Merged;
 

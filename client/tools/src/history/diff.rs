@@ -1,4 +1,4 @@
-//! The keys and values in which two states differ.
+//! Key and value diffs between two database states.
 
 use cairn_client::commands::databases::Other;
 use cairn_client::commands::merges::{Change, KeyChanges};
@@ -19,12 +19,13 @@ pub type ChangedKey = (Vec<u8>, &'static str);
 /// The two database states to compare.
 pub struct Diff {
     pub new: Client,
-    /// The number of the old state; None for the base of a branch.
+    /// The database number of the old state; `None` for the base of a branch.
     pub old: Option<u64>,
 }
 
 impl Diff {
-    /// From a snapshot to the database. Without a name: from a branch's base, or else from the newest snapshot.
+    /// Creates a diff from a snapshot to the current state. The default is the base for a branch,
+    /// and the newest snapshot otherwise.
     pub async fn since(client: &Client, snapshot: Option<&str>) -> Outcome<Diff> {
         let old = match snapshot {
             Some(name) => Some(client.call(Cmd::new("CAIRN.DB NUMBER").arg(name)).await?),

@@ -9,7 +9,7 @@ fn is_within_limits(text: &str) -> bool {
     text.len() <= TEXT_BYTES_MAX && text.lines().count() <= LINES_MAX
 }
 
-/// The hunks of a unified diff, for texts of several lines.
+/// Returns the hunks of a unified diff, if the values are multi-line text.
 pub fn patch(old: &[u8], new: &[u8]) -> Option<String> {
     let (old, new) = (str::from_utf8(old).ok()?, str::from_utf8(new).ok()?);
     (old.contains('\n') && is_within_limits(old) && is_within_limits(new)).then(|| {

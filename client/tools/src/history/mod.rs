@@ -19,7 +19,7 @@ pub async fn info(client: &Client) -> Result<Json, Error> {
     Ok(reply_to_json(&client.call(Cmd::new("CAIRN.DB INFO")).await?))
 }
 
-/// The database's snapshots and its family's branches, the newest first.
+/// Returns the database's snapshots and its family's branches, newest first.
 pub async fn log(client: &Client) -> Outcome<Vec<Json>> {
     let entry = |kind: &str, it: &Json| {
         json!({
@@ -70,7 +70,8 @@ fn is_out_of_space(why: &str) -> bool {
     Cause::of(cause).is_some_and(Cause::is_out_of_space)
 }
 
-/// The name for the state before a rollback to `target`, and whether it replaces the oldest such snapshot.
+/// Returns the name of the undo snapshot for a rollback to `target`, and whether it replaces the
+/// oldest undo snapshot.
 async fn next_undo(client: &Client, target: &str) -> Outcome<Option<(&'static str, bool)>> {
     // At the KEEP limit, another snapshot would evict one of the user's.
     let keep = info(client).await?["keep"].as_u64().filter(|keep| *keep > 0).unwrap_or(u64::MAX);

@@ -12,7 +12,8 @@ const CHANGES_PER_PAGE: usize = 100;
 const VALUE_BYTES_MAX: usize = 2 << 10;
 const KEY_BYTES_MAX: usize = 600;
 
-/// Whether a key is a `memory`, a `file` or another program's `key`, and its name as such.
+/// Classifies a key as a `memory`, a `file` or another program's `key`, and returns that kind with
+/// the name minus its prefix.
 pub fn kind_and_name(key: &[u8]) -> (&'static str, String) {
     let key = String::from_utf8_lossy(excerpt(key, 0, KEY_BYTES_MAX));
     let memory = key.strip_prefix(memories::KEY_PREFIX).map(|id| ("memory", id));
@@ -42,7 +43,8 @@ pub async fn compare(db: &Client, snapshot: Option<&str>, offset: u32) -> Outcom
         }
     }
     let mut result = page.finish("changes", offset, has_more);
-    // The newest snapshot may be a rollback's, a schedule's or another agent's.
+    // Name the snapshot, since a rollback, a schedule or another agent may have taken the newest
+    // one.
     if let Some(old) = db.db_snapshots().await?.iter().find(|it| Some(it.db) == diff.old) {
         result["since_snapshot"] = json!(String::from_utf8_lossy(&old.name));
     }

@@ -25,11 +25,11 @@ use tokio::time::{sleep, timeout};
 use super::server::Server;
 use crate::base::Outcome;
 
-/// The variable with the bearer token of `cairn mcp --http`.
+/// The environment variable that holds the bearer token of `cairn mcp --http`.
 pub const TOKEN_VARIABLE: &str = "CAIRN_MCP_TOKEN";
 const TOKEN_BYTES_MIN: usize = 16;
 const CONNECTIONS_MAX: usize = 512;
-/// The longest file fits, even if JSON escapes each of its bytes.
+/// Maximum request body size. Fits the largest file, even if JSON escapes every byte.
 const BODY_BYTES_MAX: usize = 2 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 

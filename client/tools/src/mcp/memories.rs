@@ -16,7 +16,8 @@ use crate::history::diff::excerpt;
 pub const KEY_PREFIX: &str = "mcp:memory:";
 const INDEX: &str = "mcp:memories";
 const TEXT_BYTES_MAX: usize = 8 << 10;
-/// The default list would hide "Will" and "IT". The single letters are the ends of "Ada's" and "don't".
+/// Stop words for the index. The default list would make "Will" and "IT" unsearchable. The single
+/// letters are the endings of "Ada's" and "don't".
 const STOP_WORDS: &str =
     "a an and are as at be by for in is of on or s t that the this to was with";
 

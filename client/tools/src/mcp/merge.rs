@@ -81,7 +81,8 @@ async fn watch_changes(main: &Client, branch: u64) -> Result<Option<Watch>, Erro
     Ok(Some(watch))
 }
 
-/// A file with the changes of both sides, and whether it differs from the main state's.
+/// Returns a file's text with both sides' changes merged, and whether it differs from the main
+/// state's text.
 async fn merged_text(main: &Client, branch: u64, key: &[u8]) -> Outcome<Option<(String, bool)>> {
     if !key.starts_with(KEY_PREFIX.as_bytes()) {
         return Ok(None);

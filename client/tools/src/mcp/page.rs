@@ -4,7 +4,7 @@ use crate::base::json::{Json, json};
 
 pub const RESULT_BYTES_MAX: usize = 32 << 10;
 
-/// A list that takes items while they fit.
+/// A list of items with a bounded total size.
 #[derive(Default)]
 pub struct Page {
     pub items: Vec<Json>,
@@ -19,7 +19,8 @@ impl Page {
         page
     }
 
-    /// The first item always fits, or a reader would never get past it.
+    /// Adds an item if it fits. The first item is always accepted, so that pagination makes
+    /// progress.
     pub fn push(&mut self, item: Json) {
         self.bytes += item.to_string().len() + 1;
         self.is_full = self.bytes > RESULT_BYTES_MAX && !self.items.is_empty();
@@ -28,7 +29,8 @@ impl Page {
         }
     }
 
-    /// The items under `name`, with `next_offset` if the page is full or `has_more`.
+    /// Returns an object with the items under `name`, plus `next_offset` if the page is full or
+    /// `has_more` is set.
     pub fn finish(self, name: &str, offset: u32, has_more: bool) -> Json {
         let mut result = json!({name: self.items});
         if has_more || self.is_full {

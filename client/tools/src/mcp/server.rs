@@ -21,7 +21,7 @@ use crate::history;
 
 /// Further calls wait, which bounds the connections to the node and the contention on a file.
 const CONCURRENT_CALLS_MAX: usize = 8;
-/// An error may quote an argument of any length.
+/// Maximum size of an error message, which may quote an argument of any length.
 const ERROR_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone)]
@@ -122,7 +122,8 @@ impl Server {
     }
 }
 
-/// None for a branch without a name, which no tool could reach.
+/// Converts a history entry for the agent. Returns `None` for an unnamed branch, which no tool can
+/// address.
 fn history_entry(entry: &Json) -> Option<Json> {
     let (kind, name) = (entry["kind"].as_str()?, entry["name"].as_str()?);
     let name = if kind == "branch" { name.split_once('/')?.1 } else { name };

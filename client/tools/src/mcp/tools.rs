@@ -45,7 +45,7 @@ pub enum Call {
     },
     /// Read a stored file, 32 KiB at a time, and get its version.
     ReadFile {
-        /// Such as `notes/plan.md`.
+        /// File path, such as `notes/plan.md`.
         path: String,
         /// The byte offset to start at: the `next_offset` of the previous result.
         #[serde(default)]
@@ -62,7 +62,7 @@ pub enum Call {
     },
     /// Replace one passage of a stored file, or append to it. Edits that others make meanwhile are kept.
     EditFile {
-        /// Such as `notes/plan.md`.
+        /// File path, such as `notes/plan.md`.
         path: String,
         /// The exact passage, which must occur once. Leave it out to append, which also creates a missing file.
         #[serde(default)]
@@ -80,7 +80,7 @@ pub enum Call {
     /// Take a snapshot of all memories and files, to compare with or roll back to. Nothing is
     /// copied.
     Snapshot {
-        /// A name that no other snapshot has.
+        /// A unique name for the snapshot.
         name: String,
     },
     /// Make a separate copy of the main state to try changes in. This does not switch to it: pass its name as `branch`
@@ -148,7 +148,7 @@ pub fn takes_branch(tool: &str) -> bool {
 pub fn normalize_arguments(tool: &str, arguments: &mut JsonObject) {
     // Models pass unused arguments as null or as an empty string.
     arguments.retain(|name, it| !it.is_null() && (it != "" || name.ends_with("text")));
-    // Numbers come as "5" or 5.0.
+    // Accept numbers sent as "5" or 5.0.
     for name in ["limit", "offset"] {
         if let Some(it) = arguments.get_mut(name)
             && let Ok(number) =
@@ -189,7 +189,7 @@ fn tool(variant: &Json) -> Option<Tool> {
     Some(Tool::new(name, description, input.as_object()?.clone()).with_annotations(hints))
 }
 
-/// Keeps to the plainest JSON Schema: one type for each argument, and none of Rust's formats.
+/// Reduces a schema to basic JSON Schema: one type per argument, and no Rust-specific formats.
 fn simplify(schema: &mut Schema) {
     schema.remove("format");
     if let Some(types) = schema.get_mut("type").filter(|it| it.is_array()) {

@@ -1,4 +1,4 @@
-//! The command line of `cairn model`.
+//! Command-line arguments of `cairn model`.
 
 use std::path::PathBuf;
 

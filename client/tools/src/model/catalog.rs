@@ -1,4 +1,4 @@
-//! A model's keys and its catalog. The Python package's `_models.py` reads and writes the same.
+//! A model's keys and catalog. The Python package's `_models.py` uses the same format.
 
 use cairn_client::Client;
 use indexmap::IndexMap;
@@ -28,9 +28,9 @@ pub struct VersionEntry {
 
 #[derive(Default, Deserialize, Serialize)]
 pub struct Catalog {
-    /// The oldest first.
+    /// All versions by name, oldest first.
     pub versions: IndexMap<String, VersionEntry>,
-    /// The last one is current.
+    /// The versions that were made current, in order. The last is the current version.
     pub history: Vec<String>,
 }
 
@@ -121,7 +121,8 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Deletes an entry's files, and the version unless a later push has its name.
+    /// Deletes an entry's files, and removes the version from the catalog unless a later push has
+    /// reused its name.
     pub async fn remove(&self, version: &str, entry: &VersionEntry) -> Outcome {
         let files: Vec<_> = entry.files.iter().map(|file| self.file_key(entry, file)).collect();
         let edit = |catalog: &mut Catalog| {
@@ -138,7 +139,8 @@ impl<'a> Model<'a> {
     }
 }
 
-/// The name is quoted as in the Python package's `_names.py`.
+/// Returns the key of a model's catalog. The name is escaped as in the Python package's
+/// `_names.py`.
 fn key_of(name: &str) -> String {
     let quote = |letter: char| match is_printable(letter) && !"%{}".contains(letter) {
         true => letter.to_string(),
@@ -148,7 +150,7 @@ fn key_of(name: &str) -> String {
     format!("{KEY_PREFIX}{tag}}}")
 }
 
-/// The model whose catalog would have this key.
+/// Returns the model name for a catalog key, or `None` for any other key.
 pub fn name_of(key: &str) -> Option<String> {
     let tag = key.strip_prefix(KEY_PREFIX)?.strip_suffix('}')?;
     let name = percent_encoding::percent_decode_str(if tag == "%" { "" } else { tag });

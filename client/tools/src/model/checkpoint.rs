@@ -28,7 +28,8 @@ pub fn check(path: &Path) -> Outcome {
     {
         let shards: BTreeSet<_> = index.weight_map.into_values().collect();
         let is_there = |shard: &String| path.with_file_name(shard).exists();
-        // A download of one format often has the index of another, with none of its shards.
+        // Allow an index with no shards at all: a download of one format often includes another
+        // format's index.
         if shards.iter().any(is_there)
             && let Some(shard) = shards.iter().find(|it| !is_there(it))
         {

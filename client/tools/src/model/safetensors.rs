@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::base::Outcome;
 
-/// The format's own limit.
+/// Maximum header size, as defined by the safetensors format.
 const HEADER_BYTES_MAX: u64 = 100_000_000;
 
 #[derive(Deserialize)]

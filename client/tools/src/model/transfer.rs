@@ -14,7 +14,7 @@ use crate::base::{Outcome, interrupted, random_id};
 /// An upload fails if its node is lost, and restarts on the next node.
 const UPLOAD_ATTEMPTS_MAX: u32 = 3;
 
-/// Each file's name in its version, and its path.
+/// The files to upload: each one's name within the version, and its local path.
 type Sources = Vec<(String, PathBuf)>;
 
 /// Stores a file or directory as a new version. Returns the file names and their total size in
@@ -30,7 +30,7 @@ pub async fn push(model: &Model<'_>, version: &str, path: &Path) -> Outcome<(Vec
     }
     let files = sources.iter().map(|(name, _)| name.clone()).collect();
     let entry = VersionEntry { id: random_id()?, files, is_whole: false };
-    // The catalog names the files first, so `drop` finds them if this process dies.
+    // Record the files in the catalog first, so that `drop` finds them if this process dies.
     let begin =
         |catalog: &mut Catalog| match catalog.versions.insert(version.to_owned(), entry.clone()) {
             Some(_) => Err(format!(

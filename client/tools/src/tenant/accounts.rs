@@ -22,7 +22,7 @@ const PER_NODE_FIELDS: [&str; 8] = [
     "throttled_ms",
 ];
 
-/// CAIRN.TENANT INFO of all nodes that can be reached, with their number in `nodes_counted`.
+/// Sums CAIRN.TENANT INFO over all reachable nodes, and reports their number in `nodes_counted`.
 pub async fn total_usage(client: &Client, options: &Options, name: &str) -> Outcome<Json> {
     let (run_id, mut sum) = account(client, name).await?;
     let members = members(client).await;
@@ -35,7 +35,7 @@ pub async fn total_usage(client: &Client, options: &Options, name: &str) -> Outc
         let ask = async move { account(&Client::open(one).await?, &name).await };
         asking.spawn(async move { (address, ask.await) });
     }
-    // One node may have several addresses.
+    // Deduplicate by run id, since a node may have several addresses.
     let mut others = BTreeMap::new();
     for (address, outcome) in asking.join_all().await {
         match outcome {

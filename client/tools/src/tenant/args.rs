@@ -1,4 +1,4 @@
-//! The command line of `cairn tenant`.
+//! Command-line arguments of `cairn tenant`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `cairn tenant`: the commands of CAIRN.TENANT for a terminal.
+//! `cairn tenant`: the command-line interface to CAIRN.TENANT.
 
 mod accounts;
 mod args;

@@ -1,4 +1,5 @@
-//! Round trips of random messages, hostile bytes, and every message's bytes pinned by a fixture.
+//! Tests round trips of random messages and malformed input, and pins each message's encoding with
+//! a fixture.
 
 use std::fmt::Write;
 
@@ -32,7 +33,8 @@ fn reply_bytes(reply: &Reply) -> Bytes {
     join(encode_reply(&STAMP, reply).expect("fits"))
 }
 
-/// Random tests try `CAIRN_SEEDS` times a small number of cases, drawn from `CAIRN_SEED`.
+/// Returns a property test runner. `CAIRN_SEEDS` multiplies the number of cases, and `CAIRN_SEED`
+/// sets the seed.
 fn runner() -> TestRunner {
     let seeds = crate::seeds::seeds(1);
     println!("CAIRN_SEED={}", seeds.start);
@@ -509,7 +511,7 @@ fn sample_entry(index: u64, payload: &'static [u8]) -> Entry {
     Entry { id, kind: EntryKind::Operations, payload: ChecksummedBytes::new(payload) }
 }
 
-/// One of each request, every field set.
+/// Returns one request of each kind, with every field set.
 fn sample_requests() -> Vec<(&'static str, Request)> {
     let snapshot = SnapshotId([0x5a; 16]);
     let vote = VoteRequest { vote: VOTE, last: id(9), leadership_transfer: true };
@@ -600,7 +602,7 @@ fn sample_requests() -> Vec<(&'static str, Request)> {
     ]
 }
 
-/// Each reply in each of its forms.
+/// Returns every variant of every reply.
 fn sample_replies() -> Vec<(&'static str, Reply)> {
     let progress = SnapshotProgress { vote: VOTE, next_chunk: 11, installed: true };
     let vote = VoteReply { vote: VOTE, granted: true, last: None };

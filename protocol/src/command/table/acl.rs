@@ -1,4 +1,4 @@
-//! Rows of ACL.
+//! Rows of the ACL commands.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

@@ -1,4 +1,4 @@
-//! Rows of the commands that write and read artifacts.
+//! Rows of the artifact commands.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{

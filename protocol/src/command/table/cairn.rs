@@ -1,4 +1,4 @@
-//! Rows of the commands that only Cairn has.
+//! Rows of the Cairn-specific commands.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;
@@ -18,7 +18,7 @@ pub(super) const ROWS: &[Spec] = &[
         .summary("Groups the commands for snapshots of all databases.")
         .complexity("See each subcommand.")
         .help(help::SNAPSHOT),
-    // A snapshot is of all databases, so these have no keys.
+    // A snapshot covers all databases, so these commands take no keys.
     Spec::write(
         Id::SnapshotCreate,
         "cairn.snapshot|create",

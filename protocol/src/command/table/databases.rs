@@ -1,4 +1,4 @@
-//! Rows of the commands about one database as a whole.
+//! Rows of the database management commands.
 
 use crate::command::id::CommandId as Id;
 use crate::command::secrets::Secret;

@@ -3,7 +3,7 @@
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{ChangedKeys, Effort, Flags, KeyFlags, KeySpec, Shards, Space, Spec};
 
-/// The number of the first row; the others follow it without a gap.
+/// The command number of the first row. The other rows are numbered consecutively.
 pub(super) const FIRST: usize = 0xff00;
 
 pub(super) const ROWS: &[Spec] = &[

@@ -1,4 +1,4 @@
-//! Rows of the commands on JSON documents. Source: the command reference of RedisJSON 8.8.
+//! Rows of the JSON commands. Source: the command reference of RedisJSON 8.8.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

@@ -448,7 +448,7 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .tips(&["nondeterministic_output"])
         .reply(Reply::Bulk)
-        // Between MULTI and EXEC it goes through the log.
+        // This read needs a newer engine too, because a transaction puts it in the log.
         .engine_version(2)
         .about(Group::Generic, "2.6.0")
         .summary("Serialises a value for RESTORE.")

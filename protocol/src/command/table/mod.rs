@@ -39,7 +39,7 @@ mod zsets;
 use super::id::CommandId;
 use super::spec::{ChangedKeys, Spec, ValueType};
 
-/// The number of the first operation that only a node proposes.
+/// The command number of the first internal operation.
 pub(super) const FIRST_INTERNAL: usize = internal::FIRST;
 
 const FAMILIES: &[(&[Spec], ValueType)] = &[
@@ -77,7 +77,7 @@ const FAMILIES: &[(&[Spec], ValueType)] = &[
 
 const COUNT: usize = CommandId::ALL.len();
 
-/// Every row: a container is followed by its subcommands, internal operations come last.
+/// All rows. Each container is followed by its subcommands, and internal operations come last.
 pub static TABLE: &[Spec] = &ROWS;
 
 static ROWS: [Spec; COUNT] = flattened();
@@ -122,7 +122,7 @@ const fn is_parent(spec: &Spec, sub: &Spec) -> bool {
 
 /// Size of [`INDEX_OF`]. On disk and on the wire, a command number has two bytes.
 const NUMBERS: usize = 1024;
-/// No row.
+/// Sentinel for a command number that has no row.
 const NONE: u16 = u16::MAX;
 
 /// Maps a non-internal command number to its row index.
@@ -145,7 +145,7 @@ const fn index_of() -> [u16; NUMBERS] {
 }
 
 impl CommandId {
-    /// The command's row.
+    /// Returns the command's table row.
     #[must_use]
     #[inline]
     pub const fn spec(self) -> &'static Spec {

@@ -16,7 +16,7 @@ const PUBLICATION: Flags =
     Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST).or(Flags::MAY_REPLICATE);
 /// Flags of the PUBSUB subcommands.
 const INTROSPECTION: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
-/// Channels that are routed as keys are.
+/// Shard channels, which are routed like keys.
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)];
 
 pub(super) const ROWS: &[Spec] = &[

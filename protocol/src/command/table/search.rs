@@ -1,4 +1,4 @@
-//! Rows of the commands about indexes. Source: the command reference of RediSearch 8.
+//! Rows of the search commands. Source: the command reference of RediSearch 8.
 
 use crate::command::id::CommandId as Id;
 use crate::command::newer;
@@ -50,7 +50,7 @@ const fn query_index(id: Id, name: &'static str, arity: i16, effort: Effort) -> 
         .engine_version(3)
 }
 
-/// A command that any shard can answer, since it concerns no document.
+/// Creates a row for a command that reads no documents, so that any shard can answer it.
 const fn look_up(id: Id, name: &'static str, arity: i16) -> Spec {
     Spec::read(id, name, arity, Effort::Short, Shards::All(Merge::Catalogue))
         .acl(Categories::SEARCH)

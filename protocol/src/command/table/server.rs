@@ -1,4 +1,4 @@
-//! Rows of the commands about the server.
+//! Rows of the server management commands.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

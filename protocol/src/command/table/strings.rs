@@ -12,7 +12,7 @@ const IFNE: Arg = Arg::value("ifne-value", ArgType::String).token("IFNE");
 const IFDEQ: Arg = Arg::value("ifdeq-digest", ArgType::Integer).token("IFDEQ");
 const IFDNE: Arg = Arg::value("ifdne-digest", ArgType::Integer).token("IFDNE");
 
-/// An option of SET.
+/// Returns the condition that a SET command includes `option`.
 const fn given(option: &'static str) -> ArgCondition {
     ArgCondition::Given { option, from: 3 }
 }
@@ -298,7 +298,7 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::STRING)
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))])
         .reply(Reply::Bulk)
-        // Between MULTI and EXEC it goes through the log.
+        // This read needs a newer engine too, because a transaction puts it in the log.
         .engine_version(3)
         .about(Group::String, "8.4.0")
         .summary("Hashes a string with XXH3.")

@@ -1,4 +1,4 @@
-//! Rows of the commands on dictionaries of suggestions. Source: the command reference of RediSearch 8.
+//! Rows of the suggestion dictionary commands. Source: the command reference of RediSearch 8.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{

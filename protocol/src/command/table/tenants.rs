@@ -1,4 +1,4 @@
-//! Rows of the commands about tenants.
+//! Rows of the tenant management commands.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

@@ -1,4 +1,4 @@
-//! Rows of the commands on vector sets. Source: the command reference of Redis 8.8.
+//! Rows of the vector set commands. Source: the command reference of Redis 8.8.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
