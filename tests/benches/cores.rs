@@ -25,7 +25,7 @@ const VALUE: [u8; 100] = [b'x'; 100];
 /// Log size of a SET, including its key and sender id, rounded up.
 const OPERATION_BYTES: f64 = 200.0;
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// A node starts more of these threads as it needs them.
+/// Name prefix of the I/O threads, which a node starts on demand.
 const IO: &str = "cairn-io";
 
 fn main() {
@@ -58,7 +58,7 @@ fn main() {
     );
 }
 
-/// Counters of some nodes, summed.
+/// Usage counters, summed over nodes.
 #[derive(Default)]
 struct Usage {
     thread_seconds: BTreeMap<String, f64>,
@@ -73,7 +73,7 @@ impl Usage {
             let tasks = std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("it runs");
             for task in tasks.flatten() {
                 let read = |file| std::fs::read_to_string(task.path().join(file));
-                // A thread may have ended since.
+                // The thread may have exited since it was listed.
                 let (Ok(name), Ok(stat)) = (read("comm"), read("schedstat")) else { continue };
                 let name = if name.starts_with(IO) { IO } else { name.trim() };
                 *self.thread_seconds.entry(name.to_owned()).or_default() +=

@@ -1,12 +1,12 @@
-//! The costs of documents and indexes, all in memory:
+//! The cost of documents and indexes, in memory:
 //!
-//! - `documents`: JSON of a kilobyte set and read, beside hashes of the same bytes, and a flag merged into a
-//!   checkpoint of 200 KB;
-//! - `index`: hashes with five tags and two numbers, written with an index and without; searches alone and beside
-//!   writers; how long after a kill -9 the first one is right again.
+//! - `documents`: writing and reading 1 KB of JSON, compared with hashes of the same size, and
+//!   merging a flag into a 200 KB checkpoint document;
+//! - `index`: writing hashes of five tags and two numbers, with and without an index; searching
+//!   with and without concurrent writers; and the time from kill -9 to the first correct search.
 //!
-//! `cargo bench -p cairn-tests --bench documents`; `CAIRN_BENCH_KEYS` (hashes of the index, a million),
-//! `CAIRN_BENCH_SECONDS` (of each measurement, 5), `CAIRN_BENCH_ONLY` (one of the names above).
+//! `cargo bench -p cairn-tests --bench documents`; `CAIRN_BENCH_KEYS` (indexed hashes, 1,000,000),
+//! `CAIRN_BENCH_SECONDS` (per measurement, 5), `CAIRN_BENCH_ONLY` (one of the names above).
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -21,7 +21,7 @@ use cairn_tests::process::cpu_seconds;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
 
-/// Each library, with the jobs of one measurement.
+/// Each library, with its number of jobs per measurement.
 const LIBRARIES: [(&str, u32); 3] = [("bullmq", 2000), ("celery", 600), ("rq", 400)];
 
 fn main() {

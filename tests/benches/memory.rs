@@ -24,7 +24,7 @@ use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch, disk_bytes};
 use cairn_tests::tools;
 
-/// How often every key is overwritten.
+/// Number of times that each key is overwritten.
 const OVERWRITES: u64 = 3;
 
 const HEADING: &[&str] = &[
@@ -57,10 +57,10 @@ fn main() {
     }
 }
 
-/// Data made of collections.
+/// A dataset of collections.
 #[derive(Clone, Copy)]
 enum Shape {
-    /// Ten fields each.
+    /// Hashes of ten fields each.
     Hashes,
     /// A single large sorted set.
     SortedSet,
@@ -74,7 +74,7 @@ impl Shape {
         }
     }
 
-    /// Keys or members: the usual number, or the first of `CAIRN_BENCH_KEYS`.
+    /// Returns the number of keys or members: the first value of `CAIRN_BENCH_KEYS`, or a default.
     fn count(self) -> u64 {
         match (std::env::var_os("CAIRN_BENCH_KEYS"), self) {
             (Some(_), _) => key_counts()[0],

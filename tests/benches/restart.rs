@@ -128,7 +128,7 @@ fn redis(program: &Path, keys: u64, name: &str, args: &[&str], table: &mut Table
     add(table, name, keys, &times, "-");
 }
 
-/// Waits until no rewrite of the AOF is under way and its last second is synced.
+/// Waits until no AOF rewrite is in progress and the last second of writes is synced.
 fn settle(peer: &Peer) {
     let mut conn = peer.connect();
     let is_settled = process::eventually(Duration::from_secs(300), || {

@@ -93,7 +93,7 @@ fn cycles(node: &Node, medium: Medium, count: u64, writing: bool) -> Vec<String>
     ]
 }
 
-/// Microseconds of one CAIRN.SNAPSHOT, round trip included.
+/// Returns the round-trip latency of one CAIRN.SNAPSHOT command, in microseconds.
 fn timed(conn: &mut Conn, words: &[&str]) -> f64 {
     let request: Vec<&str> =
         std::iter::once("CAIRN.SNAPSHOT").chain(words.iter().copied()).collect();
@@ -119,7 +119,7 @@ fn max_get_latency(address: SocketAddr, count: u64, over: &AtomicBool) -> Durati
     longest
 }
 
-/// Overwrites keys in pipelines of 16, all over the data.
+/// Overwrites keys across the whole dataset, in pipelines of 16, until `over` is set.
 fn write_until(address: SocketAddr, count: u64, over: &AtomicBool) {
     let mut conn = Conn::open(address).expect("the node listens");
     let mut number = 0;

@@ -111,7 +111,7 @@ fn backup(benchmark: &Path) {
             let run = Run { what, key_space: KEYS, pipeline, requests };
             let mut samples = [Vec::new(), Vec::new()];
             for turn in 0..2 * rounds(5) {
-                // Each goes first in half of the rounds.
+                // Alternate whether the run with or without a backup goes first.
                 let is_taken = matches!(turn % 4, 1 | 2);
                 let taker = is_taken.then(|| BackupProcess::start(server.address));
                 samples[usize::from(is_taken)].push(run.on(benchmark, &server).per_second / 1e3);
@@ -201,7 +201,7 @@ fn tls(benchmark: &Path, redis: &Path) {
     table.print();
 }
 
-/// Memory of a server that serves as a cache, and the keys that more than fill it.
+/// The memory limit in the cache benchmark, and a key count that exceeds it.
 const CACHE: &str = "128mb";
 const CACHE_KEYS: u64 = 1_500_000;
 
@@ -395,7 +395,7 @@ fn peer(name: &'static str, program: &Path, safety: Durability, cache: Option<&s
 struct Run {
     /// `-t` and a redis-benchmark test name, or a command.
     what: Vec<String>,
-    /// Random numbers are below this.
+    /// Exclusive upper bound of the random key numbers.
     key_space: u64,
     pipeline: u64,
     requests: u64,
@@ -439,7 +439,8 @@ fn percent() -> u64 {
     setting("CAIRN_BENCH_REQUESTS").unwrap_or(100)
 }
 
-/// The second column of the last line; the names in the first hold no commas.
+/// Parses the throughput from the second column of the last CSV line. The names in the first column
+/// contain no commas.
 fn throughput(csv: &str) -> f64 {
     let number = csv
         .lines()

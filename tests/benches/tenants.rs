@@ -106,7 +106,7 @@ fn log_in(node: &Node, created: &Reply) -> Conn {
     conn
 }
 
-/// The node's pool, heap and files.
+/// Returns the total size of the node's pool, heap and artifact files.
 fn used_bytes(node: &Node) -> f64 {
     let parts = ["used_memory", "process_anonymous_bytes", "artifacts_hot_bytes"];
     parts.iter().map(|part| node.number(part) as f64).sum()

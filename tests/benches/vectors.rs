@@ -26,7 +26,7 @@ fn words(text: &str) -> Vec<Vec<u8>> {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// Numbers that are roughly normally distributed, as those of embeddings are.
+/// Generates a vector whose components are roughly normally distributed, like an embedding's.
 fn vector(rng: &mut Rng) -> Vec<u8> {
     let number =
         |_| rng.bits().to_le_bytes().map(|byte| f32::from(byte) - 127.5).iter().sum::<f32>();
@@ -88,7 +88,7 @@ fn main() {
     }
 }
 
-/// The time from `start` until a query gets the right answer.
+/// Returns the time from `start` until the query returns `wanted`.
 fn until_right(address: SocketAddr, query: &[Vec<u8>], wanted: &Reply, start: Instant) -> String {
     let ask = || Conn::open(address).and_then(|mut conn| conn.call(query));
     while !ask().is_ok_and(|reply| reply == *wanted) {

@@ -16,9 +16,9 @@ use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// How long after the first GET each measurement ends, in ms.
+/// The end of each measurement window, in ms after the first GET.
 const COLD_ENDS_MS: [u64; 6] = [100, 200, 500, 1000, 2000, 5000];
-/// How long GETs are measured once all keys were read.
+/// Duration of the warm measurement, taken after all keys have been read.
 const WARM: Duration = Duration::from_secs(2);
 
 fn main() {
@@ -58,8 +58,8 @@ fn main() {
     println!("\nfirst {ms} ms to warm: p50 {:.1}x, p99 {:.1}x", ratios[0], ratios[1]);
 }
 
-/// GETs the keys that `next` names until `end`, one at least; adds a row, and returns the median
-/// and the 99th percentile, in microseconds.
+/// GETs the keys that `next` yields until `end`, at least once. Adds a table row and returns the
+/// median and p99 latency in microseconds.
 fn measure(
     conn: &mut Conn,
     mut next: impl FnMut() -> u64,
@@ -89,7 +89,7 @@ fn get(conn: &mut Conn, number: u64) -> Duration {
     took
 }
 
-/// All files in `dir` and below.
+/// Lists the files in `dir` recursively.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).expect("a directory of ours");
     let paths = entries.map(|entry| entry.expect("an entry").path());

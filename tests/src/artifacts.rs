@@ -1,4 +1,5 @@
-//! Artifacts as a client writes and reads them, and a writer that knows what each of its keys may hold.
+//! Helpers to write and read artifacts, and a writer that tracks the valid contents of each of its
+//! keys.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use crate::rng::Rng;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 const CHUNK_BYTES: usize = 700_000;
-/// The keys that a [`Sealer`] writes in turn.
+/// Number of keys that a [`Sealer`] writes in rotation.
 const KEYS: u64 = 3;
 
 fn call(conn: &mut Conn, words: &[&[u8]]) -> io::Result<Reply> {
@@ -61,7 +62,7 @@ pub fn read_ok(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// All files in the hot tier of the node in `dir`.
+/// Lists the hot-tier files of the node in `dir`.
 pub fn files(dir: &Path) -> Vec<PathBuf> {
     std::fs::read_dir(dir.join("artifacts"))
         .into_iter()
@@ -71,21 +72,22 @@ pub fn files(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The bytes of an artifact with this number. They begin with it, and every seventh spans several messages.
+/// Returns the contents of artifact `number`, which start with the number. Every seventh artifact
+/// is large enough to span several messages.
 pub fn content(number: u64) -> Vec<u8> {
     let len = if number.is_multiple_of(7) { 2_500_000 } else { 3000 };
     let pattern = Rng::new(number).bytes(1021);
     number.to_le_bytes().into_iter().chain(pattern.into_iter().cycle().take(len)).collect()
 }
 
-/// Seals numbered artifacts, one after the other.
+/// A writer that seals numbered artifacts sequentially.
 #[derive(Debug, Default)]
 pub struct Sealer {
     acknowledged: AtomicU64,
 }
 
 impl Sealer {
-    /// The number of the last artifact that was acknowledged; 0 before the first.
+    /// Returns the number of the last acknowledged artifact, or 0 if there is none.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::SeqCst)
     }

@@ -57,7 +57,7 @@ impl Authority {
         let (whole, _) = element(newer.der());
         let (signed, rest) = element(whole.content);
         let (algorithm, _) = element(rest);
-        // Without the version, which comes first, and the extensions, which come last.
+        // Drop the version (the first field) and the extensions (the last).
         let (_, mut rest) = element(signed.content);
         let mut fields = Vec::new();
         while rest.first().is_some_and(|tag| *tag != EXTENSIONS) {
@@ -80,7 +80,7 @@ const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
 const EXTENSIONS: u8 = 0xa3;
 
-/// An element of DER.
+/// A DER-encoded element.
 struct Element<'a> {
     whole: &'a [u8],
     content: &'a [u8],

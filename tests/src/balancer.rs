@@ -43,7 +43,8 @@ impl Balancer {
     }
 }
 
-/// Copies both ways until one side ends the connection. Without a server the client's is closed.
+/// Relays data both ways until either side disconnects. Closes the client's connection if no server
+/// is reachable.
 fn proxy(client: &TcpStream, servers: &[SocketAddr]) {
     let connect = |at: &SocketAddr| TcpStream::connect_timeout(at, CONNECT_TIMEOUT).ok();
     let Some(server) = servers.iter().find_map(connect) else { return };
@@ -56,7 +57,7 @@ fn proxy(client: &TcpStream, servers: &[SocketAddr]) {
 }
 
 fn copy(mut from: &TcpStream, mut to: &TcpStream) {
-    // However it ends, the other direction ends too.
+    // On EOF or error, shut down the other direction too.
     let _ = std::io::copy(&mut from, &mut to);
     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
 }

@@ -16,22 +16,23 @@ use crate::tools;
 /// Length of the values that benches store.
 pub const VALUE_BYTES: usize = 100;
 
-/// Requests that a loader sends before it reads their replies.
+/// Number of requests that a loader sends before it reads their replies.
 const LOAD_BATCH: u64 = 500;
 
-/// Key counts to measure: those in `CAIRN_BENCH_KEYS` (with commas), else one and ten million.
+/// Returns the key counts to measure: the comma-separated `CAIRN_BENCH_KEYS`, or by default one and
+/// ten million.
 pub fn key_counts() -> Vec<u64> {
     let text = std::env::var("CAIRN_BENCH_KEYS").unwrap_or_else(|_| "1000000,10000000".into());
     let counts = text.split(',').map(|count| count.trim().parse());
     counts.collect::<Result<_, _>>().expect("CAIRN_BENCH_KEYS holds numbers")
 }
 
-/// How often each measurement is repeated: `CAIRN_BENCH_ROUNDS`, else `usual`.
+/// Returns the number of rounds per measurement: `CAIRN_BENCH_ROUNDS`, or by default `usual`.
 pub fn rounds(usual: u64) -> u64 {
     setting("CAIRN_BENCH_ROUNDS").unwrap_or(usual)
 }
 
-/// How long each measurement takes: `CAIRN_BENCH_SECONDS`, else `usual`.
+/// Returns the duration of each measurement: `CAIRN_BENCH_SECONDS`, or by default `usual`.
 pub fn seconds(usual: f64) -> Duration {
     let seconds = setting("CAIRN_BENCH_SECONDS").unwrap_or(usual);
     Duration::from_secs_f64(seconds)
@@ -49,14 +50,14 @@ pub fn conditions(medium: Medium) -> String {
     format!("Data in {where_to}; {cores} cores, load average before the start {load}.")
 }
 
-/// Is `name` to be measured? All are, unless `CAIRN_BENCH_ONLY` is set: then those that contain one of
-/// its parts, which have `|` between them.
+/// Returns whether to measure `name`. If `CAIRN_BENCH_ONLY` is set, `name` must contain one of its
+/// `|`-separated parts.
 pub fn is_wanted(name: &str) -> bool {
     std::env::var("CAIRN_BENCH_ONLY")
         .map_or(true, |only| only.split('|').any(|part| name.contains(part)))
 }
 
-/// A key of 20 bytes.
+/// Returns the 20-byte key for `number`.
 pub fn key(number: u64) -> Vec<u8> {
     format!("key:{number:016}").into_bytes()
 }
@@ -70,10 +71,10 @@ pub fn value(number: u64, generation: u64) -> Vec<u8> {
     value
 }
 
-/// Sets the keys `0..count` that `key` names, in pipelines, with the values of `generation`.
+/// Sets `key(n)` for each `n` in `0..count` to its value in `generation`, using pipelines.
 ///
 /// # Errors
-/// When the connection breaks or a reply is not OK.
+/// If the connection breaks or a reply is not OK.
 pub fn load(
     address: SocketAddr,
     count: u64,
@@ -140,22 +141,22 @@ fn expect_lines(replies: &mut impl BufRead, count: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// A kind of collection, and how benches fill and read one. Element `n` is `element:` and twelve
-/// digits.
+/// A collection type, with helpers to fill and read it. Element `n` is `element:` followed by
+/// twelve digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Collection {
-    /// Fields with their number as value.
+    /// A hash in which each field's value is its number.
     Hash,
-    /// Elements in order.
+    /// A list with the elements in order.
     List,
-    /// Members.
+    /// A set.
     Set,
-    /// Members with their number as score.
+    /// A sorted set in which each member's score is its number.
     SortedSet,
 }
 
 impl Collection {
-    /// All four.
+    /// All variants.
     pub const ALL: [Collection; 4] =
         [Collection::Hash, Collection::List, Collection::Set, Collection::SortedSet];
 
@@ -182,7 +183,7 @@ impl Collection {
         )
     }
 
-    /// The request that adds these elements to `key`.
+    /// Builds the request that adds these elements to `key`.
     pub fn add(self, key: &str, elements: std::ops::Range<u64>) -> Vec<Vec<u8>> {
         let command = match self {
             Collection::Hash => "HSET",
@@ -203,7 +204,7 @@ impl Collection {
         request
     }
 
-    /// The request that reads all of `key`.
+    /// Builds the request that reads the whole collection at `key`.
     pub fn read_all(self, key: &str) -> Vec<String> {
         let words = match self {
             Collection::Hash => vec!["HGETALL", key],
@@ -263,7 +264,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// A table with these columns.
+    /// Creates a table with these column headings.
     pub fn new(heading: &[&str]) -> Table {
         Table { rows: vec![heading.iter().map(|word| (*word).to_owned()).collect()] }
     }
@@ -273,7 +274,7 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// Prints it to standard output, as Markdown.
+    /// Prints the table to stdout as Markdown.
     pub fn print(&self) {
         let columns = self.rows[0].len();
         let width =
@@ -290,8 +291,8 @@ impl Table {
     }
 }
 
-/// Valkey's server: the one that `CAIRN_VALKEY` names, else the one on the PATH. None means skip; the reason has
-/// been printed.
+/// Finds valkey-server through `CAIRN_VALKEY` or the PATH. If it is missing, prints why and returns
+/// `None`, so that the caller can skip it.
 pub fn valkey() -> Option<PathBuf> {
     const REMEDY: &str = "micromamba create -p DIR -c conda-forge valkey-server";
     let named = std::env::var_os("CAIRN_VALKEY").map(PathBuf::from);

@@ -83,7 +83,7 @@ impl Browser {
         }
     }
 
-    /// Goes to a page.
+    /// Navigates to `url`.
     pub fn open(&mut self, url: &str) {
         self.call("Page.navigate", json!({ "url": url }));
     }
@@ -133,7 +133,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Ignore errors: the browser may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

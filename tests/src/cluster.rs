@@ -17,7 +17,7 @@ pub const SECRET: &str = "6f1c1f0d4b5a4c3e9a7d2f6e8b1a0c9d6f1c1f0d4b5a4c3e9a7d2f
 /// Timeout for elections, convergence and replies.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Several nodes, mostly three; some of them may be down.
+/// A cluster of usually three nodes, some of which may be down.
 pub struct Cluster {
     options: Vec<NodeOptions>,
     /// The nodes; `None` for one that is down.
@@ -25,7 +25,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The command lines of three nodes with their data below `dir`; none is started.
+    /// Configures three nodes with their data under `dir`, without starting them.
     pub fn plan(dir: &std::path::Path) -> Cluster {
         Cluster::plan_of(dir, 3)
     }
@@ -64,7 +64,7 @@ impl Cluster {
         Cluster::of(options.collect())
     }
 
-    /// A cluster of nodes with these command lines; none is started.
+    /// Creates a cluster with these node options, without starting it.
     pub fn of(options: Vec<NodeOptions>) -> Cluster {
         let nodes = options.iter().map(|_| None).collect();
         Cluster { options, nodes }
@@ -76,7 +76,7 @@ impl Cluster {
         self.nodes.push(None);
     }
 
-    /// Three nodes, started at once.
+    /// Starts three nodes concurrently.
     pub fn start(dir: &std::path::Path) -> Cluster {
         Cluster::plan(dir).started()
     }
@@ -88,7 +88,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts nodes that are down, all at once.
+    /// Starts the given stopped nodes concurrently.
     pub fn up_all(&mut self, which: impl IntoIterator<Item = usize>) {
         std::thread::scope(|scope| {
             let start = |at: usize| {
@@ -124,7 +124,7 @@ impl Cluster {
         std::fs::remove_dir_all(self.options[at].dir()).expect("its directory can be removed");
     }
 
-    /// The command line of a node.
+    /// Returns the options of node `at`.
     pub fn options(&self, at: usize) -> NodeOptions {
         self.options[at].clone()
     }
@@ -135,7 +135,7 @@ impl Cluster {
         self.nodes[at] = Some(self.options[at].start());
     }
 
-    /// Ends a node at once, as `kill -9` does.
+    /// Kills a node with SIGKILL.
     pub fn kill9(&mut self, at: usize) {
         self.nodes[at].take().expect("it is up").kill9();
     }
@@ -146,7 +146,7 @@ impl Cluster {
         assert!(status.success(), "node {at} ended with {status}");
     }
 
-    /// A node that is up.
+    /// Returns node `at`, which must be running.
     pub fn node(&self, at: usize) -> &Node {
         self.nodes[at].as_ref().expect("it is up")
     }
@@ -170,7 +170,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until all have applied the same entries, stops them, and compares what they hold.
+    /// Waits until all nodes have applied the same entries, stops them, and asserts that their data
+    /// is equal.
     pub fn assert_equal(mut self) {
         self.leader();
         for node in self.nodes.iter().flatten() {
@@ -227,7 +228,8 @@ pub fn open(address: SocketAddr, patience: Duration) -> std::io::Result<Conn> {
     Conn::open_within(address, patience)
 }
 
-/// Stands for a connection that is refused or closed, among the errors that [`call_retrying`] retries.
+/// Pass this to [`call_retrying`] as an expected error to retry after a refused or closed
+/// connection.
 pub const DISCONNECTED: &str = "disconnected";
 
 /// Sends a command once, on a new connection.
@@ -293,7 +295,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that sends one of `replies` on each connection, and closes it.
+    /// Starts a server that sends each connection the next of `replies` and closes it.
     fn replying(replies: &'static [&str]) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("an address");

@@ -1,5 +1,6 @@
-//! A cache that stays full under all types, sizes that drift, an index, snapshots and kills. No write may get `OOM`, no
-//! replica may stop, and memory stays within what the manual says.
+//! Keeps a cache full under a mix of all types, drifting value sizes, an index, snapshots and
+//! kills. Checks that no write gets `OOM`, no replica halts, and memory stays within the documented
+//! bounds.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,7 @@ use crate::scratch::{Medium, Scratch};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 4;
-/// The usual length of values, each for some rounds.
+/// Typical value sizes in bytes. Each is used for several rounds.
 const SIZES: [u64; 6] = [3000, 200, 30_000, 800, 12_000, 60];
 /// A round writes the memory limit divided by this, up to `PIPELINES_MAX` pipelines per client.
 const ROUND_PART: u64 = 3;
@@ -28,11 +29,11 @@ pub struct FullCache {
     nodes: usize,
     limit_bytes: u64,
     rng: Rng,
-    /// Rounds so far.
+    /// Number of rounds so far.
     pub rounds: u64,
-    /// Commands that were answered without an error.
+    /// Number of successful commands.
     pub commands: AtomicU64,
-    /// Nodes that were killed.
+    /// Number of times that a node was killed.
     pub kills: u64,
     /// The largest pool size at the end of any round.
     pub pool_bytes_max: u64,
@@ -114,7 +115,7 @@ impl FullCache {
         );
     }
 
-    /// Waits until each pool that has grown beyond its limit is back within it.
+    /// Waits until every pool has shrunk to within its limit.
     pub fn settle(&self) {
         for node in (0..self.nodes).map(|at| self.cluster.node(at)) {
             let is_within = || {
@@ -137,7 +138,7 @@ impl FullCache {
     }
 }
 
-/// One client's part of a round; returns how many of its commands have succeeded.
+/// Runs one client's share of a round and returns the number of successful commands.
 fn write(address: SocketAddr, mut rng: Rng, size: u64, mut bytes: u64, has_kill: bool) -> u64 {
     let (mut conn, mut done) = (open(address, TIMEOUT), 0);
     for _ in 0..PIPELINES_MAX {
@@ -166,7 +167,7 @@ fn write(address: SocketAddr, mut rng: Rng, size: u64, mut bytes: u64, has_kill:
     done
 }
 
-/// A command, or those of a transaction.
+/// Generates a random command, or the commands of a transaction.
 fn commands(rng: &mut Rng, size: u64) -> Vec<Vec<String>> {
     let (new, some) = (rng.below(1 << 40), rng.below(20_000));
     let line = match rng.below(16) {

@@ -18,7 +18,7 @@ pub struct Operation {
     pub client: u64,
     /// The key.
     pub key: u64,
-    /// When it was sent, or just before.
+    /// The invocation time: at or just before the moment that the request was sent.
     pub invoked: u64,
     /// When the reply arrived. `None` if the outcome is unknown: it may take effect at any time
     /// after `invoked`, or never.
@@ -30,13 +30,13 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// A write that was acknowledged.
+    /// Creates an acknowledged write.
     pub fn write(client: u64, key: u64, value: Value, invoked: u64, returned: u64) -> Operation {
         let returned = Some(returned);
         Operation { client, key, invoked, returned, saw: None, wrote: Some(value) }
     }
 
-    /// A read that was answered.
+    /// Creates a completed read.
     pub fn read(client: u64, key: u64, saw: State, invoked: u64, returned: u64) -> Operation {
         let returned = Some(returned);
         Operation { client, key, invoked, returned, saw: Some(saw), wrote: None }

@@ -6,10 +6,10 @@ use std::ops::Range;
 use crate::bench::{VALUE_BYTES, send_pipelined};
 use crate::resp::Conn;
 
-/// Keys that are asked for at once.
+/// Number of keys read per request.
 const READ_KEYS: u64 = 500;
 
-/// How many keys of each kind a round has.
+/// The number of hot and new keys per round.
 #[derive(Clone, Copy, Debug)]
 pub struct HotKeys {
     /// Keys read in each round.
@@ -19,7 +19,7 @@ pub struct HotKeys {
 }
 
 impl HotKeys {
-    /// Reads the hot keys, sets those that are missing, and returns how many these were.
+    /// Reads the hot keys, sets the missing ones, and returns the number of misses.
     pub fn read(self, address: SocketAddr) -> u64 {
         let (mut conn, mut missed) = (Conn::open(address).expect("it listens"), Vec::new());
         for first in (0..self.hot).step_by(READ_KEYS as usize) {
@@ -41,7 +41,7 @@ impl HotKeys {
         set(address, "new", round * self.new..(round + 1) * self.new);
     }
 
-    /// Does whole rounds; returns the hot keys that were missed in them.
+    /// Runs the given rounds and returns the total number of hot-key misses.
     pub fn run(self, address: SocketAddr, rounds: Range<u64>) -> u64 {
         let round = |round| {
             let missed = self.read(address);

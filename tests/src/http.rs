@@ -9,7 +9,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
-    /// The code, such as 200.
+    /// The status code, such as 200.
     pub status: u16,
     /// The status line and headers.
     pub head: String,
@@ -18,7 +18,7 @@ pub struct HttpResponse {
 }
 
 impl HttpResponse {
-    /// A header's value, empty when it is not there.
+    /// Returns a header's value, or an empty string if it is absent.
     pub fn header(&self, name: &str) -> &str {
         let lines = self.head.lines().filter_map(|line| line.split_once(": "));
         let value = { lines }.find(|(other, _)| other.eq_ignore_ascii_case(name));

@@ -20,9 +20,9 @@ use crate::history::{Operation, State, Value};
 /// A non-linearizable history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The key.
+    /// The key whose history is not linearizable.
     pub key: u64,
-    /// How many operations the history has on it.
+    /// Number of operations on the key.
     pub operations: usize,
     /// The smallest non-linearizable subset found, sorted by invocation time.
     pub least: Vec<Operation>,
@@ -54,7 +54,7 @@ fn is_linearizable(operations: &[Operation]) -> bool {
     settle(operations).is_some_and(|settled| search::order_exists(&settled))
 }
 
-/// An operation that is known to have taken effect, and by when.
+/// An operation that is known to have taken effect between `invoked` and `returned`.
 #[derive(Clone, Copy, Debug)]
 struct Settled {
     invoked: u64,

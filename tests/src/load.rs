@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub enum Command {
     /// Sets random keys.
     Set,
-    /// Gets random keys, which are all there.
+    /// Gets random keys, all of which exist.
     Get,
 }
 
@@ -40,9 +40,9 @@ pub struct Shape {
     pub command: Command,
     /// Number of concurrent connections.
     pub connections: u64,
-    /// Requests that a connection sends before it waits for all their replies.
+    /// Number of requests that a connection sends before it waits for their replies.
     pub pipeline: u64,
-    /// Keys `0..keys` are drawn from.
+    /// Number of keys. Requests pick from `0..keys`.
     pub keys: u64,
     /// Duration after the warm-up.
     pub seconds: f64,
@@ -65,7 +65,7 @@ pub struct Sample {
     pub cpu_us: f64,
 }
 
-/// Sends a batch and waits for its replies.
+/// A connection that sends batches and waits for their replies.
 pub trait Client {
     /// Sends one batch of requests for random keys, and checks every reply.
     fn batch<'a>(&'a mut self, rng: &'a mut Rng) -> BatchFuture<'a>;
@@ -73,7 +73,7 @@ pub trait Client {
 
 /// The future returned by [`Client::batch`].
 pub type BatchFuture<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
-/// Opens a connection.
+/// A function that opens a connection.
 pub type Open = fn(SocketAddr, Shape) -> OpenFuture;
 /// The future returned by [`Open`].
 pub type OpenFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Client>>>>>;
@@ -180,7 +180,7 @@ pub fn key(number: u64) -> Vec<u8> {
 struct Resp {
     stream: TcpStream,
     shape: Shape,
-    /// Ends each batch with `WAIT 1 0`.
+    /// Whether each batch ends with `WAIT 1 0`.
     waits: bool,
     /// The key numbers to use, if the server owns only some.
     among: Option<Rc<[u64]>>,
@@ -210,7 +210,7 @@ pub fn resp_among(address: SocketAddr, shape: Shape, keys: Rc<[u64]>) -> OpenFut
 }
 
 const OK: &[u8] = b"+OK\r\n";
-/// How the reply to a GET of a value of `VALUE_BYTES` begins.
+/// The bulk header of a GET reply with a value of `VALUE_BYTES`.
 const VALUE_HEAD: &[u8] = b"$100\r\n";
 const _: () = assert!(VALUE_BYTES == 100);
 

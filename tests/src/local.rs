@@ -1,4 +1,4 @@
-//! A client on a node's Unix socket, which takes the descriptors that come with replies.
+//! A Unix socket client that receives the file descriptors passed with replies.
 
 use std::fs::File;
 use std::io::{IoSliceMut, Read, Write};
@@ -14,7 +14,7 @@ use crate::resp::push_request;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The connection.
+/// A connection to a node's Unix socket.
 pub struct Local(pub UnixStream);
 
 impl Local {
@@ -25,7 +25,8 @@ impl Local {
         Local(socket)
     }
 
-    /// A short reply, and the descriptor that came with it.
+    /// Sends a command. Returns its reply, which must be short, and any file descriptor passed with
+    /// it.
     pub fn call(&mut self, words: &[&str]) -> (String, Option<File>) {
         let mut request = Vec::new();
         push_request(&mut request, words);

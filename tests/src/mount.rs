@@ -72,7 +72,7 @@ impl Mounted {
         run("fsfreeze", &["--freeze"], &self.at).map(|()| Frozen(self))
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn at(&self) -> &Path {
         &self.at
     }
@@ -80,7 +80,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // A node that was just killed may hold it for a moment.
+        // Retry: a node that was just killed may keep the mount busy briefly.
         let unmount = || run("umount", &[], &self.at).is_ok();
         if !process::eventually(Duration::from_secs(10), unmount) {
             eprintln!("{} stays mounted", self.at.display());

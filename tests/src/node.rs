@@ -79,7 +79,7 @@ fn build() -> PathBuf {
     profile_dir.join("cairn")
 }
 
-/// How to start a node.
+/// Options for starting a node.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
     dir: PathBuf,
@@ -100,7 +100,8 @@ struct Environment {
 }
 
 impl NodeOptions {
-    /// A node on a free port with its data in `dir`, with memory enough for a test.
+    /// Returns options for a node on a free port, with its data in `dir` and enough memory for a
+    /// test.
     pub fn new(dir: &Path) -> NodeOptions {
         let args = ["--port", "0", "--memory", "1gb"].map(str::to_owned).to_vec();
         NodeOptions {
@@ -140,13 +141,13 @@ impl NodeOptions {
         self
     }
 
-    /// Runs another build than the one under test.
+    /// Runs `program` instead of the build under test.
     pub fn program(mut self, program: &Path) -> NodeOptions {
         self.program = Some(program.to_owned());
         self
     }
 
-    /// Runs as another user; only root can.
+    /// Runs the node as another user. Requires root.
     pub fn user(mut self, uid: u32) -> NodeOptions {
         self.user = Some(uid);
         self
@@ -200,10 +201,10 @@ impl NodeOptions {
         command
     }
 
-    /// Starts it and waits for its ready line.
+    /// Starts the node and waits for its ready line.
     ///
     /// # Panics
-    /// When it refuses to start.
+    /// If the node fails to start.
     pub fn start(&self) -> Node {
         match self.try_start() {
             Ok(node) => node,
@@ -229,12 +230,12 @@ impl NodeOptions {
     }
 }
 
-/// Why a node did not start.
+/// The result of a failed node start.
 #[derive(Debug)]
 pub struct Refusal {
-    /// How the process ended.
+    /// The process's exit status.
     pub status: ExitStatus,
-    /// All it wrote to standard error.
+    /// The process's complete stderr output.
     pub text: String,
 }
 
@@ -242,17 +243,18 @@ fn refusal(mut child: Child, mut log: NodeLog) -> Refusal {
     let status = process::wait(&mut child, TIMEOUT).unwrap_or_else(|| {
         child.kill().and_then(|()| child.wait()).expect("a child of ours can be killed")
     });
-    // The test sees this fault: it is the reason for the refusal.
+    // Allow corruption: the test sees it anyway, as the reason for the failed start.
     log.allow(Fault::Corruption);
     Refusal { status, text: log.final_text() }
 }
 
-/// The first line of a pipe; the rest is read and dropped, so that the writer never blocks.
+/// Returns a receiver for a pipe's first line. The rest is drained, so that the writer never
+/// blocks.
 fn first_line(pipe: impl Read + Send + 'static) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         for line in BufReader::new(pipe).lines().map_while(Result::ok) {
-            // Only the first is waited for.
+            // The receiver may be gone after the first line.
             let _ = sender.send(line);
         }
     });
@@ -281,7 +283,7 @@ impl Node {
         self.address
     }
 
-    /// The line it printed when it was ready.
+    /// Returns the line that the node printed when it became ready.
     pub fn ready_line(&self) -> &str {
         &self.ready
     }
@@ -300,7 +302,7 @@ impl Node {
         self.child.id()
     }
 
-    /// Its directory.
+    /// Returns the node's data directory.
     pub fn dir(&self) -> &Path {
         &self.options.dir
     }
@@ -321,7 +323,7 @@ impl Node {
         Conn::open(self.address).expect("the node accepts connections")
     }
 
-    /// A field of INFO, empty when it is not there.
+    /// Returns an INFO field, or an empty string if it is absent.
     pub fn info(&self, field: &str) -> String {
         let reply = self.connect().call(&["INFO", "everything"]).expect("the node answers");
         let text = reply.text();
@@ -329,7 +331,7 @@ impl Node {
         value.unwrap_or_default().to_owned()
     }
 
-    /// A field of INFO that is a number.
+    /// Returns a numeric INFO field.
     pub fn number(&self, field: &str) -> u64 {
         self.info(field).parse().unwrap_or_else(|_| panic!("INFO has no number {field}"))
     }
@@ -339,12 +341,12 @@ impl Node {
         process::status_bytes(self.pid(), "RssAnon")
     }
 
-    /// Is it still running?
+    /// Returns whether the process is still running.
     pub fn is_alive(&mut self) -> bool {
         self.child.try_wait().expect("a child can be waited for").is_none()
     }
 
-    /// Ends it at once, as `kill -9` does.
+    /// Kills the node with SIGKILL and returns its options.
     pub fn kill9(mut self) -> NodeOptions {
         self.child.kill().expect("a child of ours can be killed");
         self.child.wait().expect("a killed child can be waited for");
@@ -367,7 +369,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended already; then there is nothing to do.
+        // Ignore errors: the process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::process::eventually;
 
-/// A fault that a node survives, so that its clients may not notice it.
+/// A fault that a node survives, and that its clients therefore may not notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A thread panicked.
@@ -47,17 +47,17 @@ impl NodeLog {
         NodeLog { text, collector, expected: expected.to_vec() }
     }
 
-    /// Expects one more kind of fault.
+    /// Adds `fault` to the expected faults.
     pub fn allow(&mut self, fault: Fault) {
         self.expected.push(fault);
     }
 
-    /// The lines so far.
+    /// Returns the log so far.
     pub fn text(&self) -> String {
         self.text.lock().clone()
     }
 
-    /// All lines of a process that has ended.
+    /// Returns the complete log of a process that has exited.
     pub fn final_text(&self) -> String {
         // A child of the process may keep the pipe open.
         let _ = eventually(Duration::from_secs(2), || self.collector.is_finished());

@@ -18,16 +18,16 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Debian's redis-server without persistence, in a directory it never writes to.
+    /// Starts Debian's redis-server without persistence, in a directory that it never writes to.
     pub fn oracle() -> Peer {
         let program = tools::program("redis-server");
         Peer::start(&program, Path::new("/"), &["--save", "", "--appendonly", "no"])
     }
 
-    /// `program` on a free port, its data in `dir`, with further options.
+    /// Starts `program` on a free port, with its data in `dir` and the extra options `args`.
     ///
     /// # Panics
-    /// When it cannot be run, or does not answer within two minutes (it may have data to load).
+    /// If it cannot be run, or does not respond within two minutes, which allows for loading data.
     pub fn start(program: &Path, dir: &Path, args: &[&str]) -> Peer {
         let peer = Peer::exec(program, dir, args);
         let ready = process::eventually(Duration::from_secs(120), || peer.answers());
@@ -79,7 +79,7 @@ impl Peer {
 
 impl Drop for Peer {
     fn drop(&mut self) {
-        // It may have ended already; then there is nothing to do.
+        // Ignore errors: the process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -12,10 +12,10 @@ use crate::cluster::open;
 use crate::resp::Conn;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Keys that each writer fills in turn.
+/// Number of keys that each writer writes in rotation.
 const KEYS: u64 = 400;
 
-/// Clients that write without a pause, one transaction after the other.
+/// Clients that continuously write transactions, one at a time.
 pub struct Writers {
     stop: Arc<AtomicBool>,
     /// Acknowledged transactions per writer.
@@ -109,7 +109,7 @@ pub fn assert_point_in_time(address: SocketAddr, least: &[u64], most: &[u64]) {
     assert_eq!(get(&mut conn, "all").unwrap_or(0), all, "a transaction is there in part");
 }
 
-/// The same after [`Writers::start_over_shards`].
+/// Asserts point-in-time consistency of the data written by [`Writers::start_over_shards`].
 pub fn assert_point_in_time_over_shards(address: SocketAddr, least: &[u64], most: &[u64]) {
     let mut conn = open(address, REPLY_TIMEOUT).expect("the node accepts connections");
     for (writer, (least, most)) in least.iter().zip(most).enumerate() {
@@ -119,7 +119,7 @@ pub fn assert_point_in_time_over_shards(address: SocketAddr, least: &[u64], most
     }
 }
 
-/// The number that a value begins with.
+/// GETs a key and returns the number at the start of its value.
 fn get(conn: &mut Conn, key: &str) -> Option<u64> {
     let reply = conn.call(&["GET", key]).expect("the node answers");
     reply.text().split(':').next().filter(|_| !reply.is_null())?.parse().ok()
@@ -129,7 +129,7 @@ fn get(conn: &mut Conn, key: &str) -> Option<u64> {
 fn assert_written(conn: &mut Conn, writer: usize, count: u64, within: RangeInclusive<u64>) {
     assert!(within.contains(&count), "{count} is not within {within:?}");
     for key in 0..KEYS {
-        // The last transaction up to then that wrote it.
+        // The last of the first `count` transactions to write this key.
         let wanted = (count.saturating_sub(KEYS) + 1..=count).find(|n| n % KEYS == key);
         let found = get(conn, &format!("w{writer}:{key}"));
         assert_eq!(found, wanted, "w{writer}:{key} after {count} transactions");

@@ -11,12 +11,12 @@ use cairn_store::{Db, PoolOptions, Store};
 /// Maps (database, key) to (value hash, expiry time).
 pub type Keys = BTreeMap<(u64, Vec<u8>), (u64, Option<u64>)>;
 
-/// Where a node in `dir` keeps its replica of a shard.
+/// Returns the path of a shard's pool in the data directory `dir`.
 pub fn path_of(dir: &Path, shard: u32) -> PathBuf {
     dir.join(format!("shard-{shard}.pool"))
 }
 
-/// The shards of which there is a pool in `dir`.
+/// Returns the shards that have a pool in `dir`.
 pub fn shards_in(dir: &Path) -> BTreeSet<u32> {
     let names = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let names = names.filter_map(|entry| entry.file_name().into_string().ok());
@@ -44,7 +44,7 @@ pub fn keys_of(pool: &Path) -> Keys {
     keys
 }
 
-/// The hash of all that a pool holds.
+/// Returns a hash of a pool's contents.
 fn hash_of(pool: &Path) -> u64 {
     state_hash(opened(pool).view()).expect("the state can be read")
 }
@@ -67,7 +67,7 @@ pub fn units_in(pool: &Path, shard: ShardId) -> (Vec<UnitRange>, Vec<UnitRange>)
     (runs(own), runs(moving))
 }
 
-/// Whether a shard has a unit, going by [`units_in`].
+/// Returns whether `own`, as returned by [`units_in`], contains `unit`.
 pub fn has(own: &[UnitRange], unit: Unit) -> bool {
     own.iter().any(|run| run.contains(unit))
 }

@@ -8,7 +8,8 @@ pub use cairn_protocol::seeds::setting;
 /// `USER_HZ`, the unit of CPU times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A field of `/proc/PID/status` in bytes, such as `VmRSS` or `RssAnon`; 0 when it is not there.
+/// Returns a field of `/proc/PID/status`, such as `VmRSS` or `RssAnon`, in bytes, or 0 if it is
+/// absent.
 pub fn status_bytes(pid: u32, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
@@ -16,10 +17,11 @@ pub fn status_bytes(pid: u32, field: &str) -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// Seconds of processor time, user and system, that a process has taken so far.
+/// Returns a process's user and system CPU time so far, in seconds.
 pub fn cpu_seconds(pid: u32) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name in parentheses may hold anything; utime and stime are 12th and 13th behind it.
+    // The name in parentheses may contain any character. utime and stime are the 12th and 13th
+    // fields after it.
     let fields = stat.rsplit(')').next().unwrap_or_default();
     let ticks = |at: usize| -> f64 {
         fields.split_whitespace().nth(at).and_then(|t| t.parse().ok()).unwrap_or(0.0)
@@ -27,12 +29,13 @@ pub fn cpu_seconds(pid: u32) -> f64 {
     (ticks(11) + ticks(12)) / TICKS_PER_SECOND
 }
 
-/// Asks a process to end, with SIGTERM.
+/// Sends SIGTERM to a process.
 pub fn terminate(pid: u32) {
     signal(pid, "TERM");
 }
 
-/// Sends a signal by name. The shell's own `kill` is everywhere, and needs no unsafe code.
+/// Sends a signal by name. Uses the shell's `kill` builtin, which is always available and needs no
+/// unsafe code.
 pub fn signal(pid: u32, name: &str) {
     let sent = Command::new("sh").args(["-c", &format!("kill -{name} {pid}")]).status();
     assert!(sent.is_ok_and(|status| status.success()), "cannot send SIG{name} to {pid}");
@@ -45,7 +48,7 @@ pub fn signal(pid: u32, name: &str) {
 pub fn pause(pid: u32) {
     signal(pid, "STOP");
     let is_stopped = |stat: String| {
-        // The state follows the name, which may hold anything.
+        // The state follows the name, which may contain any character.
         stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with(['T', 't']))
     };
     let are_stopped = || {
@@ -58,7 +61,7 @@ pub fn pause(pid: u32) {
     assert!(eventually(Duration::from_secs(10), are_stopped), "{pid} does not stop");
 }
 
-/// Waits for the end of a process, for at most `patience`.
+/// Waits up to `patience` for a process to exit.
 pub fn wait(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
     let start = Instant::now();
     loop {
@@ -94,7 +97,7 @@ pub fn assert_in_time(took: Duration, limit: Duration) {
     assert!(took < limit, "it took {took:?}, not {limit:?}");
 }
 
-/// How many files this process may have open.
+/// Returns this process's soft limit on open files.
 pub fn open_files_max() -> u64 {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));

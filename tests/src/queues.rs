@@ -25,7 +25,7 @@ const PAUSE_US: u64 = 16_000;
 /// Blocking timeouts, in seconds.
 const WAITS: [&str; 4] = ["0.05", "0.3", "1", "4"];
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// The group that reads the streams.
+/// The consumer group that reads the streams.
 const GROUP: &str = "workers";
 
 /// A blocking command that consumes from a queue.
@@ -61,7 +61,7 @@ impl PopCommand {
         }
     }
 
-    /// Elements that one command may take.
+    /// Returns the maximum number of elements that one command pops.
     fn most(self) -> usize {
         if self == PopCommand::Several { 3 } else { 1 }
     }
@@ -83,7 +83,7 @@ impl PopCommand {
         text.split(' ').map(str::to_owned).collect()
     }
 
-    /// The elements in a reply.
+    /// Extracts the popped elements from a reply.
     fn taken(self, reply: &Reply) -> Vec<String> {
         let items = reply.items();
         match self {
@@ -140,7 +140,7 @@ pub struct Queues {
 /// The totals of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Elements that were given to a client.
+    /// Number of elements delivered to clients.
     pub taken: usize,
     /// Elements lost with a broken connection.
     pub gone: usize,

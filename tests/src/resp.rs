@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// A reply as it came, nothing interpreted: comparing two of these compares their bytes.
+/// A raw, uninterpreted reply. Equality compares the bytes received.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reply {
     /// One line: its type byte (`+`, `-`, `:`, `,`, `#`, `_`, `(`) and the rest.
@@ -16,12 +16,13 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// Is it an error?
+    /// Returns whether the reply is an error.
     pub fn is_error(&self) -> bool {
         matches!(self, Reply::Line(b'-', _) | Reply::Bulk(b'!', _))
     }
 
-    /// For polling: true on success, and false on an error that contains `transient`.
+    /// Returns true on success, and false on an error that contains `transient`. Intended for
+    /// polling.
     ///
     /// # Panics
     /// On any other error.
@@ -31,7 +32,7 @@ impl Reply {
         !self.is_error()
     }
 
-    /// Is it the null of either protocol?
+    /// Returns whether the reply is a RESP2 or RESP3 null.
     pub fn is_null(&self) -> bool {
         matches!(self, Reply::Line(b'_', _) | Reply::Bulk(_, None) | Reply::List(_, None))
     }
@@ -51,7 +52,7 @@ impl Reply {
         String::from_utf8_lossy(self.bytes().unwrap_or_default()).into_owned()
     }
 
-    /// An integer reply.
+    /// Returns the value of an integer reply.
     pub fn int(&self) -> Option<i64> {
         match self {
             Reply::Line(b':', text) => std::str::from_utf8(text).ok()?.parse().ok(),
@@ -59,12 +60,12 @@ impl Reply {
         }
     }
 
-    /// The value of a key of a map.
+    /// Looks up `name` in a map reply.
     pub fn field(&self, name: &str) -> Option<&Reply> {
         self.items().chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1])
     }
 
-    /// The parts of a list, none for anything else.
+    /// Returns the elements of an aggregate, or an empty slice for any other reply.
     pub fn items(&self) -> &[Reply] {
         match self {
             Reply::List(_, Some(items)) => items,
@@ -105,7 +106,7 @@ pub fn push_request<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
     }
 }
 
-/// A connection: plain, or over any other stream.
+/// A connection over TCP or any other stream.
 #[derive(Debug)]
 pub struct Conn<S = TcpStream> {
     stream: S,
@@ -115,7 +116,7 @@ pub struct Conn<S = TcpStream> {
 }
 
 impl Conn {
-    /// Connects; a reply that takes longer than half a minute is an error.
+    /// Connects with a 30-second timeout, which also applies to replies.
     pub fn open(address: SocketAddr) -> io::Result<Conn> {
         Conn::open_within(address, Duration::from_secs(30))
     }
@@ -129,7 +130,7 @@ impl Conn {
         Ok(Conn::over(stream))
     }
 
-    /// Connects and says HELLO with `version`, 2 or 3.
+    /// Connects and sends HELLO with `version`, 2 or 3.
     pub fn open_with(address: SocketAddr, version: u8) -> io::Result<Conn> {
         let mut conn = Conn::open(address)?;
         let reply = conn.call(&["HELLO", &version.to_string()])?;
@@ -139,7 +140,7 @@ impl Conn {
         Ok(conn)
     }
 
-    /// Whether the server has closed it. Only for a connection on which no reply is awaited.
+    /// Returns whether the server has closed the connection. No reply may be outstanding.
     pub fn is_closed(&self) -> bool {
         let mut byte = [0];
         let waits = self.stream.set_nonblocking(true).and_then(|()| self.stream.peek(&mut byte));
@@ -164,19 +165,19 @@ impl<S: Read + Write> Conn<S> {
         &mut self.stream
     }
 
-    /// Puts a request into the next [`Conn::flush`].
+    /// Queues a request for the next [`Conn::flush`].
     pub fn queue<A: AsRef<[u8]>>(&mut self, args: &[A]) {
         push_request(&mut self.out, args);
     }
 
-    /// Sends what was queued.
+    /// Sends the queued requests.
     pub fn flush(&mut self) -> io::Result<()> {
         let sent = self.stream.write_all(&self.out);
         self.out.clear();
         sent
     }
 
-    /// Sends what was queued, and reads `count` replies, of which none may be an error.
+    /// Sends the queued requests, reads `count` replies, and asserts that none is an error.
     #[track_caller]
     pub fn settle(&mut self, count: u64) {
         self.flush().expect("the server takes a pipeline");
@@ -186,12 +187,12 @@ impl<S: Read + Write> Conn<S> {
         }
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     pub fn send_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes)
     }
 
-    /// One request, one reply.
+    /// Sends a request and returns its reply.
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Reply> {
         self.queue(args);
         self.flush()?;
@@ -205,7 +206,7 @@ impl<S: Read + Write> Conn<S> {
         requests.iter().map(|_| self.receive()).collect()
     }
 
-    /// The next reply. The end of the stream is an error.
+    /// Reads the next reply. EOF is an error.
     pub fn receive(&mut self) -> io::Result<Reply> {
         let line = self.line()?;
         let Some((&kind, rest)) = line.split_first() else {
@@ -224,7 +225,7 @@ impl<S: Read + Write> Conn<S> {
         }
     }
 
-    /// Reads until the peer closes, and returns all that came. A reset counts as a close.
+    /// Reads until the peer closes or resets the connection, and returns all bytes received.
     pub fn drain(&mut self) -> io::Result<Vec<u8>> {
         let mut all = self.input.split_off(self.at);
         match self.stream.read_to_end(&mut all) {
@@ -270,14 +271,15 @@ impl<S: Read + Write> Conn<S> {
         match read {
             Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed")),
             Ok(_) => Ok(()),
-            // The end of another test's process may interrupt a read that has a timeout. Each caller asks again.
+            // The exit of another test's process may interrupt a read that has a timeout. All
+            // callers retry.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
             Err(error) => Err(error),
         }
     }
 }
 
-/// The reply to a request that must succeed.
+/// Sends a request that must succeed and returns its reply.
 #[track_caller]
 pub fn ask<A: AsRef<[u8]> + std::fmt::Debug>(conn: &mut Conn, request: &[A]) -> Reply {
     let reply = conn.call(request).expect("the node answers");

@@ -9,12 +9,12 @@ use crate::process::setting;
 pub struct Rng(u64);
 
 impl Rng {
-    /// The sequence of `seed`.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Rng {
         Rng(seed)
     }
 
-    /// 64 bits.
+    /// Returns 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -23,33 +23,35 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number under `end`, which is not 0. The bias of the remainder does not matter here.
+    /// Returns a random number in `0..end`. `end` must not be 0. Modulo bias does not matter here.
     pub fn below(&mut self, end: u64) -> u64 {
         self.bits() % end
     }
 
-    /// True once in `times`.
+    /// Returns true with probability `1 / times`.
     pub fn once_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }
 
-    /// One of `choices`, which is not empty.
+    /// Picks a random element of `choices`, which must not be empty.
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         &choices[self.below(choices.len() as u64) as usize]
     }
 
-    /// `len` arbitrary bytes.
+    /// Returns `len` random bytes.
     pub fn bytes(&mut self, len: usize) -> Vec<u8> {
         (0..len).map(|_| self.bits() as u8).collect()
     }
 }
 
-/// The seeds of a test that runs `full` of them in the full tier: see [`cairn_protocol::seeds`].
+/// Returns the seeds for a test. `full` is the number to run in the full tier; see
+/// [`cairn_protocol::seeds`].
 pub fn seeds(full: u64) -> Vec<u64> {
     cairn_protocol::seeds::seeds(full).collect()
 }
 
-/// The seed of a long run: the one in `CAIRN_SEED` or `CAIRN_SEED_FROM`, or a new one each time.
+/// Returns the seed for a long run: `CAIRN_SEED` or `CAIRN_SEED_FROM` if set, otherwise a random
+/// one.
 pub fn fresh_seed() -> u64 {
     let given = setting("CAIRN_SEED").or_else(|| setting("CAIRN_SEED_FROM"));
     given.unwrap_or_else(|| RandomState::new().hash_one(()) >> 24)

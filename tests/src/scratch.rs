@@ -14,7 +14,7 @@ pub enum Medium {
 }
 
 impl Medium {
-    /// Both.
+    /// All variants.
     pub const ALL: [Medium; 2] = [Medium::Memory, Medium::File];
 
     /// Returns the parent of the temporary directories.
@@ -39,7 +39,7 @@ impl Scratch {
         Scratch(made.expect("a temporary directory can be made"))
     }
 
-    /// The directory.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         self.0.path()
     }

@@ -1,17 +1,18 @@
-//! Programs that a machine may lack. A test names them in `#[needs(..)]`, and fails if it is run without them.
+//! Locates external programs. A test lists those it requires in `#[needs(..)]`, and fails if run
+//! without them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A program that a test cannot do without.
+/// Returns the path of a required program.
 ///
 /// # Panics
-/// When it is not in `PATH`.
+/// If it is not in `PATH`.
 pub fn program(name: &str) -> PathBuf {
     in_path(name).unwrap_or_else(|| panic!("{name} is not installed"))
 }
 
-/// A program that a bench can do without. Prints the `remedy` where it is missing.
+/// Returns the path of an optional program. Prints `remedy` if it is missing.
 pub fn find(name: &str, remedy: &str) -> Option<PathBuf> {
     let found = in_path(name);
     if found.is_none() {
@@ -25,22 +26,23 @@ fn in_path(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
 }
 
-/// How to get redis-server, redis-cli and redis-benchmark.
+/// The command that installs redis-server, redis-cli and redis-benchmark.
 pub const REDIS_REMEDY: &str = "apt-get install redis-server redis-tools";
 
-/// The Python of a virtual environment in `base` with `package` installed; made once and kept.
+/// Returns the interpreter of a virtual environment in `base` with `package` installed. The
+/// environment is created once and cached.
 ///
 /// # Panics
-/// When it cannot be installed.
+/// If the package cannot be installed.
 pub fn python_with(base: &Path, package: &str) -> PathBuf {
     python_env(base, package, &[package], package)
 }
 
-/// The same with all that a file of requirements names, and nothing else; `imports` are some of its
-/// modules, separated by commas.
+/// Like [`python_with`], but installs exactly the packages in a requirements file. `imports` is a
+/// comma-separated list of modules that must be importable.
 pub fn python_with_all(base: &Path, requirements: &Path, imports: &str) -> PathBuf {
     let file = requirements.display().to_string();
-    // A changed list makes another environment.
+    // Name the environment by the file's hash, so that changed requirements get a new one.
     let text = std::fs::read(requirements).expect("a file of this repository");
     let name = format!("all-{:08x}", crc32fast::hash(&text));
     python_env(base, &name, &["--no-deps", "-r", &file], imports)
@@ -51,7 +53,7 @@ fn python_env(base: &Path, name: &str, install: &[&str], imports: &str) -> PathB
     let python = env.join("bin/python3");
     let import = format!("import {imports}");
     let importable = |python: &Path| quiet(Command::new(python).args(["-c", &import]));
-    // CI makes one with everything while it compiles.
+    // CI prepares an environment with all packages while it compiles.
     let made_before = std::env::var_os("CAIRN_PYTHON").map(PathBuf::from);
     if let Some(python) = made_before.filter(|python| importable(python)) {
         return python;

@@ -18,12 +18,12 @@ pub fn available() -> Result<(), String> {
     }
 }
 
-/// The file that says how far a node's clock is off.
+/// Returns the path of the file that holds a node's clock offset.
 fn file(dir: &Path) -> PathBuf {
     dir.with_extension("clock")
 }
 
-/// A node whose clock can be moved.
+/// Returns options that run the node with an adjustable wall clock.
 pub fn faked(options: NodeOptions) -> NodeOptions {
     let file = file(options.dir());
     std::fs::write(&file, "+0\n").expect("a directory of the test's own");
@@ -35,7 +35,7 @@ pub fn faked(options: NodeOptions) -> NodeOptions {
         .env("DONT_FAKE_MONOTONIC", "1")
 }
 
-/// Moves the clock of the node in `dir`: `+3600` is an hour ahead.
+/// Sets the clock offset of the node in `dir`: `+3600` is an hour ahead.
 pub fn set(dir: &Path, offset: &str) {
     std::fs::write(file(dir), format!("{offset}\n")).expect("a directory of the test's own");
 }

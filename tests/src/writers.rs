@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::resp::Conn;
 use crate::rng::Rng;
 
-/// Keys that each writer overwrites.
+/// Number of keys that each writer overwrites.
 const KEYS: u64 = 200;
 
 /// One write.
@@ -77,19 +77,19 @@ pub struct Progress {
     acknowledged: AtomicUsize,
 }
 
-/// How many writes had been sent, and acknowledged, at a moment.
+/// The numbers of sent and acknowledged writes at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteCounts {
-    /// Handed to the socket, or about to be.
+    /// Number of writes passed to the socket, or about to be.
     pub sent: usize,
-    /// Of these, those whose replies had come.
+    /// Number of writes whose replies have arrived.
     pub acknowledged: usize,
 }
 
 impl Progress {
     /// Returns the current counts.
     pub fn counts(&self) -> WriteCounts {
-        // Acknowledged first: it never passes what was sent.
+        // Load `acknowledged` first, so that it never exceeds `sent`.
         let acknowledged = self.acknowledged.load(Ordering::SeqCst);
         WriteCounts { sent: self.sent.load(Ordering::SeqCst), acknowledged }
     }
@@ -102,7 +102,7 @@ pub struct PrefixState {
     writes: usize,
 }
 
-/// A writer: its keys, what they held at the last check, and what it has sent since.
+/// A writer, with the state of its keys at the last check and the writes sent since.
 #[derive(Debug)]
 pub struct Writer {
     id: u64,
@@ -114,7 +114,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Writer `id`, whose choices follow from `seed`. No two of one node have the same id.
+    /// Creates a writer whose choices derive from `seed`. `id` must be unique among a node's
+    /// writers.
     pub fn new(id: u64, seed: u64) -> Writer {
         let rng = Rng::new(seed ^ (id << 48));
         let progress = Arc::default();
@@ -126,7 +127,7 @@ impl Writer {
         Arc::clone(&self.progress)
     }
 
-    /// The state of the last check.
+    /// Returns the state at the last check.
     pub fn settled(&self) -> PrefixState {
         PrefixState { state: self.settled.clone(), writes: 0 }
     }
@@ -139,7 +140,7 @@ impl Writer {
         format!("w{}:counter", self.id).into_bytes()
     }
 
-    /// A value that no other write has.
+    /// Returns a unique value.
     fn value(&mut self) -> Vec<u8> {
         self.serial += 1;
         let len = match self.rng.below(200) {
@@ -174,7 +175,7 @@ impl Writer {
         }
     }
 
-    /// The requests of a write, and so the number of its replies.
+    /// Returns the requests that perform a write. Each gets one reply.
     fn requests(&self, write: &Write) -> Vec<Vec<Vec<u8>>> {
         let Write::Transaction { keys, value } = write else { return vec![self.request(write)] };
         let inner = keys.iter().flat_map(|key| {
@@ -277,8 +278,8 @@ impl Writer {
         Ok(found.keys.len() as u64 + u64::from(found.counter > 0))
     }
 
-    /// Whether `found` is the state after some prefix of what was sent that has everything
-    /// acknowledged in it.
+    /// Checks that `found` is the state after a prefix of the sent writes that includes all
+    /// acknowledged ones.
     fn prefix(
         &self,
         from: &mut PrefixState,

@@ -66,7 +66,8 @@ fn crates_import_downwards() {
     }
 }
 
-/// Other features would have the short command of `docs/internals/testing.md` compile libraries again, for minutes.
+/// If the features differed, the short command in `docs/internals/testing.md` would spend minutes
+/// recompiling dependencies.
 #[test]
 fn tests_of_the_engine_alone_use_the_libraries_of_the_workspace() {
     let libraries = |packages: &str| {

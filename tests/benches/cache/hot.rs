@@ -11,7 +11,7 @@ use super::{programs, start};
 const LOAD: HotKeys = HotKeys { hot: 300_000, new: 250_000 };
 const MEMORY: &str = "256mb";
 const POLICY: &str = "allkeys-lru";
-/// The cache is full after 6 rounds.
+/// Number of rounds. The cache is full after six.
 const ROUNDS: u64 = 12;
 
 pub(crate) fn measure() {

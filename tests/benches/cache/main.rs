@@ -37,17 +37,17 @@ fn main() {
     }
 }
 
-/// A program that is measured: Cairn, or a peer with its name.
+/// A server under test: `None` for Cairn, or another server's name and path.
 type Program = Option<(&'static str, PathBuf)>;
 
-/// Cairn, and the peers that are installed.
+/// Returns Cairn and the other servers that are installed.
 fn programs() -> Vec<Program> {
     let peers = [("redis", tools::find("redis-server", tools::REDIS_REMEDY)), ("valkey", valkey())];
     let found = peers.into_iter().filter_map(|(name, path)| Some((name, path?)));
     std::iter::once(None).chain(found.map(Some)).collect()
 }
 
-/// An empty cache. On a disk each write is synced.
+/// Starts an empty cache. On disk, every write is synced.
 fn start(program: &Program, medium: Medium, memory: &str, policy: &str) -> Server {
     let dir = Scratch::new(medium);
     let Some((name, path)) = program else {
@@ -60,7 +60,7 @@ fn start(program: &Program, medium: Medium, memory: &str, policy: &str) -> Serve
     Server::peer(name, path, dir, &[&limit[..], &rest].concat())
 }
 
-/// The reply to a command that must succeed.
+/// Runs a command that must succeed and returns its reply.
 fn ask(address: SocketAddr, words: &[&str]) -> String {
     let reply = Conn::open(address).and_then(|mut conn| conn.call(words)).expect("a reply");
     assert!(!reply.is_error(), "{words:?}: {}", reply.text());

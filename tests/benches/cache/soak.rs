@@ -1,4 +1,5 @@
-//! A full node and a full cluster take turns at a [mixed load](FullCache), for `CAIRN_SOAK_MINUTES`.
+//! Runs a [mixed load](FullCache) for `CAIRN_SOAK_MINUTES`, alternating between a node and a
+//! cluster at their memory limits.
 
 use std::time::{Duration, Instant};
 

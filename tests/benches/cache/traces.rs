@@ -13,7 +13,7 @@ use cairn_tests::scratch::Medium;
 use super::{Program, ask, info, keys, programs, start};
 
 const TRACES: [&str; 2] = ["orm-busy", "web12"];
-/// Requests that are taken from the beginning of a trace.
+/// Number of requests replayed from the start of each trace.
 const REQUESTS: usize = 1_000_000;
 const PIPELINE: usize = 16;
 /// Total size of the values that fit in the cache.
@@ -56,7 +56,7 @@ fn read(name: &str) -> Option<Vec<u32>> {
     Some(unpacked.stdout.as_chunks().0.iter().map(|key| u32::from_be_bytes(*key)).collect())
 }
 
-/// Server, policy, keys held in the end, and misses.
+/// Replays a trace. Returns the table cells for server, policy, final key count and misses.
 fn replay(program: &Program, policy: &str, trace: &[u32], room_keys: usize) -> [String; 4] {
     let server = start(program, Medium::Memory, "64mb", policy);
     let (mut conn, value) =

@@ -1,4 +1,4 @@
-//! 50 connections send 16 commands at a time.
+//! Write performance of a full cache, with 50 connections and pipelines of 16.
 
 use std::io;
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ struct Row {
     memory: &'static str,
     policy: &'static str,
     medium: Medium,
-    /// The first command alone fills the cache.
+    /// The command mix. Only the first command is used to fill the cache.
     mix: Mix,
     /// Value sizes in bytes, measured in order.
     sizes: &'static [usize],
@@ -57,7 +57,8 @@ const SET_EX: Row = Row {
     keys: (100, 1.0, 0.0),
 };
 
-/// The shape of one of Twitter's clusters (twitter/cache-trace, `stat/2020Mar.md`).
+/// Returns a workload modelled on one of Twitter's clusters (twitter/cache-trace,
+/// `stat/2020Mar.md`).
 const fn twitter(
     name: &'static str,
     key_bytes: usize,
@@ -125,7 +126,7 @@ const ROWS: [Row; 14] = [
 /// One command per percentage point of the mix.
 type Commands = Vec<Vec<Vec<u8>>>;
 
-/// The load that connections send now.
+/// The workload that the connections are currently sending.
 static LOAD: Mutex<(Row, Commands)> = Mutex::new((SET_EX, Vec::new()));
 /// Error replies since the last table row.
 static ERRORS: AtomicU64 = AtomicU64::new(0);

@@ -30,7 +30,7 @@ struct Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended already; then there is nothing to do.
+        // Ignore errors: the process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -71,7 +71,7 @@ impl Etcd {
         etcd
     }
 
-    /// All processes.
+    /// Returns the process ids of all members.
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().map(|member| member.process.id()).collect()
     }
@@ -235,7 +235,8 @@ async fn receive(answer: http::Response<h2::RecvStream>) -> io::Result<usize> {
     }
 }
 
-/// A gRPC message (uncompressed, length first) of a protobuf with byte strings as its fields 1, 2...
+/// Encodes an uncompressed, length-prefixed gRPC message whose protobuf fields 1, 2, ... are these
+/// byte strings.
 fn message(fields: &[&[u8]]) -> Bytes {
     let mut body = vec![0; 5];
     for (number, field) in (1u8..).zip(fields) {

@@ -68,7 +68,7 @@ fn main() {
 struct Contestant<'a> {
     name: String,
     address: SocketAddr,
-    /// All processes that serve it.
+    /// The ids of all its server processes.
     pids: &'a [u32],
     open: Open,
 }
@@ -79,7 +79,7 @@ impl Contestant<'_> {
     }
 }
 
-/// The connections and pipelines to measure.
+/// Returns the combinations of connection count and pipeline depth to measure.
 fn shapes(command: Command, connections: &[u64], seed: u64) -> Vec<Shape> {
     let shape = |connections, pipeline| Shape {
         command,

@@ -10,7 +10,7 @@ use cairn_tests::scratch::Medium;
 
 /// A master and its replicas.
 pub struct Replicated {
-    /// The master first.
+    /// The servers, master first.
     servers: Vec<Peer>,
 }
 
@@ -44,7 +44,7 @@ impl Replicated {
         Replicated { servers }
     }
 
-    /// All processes.
+    /// Returns the process ids of all servers.
     pub fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(Peer::pid).collect()
     }

@@ -33,10 +33,11 @@ const PLACES: u64 = 20_000;
 /// One kind of request.
 pub struct Row {
     pub name: &'static str,
-    /// Commands with `;` between them. `#` stands for the request's number, `?` for a number below [`NAMES`], `%` for
-    /// one below 1000, `$` for one below 100, `VALUE` for 100 bytes and `SHA` for the name of the script.
+    /// Commands separated by `;`. Placeholders: `#` is the request's number, `?` a number below
+    /// [`NAMES`], `%` a number below 1000, `$` a number below 100, `VALUE` a 100-byte value and
+    /// `SHA` the script's hash.
     request: &'static str,
-    /// The work of one request, counted in SETs.
+    /// The cost of one request, as a multiple of a SET.
     pub weight: u64,
     data: Data,
 }
@@ -45,13 +46,13 @@ pub struct Row {
 #[derive(Clone, Copy)]
 enum Data {
     Nothing,
-    /// This command once for each request.
+    /// Run this command once per request.
     Each(&'static str),
-    /// This command once for each name.
+    /// Run this command once per name.
     Named(&'static str),
     Filled(Collection),
     Places,
-    /// A stream with an entry for each request, and a group.
+    /// A stream with one entry per request, and a consumer group.
     Unread,
     Limiter,
     Locks,
@@ -115,7 +116,7 @@ fn words(pattern: &str, number: u64, sha: &str) -> Vec<Vec<u8>> {
 }
 
 impl Row {
-    /// The commands of one request.
+    /// Returns the commands of one request.
     pub fn commands(&self, number: u64, sha: &str) -> impl Iterator<Item = Vec<Vec<u8>>> {
         self.request.split(';').map(move |pattern| words(pattern, number, sha))
     }
@@ -144,7 +145,7 @@ impl Row {
             }
             Data::Unread => {
                 assert_eq!(call(&["XGROUP", "CREATE", "events", "all", "0", "MKSTREAM"]), "OK");
-                // These replies have two lines, which `send_pipelined` does not take.
+                // Use a script: XADD's replies have two lines, which `send_pipelined` cannot parse.
                 let add = "for n = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'field', n) end";
                 for _ in 0..requests.div_ceil(1000) {
                     call(&["EVAL", add, "1", "events", "1000"]);

@@ -1,4 +1,4 @@
-//! Snapshots and branches of one database, while clients work.
+//! The cost of snapshots and branches of one database, under client load.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,7 +62,7 @@ fn under_load(node: &Node, count: u64, work: impl FnOnce()) -> Vec<f64> {
     })
 }
 
-/// The memory in use, once nothing is left to be freed.
+/// Waits for background freeing to finish and returns the memory in use.
 fn settled(node: &Node) -> u64 {
     let mut last = 0;
     let rests = eventually(TIMEOUT, || {
@@ -128,7 +128,7 @@ pub fn large(node: Node, count: u64, figures: &mut Figures) {
     figures.add("the GET meanwhile", format_latencies(beside));
 }
 
-/// Merges of a branch's changes into an origin that has changed a thousand other keys.
+/// Measures merging a branch into an origin in which a thousand other keys have changed.
 pub fn merge(node: Node, count: u64, figures: &mut Figures) {
     fill(&node, DB, 0..count, 0);
     settled(&node);

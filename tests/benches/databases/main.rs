@@ -1,8 +1,9 @@
-//! The cost of a database for each agent.
+//! The cost of one database per agent.
 //!
-//! `cargo bench -p cairn-tests --bench databases`. `CAIRN_BENCH_ONLY` chooses among `many`, `names`, `users`, `large`,
-//! `merge` and `churn`. `CAIRN_BENCH_KEYS` (1000000,10000000) gives the number of databases and users first, and the
-//! keys of the large database last. `CAIRN_BENCH_SECONDS` (60) is the length of `churn`.
+//! `cargo bench -p cairn-tests --bench databases`. `CAIRN_BENCH_ONLY` selects among `many`,
+//! `names`, `users`, `large`, `merge` and `churn`. In `CAIRN_BENCH_KEYS` (1000000,10000000), the
+//! first value is the number of databases and users, and the last is the key count of the large
+//! database. `CAIRN_BENCH_SECONDS` (60) is the duration of `churn`.
 
 mod history;
 mod many;
@@ -14,7 +15,7 @@ use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// A part of the bench: it gets a node and a count.
+/// One part of the benchmark, which takes a node and an item count.
 type Part = fn(Node, u64, &mut Figures);
 
 fn main() {
@@ -51,7 +52,7 @@ fn words(line: &str) -> Vec<Vec<u8>> {
     line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// The reply, and the microseconds until it came.
+/// Runs a command and returns its reply and its latency in microseconds.
 fn timed(conn: &mut Conn, line: &str) -> (Reply, f64) {
     let (request, start) = (words(line), Instant::now());
     let reply = conn.call(&request).expect("the node answers");

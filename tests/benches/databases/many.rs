@@ -67,7 +67,7 @@ pub fn databases(node: Node, count: u64, figures: &mut Figures) {
 pub fn names(node: Node, count: u64, figures: &mut Figures) {
     let name = |n: u64| format!("user:{n:07}");
     let (before, start) = (node.number("used_memory"), Instant::now());
-    // This write gives the name its number, and leaves no database.
+    // This write allocates a number for the name without creating a database.
     send_pipelined(
         node.address(),
         (0..count).map(|n| words(&format!("CAIRN.IN {} DEL k", name(n)))),
@@ -137,7 +137,7 @@ pub fn users(node: Node, count: u64, figures: &mut Figures) {
         format!("ACL SETUSER agent{n} on >token{n} ~* &* +@all -@admin home={}", FIRST + n)
     };
     let start = Instant::now();
-    // A connection changes one user at a time.
+    // Use several connections, since each changes only one user at a time.
     std::thread::scope(|scope| {
         for first in 0..ADMINS {
             let (address, own) = (node.address(), (first..count).step_by(ADMINS as usize));

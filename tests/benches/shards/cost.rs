@@ -41,19 +41,20 @@ const LEADER: &str = "at the leader";
 const FOLLOWER: &str = "at a follower";
 const REDIS: &str = "Redis Cluster, 6 shards";
 
-/// Where a row's connections go.
+/// The servers that a row's clients connect to.
 #[derive(Clone, Copy)]
 enum Clients {
-    /// To this address, with any keys.
+    /// This address, for all keys.
     At(SocketAddr),
-    /// To one of these nodes that has the role.
+    /// Whichever of these nodes has the given role.
     ByRole([SocketAddr; 3], &'static str),
-    /// To all masters that this address names, each with its keys.
+    /// All masters of the cluster at this address, each for its own keys.
     OfCluster(SocketAddr),
 }
 
 impl Clients {
-    /// The addresses, with the numbers of their keys. Leaders may have changed since the last slice.
+    /// Returns each target address with its key numbers. Resolved on every call, since leaders may
+    /// change between time slices.
     fn targets(self) -> Vec<(SocketAddr, Rc<[u64]>)> {
         let address = match self {
             Clients::At(address) => address,
@@ -130,7 +131,7 @@ impl Contestants {
         if self.rows.iter().all(|other| other.pids != row.pids) {
             row.fill();
         }
-        // The two builds get their slices one right after the other.
+        // Keep the two builds' rows adjacent, so that their time slices run back to back.
         let twin = self.rows.iter().position(|other| other.name == row.name);
         self.rows.insert(twin.map_or(self.rows.len(), |at| at + 1), row);
     }
@@ -166,7 +167,7 @@ impl Contestants {
         }
     }
 
-    /// Each shard has a master and two replicas, which no write waits for.
+    /// Starts a Redis Cluster in which each shard has a master and two asynchronous replicas.
     fn start_redis(&mut self, program: &Path) {
         let mut peers = Vec::new();
         for _ in 0..3 * REDIS_SHARDS {
@@ -247,7 +248,7 @@ fn cluster_client(shards: usize) -> String {
     format!("{shards} shards, cluster client")
 }
 
-/// Whether each shard has three voters, and no leader has a reason to move.
+/// Returns whether each shard has three voters and the leaders are balanced.
 fn is_balanced(address: SocketAddr) -> bool {
     let (layout, mut led) = (layout(address), BTreeMap::<String, usize>::new());
     let shards = &layout["shards"].as_array().expect("shards")[1..];

@@ -198,7 +198,8 @@ fn ports() {
     println!();
 }
 
-/// Three nodes with 256 MB each hold 500 MB; a fourth joins while clients write; then they hold 650.
+/// Loads 500 MB into three 256 MB nodes, adds a fourth under write load, then grows the data to 650
+/// MB.
 fn grow() {
     const VALUE_BYTES: usize = 1000;
     let scratch = Scratch::new(Medium::Memory);

@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-/// A directory in memory for this process.
+/// Returns this process's temporary directory in `/dev/shm`.
 fn dir() -> &'static tempfile::TempDir {
     static DIR: OnceLock<tempfile::TempDir> = OnceLock::new();
     DIR.get_or_init(|| tempfile::tempdir_in("/dev/shm").expect("a directory in memory"))

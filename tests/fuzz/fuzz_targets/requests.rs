@@ -1,4 +1,4 @@
-//! Requests as a server reads them.
+//! Fuzzes the server's request decoder.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| cairn_protocol::fuzzing::requests(data));

@@ -1,4 +1,4 @@
-//! Replies as a client reads them.
+//! Fuzzes the client's reply decoder.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| cairn_protocol::fuzzing::values(data));

@@ -16,9 +16,9 @@ use std::process::ExitCode;
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 const WRITERS: u64 = 4;
-/// Batches that a writer sends before it waits for replies.
+/// Number of batches that a writer sends before it waits for replies.
 const AHEAD: u64 = 16;
-/// Strings and fields that a writer overwrites in turn.
+/// Number of strings and fields that a writer overwrites in rotation.
 const PLACES: u64 = 300;
 
 /// Returns the value of batch `n` of writer `w`: both numbers, then deterministic padding.
@@ -64,7 +64,7 @@ impl Client {
         Ok(line.trim_end().to_owned())
     }
 
-    /// A reply: the bytes of a string or number, `None` for a null.
+    /// Reads a reply. Returns the bytes of a string or number, or `None` for a null.
     fn reply(&mut self) -> Result<Option<Vec<u8>>> {
         let line = self.line()?;
         let rest = line[1..].to_owned();
@@ -120,7 +120,7 @@ fn write(address: &str, w: u64) -> Result<()> {
     }
 }
 
-/// Batches `0..acked` of writer `w` must be there.
+/// Verifies that batches `0..acked` of writer `w` are present.
 fn verify(client: &mut Client, w: u64, acked: u64) -> Result<u64> {
     let list = format!("l:{w}");
     let there = client.number(&[b"LLEN", list.as_bytes()])?;

@@ -1,4 +1,4 @@
-//! Loads a table of vectors, or looks rows of it up a thousand at a time and checks each. See README.md.
+//! Loads a table of vectors, or fetches and verifies its rows in batches of 1,000. See README.md.
 //!
 //! `client load ADDRESS SHAPE ROWS`, `client read ADDRESS SHAPE ROWS uniform|zipf CLIENTS SECONDS`.
 
@@ -7,24 +7,24 @@ use std::net::TcpStream;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// A vector of 384 floats.
+/// Size of a row: a vector of 384 floats.
 const ROW_BYTES: usize = 1536;
 const ROWS_A_LOOKUP: usize = 1000;
 /// An HSET of this many rows stays below a megabyte.
 const ROWS_A_WRITE: u64 = 500;
-/// A row that is a key has these fields, of equal lengths.
+/// The equally sized fields of a row that is stored as its own hash.
 const FEATURES: [&[u8]; 4] = [b"feat", b"ure1", b"ure2", b"_ts_"];
 const ZIPF_EXPONENT: f64 = 0.99;
-/// A prime. Ranks are multiplied by it, so that hot rows do not share pages.
+/// A prime multiplier for ranks, so that hot rows do not share pages.
 const SCATTER: u64 = 2_654_435_761;
 /// Delay between a neighbour's commands.
 const NEIGHBOUR_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy)]
 enum Shape {
-    /// One hash with a field for each row, as HugeCTR has it.
+    /// A single hash with one field per row, as in HugeCTR.
     Fields,
-    /// A small hash for each row, as Feast has it.
+    /// One small hash per row, as in Feast.
     Keys,
 }
 
@@ -56,7 +56,7 @@ impl Client {
         self.out.clear();
     }
 
-    /// Reads a line of a reply, which must be of that kind.
+    /// Reads a reply line, which must start with the type byte `kind`, and returns the rest.
     fn expect(&mut self, kind: char) -> &str {
         self.line.clear();
         self.stream.read_line(&mut self.line).expect("the server answers");
@@ -64,7 +64,7 @@ impl Client {
         rest.unwrap_or_else(|| panic!("the server says {:?}", self.line))
     }
 
-    /// Reads a string, which must be a part of this row.
+    /// Reads a bulk string and checks that it belongs to `row`.
     fn expect_part(&mut self, row: u64, len_bytes: usize) {
         assert_eq!(self.expect('$').parse(), Ok(len_bytes), "row {row}");
         let mut bytes = [0; ROW_BYTES + 2];
@@ -124,7 +124,7 @@ impl Client {
     }
 }
 
-/// SplitMix64, as a number from 0 up to 1.
+/// Returns a random number from 0 up to but excluding 1, using SplitMix64.
 fn draw(state: &mut u64) -> f64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let bits = (*state ^ *state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -132,7 +132,8 @@ fn draw(state: &mut u64) -> f64 {
     ((bits ^ bits >> 31) >> 11) as f64 / (1u64 << 53) as f64
 }
 
-/// The row for a draw. Zipf's law is taken in its continuous form, which can be inverted.
+/// Maps a uniform random number to a row. Skewed access inverts the continuous form of the Zipf
+/// distribution.
 fn row_of(draw: f64, rows: u64, is_skewed: bool) -> u64 {
     let power = 1.0 - ZIPF_EXPONENT;
     let rank = match is_skewed {
@@ -142,7 +143,7 @@ fn row_of(draw: f64, rows: u64, is_skewed: bool) -> u64 {
     rank as u64 * SCATTER % rows
 }
 
-/// How long each call took, in ms.
+/// Repeats `call` until `end` and returns each call's latency in ms.
 fn time_until(end: Instant, pause: Duration, mut call: impl FnMut()) -> Vec<f64> {
     let mut times_ms = Vec::new();
     while Instant::now() < end {
@@ -173,7 +174,7 @@ fn percentiles(mut times_ms: Vec<f64>) -> String {
 fn read(address: &str, shape: Shape, rows: u64, is_skewed: bool, clients: u64, time: Duration) {
     let start = Instant::now();
     let end = start + time;
-    // Another run must not ask for the rows that this one has left in memory.
+    // Seed from the clock, so that the next run does not read the rows that this one cached.
     let seed = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_nanos() as u64;
     let look_up = |number: u64| {
         let (mut client, mut state) = (Client::connect(address), seed ^ number << 56);

@@ -158,7 +158,7 @@ fn node(id: u64) -> QuicTransport {
     QuicTransport::start(options).expect("a node")
 }
 
-/// Node 1, which knows node 2, and node 2, which answers.
+/// Returns the transports of node 1, the caller, and node 2, the responder.
 fn pair() -> (SharedTransport, SharedTransport) {
     let (from, to) = (node(1), node(2));
     from.set_peer(NodeId(2), &to.local_address().to_string());
@@ -285,7 +285,7 @@ fn tcp_calls(in_flight: usize, end: Instant) -> Vec<Duration> {
     times
 }
 
-/// Sends chunks, each answered by a byte, [`CHUNKS`] of them ahead.
+/// Sends chunks with [`CHUNKS`] in flight. The receiver acknowledges each with one byte.
 fn tcp_bulk(end: Instant) -> usize {
     let mut stream = tcp(|mut stream| {
         let mut chunk = vec![0; CHUNK_BYTES];

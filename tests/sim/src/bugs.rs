@@ -21,7 +21,7 @@ use cairn_store::pool::{Superblock, SuperblockCopy};
 pub enum Bug {
     /// The disk ignores syncs, so entries are acknowledged before they are durable.
     SyncIgnored,
-    /// Votes are answered before they are durable.
+    /// A member replies to a vote request before its vote is durable.
     VoteNotSynced,
     /// A leader checks its lease before a read, but not after.
     LeaseLookedAtBefore,
@@ -36,11 +36,11 @@ pub enum Bug {
     PauseUnseen,
     /// A leader treats a retried batch as new.
     RepetitionUnseen,
-    /// A follower reads its own state although the leader's is newer.
+    /// A follower serves a read from state that is older than the leader's.
     FollowerBehind,
-    /// A follower reads an entry that its leader has yet to apply.
+    /// A follower's read sees an entry that the leader has not applied yet.
     FollowerAhead,
-    /// A shard applies the steps that another node sends, whatever their fencing tokens.
+    /// A shard ignores the fencing tokens of steps sent by other nodes.
     FenceIgnored,
 }
 
@@ -78,7 +78,7 @@ pub fn without_dedup_ids(commands: ForwardedCommands) -> ForwardedCommands {
     change_each(commands, |op| set_dedup_id(op, 0, None))
 }
 
-/// Gives the fenced operations of a forwarded batch the token that every shard accepts.
+/// Replaces the fencing tokens in a forwarded batch with the token that every shard accepts.
 pub fn without_fences(commands: ForwardedCommands) -> ForwardedCommands {
     change_each(commands, |op| {
         if let Some(read) = OpRef::decode(op).ok().filter(|read| read.fence().is_some()) {

@@ -39,7 +39,7 @@ pub struct History(Arc<Mutex<Operations>>);
 #[derive(Default)]
 struct Operations {
     all: Vec<Operation>,
-    /// Writes that are not answered yet, by value.
+    /// Pending writes, by value.
     open: BTreeMap<Value, Operation>,
     last_value: Value,
 }
@@ -95,7 +95,7 @@ pub(crate) enum Answer {
 impl Answer {
     fn of(reply: Vec<u8>, shard: ShardId) -> Answer {
         match reply.starts_with(b"-MISCONF") {
-            // A replica that stopped meanwhile does not say whether it executed the batch.
+            // The replica stopped, and may or may not have executed the batch.
             true => Answer::Unknown,
             false => Answer::Reply(String::from_utf8(reply).expect("text"), shard),
         }
@@ -265,7 +265,7 @@ pub(crate) async fn call(
     }
     let unit = match target::of(spec, 0, argv) {
         Ok(Target::Unit(unit)) => unit,
-        // Only runs with one shard have such commands.
+        // Commands that do not target a single unit occur only in single-shard runs.
         _ => Unit::default(),
     };
     submit(world, member, session, unit, fill).await

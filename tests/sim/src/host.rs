@@ -34,7 +34,7 @@ pub const HASH_KEY: [u64; 2] = [3, 5];
 pub struct Host {
     /// The node's machine.
     pub machine: Arc<Machine>,
-    /// The node's counters.
+    /// The node's metrics.
     pub metrics: Arc<Metrics>,
     world: Arc<World>,
     log: Arc<Log>,
@@ -156,14 +156,14 @@ impl ReplicaHost for Host {
     }
 }
 
-/// A replica on its machine.
+/// A replica running on a simulated machine.
 pub struct HostedReplica {
-    /// The machine.
+    /// The machine that hosts the replica.
     pub machine: Arc<Machine>,
     start: u64,
-    /// The product's replica.
+    /// The real replica under test.
     pub group: Arc<Replica>,
-    /// Runs its openraft.
+    /// The executor for the replica's openraft tasks.
     pub executor: Arc<Executor>,
     committed: AtomicU64,
     has_left: AtomicBool,
@@ -180,7 +180,7 @@ impl HostedReplica {
         self.executor.has_ready() && self.machine.paused_until() <= now
     }
 
-    /// When its next timer is due, in the world's time.
+    /// Returns the world time at which the replica's next timer fires.
     pub fn next_timer(&self) -> Option<u64> {
         let due = self.executor.next_timer()?;
         let counted = self.machine.ticks().load(Ordering::Relaxed);
@@ -219,7 +219,7 @@ impl HostedReplica {
     }
 }
 
-/// The simulation around a replica's executor.
+/// The simulated environment of a replica's executor.
 struct SimEnvironment {
     shard: ShardId,
     log: Arc<Log>,

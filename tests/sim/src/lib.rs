@@ -71,9 +71,10 @@ pub(crate) fn new_machine(world: &World, id: NodeId, address: String) -> Arc<Mac
     Machine::new(id, address, kind, bug, Rng::new(world.draw(u64::MAX)))
 }
 
-/// Runs a plan to its end.
+/// Runs a plan to completion.
 pub fn run(plan: RunPlan) -> Outcome {
-    // The router gathers commands per thread. Those of a dead node must not reach the next run.
+    // Use a new thread: the router buffers commands per thread, and a dead node's must not leak
+    // into the next run.
     std::thread::spawn(|| run_here(plan)).join().expect("a run catches its panics")
 }
 

@@ -22,7 +22,7 @@ use super::invariants::{Violation, pool_integrity};
 
 /// Capacity of each pool.
 pub const CAPACITY_BYTES: u64 = 16 << 20;
-/// Short segments, so that a run fills many.
+/// Log segment size, kept small so that a run fills many segments.
 const SEGMENT_BYTES: u64 = 16 << 10;
 
 /// How a node crashes.
@@ -70,7 +70,7 @@ struct CrashImage {
 
 /// A machine, which persists across restarts of its node.
 pub struct Machine {
-    /// The node.
+    /// The node's id.
     pub id: NodeId,
     /// The node's peer address.
     pub address: String,
@@ -78,7 +78,7 @@ pub struct Machine {
     bug: Option<Bug>,
     hardware: Mutex<Hardware>,
     left: Mutex<Option<CrashImage>>,
-    /// The shards whose pools were removed at some time.
+    /// The shards whose pools have ever been removed from this machine.
     given_up: Mutex<BTreeSet<ShardId>>,
     powered: AtomicBool,
     /// Number of node starts.
@@ -87,7 +87,7 @@ pub struct Machine {
     installs: AtomicU64,
     /// Persist points until the power fails; negative if disarmed.
     fuse: AtomicI64,
-    /// The same, counted on the pool alone.
+    /// Like `fuse`, but counts only the pool's persist points.
     pool_fuse: AtomicI64,
     /// World time at which the current pause ends.
     stands_until: AtomicU64,
@@ -166,7 +166,7 @@ impl Machine {
         self.rng.lock().below(below)
     }
 
-    /// Its clock.
+    /// Returns the machine's clock.
     pub fn clock(&self) -> &Arc<AtomicU64> {
         &self.clock
     }
@@ -212,7 +212,7 @@ impl Machine {
         world
     }
 
-    /// Whether it has power.
+    /// Returns whether the machine has power.
     pub fn is_up(&self) -> bool {
         self.powered.load(Ordering::Relaxed)
     }
@@ -348,7 +348,7 @@ impl Machine {
         self.given_up.lock().insert(shard);
     }
 
-    /// Whether it had a replica of the shard, and has none now.
+    /// Returns whether the machine once had a replica of `shard` but no longer does.
     pub fn has_removed(&self, shard: ShardId) -> bool {
         self.given_up.lock().contains(&shard) && !self.hardware.lock().pools.contains_key(&shard)
     }

@@ -40,9 +40,9 @@ pub struct Member {
     pub machine: Arc<Machine>,
     /// The node's incarnation number on that machine.
     pub start: u64,
-    /// All its replicas.
+    /// The host of all the node's replicas.
     pub host: Arc<Host>,
-    /// Its replica of the first shard.
+    /// The node's replica of the first shard.
     pub group: Arc<Replica>,
     /// The routes to all shards.
     pub shards: Shards,
@@ -117,7 +117,7 @@ impl Member {
         });
     }
 
-    /// Whether its machine has not failed since it was started.
+    /// Returns whether this incarnation of the node is still running.
     pub fn is_running(&self) -> bool {
         self.machine.is_running(self.start)
     }
@@ -217,7 +217,7 @@ impl Handler for PeerHandler {
                             let longest = Duration::from_secs(3600);
                             match run_on_member(&world, &member, longest, obeyed).await {
                                 Some(reply) => reply.ok_or_else(refused),
-                                // A node that has failed answers nothing.
+                                // A crashed node never replies.
                                 None => std::future::pending().await,
                             }
                         }

@@ -56,7 +56,7 @@ fn ids(world: &World) -> Vec<NodeId> {
     world.machines().iter().map(|machine| machine.id).collect()
 }
 
-/// The leader of any shard.
+/// Returns the leader of a random shard.
 fn some_leader(world: &World) -> Option<Arc<HostedReplica>> {
     world.leader_of(world.pick(world.replicas())?.group.shard())
 }
@@ -82,7 +82,7 @@ fn partition(world: &World) {
                 1 => (*from == one) != (*to == one),
                 2 => *from == one && *to != one,
                 3 => *from != one && *to == one,
-                // A ring: each reaches its neighbours only.
+                // A ring: each node reaches only its neighbours.
                 _ => at.abs_diff(to_at) > 1 && at.abs_diff(to_at) < ids.len() - 1,
             };
             if is_closed {
@@ -219,7 +219,7 @@ async fn transfer_leadership(world: Arc<World>) {
     world.count("hand-overs");
 }
 
-/// Replaces a machine by a new one under another id, or adds one.
+/// Adds a machine with a new id, possibly replacing an existing one.
 fn change_members(world: &Arc<World>) {
     if !world.begin_change() {
         return;

@@ -1,4 +1,4 @@
-//! The network of a simulation: which messages arrive, when, how often.
+//! The simulated network: message loss, delay and duplication.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

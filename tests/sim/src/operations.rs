@@ -20,7 +20,8 @@ use super::member::Member;
 use super::world::{World, run_on_member};
 use super::{nemesis, shards};
 
-/// How long a coordinator is paused: its successor has finished by then, and clients have written.
+/// Duration of a coordinator's pause: long enough for its successor to finish and for clients to
+/// write.
 const PAUSE: Duration = Duration::from_secs(4);
 /// Timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +39,8 @@ pub enum OperationKind {
     Rollback,
     /// FLUSHALL
     Flush,
-    /// FLUSHALL while keys migrate to a new shard. The step is drawn, since each round adds a shard.
+    /// FLUSHALL while keys migrate to a new shard. The interrupted step is chosen at random, since
+    /// each round adds a shard.
     FlushDuringMigration,
 }
 
@@ -64,14 +66,14 @@ impl OperationKind {
     }
 }
 
-/// What happens to the coordinator.
+/// The fault injected into the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Its machine is paused.
     Pause,
     /// It is partitioned from all other nodes.
     Cut,
-    /// It is killed, and started again later.
+    /// The coordinator is killed and later restarted.
     Kill,
 }
 
@@ -116,7 +118,8 @@ pub fn run(world: &Arc<World>, history: &History, (kind, fault): (OperationKind,
 }
 
 type Result<T = ()> = std::result::Result<T, Violation>;
-/// The reply to an operation. The inner None: its node was killed first.
+/// A slot for an operation's reply. The inner `None` means that the node was killed before
+/// replying.
 type Reply = Arc<Mutex<Option<Option<std::result::Result<(), String>>>>>;
 
 struct Rounds {
@@ -146,7 +149,7 @@ impl Rounds {
         Ok(())
     }
 
-    /// Interrupts the operation before a step; false if it has fewer steps.
+    /// Interrupts the operation before step `step`. Returns false if the operation has fewer steps.
     async fn round(&self, step: u64, shard_count: Option<usize>) -> Result<bool> {
         let world = &self.world;
         let before = self.set_up(shard_count).await?;
@@ -170,7 +173,7 @@ impl Rounds {
         }
 
         if is_asked_elsewhere {
-            // That node sends its request to the successor.
+            // The requesting node resends its request to the new coordinator.
             self.wait_for("the reply", || has_ended().then_some(())).await?;
         }
         let survivor = self.idle_coordinator(is_interrupted.then_some(id)).await?;
@@ -207,7 +210,7 @@ impl Rounds {
         Ok(is_interrupted)
     }
 
-    /// Prepares the data of a round; returns the value of all keys.
+    /// Prepares the data for a round and returns the value that all keys hold.
     async fn set_up(&self, shard_count: Option<usize>) -> Result<String> {
         let is_whole = || self.world.members().len() == 3 && shards::are_settled(&self.world);
         self.wait_for("all nodes", || is_whole().then_some(())).await?;
@@ -277,7 +280,7 @@ impl Rounds {
         self.wait_for("the same snapshots in all shards", agreed).await
     }
 
-    /// A coordinator, other than `former`, with no operation under way.
+    /// Waits for a coordinator, other than `former`, that has no operation in progress.
     async fn idle_coordinator(&self, former: Option<NodeId>) -> Result<Arc<Member>> {
         let is_idle = |leader: &Arc<Member>| {
             let map = read_shard_map(&leader.group.read().store().view());

@@ -29,9 +29,9 @@ pub struct RunPlan {
     pub reads: Reads,
     /// Bytes of log retained for lagging members.
     pub keep_bytes: u64,
-    /// How many clients there are.
+    /// Number of clients.
     pub clients: u64,
-    /// How many keys they use.
+    /// Number of keys that the clients use.
     pub keys: u64,
     /// Maximum random padding of a value, in bytes.
     pub tail_bytes: u64,
@@ -39,7 +39,7 @@ pub struct RunPlan {
     pub workload: Option<Workload>,
     /// Maximum think time between operations, in microseconds.
     pub think_us: u64,
-    /// How disks behave.
+    /// The disk latency model.
     pub disk: Disk,
     /// A thread pauses at one in this many pause points.
     pub pause_once_in: u64,
@@ -93,7 +93,7 @@ impl Disk {
         }
     }
 
-    /// How long the next write takes.
+    /// Draws the latency of the next write.
     pub fn delay_us(&self, world: &World) -> u64 {
         let us = self.write_us / 2 + world.draw(self.write_us);
         if world.draw(self.slow_once_in) == 0 { us * 100 } else { us }
@@ -171,7 +171,7 @@ impl RunPlan {
         }
     }
 
-    /// Whether the node has no peers, and so no openraft.
+    /// Returns whether the run has a single standalone node, which does not use openraft.
     pub fn is_standalone(&self) -> bool {
         self.members == 1
     }

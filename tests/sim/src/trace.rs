@@ -8,9 +8,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use cairn_node::transport::mem::{Fate, MessageInfo};
 use cairn_protocol::ids::{NodeId, ShardId};
 
-/// Events that are kept.
+/// Number of recent events retained.
 const EVENTS_KEPT: usize = 50_000;
-/// Events that a failure shows.
+/// Number of events printed on failure.
 const EVENTS_SHOWN: usize = 300;
 
 /// A trace event.
@@ -74,7 +74,7 @@ impl fmt::Display for Event {
     }
 }
 
-/// All events of a run.
+/// The event trace of a run.
 #[derive(Default)]
 pub struct Trace {
     hasher: DefaultHasher,

@@ -26,24 +26,24 @@ const WORKERS: usize = 3;
 /// Time after which a worker gives up on its node.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One kind of work.
+/// An additional workload for a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
-    /// JSON documents and an index on them change.
+    /// Clients modify JSON documents and an index on them.
     Documents,
-    /// The clients swap their values by a script.
+    /// Clients swap their values using a script.
     Scripts,
     /// The clients' writes are staged, as large ones are.
     Staged,
     /// Keys with a TTL overflow the memory limit. The clients' keys have none, and must survive.
     FullCache,
-    /// Workers wait for the jobs in a list.
+    /// Workers block on a list of jobs.
     Jobs,
     /// Clients increment counters in pipelines, half of them with their own dedup ids.
     Counters,
 }
 
-/// The fate of the jobs.
+/// A record of the jobs that were enqueued and delivered.
 #[derive(Default)]
 pub struct Jobs {
     acknowledged: BTreeSet<String>,
@@ -126,7 +126,7 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
             has_limit = is_ok(submit(&world, &member, number, Unit::default(), fill).await);
             continue;
         }
-        // An entry has to fit in the short segments of a simulated log.
+        // An entry must fit in one of the simulated log's small segments.
         let bytes = 1 + world.draw(1500);
         let command = format!("SET c{number} {} EX 1000", ".".repeat(bytes as usize));
         if is_ok(call(&world, &member, number, &command).await) {

@@ -104,17 +104,17 @@ impl World {
         self.network.get().expect("made with the world")
     }
 
-    /// Nanoseconds since its beginning.
+    /// Returns the nanoseconds since the simulation started.
     pub fn now(&self) -> u64 {
         self.clock.load(Ordering::Relaxed)
     }
 
-    /// A number below `end`.
+    /// Returns a random number in `0..end`.
     pub fn draw(&self, end: u64) -> u64 {
         self.rng.lock().below(end)
     }
 
-    /// Draws one of `all`.
+    /// Picks a random element of `all`.
     pub fn pick<T>(&self, all: impl IntoIterator<Item = T>) -> Option<T> {
         let mut all: Vec<T> = all.into_iter().collect();
         (!all.is_empty()).then(|| all.swap_remove(self.draw(all.len() as u64) as usize))
@@ -275,12 +275,12 @@ impl World {
         self.machines.lock().remove(&machine.id);
     }
 
-    /// All machines.
+    /// Returns all machines.
     pub fn machines(&self) -> Vec<Arc<Machine>> {
         self.machines.lock().values().cloned().collect()
     }
 
-    /// All nodes that run.
+    /// Returns all running nodes.
     pub fn members(&self) -> Vec<Arc<Member>> {
         let members = self.members.lock();
         members.values().filter(|member| member.is_running()).cloned().collect()
@@ -291,7 +291,7 @@ impl World {
         self.members.lock().get(&id).filter(|member| member.is_running()).cloned()
     }
 
-    /// All replicas that run.
+    /// Returns all running replicas.
     pub fn replicas(&self) -> Vec<Arc<HostedReplica>> {
         let members = self.members.lock();
         members
@@ -309,12 +309,12 @@ impl World {
         leaders.max_by_key(|replica| replica.group.status().term)
     }
 
-    /// The node that leads the first shard.
+    /// Returns the leader of the first shard.
     pub fn leader(&self) -> Option<Arc<Member>> {
         self.member(self.leader_of(ShardId::FIRST)?.machine.id)
     }
 
-    /// Whether the node on that machine leads, as far as it knows.
+    /// Returns whether the node on `machine` considers itself the first shard's leader.
     pub fn leads(&self, machine: &Machine) -> bool {
         self.member(machine.id).is_some_and(|member| member.group.leads())
     }

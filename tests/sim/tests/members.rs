@@ -65,7 +65,7 @@ impl Scheduler for OnRuntime {
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         let slept = self.0.spawn(async move { tokio::time::sleep(duration).await });
         Box::pin(async move {
-            // It ends early only with the runtime.
+            // The sleep ends early only if the runtime shuts down.
             let _ = slept.await;
         })
     }

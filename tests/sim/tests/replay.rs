@@ -21,7 +21,8 @@ fn command(words: &[&str]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// Returns its connection. When that is closed, the node drops the stages of a transaction that was left open.
+/// Runs random writes and returns their connection. Closing it makes the node drop the staged
+/// arguments of any open transaction.
 fn write_a_history(node: &Node, seed: u64, has_panics: bool) -> Conn {
     let (mut rng, mut conn, mut pipeline) = (Rng::new(seed), node.connect(), Vec::new());
     let wait = || {

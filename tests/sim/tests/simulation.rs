@@ -18,14 +18,15 @@ use cairn_sim::{Outcome, run};
 use cairn_store::log::LogKind;
 use cairn_tests::rng;
 
-/// The runs of a test in the full tier. A time limit would give a faster machine other seeds.
+/// Number of runs per test in the full tier. A time limit instead would make the seeds depend on
+/// machine speed.
 const DEFAULT_RUNS: u64 = 10;
 
 fn requested_runs() -> Option<u64> {
     setting("CAIRN_SCHEDULES")
 }
 
-/// The seeds of a test that has `full` runs in the full tier.
+/// Returns the seeds for a test. `full` is its number of runs in the full tier.
 fn seeds(full: u64) -> Vec<u64> {
     requested_runs().map_or_else(|| rng::seeds(full), |runs| exactly(runs).collect())
 }
@@ -92,7 +93,7 @@ fn two_runs_of_a_seed_are_the_same() {
     }
 }
 
-/// Runs the plans of many seeds; fails if one of them does. Returns the sums of their counts.
+/// Runs one plan per seed and returns the summed event counts. Panics if any run fails.
 fn run_all(
     seeds: fn(u64) -> Vec<u64>,
     usual: u64,
@@ -233,7 +234,8 @@ fn standalone_node_loses_nothing_under_faults() {
     }
 }
 
-/// In this run a script waits behind the entry that sets the clock back, which openraft refuses.
+/// With this seed, a script is queued behind an entry that sets the clock back, and openraft
+/// rejects that entry.
 #[test]
 #[ignore = "slow"]
 fn leadership_transfer_does_not_spin() {
@@ -314,7 +316,7 @@ fn scenario_for(bug: Bug) -> Option<Scenario> {
     match bug {
         // These need no scenario.
         Bug::SyncIgnored | Bug::RepetitionUnseen | Bug::FollowerBehind | Bug::FollowerAhead => None,
-        // It has a plan of its own.
+        // This bug has a dedicated run plan.
         Bug::FenceIgnored => None,
         Bug::VoteNotSynced => Some(Scenario::DoubleVote),
         Bug::LeaseLookedAtBefore => Some(Scenario::LateRead),

@@ -14,13 +14,13 @@ use crate::tools::{self, REDIS_REMEDY};
 /// A server under measurement.
 #[derive(Debug)]
 pub struct Server {
-    /// Short, for tables.
+    /// A short name for result tables.
     pub name: &'static str,
     /// The client address.
     pub address: SocketAddr,
     /// The TLS port to measure, or 0.
     pub tls_port: u16,
-    /// Its process.
+    /// The server's process id.
     pub pid: u32,
     _process: Process,
     _dir: Scratch,
@@ -34,7 +34,7 @@ enum Process {
 }
 
 impl Server {
-    /// Cairn; its data are in `dir`.
+    /// Starts Cairn with its data in `dir`.
     pub fn cairn(dir: Scratch, options: &NodeOptions) -> Server {
         let node = options.start();
         let (address, pid) = (node.address(), node.pid());
@@ -42,7 +42,7 @@ impl Server {
         Server { name: "cairn", address, tls_port: 0, pid, _process, _dir: dir }
     }
 
-    /// A redis-server or valkey-server with these options; its data are in `dir`.
+    /// Starts redis-server or valkey-server with these options and its data in `dir`.
     pub fn peer(name: &'static str, program: &Path, dir: Scratch, args: &[&str]) -> Server {
         let peer = Peer::start(program, dir.path(), args);
         let (address, pid) = (peer.address(), peer.pid());
@@ -60,8 +60,9 @@ impl Server {
 /// `maxclients` of the [`in_memory`] servers.
 const CLIENTS: &str = "11000";
 
-/// Cairn with its log, redis-server and Valkey without persistence, all on memory; also the older build that
-/// `CAIRN_OLD` names. Valkey is left out where it is missing. None without redis-server; the reason has been printed.
+/// Starts the servers to compare in memory: Cairn with its log, the older build in `CAIRN_OLD` if
+/// set, and redis-server and Valkey without persistence. Valkey is optional. If redis-server is
+/// missing, prints why and returns `None`.
 pub fn in_memory() -> Option<Vec<Server>> {
     let redis = tools::find("redis-server", REDIS_REMEDY)?;
     let cairn = |name, program: &Path| {
@@ -100,7 +101,7 @@ impl Sample {
     }
 }
 
-/// The cost of operations in Cairn, beside that in other servers.
+/// A table that compares the cost of operations in Cairn and other servers.
 #[derive(Debug, Default)]
 pub struct Comparison(Option<Table>);
 
@@ -130,7 +131,7 @@ impl Comparison {
         self.0.get_or_insert_with(|| heading(servers)).row(row);
     }
 
-    /// Prints it as [`Table::print`] does.
+    /// Prints the comparison with [`Table::print`].
     pub fn print(&self) {
         self.0.iter().for_each(Table::print);
     }

@@ -1,4 +1,4 @@
-//! Bitmaps.
+//! Generates bitmap commands.
 
 use crate::rng::Rng;
 

@@ -89,7 +89,8 @@ fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
     Some(text.as_bytes().to_vec())
 }
 
-/// Many members, around the number at which Redis's encoding changes or above, and many at one place.
+/// Adds many members, some at the same position. The count is near or above Redis's encoding
+/// threshold.
 fn special(rng: &mut Rng) -> Vec<Step> {
     let members = 100 + rng.below(200);
     let add = |n: u64, rng: &mut Rng| {

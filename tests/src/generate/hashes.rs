@@ -1,4 +1,4 @@
-//! Hashes.
+//! Generates hash commands.
 
 use crate::rng::Rng;
 
@@ -85,7 +85,7 @@ fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
 
 fn field(rng: &mut Rng) -> Vec<u8> {
     match rng.below(10) {
-        // Fields that filling a hash made.
+        // Fields created by `fill`.
         0..=2 => format!("f:{}", rng.below(700)).into_bytes(),
         3 if rng.once_in(4) => text(rng),
         _ => rng.pick(FIELDS).to_vec(),
@@ -116,7 +116,7 @@ fn fill(rng: &mut Rng, hash: Vec<u8>) -> Vec<Step> {
     let fields = match rng.below(8) {
         0 => 3000,
         1 | 2 => 511 + rng.below(3),
-        // Around 1024 bytes.
+        // About 1024 bytes in total.
         _ => 60 + rng.below(40),
     };
     let at_once = *rng.pick(&[1, 7, 100, 500]);

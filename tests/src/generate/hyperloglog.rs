@@ -1,4 +1,4 @@
-//! HyperLogLogs, whose strings are compared too.
+//! Generates HyperLogLog commands. The underlying strings are compared too.
 
 use crate::rng::Rng;
 
@@ -49,7 +49,7 @@ fn special(rng: &mut Rng) -> Vec<Step> {
             vec![call(&copy), call(&[b"PFCOUNT", COUNTED]), call(&[b"DEL", COUNTED])]
         }
         _ => {
-            // Up to around the length at which the encoding changes, and beyond.
+            // Use counts on both sides of the encoding threshold.
             let (from, count) = (rng.below(5000), 100 + rng.below(3000));
             let elements: Vec<u64> = (from..from + count).collect();
             let mut steps: Vec<Step> = elements

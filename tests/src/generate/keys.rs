@@ -1,4 +1,4 @@
-//! Keys of any type, databases, the connection.
+//! Generates generic key, database and connection commands.
 
 use crate::rng::Rng;
 
@@ -80,7 +80,7 @@ fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
     Some(text.as_bytes().to_vec())
 }
 
-/// A whole iteration.
+/// Generates a full SCAN iteration.
 fn special(rng: &mut Rng) -> Vec<Step> {
     let options = words(
         rng,

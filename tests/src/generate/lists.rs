@@ -1,4 +1,4 @@
-//! Lists.
+//! Generates list commands.
 
 use crate::rng::Rng;
 
@@ -73,7 +73,7 @@ fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
         "pops" => rng.pick(POPS).as_bytes().to_vec(),
         "few" => rng.pick(FEW).as_bytes().to_vec(),
         "place" => index(rng, 3000),
-        // Trims that leave most of a list.
+        // Indexes near either end, for trims that keep most of the list.
         "near" => index(rng, 12),
         _ => return None,
     })
@@ -87,13 +87,13 @@ fn index(rng: &mut Rng, spread: u64) -> Vec<u8> {
 
 fn element(rng: &mut Rng) -> Vec<u8> {
     match rng.below(8) {
-        // Elements that filling a list made.
+        // Elements created when a list was filled.
         0..=2 => format!("e:{}", rng.below(900)).into_bytes(),
         _ => rng.pick(ELEMENTS).to_vec(),
     }
 }
 
-/// Around the lengths at which something changes in either server.
+/// Returns an element whose length is near a size threshold of either server.
 fn big(rng: &mut Rng) -> Vec<u8> {
     let around = *rng.pick(&[62, 252, 1000, 1018, 4090, 8180, 16_340]);
     vec![b'b'; around + rng.below(12) as usize]
@@ -105,7 +105,7 @@ fn special(rng: &mut Rng) -> Vec<Step> {
     let elements = match rng.below(6) {
         0 => 4000,
         1 | 2 => 600 + rng.below(400),
-        // Around 1024 bytes.
+        // About 1024 bytes in total.
         _ => 150 + rng.below(60),
     };
     let at_once = *rng.pick(&[1, 7, 100, 500]);

@@ -20,12 +20,12 @@ mod zsets;
 
 use crate::rng::Rng;
 
-/// One step of a stream.
+/// One step of a command stream.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// A command.
     Call(Vec<Vec<u8>>),
-    /// A whole iteration with SCAN or one of its kind.
+    /// A full iteration with SCAN or one of its variants.
     Scan {
         /// The words before the cursor.
         command: Vec<Vec<u8>>,
@@ -34,9 +34,9 @@ pub enum Step {
     },
     /// SPOP. The node chooses the members, and the same ones are removed from the other server.
     Pop {
-        /// The set.
+        /// The set's key.
         key: Vec<u8>,
-        /// How many members, if the command says so.
+        /// The optional count argument.
         count: Option<u64>,
     },
     /// A pause long enough for the shortest TTLs to expire.
@@ -58,7 +58,7 @@ impl Step {
 }
 
 impl Step {
-    /// The command of a `Pop`.
+    /// Returns the SPOP command of a `Pop` step.
     pub fn pop(&self) -> Vec<Vec<u8>> {
         let Step::Pop { key, count } = self else { return Vec::new() };
         let mut args = vec![b"SPOP".to_vec(), key.clone()];
@@ -67,7 +67,7 @@ impl Step {
     }
 }
 
-/// A command as one would type it.
+/// Formats a command for display.
 pub fn show(args: &[Vec<u8>]) -> String {
     let words = args.iter().map(|arg| match arg.len() {
         0 => "\"\"".to_owned(),
@@ -79,7 +79,7 @@ pub fn show(args: &[Vec<u8>]) -> String {
 
 /// The generator for one family of commands.
 pub struct Family {
-    /// Its commands.
+    /// Templates of the family's frequent commands.
     common: &'static [&'static str],
     /// Commands that would dominate a stream if they were frequent.
     rare: &'static [&'static str],
@@ -143,7 +143,7 @@ fn lengthen(rng: &mut Rng, stream: &mut [Step]) {
     let len = 15_001 + rng.below(3000) as usize;
     let change = |args: &mut [Vec<u8>]| {
         for arg in args.iter_mut().skip(1).filter(|arg| words.contains(&arg.as_slice())) {
-            // They differ in their last bytes.
+            // Keep the original as a suffix, so that the long names stay distinct.
             let end = std::mem::replace(arg, vec![b'l'; len]);
             arg.extend(end);
         }
@@ -163,7 +163,7 @@ fn lengthen(rng: &mut Rng, stream: &mut [Step]) {
     }
 }
 
-/// A key that is gone when the next command comes.
+/// Generates a key that expires before the next command.
 fn short_life(rng: &mut Rng) -> Vec<Step> {
     let key = known_argument(rng, "any");
     let mut set = words(rng, "SET key value PX=1|PX=2");
@@ -174,7 +174,7 @@ fn short_life(rng: &mut Rng) -> Vec<Step> {
     vec![Step::Call(set), Step::Pause, Step::Call(vec![b"EXISTS".to_vec(), key])]
 }
 
-/// A command from one of the templates, now and then with an argument too few or too many.
+/// Expands a random template into a command, occasionally with a missing or extra argument.
 fn expand(rng: &mut Rng, templates: &[&str]) -> Vec<Vec<u8>> {
     let template = *rng.pick(templates);
     let mut args = words(rng, template);
@@ -266,7 +266,7 @@ const PATTERNS: &[&str] = &[
 ];
 const SMALL: &[&str] = &["0", "1", "2", "3", "10", "-1"];
 
-/// A value of the kind `name`; None when there is no such kind.
+/// Generates an argument of kind `name`. Returns `None` for an unknown kind.
 fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
     // Too far to expire during a run, and never repeated: comparing equal TTLs set a millisecond
     // apart would depend on timing.
@@ -300,7 +300,7 @@ fn known_argument(rng: &mut Rng, name: &str) -> Vec<u8> {
     argument(rng, name).expect("a kind of argument")
 }
 
-/// A key of the family; now and then one that holds something else.
+/// Picks one of the family's keys, or occasionally a key of any type.
 fn key_of(rng: &mut Rng, family: &Family) -> Vec<u8> {
     match rng.below(20) {
         0 => known_argument(rng, "any"),
@@ -308,7 +308,7 @@ fn key_of(rng: &mut Rng, family: &Family) -> Vec<u8> {
     }
 }
 
-/// Bytes that show which generation of a value they belong to, and where in it they stand.
+/// Returns a value in which each 8-byte word encodes `generation` and its own position.
 pub fn large_value(generation: u8, len: usize) -> Vec<u8> {
     let mut value = vec![0; len.next_multiple_of(8)];
     for (word, at) in value.as_chunks_mut().0.iter_mut().zip(0_u64..) {

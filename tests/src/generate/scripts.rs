@@ -14,7 +14,7 @@ const SEVERAL: &str = "\
         replies[#replies + 1] = redis.pcall(unpack(command)) \
     end \
     return replies";
-/// Executes one command, and fails if that does.
+/// A script that runs one command and propagates its error.
 const ONE: &str = "return redis.call(unpack(ARGV))";
 
 /// Whether a command can be wrapped. Scans and nondeterministic commands are compared separately.
@@ -60,7 +60,8 @@ pub fn wrap(rng: &mut Rng, stream: Vec<Step>) -> Vec<Step> {
     wrapped
 }
 
-/// The commands in a script that [`wrap`] has made; none if it is another command.
+/// Extracts the commands from a script built by [`wrap`]. Returns an empty list for any other
+/// command.
 pub fn wrapped(args: &[Vec<u8>]) -> Vec<&[Vec<u8>]> {
     let mut commands = Vec::new();
     if args.len() < 4 || args[0] != b"EVAL" {
@@ -81,7 +82,7 @@ pub fn wrapped(args: &[Vec<u8>]) -> Vec<&[Vec<u8>]> {
     commands
 }
 
-/// Whether its reply is that of its one command.
+/// Returns whether `args` calls the single-command script, whose reply is the command's reply.
 pub fn is_one(args: &[Vec<u8>]) -> bool {
     args.get(1).is_some_and(|script| script == ONE.as_bytes())
 }

@@ -1,4 +1,4 @@
-//! Sets.
+//! Generates set commands.
 
 use crate::rng::Rng;
 
@@ -96,7 +96,7 @@ fn fill(rng: &mut Rng, set: Vec<u8>) -> Vec<Step> {
         0 => 3000,
         1 | 2 => 511 + rng.below(3),
         3 => 127 + rng.below(3),
-        // Around 1024 bytes.
+        // About 1024 bytes in total.
         _ => 120 + rng.below(240),
     };
     let at_once = *rng.pick(&[1, 7, 100, 129]);

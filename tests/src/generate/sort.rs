@@ -1,4 +1,4 @@
-//! SORT and SORT_RO.
+//! Generates SORT and SORT_RO commands.
 
 use crate::rng::Rng;
 
@@ -33,7 +33,8 @@ const COMMON: &[&str] = &[
 
 const RARE: &[&str] = &["SORT any", "SORT nosuch order", "SORT sortable BY", "SORT sortable GET"];
 
-/// The sorted set is no key of the family: Redis changes its encoding when it sorts.
+/// Keys to sort. The sorted set is not among the family's keys, because Redis changes its encoding
+/// when sorting it.
 const SORTABLE: &[&[u8]] = &[b"sortl", b"sortl", b"sorts", b"sorts", b"sortz", b"nosuch"];
 const NUMBERS: &[&str] = &["1", "2", "3", "10", "-5", "1.5", "1e3", "0x10", "inf", "-inf", "007"];
 const WORDS: &[&str] = &["b", "a", "C", "c", "aa", "nan", "1x", "1e400", " 1", "\u{e9}"];
@@ -57,7 +58,7 @@ fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
     Some(text.into_bytes())
 }
 
-/// Something large to sort.
+/// Builds a large list or set to sort.
 fn special(rng: &mut Rng) -> Vec<Step> {
     let numbers = 100 + rng.below(1200);
     let step = 1 + 2 * rng.below(500);

@@ -1,4 +1,4 @@
-//! Strings.
+//! Generates string commands.
 
 use crate::rng::Rng;
 

@@ -1,4 +1,4 @@
-//! Transactions and watched keys, over the commands of all families.
+//! Generates transactions and WATCH around the commands of all families.
 
 use crate::rng::Rng;
 

@@ -1,7 +1,7 @@
-//! Sorted sets.
+//! Generates sorted set commands.
 //!
-//! Ranges by member mean something only where all scores are equal: they have keys of their own,
-//! which no other command can give other scores.
+//! Lexicographic ranges are defined only if all scores are equal, so they use dedicated keys whose
+//! scores no other command changes.
 
 use crate::rng::Rng;
 
@@ -123,7 +123,7 @@ const LEX_ENDS: &[&str] = &[
 fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
     let text = match name {
         "zkey" => return Some(key_of(rng, &FAMILY)),
-        // Not a sorted set of another key: its scores may differ.
+        // Use a string key, since other sorted sets may have unequal scores.
         "lexkey" if rng.once_in(20) => return Some(key_of(rng, &strings::FAMILY)),
         "lexkey" => return Some(rng.pick(LEX_KEYS).to_vec()),
         "zmember" => return Some(member(rng)),
@@ -171,7 +171,7 @@ fn special(rng: &mut Rng) -> Vec<Step> {
     }
 }
 
-/// How many members: around the number at which Redis's encoding changes, or thousands.
+/// Picks a member count: either near Redis's encoding threshold, or up to a few thousand.
 fn size(rng: &mut Rng) -> u64 {
     if rng.once_in(2) { 120 + rng.below(16) } else { rng.below(3000) }
 }

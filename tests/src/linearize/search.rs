@@ -19,7 +19,7 @@ struct Timeline {
     is_call: Vec<bool>,
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// The events of each operation.
+    /// The indexes of each operation's call event and reply event.
     call_of: Vec<usize>,
     answer_of: Vec<usize>,
 }
@@ -76,7 +76,7 @@ impl Timeline {
 
 /// A backtracking point: a write that was chosen among several candidates.
 struct Choice {
-    /// The write's call.
+    /// The index of the write's call event.
     call: usize,
     /// The length of the order before the write.
     order_len: usize,
@@ -173,7 +173,7 @@ impl<'a> Search<'a> {
         self.unseen.get(&state).copied().unwrap_or(0)
     }
 
-    /// The first write from `event` on that may come next.
+    /// Returns the first write at or after `event` that can be linearized next.
     fn choice_from(&self, mut event: usize) -> Option<usize> {
         while let Some(call) = self.timeline.call_from(event) {
             let Settled { saw, wrote, .. } = self.operations[self.timeline.operation[call]];

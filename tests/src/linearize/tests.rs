@@ -159,7 +159,7 @@ fn values_must_be_unique() {
     let _ = check(&[write(1, 7, 0, 1), write(2, 7, 0, 1)]);
 }
 
-/// Tries every order of every choice of the operations without an answer.
+/// Checks linearizability by trying every order, with every subset of the unanswered operations.
 fn by_brute_force(history: &[Operation]) -> bool {
     fn go_on(left: &[Operation], state: State) -> bool {
         if left.iter().all(|op| op.returned.is_none()) {
@@ -231,7 +231,7 @@ fn tiny_histories_agree_with_brute_force() {
     assert!(good > bad / 20 && bad > good / 20, "{good} good, {bad} bad");
 }
 
-/// A long history of `clients` at one key, of which some operations never end.
+/// Generates a long single-key history in which some operations never return.
 fn long(rng: &mut Rng, clients: u64, count: u64) -> Vec<Operation> {
     let mut free_at = vec![0; clients as usize];
     let mut planned = Vec::new();
@@ -279,7 +279,7 @@ fn long_histories_are_checked_quickly_and_shrunk() {
     let reads: Vec<usize> = (5000..history.len())
         .filter(|at| history[*at].wrote.is_none() && history[*at].returned.is_some())
         .collect();
-    // A value of long ago.
+    // Make one read return a stale value.
     let old = history[..2000].iter().rev().find(|op| op.wrote.is_some() && op.returned.is_some());
     history[*rng.pick(&reads)].saw = Some(old.expect("it was written").wrote);
     let violation = check(&history).expect_err("a stale read");

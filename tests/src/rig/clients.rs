@@ -10,7 +10,7 @@ use crate::history::{Operation, State, Value};
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 
-/// How many keys are in use at a time.
+/// Number of keys in use at a time.
 const KEYS: u64 = 6;
 /// Keys rotate at this interval, to bound each key's history.
 const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,9 +35,9 @@ pub struct Record {
 pub struct Recorded {
     /// Writes that may have taken effect, and answered reads.
     pub records: Vec<Record>,
-    /// Answered with an error.
+    /// Number of requests that got an error reply.
     pub failed: u64,
-    /// Not answered at all.
+    /// Number of requests that got no reply.
     pub unknown: u64,
     /// The first distinct error replies.
     pub errors: Vec<String>,
@@ -64,7 +64,7 @@ impl Recorded {
         self.records.iter().map(|record| record.operation).collect()
     }
 
-    /// When writes were acknowledged, in order.
+    /// Returns the sorted times at which writes were acknowledged.
     pub fn acknowledged(&self) -> Vec<u64> {
         let writes = self.records.iter().map(|r| r.operation).filter(|op| op.wrote.is_some());
         let mut times: Vec<u64> = writes.filter_map(|op| op.returned).collect();
@@ -73,8 +73,8 @@ impl Recorded {
     }
 }
 
-/// The longest time without an acknowledged write that overlaps `from..until`, given when writes
-/// were acknowledged, in order.
+/// Returns the longest gap between acknowledged writes that overlaps `from..until`. `acknowledged`
+/// holds their sorted times.
 pub fn gap(acknowledged: &[u64], from: u64, until: u64) -> Duration {
     let first = acknowledged.partition_point(|time| *time <= from).saturating_sub(1);
     let end = acknowledged.partition_point(|time| *time < until);
@@ -128,7 +128,7 @@ impl Clients {
         Clients { shared, threads }
     }
 
-    /// The time that operations are stamped with.
+    /// Returns the current time on the clock that timestamps operations.
     pub fn now(&self) -> u64 {
         self.shared.now()
     }
@@ -204,12 +204,12 @@ struct Client {
     node: usize,
 }
 
-/// How a request ended.
+/// The outcome of a request.
 enum RequestOutcome {
     Answered(Reply),
-    /// It may take effect yet.
+    /// The outcome is unknown: the request may still take effect.
     Open,
-    /// It was not executed.
+    /// The request was not executed.
     Refused,
 }
 
@@ -328,7 +328,7 @@ impl Client {
         }
     }
 
-    /// A transaction under WATCH: it replaces what was read, or does nothing.
+    /// Runs a compare-and-set with WATCH: the transaction either replaces the value read or aborts.
     fn compare_and_set(&mut self, key: u64) {
         let (name, value) = (name(key), self.shared.value());
         let RequestOutcome::Answered(_) = self.call(&["WATCH", &name]) else { return };
@@ -346,7 +346,7 @@ impl Client {
         match end {
             // A concurrent write aborted the transaction.
             RequestOutcome::Answered(reply) if reply.is_null() => {}
-            // A full node refuses the write inside the reply of EXEC.
+            // A full node reports the rejected write inside EXEC's reply.
             RequestOutcome::Answered(reply) if reply.items()[0].is_error() => {
                 self.recorded.failed += 1;
                 self.recorded.note(format!("in EXEC: {}", reply.items()[0].text()));

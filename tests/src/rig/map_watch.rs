@@ -21,12 +21,12 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const SLOTS: usize = 16384;
 const DATABASES: usize = 15;
 
-/// The shard of each slot, and then of each database from 1 on.
+/// The owning shard of each slot, followed by that of each database from 1 up.
 type Owners = Vec<u64>;
 
 #[derive(Default)]
 struct ObservedMaps {
-    /// By revision.
+    /// The observed maps, by revision.
     maps: BTreeMap<u64, Owners>,
     wrong: Option<String>,
 }
@@ -75,7 +75,7 @@ fn owners_of(layout: &Value) -> Result<Owners, String> {
     }
 }
 
-/// Watches until it is dropped.
+/// Polls the nodes' shard maps until dropped.
 #[derive(Default)]
 pub struct MapWatch {
     heard: Arc<Mutex<ObservedMaps>>,
@@ -89,7 +89,7 @@ impl MapWatch {
         self.threads.is_empty()
     }
 
-    /// Watches one more node.
+    /// Starts polling another node.
     pub fn add(&mut self, address: SocketAddr) {
         let (heard, is_over) = (Arc::clone(&self.heard), Arc::clone(&self.is_over));
         let node = self.threads.len();
@@ -98,7 +98,7 @@ impl MapWatch {
             while !is_over.load(Ordering::Relaxed) {
                 std::thread::sleep(POLL_INTERVAL);
                 if conn.is_none() {
-                    // A node that was started again may have its map from before the last changes.
+                    // A restarted node may report an older revision of the map.
                     (conn, newest) = (Conn::open_within(address, REPLY_TIMEOUT).ok(), 0);
                 }
                 let Some(layout) = conn.as_mut().and_then(fetch_status) else {

@@ -1,4 +1,4 @@
-//! Nodes that cannot reach a majority may acknowledge nothing.
+//! Checks that nodes that cannot reach a majority acknowledge nothing.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::clients::Record;
 /// How long a partitioned leader may still serve lease reads, with slack for scheduling delays.
 const LEASE: Duration = Duration::from_millis(600);
 
-/// A time in which some nodes could not reach a majority.
+/// An interval during which some nodes could not reach a majority.
 pub struct Minority {
     /// The nodes in the minority.
     pub nodes: Vec<usize>,
@@ -34,8 +34,8 @@ pub fn check_minorities(minorities: &[Minority], records: &[Record]) -> Result<(
     }
 }
 
-/// No write may be acknowledged, and no read once the lease has run out. Returns how many writes
-/// were tried.
+/// Checks that the minority acknowledged no write, and no read after the lease expired. Returns the
+/// number of attempted writes.
 fn check_minority(minority: &Minority, records: &[Record]) -> Result<u64, String> {
     let Minority { nodes, from, until } = minority;
     let lease = LEASE.as_nanos() as u64;
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
     use crate::history::Operation;
 
-    /// The operation at node 2, which is a minority from 1 s to 5 s.
+    /// Checks one operation sent to node 2, which is in a minority from 1 s to 5 s.
     fn check_one(operation: Operation) -> Result<(), String> {
         let minority = Minority { nodes: vec![2], from: SECOND, until: 5 * SECOND };
         check_minorities(&[minority], &[Record { operation, node: 2 }])

@@ -14,12 +14,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// The port of every node for clients: each has its own namespace.
+/// The client port, which is the same in every node's namespace.
 pub const CLIENT_PORT: u16 = 6379;
-/// The same for peers.
+/// The peer port, which is the same in every node's namespace.
 pub const PEER_PORT: u16 = 16379;
 
-/// Namespaces of nodes 0 to `nodes`; gone when this is dropped.
+/// The network namespaces of nodes `0..nodes`, deleted on drop.
 #[derive(Debug)]
 pub struct Namespaces {
     nodes: usize,
@@ -43,7 +43,7 @@ impl Namespaces {
             let name = UnixAddr::from_abstract_name(format!("cairn-tests-net-{net}")).ok()?;
             Some((net, UnixListener::bind_addr(&name).ok()?))
         };
-        // The kernel removes links in the background, so a process does not reuse a network at once.
+        // Avoid reusing a subnet immediately, since the kernel removes links asynchronously.
         static MADE: AtomicU32 = AtomicU32::new(0);
         let next = |_| 20 + ((pid + MADE.fetch_add(1, Ordering::Relaxed)) % 200) as u8;
         let (net, _claim) = (0..200).map(next).find_map(claim).ok_or("all networks are in use")?;
@@ -78,7 +78,7 @@ impl Namespaces {
         self.nodes
     }
 
-    /// The name of a node's namespace, for `ip netns exec`.
+    /// Returns the name of a node's namespace, for `ip netns exec`.
     pub fn node(&self, at: usize) -> String {
         format!("{}-node{at}", self.name)
     }
@@ -100,7 +100,7 @@ impl Namespaces {
     /// Brings a node's client link up or down.
     pub fn set_reachable(&self, at: usize, reachable: bool) {
         let state = if reachable { "up" } else { "down" };
-        // The node's end: the addresses of the other one stay.
+        // Toggle the node's end of the link, so that the host's end keeps its addresses.
         ip(&format!("-n {} link set client {state}", self.node(at))).expect("a link of ours");
     }
 
@@ -125,19 +125,19 @@ impl Drop for Namespaces {
             // A namespace and its links are destroyed asynchronously, so delete the link first.
             let _ = ip(&format!("link del {}", self.link(at)));
             for name in [self.node(at), self.switch(at)] {
-                // Some may never have been made.
+                // Ignore errors: some namespaces may never have been created.
                 let _ = ip(&format!("netns del {name}"));
             }
         }
     }
 }
 
-/// A node's address among its peers.
+/// Returns a node's IP address on the peer network.
 pub fn peer_ip(at: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 10, 10, 1 + at as u8)
 }
 
-/// The same with its port.
+/// Returns a node's IP address and port on the peer network.
 pub fn peer_address(at: usize) -> SocketAddr {
     SocketAddr::from((peer_ip(at), PEER_PORT))
 }

@@ -44,7 +44,7 @@ pub struct Setup {
     pub seed: u64,
     /// Initial number of nodes.
     pub nodes: usize,
-    /// Nodes that may be added.
+    /// Number of nodes that may be added later.
     pub spare: usize,
     /// The storage for the nodes' data.
     pub medium: Medium,
@@ -57,11 +57,11 @@ pub struct Setup {
 pub struct Report {
     /// Number of operations checked.
     pub operations: usize,
-    /// Reads that followers answered meanwhile, as the nodes count them since their last start.
+    /// Number of reads served by followers, as counted by each node since its last start.
     pub follower_reads: u64,
-    /// Requests answered with an error.
+    /// Number of requests that got an error reply.
     pub failed: u64,
-    /// Requests not answered.
+    /// Number of requests that got no reply.
     pub unknown: u64,
     /// The longest time without an acknowledged write around each fault.
     pub gaps: Vec<Duration>,
@@ -84,16 +84,16 @@ impl Report {
     }
 }
 
-/// How a node sees its group.
+/// A node's view of its Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Its own id.
+    /// The node's id.
     pub node: String,
     /// Whether it is the leader.
     pub leads: bool,
     /// The leader's id; empty if unknown.
     pub leader: String,
-    /// The term it is in.
+    /// The node's current term.
     pub term: i64,
     /// Each member's address, voter status, and lag in entries (-1 if unknown).
     pub members: Vec<(String, bool, i64)>,
@@ -101,7 +101,7 @@ pub struct Status {
 
 /// A cluster under load.
 pub struct Scenario {
-    // Dropped in this order: nodes before the networks they are in.
+    // Field order matters: nodes must be dropped before their networks.
     clients: Option<Clients>,
     queues: Option<Queues>,
     watch: MapWatch,
@@ -112,7 +112,7 @@ pub struct Scenario {
     namespaces: Arc<Namespaces>,
     disks: Vec<Mounted>,
     scratch: Scratch,
-    /// For the choices of faults.
+    /// The random source for fault injection.
     pub rng: Rng,
     spans: Vec<(u64, u64)>,
     minorities: Vec<Minority>,
@@ -121,10 +121,10 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// A cluster under load. `adapt` changes a node's command line.
+    /// Starts a cluster under load. `adapt` adjusts each node's options.
     ///
     /// # Errors
-    /// Networks cannot be made here.
+    /// If network namespaces cannot be created on this machine.
     pub fn start(
         setup: &Setup,
         adapt: impl Fn(usize, NodeOptions) -> NodeOptions,
@@ -200,7 +200,7 @@ impl Scenario {
             .set("expect", &expect.to_string())
             .set("cluster-secret", SECRET)
             .set("memory", "256mb")
-            // Two processors are shared by all of them.
+            // All nodes share two CPUs.
             .set("io-threads", "1")
             .within(&["ip", "netns", "exec", &self.namespaces.node(at)])
             .reached_at(self.address(at))
@@ -283,7 +283,7 @@ impl Scenario {
         self.namespaces.set_reachable(at, reachable);
     }
 
-    /// The nodes that are up.
+    /// Returns the indexes of the running nodes.
     pub fn up(&self) -> Vec<usize> {
         (0..self.cluster.nodes.len()).filter(|at| self.cluster.nodes[*at].is_some()).collect()
     }
@@ -323,7 +323,7 @@ impl Scenario {
         }
     }
 
-    /// A node that is up and does not lead.
+    /// Picks a random running follower.
     pub fn follower(&mut self) -> usize {
         let leader = self.leader();
         let others: Vec<usize> = self.up().into_iter().filter(|at| *at != leader).collect();
@@ -409,12 +409,12 @@ impl Scenario {
         process::signal(self.cluster.node(at).pid(), name);
     }
 
-    /// Stops a node until it is sent CONT.
+    /// Pauses a node until it receives SIGCONT.
     pub fn freeze(&self, at: usize) {
         process::pause(self.cluster.node(at).pid());
     }
 
-    /// One request to a node.
+    /// Sends one request to a node.
     pub fn call(&self, at: usize, args: &[&str]) -> std::io::Result<Reply> {
         Conn::open_within(self.address(at), Duration::from_secs(30))?.call(args)
     }
@@ -454,7 +454,7 @@ impl Scenario {
         let gaps = self.spans.iter().map(|(from, until)| gap(&acknowledged, *from, *until));
         let Recorded { failed, unknown, errors, .. } = recorded;
         let gaps = gaps.collect();
-        // Panics in here name the states that differ.
+        // These checks panic with a description of the states that differ.
         match self.watch.is_idle() {
             true => std::mem::replace(&mut self.cluster, Cluster::of(Vec::new())).assert_equal(),
             false => {
@@ -509,7 +509,7 @@ impl Scenario {
     }
 }
 
-/// A file system for a node's directory.
+/// Creates an ext4 image and mounts it at a node's directory.
 fn disk(dir: &Path, mib: u64) -> Result<Mounted, String> {
     let image = dir.with_extension("ext4");
     mount::make("ext4", mib, &image)?;

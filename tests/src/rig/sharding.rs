@@ -17,7 +17,7 @@ use crate::resp::{Conn, Reply};
 
 /// Approximate value size of a static key.
 const VALUE_BYTES: usize = 1000;
-/// How many of them are written or read at once.
+/// Number of ballast keys written or read per pipeline.
 const PIPELINE: u64 = 500;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -95,7 +95,7 @@ impl Ballast {
 pub struct ReplicaMove {
     /// The number of the shard.
     pub shard: u64,
-    /// The node that sends it.
+    /// The node that sends the replica's data.
     pub source: Option<String>,
     /// The node that is gaining or losing the replica.
     pub target: String,
@@ -105,7 +105,7 @@ fn names(list: &Value) -> BTreeSet<&str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// The shards that hold data; none while one has all keys.
+/// Iterates over the data shards. Empty while the first shard owns all keys.
 fn shards(layout: &Value) -> impl Iterator<Item = &Value> {
     layout["shards"].as_array().into_iter().flatten().skip(1)
 }

@@ -24,7 +24,7 @@ use crate::rng::Rng;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A flow without replies for this long is dropped. The next datagram recreates it.
 const FLOW_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Less than this loses datagrams of a node's bursts.
+/// Socket buffer size. Smaller buffers drop datagrams during a node's bursts.
 const BUFFER_BYTES: usize = 8 << 20;
 
 /// Maximum queueing delay on a slow link.
@@ -47,7 +47,7 @@ pub struct Link {
     pub bytes_per_ms: u32,
 }
 
-/// Carries datagrams until it is dropped.
+/// A switch that forwards datagrams between nodes. Stops on drop.
 pub struct Switch {
     core: Arc<Core>,
     threads: Vec<JoinHandle<()>>,
@@ -57,10 +57,10 @@ struct Core {
     namespaces: Arc<Namespaces>,
     /// Ingress sockets, by sender and receiver.
     doors: HashMap<(usize, usize), Arc<UdpSocket>>,
-    /// By sender and receiver.
+    /// Link settings, by sender and receiver.
     links: Mutex<HashMap<(usize, usize), Link>>,
     rng: Mutex<Rng>,
-    /// Until when slow links are busy, by sender and receiver.
+    /// The time until which each slow link is busy, by sender and receiver.
     busy: Mutex<HashMap<(usize, usize), Instant>>,
     delayed: Mutex<BinaryHeap<Reverse<Delayed>>>,
     more: Condvar,
@@ -137,7 +137,7 @@ impl Switch {
         Ok(Switch { core, threads })
     }
 
-    /// Changes the link from one node to another, in this direction alone.
+    /// Configures the link from one node to another, in that direction only.
     pub fn set(&self, from: usize, to: usize, link: Link) {
         self.core.links.lock().expect("no thread panics").insert((from, to), link);
     }
@@ -155,7 +155,7 @@ impl Switch {
         }
     }
 
-    /// Cuts `at` off from all others.
+    /// Partitions node `at` from all others.
     pub fn isolate(&self, at: usize) {
         let cut = Link { cut: true, ..Link::default() };
         (0..self.core.namespaces.nodes()).for_each(|other| self.set_both(at, other, cut));
@@ -172,7 +172,7 @@ impl Drop for Switch {
         self.core.ended.store(true, Ordering::SeqCst);
         self.core.more.notify_all();
         for thread in self.threads.drain(..) {
-            // It panics only where a test fails anyhow.
+            // Ignore a panic: it occurs only if the test is failing anyway.
             let _ = thread.join();
         }
     }
@@ -182,7 +182,7 @@ fn pairs(nodes: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..nodes).flat_map(move |a| (0..nodes).filter(move |b| *b != a).map(move |b| (a, b)))
 }
 
-/// A socket at `at`'s end with the address of another.
+/// Binds a socket on node `at`'s link, using another node's address.
 fn socket(namespaces: &Namespaces, at: usize, address: SocketAddr) -> std::io::Result<UdpSocket> {
     let socket = namespaces.socket(at, address)?;
     socket.set_read_timeout(Some(POLL_INTERVAL))?;
@@ -211,7 +211,7 @@ impl Core {
                     let back = Exit { socket: Arc::clone(door), to: source };
                     match self.flow((from, to), back) {
                         Ok(flow) => place.insert(flow),
-                        // An older flow of that port is about to be forgotten.
+                        // The port is still held by an older flow that is about to expire.
                         Err(_) => continue,
                     }
                 }
@@ -220,7 +220,7 @@ impl Core {
         }
         // Join the flows, whose threads keep the namespaces alive.
         for (_, flow) in flows {
-            // It panics only where a test fails anyhow.
+            // Ignore a panic: it occurs only if the test is failing anyway.
             let _ = flow.thread.join();
         }
     }

@@ -22,7 +22,7 @@ use crate::rng::Rng;
 use crate::scratch::{Medium, Scratch, disk_bytes};
 
 const WRITERS: u64 = 4;
-/// Snapshots held at once.
+/// Maximum number of snapshots at a time.
 const SNAPSHOTS: usize = 5;
 /// The node's memory limit: several times the writers' maximum data size.
 const MEMORY_BYTES: u64 = 1 << 30;
@@ -34,7 +34,7 @@ const ANONYMOUS_BYTES: u64 = 256 << 20;
 /// Timeout for reclaiming snapshot space.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Milliseconds of the wall clock, by which keys expire.
+/// Returns the Unix time in milliseconds, on the clock that key expiry uses.
 #[allow(clippy::disallowed_methods)] // Expiry times use the node's wall clock.
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
@@ -45,13 +45,13 @@ pub fn now_ms() -> u64 {
 pub struct Summary {
     /// Rounds of load and checking.
     pub rounds: u64,
-    /// Times that the node was killed.
+    /// Number of times that the node was killed.
     pub kills: u64,
-    /// Changes that were acknowledged.
+    /// Number of acknowledged changes.
     pub acknowledged: u64,
-    /// Snapshots taken.
+    /// Number of snapshots taken.
     pub taken: u64,
-    /// Rollbacks done.
+    /// Number of rollbacks.
     pub rolled_back: u64,
     /// Peak disk usage of the node's directory.
     pub disk_bytes_max: u64,
@@ -65,7 +65,7 @@ pub struct Summary {
     pub anonymous_bytes_max: u64,
 }
 
-/// A snapshot and what each writer's keys may have been when it was taken.
+/// A snapshot, and the possible states of each writer's keys when it was taken.
 #[derive(Debug)]
 struct Snapshot {
     name: String,
@@ -106,7 +106,7 @@ enum RoundEnd {
     Quiet,
 }
 
-/// A run under way.
+/// The state of a soak test run.
 #[derive(Debug)]
 pub struct Soak {
     seed: u64,
@@ -374,7 +374,7 @@ impl Soak {
         );
     }
 
-    /// Rolls back to each snapshot that is left, from the newest on, and drops it.
+    /// Rolls back to each remaining snapshot, newest first, and drops it.
     fn roll_back_all(&mut self, mut node: Node) -> Node {
         while let Some(at) = self.snapshots.len().checked_sub(1) {
             node = self.ask_and_settle(node, SnapshotCommand::RollBack(at), None);
@@ -397,8 +397,8 @@ impl Soak {
     }
 }
 
-/// Sends a snapshot command, and kills the node `cut` later if that is given; then its answer may
-/// still have come.
+/// Sends a snapshot command. If `cut` is set, kills the node after that delay; the reply may arrive
+/// first.
 fn ask(
     node: Node,
     what: SnapshotCommand,
@@ -442,7 +442,7 @@ fn ask(
     (node, SentCommand { what, acknowledged, states })
 }
 
-/// The names of a node's snapshots, the oldest first.
+/// Returns the names of a node's snapshots, oldest first.
 fn listed(conn: &mut Conn) -> Vec<String> {
     let list = conn.call(&["CAIRN.SNAPSHOT", "LIST"]).expect("the node answers");
     assert!(!list.is_error(), "{list:?}");

@@ -11,18 +11,18 @@ pub type Bytes = Vec<u8>;
 pub enum Data {
     /// A string, or a number as text.
     Text(Bytes),
-    /// Fields and their values.
+    /// A hash.
     Hash(BTreeMap<Bytes, Bytes>),
-    /// Elements in order.
+    /// A list.
     List(VecDeque<Bytes>),
-    /// Members.
+    /// A set.
     Set(BTreeSet<Bytes>),
-    /// Members and their scores, which are whole numbers.
+    /// A sorted set with integer scores.
     Ranked(BTreeMap<Bytes, i64>),
 }
 
 impl Data {
-    /// Elements in it; 1 for a string, even an empty one.
+    /// Returns the number of elements. A string counts as 1, even if empty.
     pub fn len(&self) -> usize {
         match self {
             Data::Text(_) => 1,
@@ -33,7 +33,7 @@ impl Data {
         }
     }
 
-    /// Is it a collection that holds nothing, and so no key any more?
+    /// Returns whether this is an empty collection, whose key no longer exists.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -42,7 +42,7 @@ impl Data {
 /// A key's value and expiry time.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Shared with the models that were copied from this one.
+    /// The value, shared between clones of the model.
     pub data: Arc<Data>,
     /// Expiry time in Unix milliseconds, if any.
     pub deadline_ms: Option<u64>,
@@ -68,7 +68,7 @@ pub enum Change {
     Add { key: u64, members: Vec<Bytes> },
     /// ZADD.
     Rank { key: u64, members: Vec<(i64, Bytes)> },
-    /// HDEL, SREM or ZREM, as the key's type has it.
+    /// HDEL, SREM or ZREM, depending on the key's type.
     Remove { key: u64, members: Vec<Bytes> },
     /// PEXPIREAT.
     Expire { key: u64, deadline_ms: u64 },
@@ -76,12 +76,12 @@ pub enum Change {
     Delete { keys: Vec<u64> },
     /// RENAME of an existing key to another of the same type.
     Rename { from: u64, to: u64 },
-    /// MULTI, these, EXEC.
+    /// Several changes in one MULTI/EXEC transaction.
     Together(Vec<Change>),
 }
 
 impl Change {
-    /// The requests that make it, the keys named by `name`.
+    /// Returns the requests that perform this change. `name` maps key numbers to key names.
     pub fn requests(&self, name: &dyn Fn(u64) -> Bytes) -> Vec<Vec<Bytes>> {
         let Change::Together(changes) = self else { return vec![self.request(name)] };
         let [multi, exec] = ["MULTI", "EXEC"].map(|word| vec![Bytes::from(word)]);
@@ -185,7 +185,7 @@ impl Model {
         self.0.get(&key)
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -195,12 +195,12 @@ impl Model {
         self.0.is_empty()
     }
 
-    /// Adds a key as a node showed it.
+    /// Inserts a key that was read from a node.
     pub fn insert(&mut self, key: u64, entry: Entry) {
         self.0.insert(key, entry);
     }
 
-    /// Makes a change.
+    /// Applies a change to the model.
     pub fn apply(&mut self, change: &Change) {
         match change {
             Change::Set { key, value, deadline_ms } => {

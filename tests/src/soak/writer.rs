@@ -13,19 +13,19 @@ use super::now_ms;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 
-/// Keys of each writer.
+/// Number of keys per writer.
 pub const KEYS: u64 = 1200;
 /// Size that most collections grow to. Some stay packed and some do not.
 const ELEMENTS: u64 = 200;
-/// How large one in forty of them grows.
+/// Size that one collection in forty grows to.
 const MANY_ELEMENTS: u64 = 3000;
-/// Between two pipelines, so that a long run leaves the machine to others too.
+/// Pause between pipelines, so that a long run does not monopolise the machine.
 const PAUSE: Duration = Duration::from_millis(3);
 
 /// Controls shared by all writers.
 #[derive(Debug, Default)]
 pub struct Controls {
-    /// End after the pipeline that is under way.
+    /// Whether to stop after the current pipeline.
     pub stop: AtomicBool,
     /// Approximate string length.
     pub typical_bytes: AtomicU64,
@@ -83,7 +83,7 @@ struct State {
 }
 
 impl Writer {
-    /// The writer with this number in the run of `seed`.
+    /// Creates writer `id` for the run with `seed`.
     pub fn new(id: u64, seed: u64) -> Writer {
         let state = State {
             rng: Rng::new(seed ^ ((id + 1) << 48)),
@@ -97,12 +97,12 @@ impl Writer {
         Writer { id, state: Mutex::new(state) }
     }
 
-    /// The name of its key with this number.
+    /// Returns the name of this writer's key `number`.
     pub fn key(&self, number: u64) -> Bytes {
         format!("w{}:{number}", self.id).into_bytes()
     }
 
-    /// Changes acknowledged so far.
+    /// Returns the number of changes acknowledged so far.
     pub fn acknowledged_count(&self) -> u64 {
         self.state.lock().acknowledged_count
     }
@@ -145,12 +145,12 @@ impl Writer {
         state.history = Some(Candidates { first: state.acknowledged.clone(), then });
     }
 
-    /// The states that a snapshot may hold which was asked for after [`Writer::begin_snapshot`].
+    /// Returns the possible states of a snapshot requested since [`Writer::begin_snapshot`].
     pub fn end_snapshot(&self) -> Candidates {
         self.state.lock().history.take().expect("begin_snapshot comes first")
     }
 
-    /// The states that a node may show now.
+    /// Returns the states that the node may currently hold.
     pub fn candidates(&self) -> Candidates {
         let state = self.state.lock();
         let then = state.sent.iter().cloned().collect();
@@ -205,8 +205,8 @@ impl Writer {
         [verb.into(), self.key(number)].into_iter().chain(rest).collect()
     }
 
-    /// Reads at random beside the writers until they are told to stop or the connection breaks: a
-    /// reply may be anything but an error.
+    /// Sends random reads alongside the writers until they are stopped or the connection breaks.
+    /// Any non-error reply is accepted.
     pub fn run_reader(&self, address: SocketAddr, seed: u64, orders: &Controls) {
         let Ok(mut conn) = Conn::open(address) else { return };
         let mut rng = Rng::new(seed);
@@ -312,7 +312,7 @@ impl State {
         }
     }
 
-    /// Sets a key, or adds to what it holds.
+    /// Generates a change that sets a key or grows its value.
     fn growth(&mut self, key: u64, may_append: bool, typical_bytes: u64) -> Change {
         let most = if self.rng.once_in(5) { 60 } else { 6 };
         let elements = 1 + self.rng.below(most);
@@ -359,7 +359,7 @@ impl State {
         format!("m{number:0width$}", width = 4 + (number % 40) as usize).into_bytes()
     }
 
-    /// A value that no other change has, of half to one and a half times `typical_bytes`.
+    /// Returns a unique value whose size is 0.5 to 1.5 times `typical_bytes`.
     fn value(&mut self, typical_bytes: u64) -> Bytes {
         self.serial += 1;
         let len = typical_bytes / 2 + self.rng.below(typical_bytes + 1);

@@ -96,7 +96,7 @@ fn copy_dir(from: &Path, to: &Path) {
         match entry.file_type().expect("known") {
             kind if kind.is_dir() => copy_dir(&entry.path(), &to),
             kind if kind.is_file() => drop(fs::copy(entry.path(), to).expect("copied")),
-            // The node's socket.
+            // Skip the node's Unix socket.
             _ => {}
         }
     }

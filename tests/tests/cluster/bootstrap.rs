@@ -86,7 +86,7 @@ fn the_replicated_memory_limit_overrides_a_members_option() {
     assert!(!cluster.node(1).log().contains("CONFIG SET maxmemory"));
 }
 
-/// The ports at which a node believes the members to be, in order.
+/// Returns the members' ports according to node `at`, in order.
 fn known_ports(cluster: &Cluster, at: usize) -> Vec<u16> {
     let status = call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
     let pairs =
@@ -119,7 +119,7 @@ fn assert_known(cluster: &Cluster) {
     }
 }
 
-/// As containers do, which keep their disks and get other addresses.
+/// Restarted containers keep their disks but get new addresses.
 // Promise: reference/failure-modes.md#bootstrap-and-addresses
 #[test]
 #[ignore = "slow"]
@@ -129,7 +129,7 @@ fn members_can_restart_at_new_addresses() {
     call_ok(cluster.node(0).address(), &["SET", "key", "value"]);
     assert_known(&cluster);
     (0..3).for_each(|at| cluster.kill9(at));
-    // The same directories and other ports.
+    // Reuse the directories with new ports.
     let mut cluster = Cluster::plan(scratch.path()).started();
     for address in cluster.addresses() {
         assert_eq!(call_ok(address, &["GET", "key"]).text(), "value");

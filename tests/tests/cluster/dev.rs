@@ -1,4 +1,5 @@
-//! `cairn dev`: three nodes in one command, Ctrl-C ends them all, and the data are there next time.
+//! `cairn dev` starts three nodes with one command, stops them all on Ctrl-C, and keeps their data
+//! between runs.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -38,7 +39,7 @@ fn dev(dir: &Path, base: u16, nodes: &str) -> (Child, Vec<String>) {
     (child, lines)
 }
 
-/// The pids that it prints.
+/// Extracts the pids from the output of `cairn dev`.
 fn pids(lines: &[String]) -> Vec<u32> {
     let pid = |line: &String| line.split("pid ").nth(1)?.split(' ').next()?.parse().ok();
     lines.iter().filter_map(pid).collect()
@@ -81,12 +82,12 @@ fn one_command_runs_three_nodes_and_ctrl_c_ends_them() {
     assert!(status.success(), "{status}");
     assert_gone(&pids_found);
 
-    // The ports need not be the same.
+    // A restart may use different ports.
     let base = ports::claim(3);
     let (mut again, lines) = dev(scratch.path(), base, "3");
     let second = SocketAddr::from(([127, 0, 0, 1], base + 1));
     assert_eq!(call_ok(second, &["GET", "key"]).text(), "later", "{lines:?}");
-    // As when its terminal is closed.
+    // Simulate closing the terminal.
     process::signal(again.id(), "HUP");
     assert!(process::wait(&mut again, TIMEOUT).is_some_and(|status| status.success()));
     assert_gone(&pids(&lines));

@@ -82,7 +82,7 @@ fn the_log_grows_no_further_however_often_a_member_is_started() {
     let value = "v".repeat(100_000);
     for run in 0..8 {
         let node = member.start();
-        // Less than is kept.
+        // Each run writes less than `log-keep`.
         for number in 0..30 {
             call_ok(node.address(), &["SET", &format!("key:{number}"), &value]);
         }

@@ -134,7 +134,7 @@ fn a_node_seals_artifacts_while_replicas_move_to_it() {
     for n in 0..600 {
         call_ok(scene.address(0), &["SET", &format!("long:{n}"), &"v".repeat(100_000)]);
     }
-    // A replica takes a minute over these links.
+    // Throttle the links, so that transferring a replica takes a minute.
     (0..3).for_each(|at| scene.switch.set(at, 3, Link { bytes_per_ms: 500, ..Link::default() }));
     scene.join(1, 3);
     let is_on_its_way = |scene: &Scenario| !scene.moving_replicas().is_empty();

@@ -1,4 +1,4 @@
-//! Followers answer reads from their own replicas, and clients cannot tell that from the leader's answers.
+//! Followers serve reads from their own replicas, with results indistinguishable from the leader's.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -21,7 +21,8 @@ fn say(conn: &mut Conn, command: &str) -> Reply {
     ask(conn, &words(command))
 }
 
-/// Repeats `reads` until a follower has answered one by itself. On a busy machine it may forward for a while.
+/// Repeats `reads` until a follower serves one locally. On a busy machine it may forward them for a
+/// while.
 fn at_a_follower<T>(cluster: &Cluster, mut reads: impl FnMut(&Node) -> T) -> T {
     let start = Instant::now();
     loop {
@@ -125,7 +126,7 @@ fn the_leader_learns_which_keys_and_databases_a_follower_has_read() {
     };
     let (mut conn, key) = read_idle_key("CLIENT NO-TOUCH ON");
     assert!(!is_used(&mut conn, &key));
-    // A report is lost if the leader changes just then.
+    // Retry, since a leader change can lose the follower's access report.
     assert!((0..3).any(|_| {
         let (_, key) = read_idle_key("PING");
         eventually(TIMEOUT / 6, || is_used(&mut leader, &key))
@@ -158,7 +159,7 @@ fn keys_expire_at_a_follower_by_the_leaders_clock() {
     let cluster =
         Cluster::of((0..3).map(|at| wall_clock::faked(plan.options(at))).collect()).started();
     say(&mut cluster.node(0).connect(), "SET k v EX 1000");
-    // The first is answered in place, and the second by the router.
+    // The first read runs inline, and the second goes through the router.
     for read in ["PTTL k", "CAIRN.IN 0 PTTL k"] {
         let is_in_order = |follower: &Node| {
             // A node trusts its own clock if the skew is under a second.

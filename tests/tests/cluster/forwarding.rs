@@ -112,7 +112,8 @@ fn an_empty_transaction_without_a_leader_has_one_reply() {
     call_ok(address, &["SET", "key", "value"]);
     cluster.kill9(leader);
     cluster.kill9((leader + 2) % 3);
-    // A read ends when the node has given its leader up. A write before that would be in doubt for half a minute.
+    // This read fails once the node has given up on its leader. A write sent earlier would be in
+    // doubt for 30 seconds.
     assert!(call(&mut cluster.node(left).connect(), "GET key").is_error());
     // A request sent to a leader that just died may have been executed, so the connection is
     // closed.
@@ -169,7 +170,7 @@ fn wait_is_answered_through_any_node_and_ends_with_its_client() {
         gone.flush().expect("sent");
         assert!(process::eventually(TIMEOUT, || clients() == 2));
         if let Some(command) = asked_behind {
-            // Not received together with the first.
+            // Wait, so that this command arrives separately from the first.
             std::thread::sleep(Duration::from_millis(200));
             gone.queue(&[command]);
             gone.flush().expect("sent");
@@ -228,7 +229,8 @@ fn a_follower_reports_its_staleness() {
     let leader = cluster.leader();
     let left = (leader + 1) % 3;
     let number = |field: &str| cluster.node(left).info(field).parse::<i64>().expect("a number");
-    // The last node to start may have heard nothing yet, or not have applied it: then its age is -1.
+    // `stale_ms` is -1 until the last node to start has heard from the leader and applied its
+    // entries.
     let hears = || cluster.node(left).info("master_link_status") == "up" && number("stale_ms") >= 0;
     assert!(process::eventually(TIMEOUT, hears), "{}", cluster.node(left).log());
     assert!(number("stale_ms") < 2000, "{}", number("stale_ms"));
@@ -268,7 +270,7 @@ fn chunks_of_an_interrupted_set_are_freed() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let value = "v".repeat(256 << 20);
-            // Its node dies.
+            // Ignore the result: the node is killed during the call.
             let _ = conn.call(&["SET", "long", &value]);
         });
         let is_on_its_way = || used(&cluster, at) > before + (32 << 20);
@@ -344,7 +346,8 @@ fn set_large_value_while_nodes_die(count: usize) -> (std::io::Result<Reply>, Opt
         set.join().expect("no panic")
     });
     cluster.up(leader);
-    // A node that has lacked a majority for long refuses at once, until the election.
+    // A node that has long been without a majority rejects writes immediately until a leader is
+    // elected.
     let written = call_retrying(through, &["CLUSTERDOWN"], &["SETRANGE", "next", "0", "own"]);
     assert_eq!(written.int(), Some(3));
     assert_eq!(call_ok(through, &["GET", "next"]).text(), "own");
@@ -483,9 +486,9 @@ fn a_read_too_large_to_forward_is_refused_at_once() {
 #[derive(Default)]
 struct PipelineStats {
     pipelines: u64,
-    /// Increments that were answered.
+    /// Number of acknowledged increments.
     counted: u64,
-    /// Connections that were closed between two pipelines.
+    /// Number of connections closed between pipelines.
     closed: u64,
 }
 

@@ -38,7 +38,7 @@ fn shards(layout: &Value) -> &[Value] {
     layout["shards"].as_array().expect("shards")
 }
 
-/// Waits until the three members, and only they, vote in every shard.
+/// Waits until every shard's voters are exactly the three members.
 fn await_fully_replicated(cluster: &Cluster, through: usize) {
     let node = cluster.node(through);
     let is_whole = || {
@@ -74,7 +74,7 @@ fn a_new_node_counts_all_keys_from_its_first_reply_on() {
     assert_eq!(call_ok(cluster.node(victim).address(), &["DBSIZE"]).text(), KEYS.to_string());
 }
 
-/// Early in the log that it replays, the voters are nodes that are gone.
+/// The start of the log that the new node replays lists voters that have since left.
 // Promise: reference/artifacts.md#guarantees
 #[test]
 #[ignore = "slow"]
@@ -197,7 +197,7 @@ fn after_a_restart_with_a_member_down_all_commands_are_taken() {
     take_all("spread");
 }
 
-/// A file system that takes no writes until this is dropped.
+/// Freezes a file system, blocking its writes until dropped.
 struct Frozen<'a>(&'a Path);
 
 impl<'a> Frozen<'a> {
@@ -210,7 +210,7 @@ impl<'a> Frozen<'a> {
 
 impl Drop for Frozen<'_> {
     fn drop(&mut self) {
-        // The test may be failing already.
+        // Ignore errors: the test may already be panicking.
         let _ = Command::new("fsfreeze").arg("--unfreeze").arg(self.0).status();
     }
 }
@@ -230,7 +230,7 @@ fn a_node_whose_writes_wait_for_long_is_not_ready() {
     assert_eq!(ready(), 200);
 
     let frozen = Frozen::new(disk.at());
-    // A node with readers leaves all waiting for the disk to the log's thread.
+    // With an active reader, only the log thread blocks on the disk.
     reader.call(&["GET", "key"]).expect("answered");
     writer.queue(&["SET", "key", "after"]);
     writer.flush().expect("sent");

@@ -15,12 +15,12 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A field of a map.
+/// Returns a field of a map reply.
 fn field(fields: &Reply, name: &str) -> Reply {
     fields.field(name).cloned().expect("the field")
 }
 
-/// The members, each with whether it is a voter, as a node's CAIRN.RAFT STATUS has them.
+/// Returns the members in a CAIRN.RAFT STATUS reply, and whether each is a voter.
 fn members(status: &Reply) -> Vec<(String, bool)> {
     let members = field(status, "members");
     let member = |m: &Reply| (field(m, "node").text(), field(m, "voter").int() == Some(1));
@@ -33,7 +33,8 @@ pub(crate) fn voters(cluster: &Cluster, at: usize) -> Vec<String> {
     members(&status).into_iter().filter(|(_, votes)| *votes).map(|(node, _)| node).collect()
 }
 
-/// Waits until a node knows of `count` voters. A majority commits without it, so it may learn of them late.
+/// Waits until a node reports `count` voters. It may lag, since a majority can commit the change
+/// without it.
 #[track_caller]
 pub(crate) fn await_voters(cluster: &Cluster, at: usize, count: usize) {
     let is_known = process::eventually(TIMEOUT, || voters(cluster, at).len() == count);
@@ -84,8 +85,8 @@ fn certificates_can_replace_the_secret() {
     assert!(refusal.text.contains("not both"), "{}", refusal.text);
 }
 
-/// LXC and systemd-nspawn show another boot id at each start of a container, though the machine runs on
-/// and has all that was written, synced or not.
+/// LXC and systemd-nspawn report a new boot id at each container start, although the host keeps
+/// running and retains unsynced writes.
 // Promise: reference/failure-modes.md#lost-raft-state
 #[needs(mount)]
 #[test]
@@ -340,7 +341,7 @@ fn a_failed_join_does_not_block_later_joins() {
     cluster.assert_equal();
 }
 
-/// Going by `cairn health --ready`, as an operator's script does.
+/// Uses `cairn health --ready` to decide when to proceed, as an operator's script would.
 // Promise: reference/failure-modes.md#bootstrap-and-addresses
 #[test]
 #[ignore = "slow"]

@@ -29,7 +29,7 @@ fn nodes_with_blocked_stderr_elect_a_leader_and_stop_gracefully() {
         cluster.up(leader);
     }
     for at in 0..3 {
-        // As when the terminal is closed.
+        // Simulate closing the terminal.
         let pid = cluster.node(at).pid().to_string();
         let sent = Command::new("kill").args(["-HUP", &pid]).status().expect("kill runs");
         assert!(sent.success());

@@ -72,8 +72,8 @@ fn three_equal_command_lines_make_one_cluster_once() {
     cluster.assert_equal();
 }
 
-/// With `--reads index` no clock is trusted: every read costs a round to the peers, and sees what
-/// was written before it through any node.
+/// `--reads index` does not rely on clocks: every read costs a round trip to the peers, and sees
+/// all earlier writes made through any node.
 // Promise: reference/guarantees.md#reads
 #[test]
 #[ignore = "slow"]
@@ -95,7 +95,7 @@ fn reads_by_index_need_no_lease() {
     assert_eq!(lease.and_then(|pair| pair[1].int()), Some(0));
 }
 
-/// Replies of any length come through any node, among others in one pipeline.
+/// Any node can return replies of any size, mixed with others in one pipeline.
 #[test]
 #[ignore = "slow"]
 fn large_replies_are_forwarded() {
@@ -140,7 +140,8 @@ fn a_wrong_secret_or_none_is_refused() {
     assert!(refusal.is_some_and(|refusal| refusal.text.contains("lone node")));
 }
 
-/// Increments under WATCH through every node: as many as EXEC confirmed.
+/// After increments under WATCH through every node, the counter equals the number of successful
+/// EXECs.
 // Promise: reference/guarantees.md#transactions-and-watch
 #[test]
 #[ignore = "slow"]
@@ -192,8 +193,8 @@ struct WriteOutcomes {
     open: BTreeMap<String, Vec<u64>>,
 }
 
-/// Writes growing numbers to a key of its own until told to stop, at any node, and reads them back:
-/// never an older one than was acknowledged.
+/// Until stopped, writes increasing numbers to its own key through random nodes and reads them
+/// back. A read must never be older than the last acknowledged write.
 fn client(
     id: usize,
     addresses: &[SocketAddr],
@@ -278,8 +279,8 @@ fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluste
     println!("{total} values at most were acknowledged");
 }
 
-/// Kills of leader, follower, two and all: no older value is ever read than was acknowledged, and all three end with
-/// the same state hash. `CAIRN_ROUNDS=n` kills oftener.
+/// Kills the leader, a follower, two nodes and all nodes. No read may be older than an acknowledged
+/// write, and all three must end with the same state hash. `CAIRN_ROUNDS=n` runs more kills.
 // Promise: reference/guarantees.md#replication
 #[test]
 #[ignore = "slow"]
@@ -410,17 +411,17 @@ fn a_member_that_was_away_is_ready_once_all_its_shards_have_caught_up() {
     cluster.up(1);
     let is_ready = || is_healthy(cluster.node(1).address(), &["--ready"]);
     assert!(process::eventually(Duration::from_secs(30), is_ready), "{}", cluster.node(1).log());
-    // Lines are written by a thread of their own.
+    // Wait for the log lines, which a separate thread writes.
     std::thread::sleep(Duration::from_millis(50));
     let replaced = || cluster.node(1).log().matches("took the place of this node").count();
-    // A leader that still has the entries sends these instead.
+    // A leader that still has the entries sends them instead of a snapshot.
     let pools = replaced();
     assert!((1..=3).contains(&pools), "{}", cluster.node(1).log());
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(replaced(), pools, "it was not ready: {}", cluster.node(1).log());
 }
 
-/// All three are stopped and started in turn; a client of a node that stays sees no error.
+/// Restarts all three nodes in turn. A client of a running node must see no error.
 // Promise: reference/guarantees.md#replication
 #[test]
 #[ignore = "slow"]
@@ -472,7 +473,7 @@ pub(crate) fn fill(address: SocketAddr, count: u64, times: u64) {
     }
 }
 
-/// The index of an entry that a node's CAIRN.RAFT STATUS names.
+/// Returns an index field of a node's CAIRN.RAFT STATUS.
 fn index(cluster: &Cluster, at: usize, name: &str) -> i64 {
     let status = call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
     status.field(name).and_then(|index| index.int()).expect("an index")

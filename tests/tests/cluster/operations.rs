@@ -1,4 +1,4 @@
-//! Operations on all shards, with a coordinator that fails, a node whose map is old, or a shard that is down.
+//! Cluster-wide operations with a failing coordinator, a stale shard map, or an unavailable shard.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS: usize = 400;
 
-/// A slice of the fault bench's `operations`.
+/// Runs a subset of the fault benchmark's `operations` family.
 fn interrupt_all(rounds: &[(Operation, CoordinatorFault, u64)]) {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
@@ -172,7 +172,7 @@ fn a_down_shard_aborts_a_flush_and_delays_a_drop() {
     cluster.up(down);
     assert!(eventually(TIMEOUT, || layout(address)["operation"].is_null()));
     assert_eq!(call_ok(address, &["DBSIZE"]).int(), Some(KEYS as i64));
-    // Any shard that still had the snapshot would refuse the name.
+    // This would fail if any shard still had a snapshot of that name.
     call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
 }
 
@@ -216,7 +216,7 @@ fn a_tenant_can_be_deleted_from_a_node_that_is_over_its_limit() {
     assert!(call_ok(node.address(), &["ACL", "GETUSER", "ada"]).is_null());
 }
 
-/// Each key is written after the one before it, so the keys that outlive a flush must be the last ones.
+/// Keys are written sequentially, so those that survive a flush must be a suffix of the sequence.
 // Promise: reference/sharding.md#cluster-wide-operations
 #[test]
 #[ignore = "slow"]
@@ -241,7 +241,7 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
             });
             let stop = StopOnDrop(&is_over);
             call_ok(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
-            // The newest shard has been given slots, and has not got all of them.
+            // The newest shard has been assigned slots, but their migration is not finished.
             let is_moving = || {
                 let layout = layout(address);
                 layout["is_moving"] == true && layout["shards"][shards]["slots"][0].is_array()
@@ -264,7 +264,7 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
     assert!(while_moving > 0, "no flush met a migration");
 }
 
-/// Ends the writer even if the test fails.
+/// Stops the writer on drop, even if the test fails.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {

@@ -9,7 +9,8 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A node that died after its replica had left, and before the pool was removed, finishes that and serves.
+/// A node that crashed between leaving a shard and deleting its pool finishes the deletion at
+/// startup, and then serves clients.
 #[test]
 #[ignore = "slow"]
 fn a_removed_replicas_pool_is_deleted_at_the_next_start() {

@@ -3,7 +3,7 @@
 use cairn_tests::rig::tenants::{RigOptions, run};
 use cairn_tests::rng::seeds;
 
-/// Keys move in the first round, and a replica in the second.
+/// The first round migrates keys, and the second moves a replica.
 // Promise: reference/databases.md#in-a-cluster
 // Promise: reference/search.md#index-consistency
 // Promise: reference/artifacts.md#guarantees

@@ -252,7 +252,7 @@ fn a_build_with_a_feature_more_runs_beside_this_one() {
     assert_ne!(roll.wipe(0), 0);
     roll.replace(1, &other);
     roll.replace(2, &ours);
-    // Now one of the other build leads.
+    // The leader now runs the other build.
     assert_ne!(roll.wipe(2), 2);
     let peers = ["peer0", "peer1"].map(|peer| roll.cluster.node(2).info(peer));
     let features = format!("{:#x}", FEATURES | (FEATURES + 1));
@@ -316,7 +316,7 @@ fn a_newer_wire_is_refused_with_both_versions_named() {
     roll.assert_kept();
 }
 
-/// Connections of another version that node `at` has refused.
+/// Returns the number of connections that node `at` has rejected for a version mismatch.
 fn refused(cluster: &Cluster, at: usize) -> u64 {
     cluster.node(at).info("peers_refused_versions").parse().expect("a number")
 }
@@ -361,7 +361,7 @@ fn a_newer_format_is_refused_with_both_formats_named() {
     });
     roll.replace(1, &newer);
     roll.replace(2, &ours);
-    // One of the newer build leads, whose pool this build cannot take.
+    // The leader runs the newer build, whose snapshots this build cannot install.
     fill(roll.cluster.node(2).address(), KEYS, 5);
     roll.under_load(2, "a pool is refused", |cluster| {
         cluster.kill9(2);
@@ -377,7 +377,8 @@ fn a_newer_format_is_refused_with_both_formats_named() {
     roll.assert_answered(2);
 }
 
-/// Writes through node `at` until one is refused; how much of the limit the data take then, in percent.
+/// Writes through node `at` until a write is rejected. Returns the data size as a percentage of the
+/// limit.
 fn fill_up(cluster: &Cluster, at: usize) -> u64 {
     let mut conn = open(cluster.node(at).address(), Duration::from_secs(15)).expect("a connection");
     let value = "v".repeat(1000);
@@ -414,7 +415,8 @@ fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
         cluster.up(at);
         assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
     }
-    // The leader lifts the limit a moment after the last upgrade, and a short write may fit before that.
+    // The leader raises the limit shortly after the last upgrade, and a small write may fit even
+    // before that.
     let takes_more = || fill_up(&cluster, 0) >= 90;
     assert!(eventually(TIMEOUT, takes_more), "the old part is kept back still");
     // The new limit also holds after a snapshot transfer or a restart.
@@ -433,7 +435,7 @@ fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
     cluster.assert_equal();
 }
 
-/// Three members of the released build.
+/// Starts three members that run the released build.
 fn of_released(scratch: &Scratch) -> Cluster {
     let released = Build::released().program;
     let mut plan = plan(scratch);
@@ -441,7 +443,8 @@ fn of_released(scratch: &Scratch) -> Cluster {
     plan.started()
 }
 
-/// This build opens each node's directory in turn, and works beside the nodes that are left.
+/// Upgrades one node at a time. This build must open each data directory and interoperate with the
+/// remaining old nodes.
 // Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
@@ -510,7 +513,7 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
             (0..3).flat_map(|node| news.iter().map(move |request| (node, request)))
         {
             let reply = ask(&cluster, through, request);
-            // A follower of this build answers reads itself, and finds nothing.
+            // A follower on this build serves reads locally, and returns an empty result.
             let is_read =
                 request.iter().any(|word| ["DBSIZE", "GET", "SUNIONCARD", "XREAD"].contains(word));
             let is_empty = is_read && through < at && (reply.is_null() || reply.int() == Some(0));
@@ -529,7 +532,8 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
     cluster.assert_equal();
 }
 
-/// A node that follows the first shard may lead another, where a released member would stop at a new command.
+/// A follower of the first shard may lead another shard, in which a member on the released build
+/// would halt on a new command.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn no_shard_logs_what_a_released_member_does_not_know() {
@@ -556,7 +560,7 @@ fn no_shard_logs_what_a_released_member_does_not_know() {
     }
 }
 
-/// A branch that is made beside the released build has no base on any replica.
+/// A branch created while any member runs the released build has no base on any replica.
 // Promise: reference/databases.md#merges
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
@@ -652,7 +656,7 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
                 && all.iter().any(|it| *it != all[0])
         })
     };
-    // Replicas go on moving for a while after each shard has only one.
+    // Replicas keep moving for a while after each shard is down to one.
     let is_settled = || {
         let before = voters();
         std::thread::sleep(Duration::from_secs(4));
@@ -683,7 +687,7 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
             .expect("answered")
     };
     assert!(ask(&["CAIRN.SNAPSHOT", "DROP", "b"]).is_error());
-    // The coordinator would go on trying the shard.
+    // Kill the other nodes, or the coordinator would keep retrying the unavailable shard.
     (0..3).filter(|at| *at != down).for_each(|at| cluster.kill9(at));
     cluster.up_all(0..3);
     call_ok(address, &["DBSIZE"]);
@@ -696,7 +700,7 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
     assert_eq!(call_ok(address, &["EXISTS", "a", "b", "c", "d"]).int(), Some(4));
 }
 
-/// It would stop at the first entry that it is sent.
+/// The released build would halt at the first entry that it receives.
 // Promise: operations/upgrading.md#mixed-version-clusters
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
@@ -710,7 +714,7 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     let at = (leader + 1) % 3;
     cluster.kill9(at);
     cluster.wipe(at);
-    // It says every ten seconds why it waits.
+    // The new node logs the reason for its wait every ten seconds.
     let newcomer = cluster.options(at).program(&released).within(&["timeout", "15"]);
     let told = newcomer.try_start().expect_err("it is not let in").text;
     assert!(told.contains("switched to engine version 5"), "{told}");

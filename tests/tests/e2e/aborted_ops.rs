@@ -47,7 +47,7 @@ fn an_aborted_operation_fails_its_test() {
     fail_a_command(Fault::Panic);
 }
 
-/// Three nodes, of which those in `panicking` have the bug.
+/// Creates a three-node cluster in which the nodes in `panicking` have the panic trigger.
 fn cluster(dir: &Path, panicking: &[usize], shards: usize) -> Cluster {
     let plan = Cluster::plan(dir);
     let options = |at| {
@@ -149,7 +149,7 @@ fn a_panic_costs_one_error_on_a_standalone_node_and_is_skipped_after_a_restart()
         assert!(node.info("last_voided").contains("'rpush'"));
         let digest = call_ok(node.address(), &["DEBUG", "DIGEST"]).text();
         node.kill9();
-        // A build without the bug skips the same operations.
+        // A node without the panic trigger skips the same operations.
         let node = NodeOptions::new(scratch.path()).start();
         assert_eq!(call_ok(node.address(), &["DEBUG", "DIGEST"]).text(), digest);
         node.stop();
@@ -253,7 +253,7 @@ fn a_transaction_that_outgrows_the_pool_is_aborted_atomically() {
     cluster.assert_equal();
 }
 
-/// Makes `at` the leader of a cluster of one shard.
+/// Makes node `at` the leader of a single-shard cluster.
 fn make_leader(cluster: &mut Cluster, at: usize) {
     while cluster.leader() != at {
         let leader = cluster.leader();
@@ -415,7 +415,7 @@ fn storm(addresses: &[SocketAddr], mut kill: impl FnMut(&mut Rng)) {
         let held = texts(&call_ok(addresses[0], &["LRANGE", key, "0", "-1"]));
         let mut held: Vec<u64> =
             held.iter().map(|value| value.parse().expect("no poison")).collect();
-        // A pipeline that got no answer may arrive after the next one.
+        // An unanswered pipeline may be applied after the next one.
         held.retain(|number| acknowledged.binary_search(number).is_ok());
         assert_eq!(&held, acknowledged, "{key}");
     }

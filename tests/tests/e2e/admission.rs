@@ -22,7 +22,8 @@ fn start(policy: &str) -> (Scratch, Node) {
     (scratch, node)
 }
 
-/// Runs `test` under the limit of a node, and under that of a database. Both have a margin of 1 MiB at most.
+/// Runs `test` under a node's memory limit, and then under a database's. Each has a margin of at
+/// most 1 MiB.
 fn under_each_limit(test: impl Fn(&Node, &mut Conn, &str)) {
     for db in ["0", "42"] {
         let (_scratch, node) = start("noeviction");
@@ -37,7 +38,7 @@ fn under_each_limit(test: impl Fn(&Node, &mut Conn, &str)) {
     }
 }
 
-/// Writes until the limit is reached, and hardly more.
+/// Fills memory to just over the limit.
 fn fill(conn: &mut Conn) {
     for (name, bytes) in [("large", 200_000), ("small", 5000)] {
         let value = "x".repeat(bytes);
@@ -57,7 +58,7 @@ fn is_oom(reply: &Reply) -> bool {
     reply.is_error() && reply.text().starts_with("OOM ")
 }
 
-/// The first word of a script's reply.
+/// Runs a script and returns the first word of its reply.
 fn eval(conn: &mut Conn, script: &str, rest: &str) -> String {
     let words: Vec<&str> = ["EVAL", script].into_iter().chain(rest.split(' ')).collect();
     first_word(&ask(conn, &words))
@@ -67,7 +68,7 @@ fn first_word(reply: &Reply) -> String {
     reply.text().split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// The first word of each reply of a transaction.
+/// Runs a transaction and returns the first word of each reply.
 fn exec(conn: &mut Conn, commands: &[&[&str]]) -> String {
     ask(conn, &["MULTI"]);
     for words in commands {
@@ -78,7 +79,7 @@ fn exec(conn: &mut Conn, commands: &[&[&str]]) -> String {
     reply.items().iter().map(first_word).collect::<Vec<_>>().join(" ")
 }
 
-/// Redis 8.8 answers the same, but for the script that overshoots.
+/// Redis 8.8 gives the same replies, except for the script that overshoots the margin.
 // Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -121,7 +122,7 @@ fn a_script_is_refused_at_its_first_write_or_not_at_all() {
         let replies: Vec<String> = replies.expect("replies").iter().map(first_word).collect();
         assert_eq!(replies, ["b", "OOM", "3", "OOM", "precious"]);
         check(conn, &[("EXISTS {q}kept1", "0")]);
-        // Scripts that begin with a delete stop at the margin.
+        // Scripts that start with a delete are rejected once the margin is used up.
         let done = (0..30).filter(|n| eval(conn, SWELLS, &format!("1 s{n}: 1")) == "done").count();
         assert!((4..=10).contains(&done), "{done}");
         assert_eq!(eval(conn, "return redis.call('EXPIRE', KEYS[1], 99)", "1 {q}kept"), "1");
@@ -141,7 +142,8 @@ fn a_transaction_is_admitted_or_refused_atomically() {
         assert_eq!(exec(conn, &[script, pop]), "OOM OOM");
         assert_eq!(exec(conn, &[pop, &["EVAL", "return 1", "0"], push]), "OOM OOM OOM");
         check(conn, &[("DEL {q}large:2", "1")]);
-        // Below the limit, but beyond the margin in the end. No argument tells how large the copies are.
+        // This starts below the limit but would end beyond the margin. The arguments do not reveal
+        // the size of the copies.
         let value = "x".repeat(300_000);
         let (set, names) = (&["SET", "a", &value][..], ["b", "c", "d", "e", "f"]);
         let copies = names.map(|name| ["COPY", "a", name]);
@@ -185,10 +187,10 @@ fn a_stage_is_freed_when_speculation_refuses_its_write() {
     let mut conn = node.connect();
     check(&mut conn, &[("SELECT 42", "OK"), ("CAIRN.DB SET MAXMEMORY 1200kb", "OK")]);
     check(&mut conn, &[("FT.CREATE i SCHEMA t TAG", "OK")]);
-    // Tags that share little keep their length when they are packed.
+    // Use dissimilar tags, so that packing does not shrink them.
     let tags: String = (0..3000).map(|n| format!("{n:x<100},")).collect();
     let words = ["HSET", "d", "t", &tags, "more", &"x".repeat(800_000)];
-    // More than the node could hold, if their stages stayed.
+    // These writes would overflow the node if their staged arguments leaked.
     (0..20).for_each(|_| assert!(ask(&mut conn, &words).text().starts_with("OOM this database")));
     check(&mut conn, &[("DBSIZE", "0")]);
 }
@@ -217,7 +219,7 @@ fn a_cache_evicts_for_scripts_and_never_for_a_full_database() {
     }
     for round in 0..3 {
         assert_eq!(eval(&mut conn, SWELLS, &format!("1 large{round}: 30")), "done");
-        // Each of the next ones begins above the limit.
+        // Each of these scripts starts above the limit.
         for script in
             ["#!lua\nreturn redis.call('SET', 'k', 'v')", "return redis.call('SET', 'k', 'v')"]
         {

@@ -54,7 +54,7 @@ fn a_flipped_byte_reaches_no_client_peer_or_backup_and_the_file_is_fetched_anew(
     put(&mut cluster.node(0).connect(), "k", &BYTES).expect("sealed");
     let all_are_whole = |cluster: &Cluster| (0..3).for_each(|at| await_intact(cluster.node(at)));
     all_are_whole(&cluster);
-    // The first node asks the second before the third.
+    // The first node tries to fetch from the second before the third.
     [0, 1].into_iter().for_each(|at| flip(cluster.node(at)));
     assert!(read(&mut cluster.node(0).connect(), "k").expect("readable") == Some(BYTES.clone()));
     assert!(mapped(&mut Local::of(cluster.node(1)), "k").1 == *BYTES);
@@ -97,7 +97,8 @@ fn a_standalone_node_refuses_and_reports_a_corrupt_artifact() {
     assert!(eventually(TIMEOUT, || node.info("artifacts_damaged") == "0"));
 }
 
-/// Maps a file for writing and closes it. At a line of input it writes through the mapping.
+/// A script that maps a file writable and closes it, then writes through the mapping once it reads
+/// a line of input.
 const LATE_WRITER: &str = "
 import ctypes, os, sys
 mmap = ctypes.CDLL(None).mmap
@@ -128,7 +129,7 @@ fn on_overlayfs_a_writable_mapping_does_not_reach_a_sealed_artifact() {
         BufReader::new(writer.stdout.as_mut().expect("piped"))
             .read_line(&mut String::new())
             .expect("mapped");
-        // A child that another test forks has the descriptor for a moment.
+        // Retry: a child forked by another test may briefly hold the descriptor.
         assert!(eventually(TIMEOUT, || local.call(words).0 == "+OK"));
         let file = mapped(&mut local, "k").0;
         writer.stdin.as_mut().expect("piped").write_all(b"\n").expect("it waits");

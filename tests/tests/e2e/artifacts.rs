@@ -1,4 +1,5 @@
-//! Artifacts on one node and on several: written, adopted, read in place, kept and removed.
+//! Writing, adopting, mapping, retaining and deleting artifacts, on a standalone node and in a
+//! cluster.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -39,7 +40,7 @@ pub fn mapped(local: &mut Local, key: &str) -> (File, Vec<u8>) {
     (file, bytes)
 }
 
-/// The exit code of `cairn check --deep`, and what it says.
+/// Runs `cairn check --deep` and returns its exit code and output.
 fn check(dir: &Path) -> (Option<i32>, String) {
     let output = cairn(&["check", "--deep", "--dir", text(dir)], &[]);
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -68,7 +69,7 @@ fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
     }
     assert_eq!(local.call(&["CAIRN.WRITE", "k", "4", "hts"]).0, "+OK");
     assert_eq!(local.call(&["EXISTS", "k"]).0, ":0");
-    // A child that another test forks has the descriptor for a moment.
+    // Retry: a child forked by another test may briefly hold the descriptor.
     assert!(eventually(TIMEOUT, || local.call(&["CAIRN.SEAL", "k"]).0 == "+OK"));
     let (file, bytes) = mapped(&mut local, "k");
     assert_eq!((file.metadata().expect("a file").ino(), &bytes[..]), (inode, &b"weights"[..]));
@@ -109,7 +110,7 @@ fn no_other_command_takes_an_artifact_for_its_own_type() {
             let mut words: Vec<&str> = spec.name.split('|').chain(["k"]).collect();
             words.resize(words.len().max(spec.arity.unsigned_abs().into()), other);
             conn.call(&words).unwrap_or_else(|error| panic!("{words:?}: {error}\n{}", node.log()));
-            // After `PEXPIRE k 1` the key could go between the next two commands.
+            // After `PEXPIRE k 1`, the key could expire between the next two commands.
             ok(&mut conn, &["PERSIST", "k"]);
             if ok(&mut conn, &["TYPE", "k"]) == "artifact" {
                 assert_eq!(
@@ -190,7 +191,7 @@ fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
     put(&mut conn, "k", b"in branch").expect("sealed");
     let branch = ok(&mut conn, &["CAIRN.DB", "BRANCH"]);
     ok(&mut conn, &["FLUSHDB"]);
-    // The new process learns of the reader from the kernel.
+    // The restarted node detects the reader through the kernel.
     let node = node.kill9().start();
     std::thread::sleep(SWEPT);
     assert_eq!(files(node.dir()).len(), 4);
@@ -313,7 +314,7 @@ fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
             if count == 1 {
                 cluster.up(killed);
             }
-            // The two that stay must have all that was acknowledged.
+            // The surviving nodes must have every acknowledged artifact.
             let stays = cluster.node((killed + 1) % count as usize).address();
             Sealer::assert_holds(stays, sealer.acknowledged(), sealer.acknowledged());
             if count == 3 {

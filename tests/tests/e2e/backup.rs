@@ -24,7 +24,7 @@ pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("it is text")
 }
 
-/// The flags that name a node.
+/// Returns the `--host` and `--port` flags for a node.
 fn at(address: SocketAddr) -> [String; 4] {
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     ["--host".into(), host, "--port".into(), port]
@@ -46,7 +46,7 @@ pub(crate) fn restore(args: &[&str], env: &[(&str, &str)]) -> Result<String, Str
     if output.status.success() { Ok(said) } else { Err(said) }
 }
 
-/// Some 20 MB, so that a backup takes a while.
+/// Writes about 20 MB, so that a backup takes a while.
 fn fill(node: &Node) {
     let (mut conn, value) = (node.connect(), "x".repeat(400));
     for part in 0..50 {
@@ -99,7 +99,7 @@ fn a_backup_under_load_is_point_in_time_consistent() {
     restore(&["--from", text(&file), "--dir", text(&dir), "--once"], &[]).expect("nothing to do");
 
     let new = NodeOptions::new(&dir).start();
-    // One more may have been under way in each writer.
+    // Each writer may have had one more transaction in flight.
     let most: Vec<u64> = most.iter().map(|most| most + 1).collect();
     assert_point_in_time(new.address(), &least, &most);
     let mut conn = new.connect();
@@ -172,7 +172,7 @@ fn an_interrupted_restore_is_refused_and_can_be_retried() {
     fill(&node);
     let file = back_up(node.address(), scratch.path());
     let dir = scratch.path().join("there");
-    // Standard input never comes to its end.
+    // The restore hangs, because its stdin never reaches EOF.
     let mut stuck = Command::new(binary())
         .args(["restore", "--quiet", "--from", "-", "--dir", text(&dir)])
         .env_clear()

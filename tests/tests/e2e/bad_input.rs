@@ -21,14 +21,14 @@ fn node() -> (Scratch, Node) {
     (scratch, node)
 }
 
-/// Runs `attack` while another client asks again and again, and checks that it always got the
-/// right answer, none later than two seconds.
+/// Runs `attack` while another client sends requests in a loop, and checks that each gets the
+/// correct reply within two seconds.
 fn unharmed_meanwhile<T>(node: &Node, attack: impl FnOnce() -> T) -> T {
     let over = AtomicBool::new(false);
     let address = node.address();
     std::thread::scope(|scope| {
         let witness = scope.spawn(|| witness(address, &over));
-        // A panic must end the witness too, or the scope would wait for it for ever.
+        // Stop the witness on a panic too, or the scope would wait for it forever.
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(attack));
         over.store(true, Ordering::Relaxed);
         let slowest = witness.join().expect("the other client is served");
@@ -53,7 +53,7 @@ fn witness(address: SocketAddr, over: &AtomicBool) -> Duration {
 /// Sends `bytes`, and returns everything received until the node closes.
 fn answer(node: &Node, bytes: &[u8]) -> String {
     let mut conn = node.connect();
-    // The node may close before all was sent.
+    // The node may close the connection before all bytes are sent.
     let _ = conn.send_raw(bytes);
     String::from_utf8_lossy(&conn.drain().unwrap_or_default()).into_owned()
 }
@@ -146,7 +146,7 @@ fn declared_lengths_allocate_no_memory() {
     assert_eq!(text, "-ERR Protocol error: invalid bulk length\r\n");
 }
 
-/// A million arguments that do come are one request like any other.
+/// A request that really has a million arguments is handled like any other.
 #[test]
 #[ignore = "slow"]
 fn a_million_arguments_are_answered() {
@@ -158,8 +158,8 @@ fn a_million_arguments_are_answered() {
     assert_eq!(conn.receive().expect("a reply").int(), Some(1_048_575));
 }
 
-/// Every way to cut a pipeline in two arrives as the same requests; a client that goes away in the
-/// middle of one has asked for nothing.
+/// A pipeline split at any byte yields the same requests. A request cut short by a disconnect is
+/// not executed.
 #[test]
 fn partial_commands_are_buffered_or_dropped() {
     let (_scratch, node) = node();
@@ -168,7 +168,7 @@ fn partial_commands_are_buffered_or_dropped() {
         let mut conn = node.connect();
         conn.send_raw(&pipeline[..cut]).expect("sent");
         if cut % 8 == 3 {
-            // Long enough to arrive on its own.
+            // Wait, so that the first part arrives separately.
             std::thread::sleep(Duration::from_millis(3));
         }
         conn.send_raw(&pipeline[cut..]).expect("sent");
@@ -212,7 +212,7 @@ fn send_rubbish(address: SocketAddr, rng: &mut Rng) {
     let _ = stream.read(&mut [0; 4096]);
 }
 
-/// Bytes that are noise, or a request with some of its bytes changed.
+/// Returns random bytes, or a request with some bytes corrupted.
 fn rubbish(rng: &mut Rng) -> Vec<u8> {
     if rng.once_in(3) {
         let len = rng.below(5000) as usize;
@@ -234,7 +234,8 @@ fn rubbish(rng: &mut Rng) -> Vec<u8> {
     request
 }
 
-/// Asks for gigabytes and reads none of it: the node holds a bounded part and closes in the end.
+/// Requests gigabytes of replies and reads none. The node buffers a bounded amount and eventually
+/// closes the connection.
 #[test]
 #[ignore = "slow"]
 fn a_client_that_never_reads_is_bounded_and_then_closed() {
@@ -249,7 +250,7 @@ fn a_client_that_never_reads_is_bounded_and_then_closed() {
         let stalled = node.connect();
         stalled.stream().set_nonblocking(true).expect("a socket option");
         let gets = b"*2\r\n$3\r\nGET\r\n$5\r\nlarge\r\n".repeat(4000);
-        // As much as the sockets' buffers take; the node stops reading long before.
+        // Write as much as the socket buffers accept. The node stops reading much earlier.
         let _ = stalled.stream().write(&gets);
         let mut most = 0;
         let closed = process::eventually(Duration::from_secs(20), || {
@@ -263,7 +264,7 @@ fn a_client_that_never_reads_is_bounded_and_then_closed() {
     });
 }
 
-/// Clients other than the asking one.
+/// Returns the number of clients, excluding the connection that asks.
 fn clients(node: &Node) -> usize {
     let reply = node.connect().call(&["CLIENT", "LIST"]).expect("a reply");
     reply.text().lines().count() - 1
@@ -273,7 +274,7 @@ fn clients(node: &Node) -> usize {
 #[ignore = "slow"]
 fn thousands_of_idle_connections_cost_little() {
     let (_scratch, node) = node();
-    // Each takes a file on both sides; each side has its own limit.
+    // Each connection uses a file descriptor in both processes, and each process has its own limit.
     let count = 10_000.min(process::open_files_max().saturating_sub(300)) - 10;
     let before = node.anonymous_bytes();
     unharmed_meanwhile(&node, || {
@@ -299,7 +300,7 @@ fn more_clients_than_allowed_are_told_so() {
     call_retrying(node.address(), &["ERR max number of clients", DISCONNECTED], &["PING"]);
 }
 
-/// When the pool is full, writes answer OOM, reads and deletes work, and deletes make room.
+/// When the pool is full, writes fail with OOM, reads and deletes succeed, and deletes free space.
 #[test]
 #[ignore = "slow"]
 fn a_full_pool_refuses_writes_and_takes_deletes() {

@@ -62,7 +62,7 @@ const SCRIPTS: &[&str] = &[
      w: MULTI; LPUSH l a; DEL l; EXEC
      w: MULTI; LPUSH l a; DEL l; SET l foo; EXEC
      w: DEL l; LPUSH l b",
-    // A transaction is seen as a whole.
+    // Blocked clients see only the final state of a transaction.
     "a: BLPOP l 0
      w: MULTI; LPUSH l a; LPUSH l b; LPUSH l c; EXEC
      w: LRANGE l 0 -1",
@@ -110,7 +110,7 @@ const SCRIPTS: &[&str] = &[
      b: BLMOVE l t RIGHT RIGHT 0
      w: RPUSH l 1 2 3
      w: LRANGE t 0 -1; LRANGE l 0 -1",
-    // A destination of another type is an error, and the element stays for the next.
+    // A destination of the wrong type is an error, and the element remains for the next client.
     "w: SET t nolist
      a: BRPOPLPUSH l t 0
      b: BLPOP l 0
@@ -177,7 +177,7 @@ const SCRIPTS: &[&str] = &[
      c: BLPOP l 0
      w: RPUSH l 1 2 3 4 5
      w: RPUSH l 6",
-    // A client that is answered an error takes nothing away from those behind.
+    // A client that gets an error leaves the element for the clients queued behind it.
     "w: ZADD z 1 m
      a: BRPOPLPUSH l z 0
      b: BRPOPLPUSH l z 0
@@ -189,7 +189,7 @@ const SCRIPTS: &[&str] = &[
      e: BLPOP k3 k2 k1 0
      d: BLMOVE k3 k1 RIGHT RIGHT 0
      w: RPUSH k3 13 y z; RPUSH k2 65; EXISTS k1 k2 k3",
-    // Errors, in Redis's order.
+    // Errors have the same precedence as in Redis.
     "a: BLPOP l abc; BLPOP l -1; BLPOP l; BLPOP l 1.5x; BLMOVE a b LEFT X 1; BLMOVE a b LEFT LEFT -1
      a: BLMPOP -1 0 l LEFT; BLMPOP 1 0 l LEFT; BLMPOP 1 1 l MID; BLMPOP 1 1 l LEFT COUNT 0
      a: BLMPOP 1 2 l LEFT; BZMPOP 1 1 z LEFT; BZMPOP x 1 z MIN; BZPOPMIN z nan; BRPOPLPUSH a b x
@@ -235,7 +235,8 @@ const SEVERAL_KEYS: &[(&[&str], &str, &[&str])] = &[
     (&["BLPOP b a 0", "BLPOP b 0"], BOTH, &["b 2", ""]),
     (&["BLPOP b 0", "BLPOP b a 0"], BOTH, &["", "b 2"]),
     (&["BLPOP b a 0", "BLPOP b a 0", "BLPOP a 0"], BOTH, &["b 2", "a 1", ""]),
-    // The element that the first client leaves is the second's before the writer's next command.
+    // The second client gets the element that the first one leaves, before the writer's next
+    // command runs.
     (&["BLPOP b a 0", "BLPOP a 0"], "MULTI; RPUSH a 1; RPUSH b 2; EXEC; LPOP a", &["b 2", "a 1"]),
     (&["BLMOVE a b LEFT LEFT 0", "BLPOP b a 0"], "RPUSH a 1 2", &["1", "b 1"]),
     (&["BLPOP b a 0"], "SET b 2; RPUSH a 1", &["WRONGTYPE"]),
@@ -252,7 +253,7 @@ const SEVERAL_KEYS: &[(&[&str], &str, &[&str])] = &[
 ];
 const BOTH: &str = "MULTI; RPUSH a 1; RPUSH b 2; EXEC";
 
-/// The strings of a reply, or the code of an error.
+/// Flattens a reply to its strings, or to its error code.
 fn flat(reply: &Reply) -> String {
     match reply {
         Reply::List(_, Some(parts)) => parts.iter().map(flat).collect::<Vec<_>>().join(" "),
@@ -332,7 +333,7 @@ fn any_line(rng: &mut Rng, play: &Play, tries_all_keys: bool) -> String {
     }
 }
 
-/// The same in random orders.
+/// Compares random sequences of blocking commands and writes with redis-server.
 // Promise: reference/guarantees.md#blocking-commands
 #[needs(redis)]
 #[test]
@@ -384,7 +385,7 @@ fn a_wait_ends_by_command() {
     assert_eq!(ask(&node, &["CLIENT", "UNBLOCK", &id, "error"]).int(), Some(1));
     let wanted = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
     assert_eq!(failed.receive().expect("answered").text(), wanted);
-    // It is as any other connection afterwards.
+    // The connection remains usable afterwards.
     assert_eq!(failed.call(&["PING"]).expect("answered").text(), "PONG");
     let (killed, id) = blocked(&node, &["BLPOP", "l", "0"]);
     assert_eq!(ask(&node, &["CLIENT", "KILL", "ID", &id]).int(), Some(1));
@@ -392,7 +393,7 @@ fn a_wait_ends_by_command() {
     let (gone, _) = blocked(&node, &["BLPOP", "l", "0"]);
     drop(gone);
     assert!(eventually(TIMEOUT, || node.info("blocked_clients") == "0"));
-    // None of them gets anything any more.
+    // None of these clients is still waiting for an element.
     assert_eq!(ask(&node, &["RPUSH", "l", "a"]).int(), Some(1));
     assert_eq!(ask(&node, &["LLEN", "l"]).int(), Some(1));
     node.stop();
@@ -418,7 +419,7 @@ fn commands_after_a_blocked_command_run_in_order() {
     assert_eq!(replies[1].int(), Some(2));
     assert_eq!(replies[2].items()[1].text(), "2");
     assert_eq!(replies[3].text(), "PONG");
-    // CLIENT REPLY OFF drops what came, as Redis does.
+    // With CLIENT REPLY SKIP, the popped element is discarded, as in Redis.
     conn.queue(&["CLIENT", "REPLY", "SKIP"]);
     conn.queue(&["BLPOP", "l", "0"]);
     conn.queue(&["LLEN", "l"]);
@@ -443,7 +444,7 @@ fn pipelined_pops_drain_the_list_and_then_block() {
     assert_eq!([next(), next()], ["2", "1"]);
     assert!(eventually(TIMEOUT, || node.info("blocked_clients") == "1"));
     assert_eq!(ask(&node, &["EXISTS", "behind"]).int(), Some(0));
-    // A client that came later does not overtake it.
+    // A client that blocks later does not overtake the pipelining client.
     let (mut other, _) = blocked(&node, &["BRPOP", "l", "0"]);
     ask(&node, &["RPUSH", "l", "3"]);
     assert_eq!(next(), "3");

@@ -26,21 +26,21 @@ use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::writers::{PrefixState, Progress, WriteCounts, Writer};
 
-/// Writers at work while images are taken.
+/// Number of writers that run while images are taken.
 const WRITERS: u64 = 4;
-/// Images taken while the node runs, before it is killed.
+/// Number of images taken while the node runs, before it is killed.
 const ROUND_IMAGES: u64 = 20;
-/// Images taken while it starts again.
+/// Number of images taken while the node restarts.
 const START_IMAGES: u64 = 3;
 
 /// A node's disk, inside a file system with reflinks.
 struct Disk {
-    // Dropped in this order.
+    // Field order matters: the ext4 must be unmounted before the xfs that holds it.
     ext4: Mounted,
     xfs: Mounted,
 }
 
-/// A copy of the disk, and how far each writer was.
+/// A disk image, and each writer's progress when it was taken.
 struct Image {
     file: PathBuf,
     moments: Vec<WriteCounts>,
@@ -82,11 +82,11 @@ impl Disk {
 #[derive(Debug, Default)]
 struct Tally {
     images: u64,
-    /// Writes acknowledged in all.
+    /// Total number of acknowledged writes.
     acknowledged: usize,
     /// Writes that had been acknowledged before an image, summed over the images.
     judged: usize,
-    /// Milliseconds that each copy took.
+    /// Duration of each copy, in milliseconds.
     copy_ms: Vec<f64>,
     /// Images whose last log batch was torn, and repaired at startup.
     mended: u64,
@@ -120,8 +120,8 @@ impl Rig {
         self.writers.iter().map(Writer::progress).collect()
     }
 
-    /// Writes, with images at random moments, until the node is killed; then an image or two of
-    /// its start.
+    /// Takes images at random times under write load, kills the node, and takes a few more during
+    /// its restart.
     fn round(&mut self, node: Node, count: u64) -> (Node, Vec<Image>) {
         let progress = self.progress();
         let first = self.tally.images;
@@ -182,7 +182,7 @@ impl Rig {
         }
     }
 
-    /// Starts a node on an image, and compares what it holds with what was written.
+    /// Starts a node on an image, and checks its data against the writers' models.
     fn check_image(&mut self, image: &Image, from: &mut [PrefixState]) -> Result<(), String> {
         let disk = Mounted::file(&image.file, &self.disk.xfs.at().join("look"))?;
         let options = self.options(disk.at());
@@ -202,7 +202,7 @@ impl Rig {
     }
 }
 
-/// Runs `cairn check --deep`; its exit code, which must be one of those `allowed`.
+/// Runs `cairn check --deep` and returns its exit code, which must be in `allowed`.
 fn check(dir: &Path, allowed: &[i32]) -> Result<i32, String> {
     let mut command = Command::new(binary());
     command.args(["check", "--deep", "--dir"]).arg(dir).env_remove("CAIRN_DIR");
@@ -221,7 +221,8 @@ fn images(usual: u64) -> u64 {
     setting("CAIRN_BLOCK_IMAGES").unwrap_or(usual)
 }
 
-/// Images of the ext4 under a writing node; `tests/rigs/blocks/run` takes 200 of them.
+/// Checks images of a node's ext4 taken under write load. `tests/rigs/blocks/run` takes 200 of
+/// them.
 // Promise: reference/guarantees.md#durability
 #[needs(mount, ext4, xfs)]
 #[test]

@@ -17,7 +17,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 use crate::shards::check;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// 16 MB hold four rounds of it.
+/// The workload. Four rounds of it fit in 16 MB.
 const LOAD: HotKeys = HotKeys { hot: 20_000, new: 20_000 };
 
 fn start(medium: Medium, memory: &str, policy: &str) -> (Scratch, Node) {
@@ -27,7 +27,7 @@ fn start(medium: Medium, memory: &str, policy: &str) -> (Scratch, Node) {
     (scratch, node)
 }
 
-/// Fills a cache whose hot keys were written first, and read last.
+/// Fills the cache so that the hot keys are the oldest written and the most recently read.
 fn warm_up(address: SocketAddr) {
     LOAD.read(address);
     (0..4).for_each(|round| LOAD.write(address, round));
@@ -64,7 +64,8 @@ fn a_cache_is_warm_after_a_kill() {
         let kept = || std::fs::metadata(scratch.path().join("shard-0.pool.recency")).ok();
         warm_up(node.address());
         if medium == Medium::File {
-            // The first copy from now on may have begun before the last read.
+            // Wait for two saves of the access metadata, since the first may have started before
+            // the last read.
             for _ in 0..2 {
                 let before = kept().map(|it| it.modified().expect("a time"));
                 call_ok(node.address(), &["TOUCH", "hot:000000000000"]);
@@ -88,7 +89,7 @@ fn a_cache_is_warm_at_a_new_leader() {
     let mut cluster = cluster.started();
     let (leader, addresses) = (cluster.leader(), cluster.addresses());
     warm_up(addresses[leader]);
-    // A follower that has learned a later read has learned those of the hot keys, too.
+    // Once a follower has the access metadata for a later read, it has that of the hot keys too.
     let late = "new:000000000000";
     std::thread::sleep(Duration::from_secs(2));
     for follower in [1, 2].map(|step| addresses[(leader + step) % 3]) {
@@ -150,7 +151,8 @@ fn no_estimate_refuses_a_script() {
     assert_eq!(node.connect().call(&["EVAL", script, "0"]).expect("a reply").text(), "50000");
 }
 
-/// An index adds to what its document takes, and the next write of the entry begins above the limit.
+/// Indexing increases a document's memory use, so the next write in the same entry starts above the
+/// limit.
 // Promise: reference/guarantees.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -199,7 +201,7 @@ fn a_full_cache_takes_all_types_through_snapshots_and_kills() {
     }
 }
 
-/// Each slice of existing keys copies parts of the index, and has keys evicted for them.
+/// Each slice of the index build copies parts of the index, which triggers evictions.
 #[test]
 #[ignore = "slow"]
 fn a_full_cache_takes_writes_while_a_new_index_is_filled() {

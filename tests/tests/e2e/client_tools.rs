@@ -1,4 +1,5 @@
-//! `mcp`, `db`, `model` and `tenant`, in `cairn` and in `cairn-tools`. `client/python/tests` has the details.
+//! Basic tests of `mcp`, `db`, `model` and `tenant`, in both `cairn` and `cairn-tools`. Detailed
+//! tests are in `client/python/tests`.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

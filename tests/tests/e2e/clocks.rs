@@ -36,7 +36,7 @@ fn keys_expire_on_time_after_the_clock_was_ahead() {
     ahead(&node);
     wall_clock::set(options.dir(), "+0");
     assert_expires_on_time(&mut node.connect());
-    // The same over a restart: the pool remembers the time, right or wrong.
+    // Repeat across a restart: the pool persists the time, even a wrong one.
     wall_clock::set(options.dir(), "+3600");
     ahead(&node);
     node.kill9();

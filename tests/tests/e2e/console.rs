@@ -1,4 +1,4 @@
-//! The console's pages about databases: who may read and change data there, and what a browser shows.
+//! The console's database pages: access control, and rendering in a browser.
 
 use std::net::SocketAddr;
 
@@ -38,7 +38,7 @@ fn post(at: SocketAddr, headers: &[&str], body: &str) -> HttpResponse {
     ask(at, &format!("{}\r\n\r\n{body}", head.join("\r\n"))).expect("an answer")
 }
 
-/// Sends commands as the page does. Semicolons stand between them.
+/// Sends semicolon-separated commands in the same way as the page does.
 pub fn send(at: SocketAddr, headers: &[&str], lines: &str) -> HttpResponse {
     let commands = Vec::from_iter(lines.split("; ").map(|line| Vec::from_iter(line.split(' '))));
     post(at, &[headers, &[MARK]].concat(), &json!(commands).to_string())
@@ -122,12 +122,13 @@ fn users_read_and_change_only_what_they_may() {
     assert_eq!([status("/", &[&reviewer]), status("/api/status", &[&reviewer])], [200, 401]);
 }
 
-/// Waits until the page is loaded and has such an element, and returns the expression for it.
+/// Waits until the page has loaded and has a matching element. Returns a JavaScript expression for
+/// that element.
 fn find(browser: &mut Browser, selector: &str, text: &str) -> String {
     let found = format!(
         "[...document.querySelectorAll({selector:?})].find((it) => it.textContent.includes({text:?}))"
     );
-    // A list pauses on a slow machine.
+    // On a slow machine, a list pauses its search and must be continued.
     let go_on = "[...document.querySelectorAll('.more button')].find((it) => it.textContent === 'Continue searching')?.click()";
     browser.until(&format!("{go_on}; !document.querySelector('[aria-busy]') && !!{found}"));
     found
@@ -138,7 +139,7 @@ fn click(browser: &mut Browser, selector: &str, text: &str) {
     browser.evaluate(&format!("{found}.click()"));
 }
 
-/// Fills a field in, and sends its form.
+/// Fills in a field and submits its form.
 fn submit(browser: &mut Browser, selector: &str, value: &str) {
     let found = find(browser, selector, "");
     browser.evaluate(&format!("{found}.value = {value:?}; {found}.form.requestSubmit()"));
@@ -292,7 +293,7 @@ fn a_browser_shows_the_accounts_of_tenants() {
     find(browser, "#tenants td", "3 MiB");
     assert_readable(browser, "tenants");
 
-    // The reports of three nodes, of which one is silent.
+    // The reports of three nodes, one of which does not respond.
     let one = |name: &str, figure: u64, at_limit: Option<&str>| json!({"name": name, "held_bytes": figure, "operations": figure, "cpu_us": figure, "at_limit": at_limit});
     let status = json!({"nodes": [
         {"report": {"tenants": [one("busy", 900, None), one("<b>x", 30, None)]}},

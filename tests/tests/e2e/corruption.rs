@@ -18,7 +18,7 @@ fn corrupt(dir: &Path, text: &str) {
     assert!(corrupt_pool(&pools::path_of(dir, 0), text), "the value is in the pool");
 }
 
-/// The same in any pool; false where the text is not there.
+/// Flips a bit of `text` in the pool at `path`. Returns false if `text` is not found.
 fn corrupt_pool(path: &Path, text: &str) -> bool {
     let mut bytes = fs::read(path).expect("a pool");
     let at = bytes.windows(text.len()).position(|window| window == text.as_bytes());
@@ -159,7 +159,7 @@ fn a_pool_is_trusted_after_a_clean_scrub() {
     let trusted = || node.info("scrub_checks_reads") == "0" && node.info("scrub_passes") == "1";
     assert!(process::eventually(Duration::from_secs(20), trusted), "{}", node.log());
     assert_eq!(node.info("scrub_damaged_blocks"), "0");
-    // The next pass may have begun by now.
+    // The next scrub pass may already have started.
     let percent = node.number("scrub_progress_percent");
     assert!((1..=100).contains(&percent), "{percent}");
 }
@@ -168,7 +168,7 @@ fn is_over(node: &Node) -> bool {
     node.info("lazyfree_pending_objects") == "0"
 }
 
-/// A long string whose parts can be told apart.
+/// Returns a large string made of distinguishable parts.
 fn long_text() -> String {
     (0..2000).map(|part| format!("part-{part}-{}", "y".repeat(40))).collect()
 }
@@ -225,7 +225,7 @@ fn deleting_corrupt_data_only_leaks_space() {
 #[test]
 #[ignore = "slow"]
 fn an_expired_key_that_cannot_be_read_stops_neither_writes_nor_expiry() {
-    // The earliest, one in the middle, and the last.
+    // Corrupt the first key, one in the middle, or the last.
     for lost in [0, 500, 999] {
         let scratch = Scratch::new(Medium::Memory);
         let options =
@@ -251,7 +251,7 @@ fn an_expired_key_that_cannot_be_read_stops_neither_writes_nor_expiry() {
         let reclaimed = process::eventually(Duration::from_secs(20), || is_reclaimed("1000"));
         assert!(reclaimed, "{}", node.info("expired_keys"));
         assert!(node.eventually_logs("unreadable expired key"), "{}", node.log());
-        // A replay does the same.
+        // Log replay behaves the same way.
         let node = node.kill9().start();
         assert_eq!(text(&mut node.connect(), &["SET", "another", "two"]), "OK");
         node.stop();

@@ -12,7 +12,7 @@ use crate::databases::{DENIED, TIMEOUT, pipeline, start, texts};
 use crate::import_export::cairn;
 use crate::shards::{call_text, check};
 
-/// The names that begin with `prefix`, from short pages.
+/// Lists the names that start with `prefix`, in pages of `count`.
 fn listed(conn: &mut Conn, prefix: &str, count: &str) -> Vec<String> {
     let (mut cursor, mut names) = (None::<String>, Vec::new());
     while cursor.as_deref() != Some("0") {

@@ -48,7 +48,7 @@ fn tenant(node: &Node, home: u64) -> Conn {
     conn
 }
 
-/// The numbers of all databases that are listed.
+/// Returns the numbers of all databases in CAIRN.DB LIST.
 fn listed(conn: &mut Conn) -> Vec<i64> {
     let (mut cursor, mut all) = ("0".to_owned(), Vec::new());
     loop {
@@ -83,7 +83,7 @@ fn each_command_of_a_pipeline_has_its_own_database() {
         ("CAIRN.IN 100 AT s", "ERR syntax error"),
         ("GET k", "zero"),
     ];
-    // Without the writes, reads in a row are answered together.
+    // Repeat without the writes, since consecutive reads are executed as a batch.
     for rows in [&rows[..], &rows[4..]] {
         let wanted: Vec<&str> = rows.iter().map(|row| row.1).collect();
         assert_eq!(texts(&pipeline(&mut conn, rows.iter().map(|row| row.0))), wanted);
@@ -306,7 +306,7 @@ fn a_read_keeps_its_database_though_the_leader_ends_right_after_it() {
     let (one, three) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let lone = Cluster::of(vec![NodeOptions::new(one.path())]).started();
     let mut clusters = [(lone, 1), (Cluster::start(three.path()), 3)];
-    // Each way of reading has a database of its own at each node.
+    // Use a separate database for each combination of read command and node.
     let all = |nodes| (0..nodes * reads.len()).map(move |n| (100 + n, n % nodes, reads[n / nodes]));
     for (cluster, nodes) in &clusters {
         for (db, _, _) in all(*nodes) {

@@ -83,7 +83,7 @@ fn built_in_features_are_listed_as_modules() {
 /// Formats a reply with its sets and flags sorted.
 fn ordered(reply: &Reply) -> String {
     let mut parts: Vec<String> = reply.items().iter().map(ordered).collect();
-    // The notes of a key specification are prose, in each server's own words.
+    // Ignore the notes of key specifications, whose wording differs between servers.
     if let Some(at) = reply.items().iter().position(|item| item.bytes() == Some(b"notes")) {
         parts[at + 1].clear();
     }
@@ -107,7 +107,7 @@ fn commands(conn: &mut Conn) -> BTreeMap<String, [Reply; 9]> {
     found
 }
 
-/// Whether flags and categories say since Redis 7.2 that scripts may call a command.
+/// Returns whether Redis 7.2 changed the command's flags and categories to allow it in scripts.
 fn is_newly_for_scripts(name: &str) -> bool {
     let waits = ["blpop", "brpop", "blmove", "brpoplpush", "bzpopmin", "bzpopmax", "wait"];
     waits.contains(&name)

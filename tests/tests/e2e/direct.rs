@@ -33,7 +33,7 @@ pub(crate) fn assert_succeeds(client: Child) {
     assert!(output.status.success() && text.ends_with("ok\n"), "{text}");
 }
 
-/// A cluster of three whose direct ports are known.
+/// Starts a three-node cluster with consecutive direct ports. Also returns the first port.
 pub(crate) fn with_direct_ports(scratch: &Scratch) -> (Cluster, u16) {
     let mut cluster = Cluster::plan(scratch.path());
     let first = ports::claim(3);

@@ -5,7 +5,8 @@ use cairn_engine::LIMITS;
 use cairn_tests::node::standalone_node;
 use cairn_tests::resp::Conn;
 
-/// Requests that are sent together. `@` is replaced by a text of each length, and `#` by each number.
+/// Pipelines of requests. `@` is replaced by a string of each boundary length, and `#` by each
+/// boundary number.
 const REQUESTS: &[&str] = &[
     "ACL SETUSER @ on nopass; ACL GETUSER @; ACL DRYRUN @ GET @; ACL LIST; ACL DELUSER @",
     "ACL SETUSER u >@; ACL SETUSER u ~@; ACL SETUSER u &@; ACL SETUSER u +select|@; ACL LIST; ACL DELUSER u",
@@ -48,7 +49,7 @@ const NUMBERS: [i128; 13] = [
     u64::MAX as i128,
 ];
 
-/// Each request gets a reply, and a write is taken after them.
+/// Checks that each request gets a reply, and that a write succeeds afterwards.
 fn ask(conn: &mut Conn, requests: &str, mark: char, value: &str) {
     let words = |request: &str| request.split(' ').map(|word| word.replace(mark, value)).collect();
     let all: Vec<Vec<String>> = requests.split("; ").chain(["SET witness v"]).map(words).collect();

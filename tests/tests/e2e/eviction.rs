@@ -1,4 +1,4 @@
-//! A full node: what each `maxmemory-policy` keeps, and what a changed limit does.
+//! Eviction under each `maxmemory-policy`, and changes to the memory limit.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn node_with(medium: Medium, memory: &str, policy: &str) -> (Scratch, Node) {
     (scratch, node)
 }
 
-/// Sends all commands at once and counts the replies that are errors; they must be OOM.
+/// Pipelines the commands and returns the number of error replies, which must all be OOM.
 fn count_refused(conn: &mut Conn, commands: &[Vec<String>]) -> usize {
     let mut refused = 0;
     for commands in commands.chunks(200) {
@@ -64,7 +64,7 @@ fn text(conn: &mut Conn, words: &[&str]) -> String {
     conn.call(words).expect("a reply").text()
 }
 
-/// Makes the nth command of a kind.
+/// A function that builds the nth command of a workload.
 type Command<'a> = dyn Fn(u64) -> Vec<String> + 'a;
 
 /// As in Redis, the whole limit is available for data.
@@ -302,7 +302,7 @@ fn a_lower_limit_gives_memory_back() {
     assert_eq!(count_refused(&mut conn, &keys), 0);
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory", "32mb"]), "OK");
     follows(&node, 32 << 20);
-    // And with the next start.
+    // A limit lowered across a restart releases memory too.
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory", "96mb"]), "OK");
     assert_eq!(count_refused(&mut conn, &sets(0..2 * FULL, "c", &[])), 0);
     drop(conn);
@@ -313,7 +313,7 @@ fn a_lower_limit_gives_memory_back() {
     assert_eq!(count_refused(&mut node.connect(), &sets(0..1000, "d", &[])), 0);
 }
 
-/// Writes several times what fits while some keys are read again and again.
+/// Writes several times the cache's capacity while repeatedly reading the hot keys.
 fn keeps_hot_keys(policy: &str, more: &[&str]) {
     let (_scratch, node) = node(Medium::Memory, policy);
     let mut conn = node.connect();
@@ -373,7 +373,7 @@ fn a_cache_with_snapshots_takes_every_write() {
             let kept: i64 = (0..1000).map(|n| int(&mut conn, &["EXISTS", &name(n)])).sum();
             assert!(kept > 500, "{policy}, {rounds} {round}: {kept} of the last 1000 keys");
         };
-        // One snapshot after the other, of which the last two stay.
+        // Take a snapshot in each round, and keep the last two.
         for round in 0..10 {
             write(round, "round");
             let mut conn = node.connect();
@@ -534,7 +534,7 @@ fn noeviction_refuses_writes_and_nothing_else() {
         })
         .collect();
     assert!(count_refused(&mut conn, &fields) > 0);
-    // So full that nothing of any size fits.
+    // Fill memory until no value of any size fits.
     for bytes in [100_000, 10_000, 1_000, 100, 10, 1] {
         let fills: Vec<_> = (0..200)
             .map(|n| vec!["SET".into(), format!("fill:{bytes}:{n}"), "x".repeat(bytes)])
@@ -646,7 +646,7 @@ fn the_limit_changes_while_running_and_outlives_a_kill() {
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory-policy", "allkeys-random"]), "OK");
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(count_refused(&mut conn, &sets(0..FULL, "c", &[])), 0);
-    // Nothing is refused by a limit lowered under such a policy.
+    // Under an eviction policy, lowering the limit rejects no writes.
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory", "32mb"]), "OK");
     assert_eq!(count_refused(&mut conn, &sets(0..2 * FULL, "d", &[])), 0);
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory", "20mb"]), "OK");

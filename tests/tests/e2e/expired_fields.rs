@@ -1,4 +1,5 @@
-//! A snapshot keeps expired fields and keys in its index. Its searches answer like those of a database that has lost them.
+//! A snapshot's index retains expired fields and keys, but searches must behave as if they had been
+//! deleted.
 
 use std::time::Duration;
 
@@ -56,7 +57,8 @@ fn answers(conn: &mut Conn, db: &str) -> Vec<String> {
 #[test]
 #[ignore = "slow"]
 fn a_snapshot_is_not_searched_by_fields_that_have_expired() {
-    // Few hashes with expired fields are listed, and many are looked up one by one.
+    // Cover both paths: a search lists the hashes with expired fields if they are few, and
+    // otherwise looks them up one by one.
     for (documents, expiring) in [(1200, 8), (64, 60)] {
         let (_scratch, node) = standalone_node();
         let conn = &mut node.connect();

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const STALE: Duration = Duration::from_secs(10);
 const SHARDS: usize = 4;
 const KEYS: u64 = 60;
-/// For how long clients write and read in each round.
+/// How long clients write and read in each round.
 const ROUND: Duration = Duration::from_millis(400);
 
 /// Sends a request. Returns the pushes that preceded its reply, and the reply.
@@ -180,7 +180,7 @@ fn is_settled(cluster: &Cluster) -> bool {
     shards.all(|shard| nodes(shard, "nodes") == nodes(shard, "voters"))
 }
 
-/// Through nodes that have no replica of some shards.
+/// Clients connect through nodes that lack replicas of some shards.
 // Promise: reference/guarantees.md#pubsub-and-notifications
 #[test]
 #[ignore = "slow"]
@@ -208,7 +208,7 @@ fn caches_are_invalidated_across_failovers() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start_sharded(scratch.path(), SHARDS, 4, "3");
     check_caches(&mut cluster, 8, |round, cluster| match round {
-        // Each leads a shard; one is away for a while.
+        // Each killed node leads a shard. One stays down for two rounds.
         2 => {
             cluster.kill9(3);
             true
@@ -226,7 +226,7 @@ fn caches_are_invalidated_across_failovers() {
     });
 }
 
-/// The keys of the events that a subscriber is sent up to that of `last`.
+/// Returns the keys of the events that a subscriber receives, up to and including `last`.
 fn events(conn: &mut Conn, last: &str) -> Vec<String> {
     let mut keys = Vec::new();
     while keys.last().is_none_or(|key| key != last) {

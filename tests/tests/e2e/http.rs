@@ -104,7 +104,7 @@ fn the_status_is_filtered_by_acl() {
     call_ok(address, &[&["ACL", "SETUSER", "some", "on", ">pw", "-@all"][..], &some[..]].concat());
     let may = ["+info", "+slowlog|get", "+cairn.snapshot|list"];
     call_ok(address, &[&["ACL", "SETUSER", "ops", "on", ">pw", "-@all"][..], &may[..]].concat());
-    // viewer:pw, some:pw and ops:pw.
+    // Base64 of viewer:pw, some:pw and ops:pw.
     let [viewer, some, ops] = ["dmlld2VyOnB3", "c29tZTpwdw==", "b3BzOnB3"]
         .map(|login| format!("Authorization: Basic {login}"));
     let (viewer, some, ops) = (viewer.as_str(), some.as_str(), ops.as_str());
@@ -136,7 +136,7 @@ fn http_requires_the_password_except_for_probes() {
     let options = NodeOptions::new(scratch.path()).set("requirepass", "sesame");
     let node = options.set("http-port", "0").start();
     let at = node.console();
-    // default:sesame and default:secret.
+    // Base64 of default:sesame and default:secret.
     let (right, wrong) =
         ("Authorization: Basic ZGVmYXVsdDpzZXNhbWU=", "Authorization: Basic ZGVmYXVsdDpzZWNyZXQ=");
     for path in ["/", "/metrics", "/api/status"] {
@@ -162,7 +162,7 @@ fn assert_accepted(args: &[&str], input: &str) {
         .spawn()
         .expect("promtool runs");
     let mut pipe = judge.stdin.take().expect("a pipe");
-    // It may not read any.
+    // Ignore errors: the checker might not read its input.
     let _ = pipe.write_all(input.as_bytes());
     drop(pipe);
     let said = judge.wait_with_output().expect("it ends");
@@ -236,7 +236,7 @@ const FAINT: &str = r#"(() => {
 pub fn assert_readable(browser: &mut Browser, page: &str) {
     for (width, is_dark) in [(360, false), (360, true), (1280, true), (1280, false)] {
         browser.emulate(width, is_dark);
-        // The window takes its new size a moment later.
+        // The window is resized asynchronously.
         browser.until(&format!("document.documentElement.scrollWidth === {width}"));
         assert_eq!(browser.evaluate(FAINT), "", "{page} at {width}, dark: {is_dark}");
         if let Some(dir) = std::env::var_os("CAIRN_SCREENSHOTS") {

@@ -14,7 +14,7 @@ use crate::shards::{call_text, check};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ROUNDS: u64 = 20;
 
-/// Pipelines, with `|` between their commands, and the last reply of each.
+/// Pipelines of `|`-separated commands, each with its expected last reply.
 const POLLS: [(&str, &str); 22] = [
     ("XREADGROUP GROUP g c COUNT 10 STREAMS stream >", ""),
     ("XREADGROUP GROUP g c STREAMS stream 0", "[[stream []]]"),
@@ -54,7 +54,7 @@ fn set_up(conn: &mut Conn) {
     check(conn, &[("XGROUP CREATECONSUMER stream g c", "1"), ("SET lock owner", "OK")]);
 }
 
-/// Sends each poll many times, and counts the leader's entries.
+/// Repeats each poll and asserts that the leader logs no entries for it.
 fn assert_unlogged(conn: &mut Conn, leader: &Node) {
     let logged = POLLS.iter().filter(|(lines, wanted)| {
         let mut entries = || {
@@ -65,13 +65,13 @@ fn assert_unlogged(conn: &mut Conn, leader: &Node) {
             }
             leader.number("raft_applied_index") - before
         };
-        // A leader on a busy machine may lack its lease for a moment.
+        // Retry, since a leader on a busy machine may briefly lose its lease.
         !(0..5).any(|_| entries() == 0)
     });
     assert_eq!(logged.map(|(lines, _)| *lines).collect::<Vec<_>>(), [""; 0]);
 }
 
-/// The milliseconds since the consumer was seen.
+/// Returns the consumer's idle time in milliseconds.
 fn idle_ms(conn: &mut Conn) -> u128 {
     let consumers = ask(conn, &["XINFO", "CONSUMERS", "stream", "g"]);
     consumers.items()[0].field("idle").and_then(Reply::int).expect("a time") as u128

@@ -1,5 +1,5 @@
-//! From Redis to a node and back: `cairn import` of files and of a running server, `cairn export`, MIGRATE.
-//! redis-server is the other side, and every key is compared.
+//! Moving data between redis-server and a node: `cairn import` from files and from a running
+//! server, `cairn export`, and MIGRATE. Every key is compared.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -126,7 +126,7 @@ fn contents(address: SocketAddr) -> Contents {
             let replies = conn.call_all(&keys.clone().flat_map(ask).collect::<Vec<_>>());
             for (key, [ty, deadline, string]) in keys.zip(replies.expect("answers").as_chunks().0) {
                 let value = match ty.text().as_str() {
-                    // It has expired since it was named.
+                    // The key expired after it was listed.
                     "none" => continue,
                     "string" => format!(
                         "string {}",
@@ -146,7 +146,7 @@ fn assert_same(source: SocketAddr, target: SocketAddr) -> usize {
 }
 
 fn assert_equal(mut source: Contents, mut target: Contents) -> usize {
-    // Some may have expired after the first was asked, and before the second was.
+    // Keys may have expired between reading the source and the target.
     let now = now_ms().cast_signed();
     let stays = |_: &(u8, Vec<u8>), (_, deadline): &mut (String, Option<i64>)| {
         deadline.is_none_or(|at| at < 0 || at > now)
@@ -247,7 +247,7 @@ fn a_file_of_redis_is_imported_with_every_key() {
     assert!(assert_same(scene.redis.address(), scene.node.address()) > 30);
     assert_eq!(ask(&mut scene.node.connect(), &["FCALL", "one", "0"]).int(), Some(1));
 
-    // Once more: the target holds keys now.
+    // Import again, now that the target is not empty.
     let refused = cairn(&["import", text(&file), "--to", &to]).expect_err("it holds keys");
     assert!(refused.contains("--replace") && refused.contains("--keep"), "{refused}");
     let mut conn = scene.node.connect();
@@ -289,7 +289,7 @@ fn a_corrupt_file_is_an_error_with_its_offset() {
     damaged[at] ^= 1;
     fs::write(&bad, &damaged).expect("written");
     let refused = cairn(&["import", text(&bad), "--check"]).expect_err("it is damaged");
-    // The byte may have been a length.
+    // The error varies, since the corrupted byte may be part of a length.
     let reasons = ["checksum", "damaged", "cut short"];
     assert!(reasons.iter().any(|why| refused.contains(why)), "{refused}");
     fs::write(&bad, b"no file of Redis").expect("written");
@@ -299,7 +299,7 @@ fn a_corrupt_file_is_an_error_with_its_offset() {
     assert!(refused.contains("nosuch.rdb"), "{refused}");
 }
 
-/// Parts of files that only servers with modules write.
+/// Covers the RDB records that only servers with modules write.
 #[test]
 fn module_data_is_refused_by_name_or_skipped() {
     let data = Scratch::new(Medium::Memory);
@@ -387,7 +387,7 @@ impl Drop for LiveImport {
 /// Whether Redis replicates all effects of a write. It omits a key created by a no-op BITFIELD, and
 /// redeliveries of stream entries.
 fn is_replicated(args: &[Vec<u8>]) -> bool {
-    // Also in a script.
+    // Match substrings, to find commands inside scripts too.
     let has = |word: &[u8]| {
         args.iter().any(|arg| arg.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word)))
     };
@@ -554,7 +554,7 @@ fn export_from(node: Node) {
     assert!(assert_same(node.address(), loaded.address()) > 30);
     assert_eq!(ask(&mut loaded.connect(), &["FCALL", "one", "0"]).int(), Some(1));
 
-    // The same of the node once it is killed, and so has entries that only its log holds.
+    // Export again from the directory of the killed node, where some entries exist only in the log.
     let before = contents(loaded.address());
     let options = node.kill9();
     let again = there.path().join("again.rdb");

@@ -1,4 +1,5 @@
-//! A write whose indexes would outgrow the memory limit is refused before the log, however its keys get into them.
+//! A write that would grow indexes beyond the memory limit is rejected before it is logged,
+//! whichever way its keys enter the indexes.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use crate::databases::{pipeline, texts};
 use crate::shards::{call_text, check};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The limit and its margin.
+/// The memory limit plus its margin.
 const CEILING_BYTES: u64 = 17 << 20;
 
 fn start() -> (Scratch, Node, Conn) {
@@ -33,7 +34,7 @@ fn tags(seed: u64, bytes: u64) -> String {
     (0..bytes / 8).map(|n| format!("{:07x},", tag(n))).collect()
 }
 
-/// Leaves less than 2 MB below the limit.
+/// Fills memory to within 2 MB of the limit.
 fn fill(conn: &mut Conn) {
     for n in 0..15 {
         ask(conn, &["CAIRN.IN", "9", "SETRANGE", &format!("filler{n}"), "1000000", "x"]);
@@ -52,7 +53,7 @@ fn assert_refused(node: &Node, reply: &str) {
     assert!(!node.log().contains("void") && node.info("stopped").is_empty(), "{}", node.log());
 }
 
-/// Merges a branch that has got keys while only its origin had the index.
+/// Merges a branch whose keys were written while only its origin had the index.
 fn merge(schema: &str, keys: u64, write: impl Fn(u64) -> String, is_full: bool) {
     let (_scratch, node, conn) = &mut start();
     let branch = call_text(conn, "CAIRN.DB BRANCH");
@@ -118,7 +119,7 @@ fn an_index_build_waits_for_space_and_aborts_no_entry() {
     check(conn, &[("FT.CREATE i SCHEMA x TAG", "OK")]);
     pipeline(conn, (0..20).map(|n| format!("HSET d{n} t {}", tags(n, 4000))));
     check(conn, &[(&format!("FT.ALTER i SCHEMA ADD {}", schema(250, "t", "TAG")), "OK")]);
-    // Each of these writes brings the new fields of its key into the index.
+    // Each of these writes causes its key's new fields to be indexed.
     let mut replies = (0..20).map(|n| call_text(conn, &format!("HSET d{n} x y")));
     assert!(replies.any(|reply| reply.starts_with("OOM ")));
     let mut last = (0, Instant::now());

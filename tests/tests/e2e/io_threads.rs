@@ -10,7 +10,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Which thread a client is served by.
+/// Returns the I/O thread that serves a client.
 fn thread_of(node: &Node, id: i64) -> usize {
     let list = node.connect().call(&["CLIENT", "LIST", "ID", &id.to_string()]);
     let line = list.expect("a reply").text();
@@ -28,8 +28,7 @@ fn id(conn: &mut Conn) -> i64 {
     conn.call(&["CLIENT", "ID"]).expect("a reply").int().expect("a number")
 }
 
-/// A client's state comes along: its database and name, its queued commands and watched keys, and the beginning of
-/// a request.
+/// A client keeps its database, name, queued commands, watched keys and any partial request.
 #[test]
 fn clients_keep_their_state_when_their_threads_change() {
     let scratch = Scratch::new(Medium::Memory);

@@ -1,4 +1,5 @@
-//! JSON documents in whole nodes: after a kill, in files, over several shards, and through the client library.
+//! JSON documents end to end: after a kill, in files, across shards, and through the client
+//! library.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -61,7 +62,7 @@ fn documents_outlive_a_kill_and_travel_in_files() {
         assert_eq!(ok(&mut conn, &["JSON.GET", "short"]), r#"{"n":3}"#);
         let (options, _) = node.stop();
         cairn(&["check", "--deep", "--dir", text(options.dir())]).expect("the pool is sound");
-        // Older builds must refuse it.
+        // The JSON feature bit must be set, so that older builds reject the pool.
         let mut mask = [0; 4];
         let pool = fs::File::open(pools::path_of(options.dir(), 0)).expect("a pool");
         pool.read_exact_at(&mut mask, sb::INCOMPAT as u64).expect("a superblock");
@@ -73,7 +74,7 @@ fn documents_outlive_a_kill_and_travel_in_files() {
 fn a_file_with_indexes_is_imported_and_they_are_named() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("node")).start();
-    // The module type ft_index0 with one index, and one document.
+    // An RDB file with one index, of module type ft_index0, and one document.
     let bytes = [
         &b"REDIS0012\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x19\x02\x01\x02\x01"[..],
         b"\x05\x06books\0\x02\x33\x02\x01\x05\x06title\0\x02\x00\x05\x05JSON\0\x00",

@@ -13,7 +13,7 @@ use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::writers::Writer;
 
-/// Lets the writers write, and kills the node in the middle.
+/// Runs the writers and kills the node while they are writing.
 fn round(node: Node, writers: &mut [Writer], load: Duration) -> NodeOptions {
     let address = node.address();
     std::thread::scope(|scope| {
@@ -49,7 +49,7 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
     node.stop();
 }
 
-/// Writers record what was acknowledged; the node is killed with -9 under load.
+/// Writers record their acknowledged writes while the node is killed with SIGKILL under load.
 // Promise: reference/guarantees.md#durability
 #[test]
 #[ignore = "slow"]

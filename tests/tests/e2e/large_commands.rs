@@ -16,7 +16,8 @@ const MEMBERS: usize = 100_000;
 /// A follower's timeout for its leader's reply, after which it closes the client's connection.
 const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// The reply that `call` gets. A busy machine may take longer for a long command than a follower waits.
+/// Returns the reply from `call`. On a busy machine, a large command may outlast the follower's
+/// timeout.
 fn answered(call: impl FnOnce() -> std::io::Result<Reply>) -> Reply {
     let start = Instant::now();
     let reply = call();
@@ -30,7 +31,7 @@ fn ask(conn: &mut Conn, args: &[&str]) -> Reply {
     answered(|| conn.call(args))
 }
 
-/// Sends a transaction whole, as client libraries do, and takes the reply to its EXEC.
+/// Sends a transaction as one pipeline, as client libraries do, and returns EXEC's reply.
 fn exec(conn: &mut Conn, commands: impl Iterator<Item = Vec<String>>) -> std::io::Result<Reply> {
     conn.queue(&["MULTI"]);
     let count = commands.map(|command| conn.queue(&command)).count();
@@ -70,7 +71,7 @@ fn write_all(conn: &mut Conn) {
         let reply = answered(|| conn.call(&command));
         assert_eq!(reply.int(), Some(MEMBERS as i64), "{} {}", command[0], reply.text());
     }
-    // A job with a file in it.
+    // Large script arguments, such as a job that embeds a file.
     let file = "f".repeat(6 << 20);
     let store = "return redis.call('SET', KEYS[1], ARGV[1])";
     assert_eq!(ask(conn, &["EVAL", store, "1", "file", &file]).text(), "OK");
@@ -124,7 +125,7 @@ fn large_writes_are_forwarded_and_replicated() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("memory", "1gb");
-    // Three nodes that copy so much keep a small machine busy, and their heartbeats wait.
+    // Copying this much data on three nodes saturates a small machine and delays heartbeats.
     cluster.set("peer-rtt-ms", "300");
     let mut cluster = cluster.started();
     let leader = cluster.leader();

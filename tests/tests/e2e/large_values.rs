@@ -213,7 +213,7 @@ fn slow_clients_cost_bounded_memory() {
         let mut all = Vec::new();
         let ended = stream.set_read_timeout(Some(Duration::from_secs(1)));
         ended.expect("a socket");
-        // A closed one ends early, an open one only pauses at the end of its reply.
+        // A closed connection ends early, and an open one times out after its full reply.
         let _ = stream.read_to_end(&mut all);
         let value = all.strip_suffix(b"\r\n").and_then(|all| all.last_chunk::<LEN>());
         value.is_some_and(|value| value[..] == old)

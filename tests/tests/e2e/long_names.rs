@@ -34,7 +34,7 @@ fn names_of_megabytes_are_kept_and_longer_ones_refused() {
         let node = NodeOptions::new(scratch.path()).start();
         let mut conn = node.connect();
         let mut ask = |args: &[&[u8]]| conn.call(args).expect("a reply").text();
-        // The very first write of a pool may have a long one.
+        // Start with the longest name: even a pool's first write may have one.
         for len in lengths.into_iter().rev() {
             let name = name(len, b'a');
             assert_eq!(ask(&[b"SET", &name, b"1"]), "OK", "{len}");

@@ -1,4 +1,4 @@
-//! The Unix socket, and values that clients map there.
+//! The Unix socket, and memory-mapping of values through it.
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
@@ -46,7 +46,7 @@ fn readers_share_a_file_until_the_value_changes() {
         let (text, file) = local.map("k");
         assert_eq!((&text, file), (&first, Local::of(&node).map("k").1));
         local.call(&["CAIRN.SNAPSHOT", "CREATE", "s"]);
-        // Changes in place, and blocks that are used again, must not pass for the old value.
+        // Neither in-place changes nor reused blocks may be mistaken for the old value.
         for turn in 0..200 {
             let word = format!("{turn:04}");
             local.call(&["SETRANGE", "k", "0", &word]);
@@ -63,7 +63,7 @@ fn readers_share_a_file_until_the_value_changes() {
     assert!(eventually(TIMEOUT, || node.info("used_memory_mapped") == "0"));
 }
 
-/// Each node leads some shards, follows others, and lacks the rest.
+/// Each node leads some shards, follows others, and has no replica of the rest.
 // Promise: guides/zero-copy-arrays.md#cairnmap
 #[test]
 #[ignore = "slow"]

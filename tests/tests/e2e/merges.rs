@@ -14,7 +14,7 @@ use crate::shards::{call_text, check};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes a branch, and executes the lines there.
+/// Creates a branch, runs the commands in it, and returns its number.
 fn branch_with(conn: &mut Conn, lines: &[&str]) -> String {
     let branch = call_text(conn, "CAIRN.DB BRANCH");
     for line in lines {
@@ -107,7 +107,7 @@ fn a_full_pool_refuses_a_merge_atomically() {
     assert!(fill(&mut conn, "0", "a"));
     let branch = branch_with(&mut conn, &[]);
     assert!(fill(&mut conn, &branch, "b"));
-    // Overwritten keys add no content, so only the pool itself can be full.
+    // Overwrites do not increase the data size, so only the pool itself can fill up.
     let others = [(); 8].map(|()| branch_with(&mut conn, &[]));
     assert!(!others.iter().all(|other| fill(&mut conn, other, "c")));
     // The pool grows beyond its limit for one large write, and not for the next.

@@ -11,7 +11,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs `client` again and again on each connection while `meanwhile` runs; the errors that it returns.
+/// Runs `client` in a loop on each connection while `meanwhile` runs, and returns its errors.
 fn errors_during(
     conns: Vec<Conn>,
     client: impl Fn(&mut Conn, String) -> Option<String> + Sync,

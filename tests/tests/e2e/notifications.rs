@@ -11,7 +11,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const EVENTS: &str = "__key*__:*";
 
-/// A client that has asked a server for all events.
+/// A client subscribed to all keyspace events of a server.
 struct Listener {
     conn: Conn,
     /// Writes the marker that ends each step.
@@ -28,7 +28,7 @@ impl Listener {
         Listener { conn, other, steps: 0 }
     }
 
-    /// The next event, as `channel payload`.
+    /// Returns the next event, as `channel payload`.
     fn next(&mut self) -> String {
         let message = self.conn.receive().expect("an event comes");
         let [.., channel, payload] = message.items() else { panic!("{message:?}") };
@@ -52,7 +52,7 @@ impl Listener {
     }
 }
 
-/// One or more of each command that writes, in the forms that make a difference.
+/// Every write command, in each form that produces different events.
 const COMMANDS: &[&str] = &[
     "SET a 1",
     "SET a 2",

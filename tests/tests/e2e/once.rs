@@ -1,4 +1,5 @@
-//! CAIRN.ONCE, and what clients without it see of a failover. `tests/rigs/once` has many more faults.
+//! CAIRN.ONCE, and failovers as seen by clients that do not use it. `tests/rigs/once` covers many
+//! more faults.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +17,8 @@ use cairn_tests::wall_clock;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECOND_US: i64 = 1_000_000;
 
-/// Requests, and their replies the first time and ever after. `!` is the prefix, and `LONG` a value of 2 MB.
+/// Requests, and the replies expected for the first attempt and every retry. `!` stands for the
+/// CAIRN.ONCE prefix, and `LONG` for a 2 MB value.
 const REQUESTS: [(&str, &str); 17] = [
     ("! INCR n", "1"),
     ("! SET p a; ! GET p; ! APPEND p b", "OK a 2"),
@@ -49,7 +51,7 @@ fn shown(reply: &Reply) -> String {
     }
 }
 
-/// Sends a pipeline whose prefixes have this id and time.
+/// Sends a pipeline, using this sender id and timestamp in its CAIRN.ONCE prefixes.
 fn send(conn: &mut Conn, (id, time_us): (&str, i64), pipeline: &str) -> String {
     let (mut requests, mut steps) = (Vec::new(), 0..);
     for command in pipeline.split("; ") {
@@ -138,7 +140,7 @@ fn no_retry_is_executed_whatever_its_reply() {
     }
     let resp3 = &mut Conn::open_with(node.address(), 3).unwrap();
     assert_eq!(send(resp3, ("a", now + 1), "! INCR n; GET n"), "NOREPLY 2");
-    // Both libraries tell this refusal from a script's by these words.
+    // Both client libraries match this text to distinguish the rejection from a script's error.
     let late = resp3.call(&["CAIRN.ONCE", "a", &format!("{now}-0"), "INCR", "n"]).unwrap().text();
     assert!(late.starts_with("TOOLATE the time is over a minute"), "{late}");
 }
@@ -256,7 +258,7 @@ fn clients_of_nodes_that_survive_see_only_a_pause() {
     }
 }
 
-/// The same user keeps its replies through a change of its password.
+/// A password change, in contrast, preserves the user's recorded replies.
 #[test]
 #[ignore = "slow"]
 fn a_new_user_gets_no_replies_of_a_deleted_one_with_its_name() {

@@ -69,7 +69,7 @@ fn every_tool_accepts_credentials() {
     run_ok(&["import", &first, "--replace", "--to", &place], &env);
 }
 
-/// As in a container, where a probe has the variables of its node, and not its flags.
+/// As in a container, the probe has the node's environment variables but not its flags.
 #[test]
 fn a_probe_finds_its_node_and_outlives_a_changed_password() {
     let scratch = Scratch::new(Medium::Memory);

@@ -13,7 +13,7 @@ use crate::shards::{call_text, check};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The first of `passwords` that lets a client in. An empty one stands for none.
+/// Returns the first of `passwords` that the node accepts. An empty string means no password.
 fn accepted_password<'a>(node: &Node, passwords: &[&'a str]) -> Option<&'a str> {
     passwords.iter().copied().find(|password| {
         let mut conn = open(node.address(), TIMEOUT).expect("it listens");
@@ -54,7 +54,7 @@ fn a_new_node_refuses_to_start_where_a_password_was_meant() {
     for (mistake, evidence) in mistakes {
         let scratch = Scratch::new(Medium::Memory);
         let options = mistake(NodeOptions::new(scratch.path()));
-        // A restart policy tries again.
+        // Try twice, as a restart policy would.
         (0..2).for_each(|_| assert_refused(&options, evidence));
         options.clone().env("CAIRN_ALLOW_UNAUTHENTICATED", "yes").start().stop();
         let upgraded = options.start();

@@ -30,7 +30,7 @@ impl Request {
         let mut request = Request { spec, words, has_keys: false, has_channels: false };
         spec.docs.args.iter().for_each(|arg| request.add(arg, with_options));
         while !spec.accepts(request.words.len()) && request.words.len() < 4 {
-            // Its arguments are those of another command.
+            // The remaining arguments form a nested command.
             request.words.push("get".to_owned());
         }
         assert!(spec.accepts(request.words.len()), "its arguments make {:?}", request.words);

@@ -122,7 +122,7 @@ fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
 #[ignore = "slow"]
 fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status() {
     let scratch = Scratch::new(Medium::Memory);
-    // The shards on the dead node keep one replica of two.
+    // The dead node's shards are left with one of their two replicas.
     let mut cluster = sharded(&scratch, 3, 3, "2");
     let dead = (cluster.leader() + 1) % 3;
     let (one, other) = ((dead + 1) % 3, (dead + 2) % 3);
@@ -198,7 +198,7 @@ fn removing_the_only_replica_of_a_shard_needs_drain_or_force() {
     cluster.kill9(3);
     assert_eq!(call_ok(first, &["DBSIZE"]).int(), Some(200));
 
-    // It may only be restarting.
+    // A node that is down needs FORCE, since it may only be restarting.
     cluster.kill9(2);
     assert!(eventually(TIMEOUT, || {
         let refusal = remove(&cluster, 0, &ids[2]);

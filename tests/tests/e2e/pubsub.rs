@@ -29,7 +29,7 @@ pub fn drain_until_ping(conn: &mut Conn, word: &str) -> Vec<Reply> {
     .collect()
 }
 
-/// Whether it is the reply to HELLO, which names the server's build.
+/// Returns whether this is a HELLO reply, which identifies the server's build.
 pub fn is_hello_reply(reply: &Reply) -> bool {
     reply.items().first().is_some_and(|first| first.text() == "server")
 }

@@ -1,4 +1,5 @@
-//! Indexes on real nodes: after kills and rollbacks, while keys move between shards, with cursors and limited users.
+//! Indexes on real nodes: after kills and rollbacks, during migration, with cursors, and with
+//! restricted users.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -50,7 +51,7 @@ fn note(n: i64) -> String {
     )
 }
 
-/// Writes half of the documents before the index and half after it.
+/// Writes half of the documents before creating the index, and half after.
 fn fill(address: SocketAddr) {
     (0..DOCUMENTS / 2).for_each(|n| drop(ask(address, &note(n))));
     ask(address, CREATE);

@@ -31,7 +31,7 @@ fn words(reply: &Reply) -> String {
     reply.items().iter().map(Reply::text).collect::<Vec<_>>().join(" ")
 }
 
-/// One field of each entry.
+/// Returns the field `name` of each entry.
 fn column(entries: &Reply, name: &str) -> Vec<String> {
     entries.items().iter().map(|entry| entry.field(name).expect(name).text()).collect()
 }
@@ -196,7 +196,7 @@ fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() 
     let mut addressless = connect_with_notifications(&node, "redis-py", NO_ENDPOINT);
     let mut untold = [
         ("redis-py", "OFF"),
-        // The node knows no external address, and a null was not asked for.
+        // The node has no external address, and the client did not request a null endpoint.
         ("redis-py", "ON moving-endpoint-type external-ip"),
         ("node-redis", INTERNAL),
         ("node-redis", NO_ENDPOINT),
@@ -241,8 +241,8 @@ fn a_host_with_a_subscriber_of_redis_py_gets_no_notice() {
     }
 }
 
-/// A pool that does what go-redis does: at `+switch-master` it closes all connections, busy or not, and a command whose
-/// connection has broken is sent again.
+/// A connection pool that mimics go-redis: on `+switch-master` it closes all connections, even busy
+/// ones, and it resends any command whose connection broke.
 struct Pool {
     /// The master, and the connections to it.
     state: Mutex<(SocketAddr, Vec<TcpStream>)>,
@@ -278,7 +278,7 @@ impl Pool {
         let port = event.rsplit(' ').next().and_then(|port| port.parse().ok()).expect("a port");
         let mut state = self.state.lock().expect("no panic");
         state.0.set_port(port);
-        // The server may have closed it first.
+        // The server may already have closed the connection.
         state.1.drain(..).for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
     }
 }

@@ -208,11 +208,12 @@ fn a_backup_during_resharding_is_point_in_time() {
     add_sample_data(node.address());
     let writers = Writers::start_over_shards(&[node.address(); 4]);
     let (address, mut taken) = (node.address(), Vec::new());
-    // Each step waits for the last backup, since a slow one could outlast all three.
+    // Each resharding waits for the previous backup, since one slow backup could otherwise outlast
+    // all three.
     for shards in [3, 6, 9] {
         let spreading = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(150));
-            // A backup of several shards begins with a snapshot.
+            // Retry: a multi-shard backup starts with a snapshot, which blocks resharding.
             call_retrying(
                 address,
                 &["ERR there are snapshots"],

@@ -123,7 +123,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Sends pipelines of up to `batch` until the connection breaks or `most` steps were answered.
+    /// Sends pipelines of up to `batch` steps, until the connection breaks or `most` steps are
+    /// acknowledged.
     fn run(&mut self, mut conn: Conn, batch: u64, most: usize) {
         let mut expected = self.settled.clone();
         for step in &self.sent {

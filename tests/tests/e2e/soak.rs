@@ -45,7 +45,7 @@ fn deviations_from_the_model_are_detected() {
     let written =
         written.find(|key| conn.call(&["EXISTS", key]).expect("a reply").int() == Some(1));
     let written = written.expect("it wrote something");
-    // Numbers 6n are strings, 6n+1 numbers, then hashes, lists, sets, sorted sets.
+    // A key's number modulo 6 gives its type: string, number, hash, list, set or sorted set.
     let rows: [&[&str]; 7] = [
         &["APPEND", "w0:6", "x"],
         &["INCR", "w0:7"],

@@ -166,7 +166,7 @@ fn a_read_only_directory_is_refused() {
     };
     let mut options = NodeOptions::new(scratch.path());
     if is_root() {
-        // Root may write anywhere, so another user has to try.
+        // Root can write anywhere, so run as another user.
         options = options.user(65534);
     }
     mode(0o555);
@@ -201,7 +201,7 @@ fn a_pool_of_a_newer_format_is_refused_naming_both_versions() {
     let refusal = refused(&options);
     let known = cairn_store::layout::pool::VERSION.to_string();
     contains_all(&refusal.text, &["77", &known, &pool.display().to_string(), "newer"]);
-    // The refusal changed nothing.
+    // The failed start must not have modified the data.
     set_version(&pool, cairn_store::layout::pool::VERSION);
     assert_all_keys_present(&options);
 }

@@ -34,7 +34,7 @@ fn load(node: &Node) {
     assert!(process::eventually(Duration::from_secs(20), committed), "{}", node.log());
 }
 
-/// Reads keys until the connection breaks; each answer must be right. Says whether it broke.
+/// Reads and verifies keys until the connection breaks. Returns whether it broke.
 fn read_until_it_breaks(conn: &mut Conn) -> bool {
     for i in 0..KEYS {
         match conn.call(&["GET", &format!("key:{i}")]) {
@@ -111,7 +111,7 @@ fn a_log_cut_under_a_running_node_stops_it_with_file_and_offset() {
     assert!(refusal.text.contains(&name), "{refusal:?}");
 }
 
-/// Mounts a tmpfs of `mib`, or an ext4 in a file of that size.
+/// Mounts a tmpfs or an ext4 image of `mib` MiB.
 fn small(medium: Medium, mib: u64) -> Mounted {
     let scratch = Scratch::new(medium);
     let mounted = match medium {
@@ -121,7 +121,7 @@ fn small(medium: Medium, mib: u64) -> Mounted {
     mounted.expect("it is mounted")
 }
 
-/// Fills what is left of a file system with a file, which is returned.
+/// Creates a file that fills a file system's free space, and returns its path.
 fn ballast(at: &Path) -> PathBuf {
     use std::io::Write;
     let path = at.join("ballast");
@@ -131,7 +131,7 @@ fn ballast(at: &Path) -> PathBuf {
     path
 }
 
-/// Writes values until one is refused; returns how many were acknowledged, and the refusal.
+/// Writes values until one is rejected. Returns the number acknowledged and the error.
 fn write_until_refused(conn: &mut Conn) -> (usize, String) {
     let value = "y".repeat(4000);
     for i in 0..100_000 {
@@ -294,7 +294,7 @@ fn interrupted_system_calls_are_retried() {
         let node = NodeOptions::new(scratch.path()).start();
         let mut tracer = Command::new(&strace)
             .args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={calls}")])
-            // Every other one of each thread.
+            // Interrupt every second call in each thread.
             .args(["-e", &format!("inject={calls}:error=EINTR:when=1+2")])
             .args(["-p", &node.pid().to_string()])
             .spawn()
@@ -311,7 +311,7 @@ fn interrupted_system_calls_are_retried() {
     }
 }
 
-/// systemd deletes the directory that it names in that variable as the service ends.
+/// systemd deletes `RUNTIME_DIRECTORY` when the service stops.
 #[test]
 fn a_node_warns_of_data_that_systemd_will_delete() {
     let scratch = Scratch::new(Medium::Memory);

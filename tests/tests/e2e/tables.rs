@@ -31,7 +31,7 @@ fn name(row: u64) -> Vec<u8> {
     row.to_le_bytes().to_vec()
 }
 
-/// Rows that share no page.
+/// Returns row numbers spread out so that no two rows share a page.
 fn scattered(first: u64) -> impl Iterator<Item = u64> + Clone {
     (0..LOOKED_UP).map(move |number| first + number * (ROWS / LOOKED_UP))
 }
@@ -70,7 +70,7 @@ fn loaded(scratch: &Scratch) -> NodeOptions {
     options
 }
 
-/// One HMGET of many fields, as HugeCTR sends it.
+/// Sends one HMGET with many fields, as HugeCTR does.
 fn look_up_fields(conn: &mut Conn, first: u64) {
     let mut request = vec![b"HMGET".to_vec(), b"table".to_vec()];
     request.extend(scattered(first).map(name));
@@ -79,7 +79,7 @@ fn look_up_fields(conn: &mut Conn, first: u64) {
     assert!(values.eq(scattered(first).map(|row| Some(vector(row)))));
 }
 
-/// A pipeline of HMGETs of many keys, as Feast sends it.
+/// Sends a pipeline of HMGETs on many keys, as Feast does.
 fn look_up_keys(conn: &mut Conn, first: u64) {
     let request = |row| vec![b"HMGET".to_vec(), name(row), b"vector".to_vec()];
     let replies = conn.call_all(&scattered(first).map(request).collect::<Vec<_>>());

@@ -303,7 +303,7 @@ fn a_full_node_evicts_from_the_largest_tenant() {
     check(op, &[("CONFIG SET maxmemory 16mb maxmemory-policy allkeys-lru", "OK")]);
     let [small, large] = &mut ["small", "large"].map(|it| tenant(&node, it, "POLICY allkeys-lru"));
     let strict = &mut tenant(&node, "strict", "");
-    // The keys of the others are older.
+    // Write the smaller users' keys first, so that they are older than the largest tenant's.
     for (conn, keys) in
         [(&mut *small, 100), (&mut *op, 100), (&mut *large, 3000), (&mut *strict, 600)]
     {

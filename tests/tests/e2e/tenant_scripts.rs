@@ -60,7 +60,8 @@ pub(crate) fn long_command(conn: &mut Conn) -> String {
     info.lines().find_map(|line| line.strip_prefix("long_command0:")).unwrap_or_default().to_owned()
 }
 
-/// Loads a function `f` and a script that both answer `word`. Returns the command that runs the script.
+/// Loads a function `f` and a script that both return `word`. Returns the command that runs the
+/// script.
 fn load(conn: &mut Conn, word: &str) -> String {
     let code = format!(
         "#!lua name=lib\nredis.register_function{{function_name='f', flags={{'no-writes'}}, \

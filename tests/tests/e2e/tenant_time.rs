@@ -201,7 +201,7 @@ fn the_limit_covers_script_compilation() {
     }
 }
 
-/// Each of these takes many times the limit.
+/// Each command here would run for many times the time limit.
 #[test]
 #[ignore = "slow"]
 fn the_limit_covers_bitops_digests_restores_merges_searches_and_indexing() {
@@ -272,7 +272,7 @@ fn the_waiting_scripts_of_a_suspended_or_deleted_tenant_are_not_executed() {
         assert!(eventually(TIMEOUT, || !long_command(op).is_empty()));
         assert!(tenant_info_field(op, name, "refusals") < 100, "INFO does not wait behind them");
         ask(op, &["CAIRN.TENANT", end, name]);
-        // They would take two minutes.
+        // Running the queued scripts would take two minutes.
         assert!(eventually(TIMEOUT, || node.number("connected_clients") < 5));
     }
     check(op, &[("CAIRN.IN @a EVAL return(1) 0", "1")]);

@@ -372,7 +372,7 @@ fn connection_buffers_stay_within_the_limit() {
 
 /// Sends `bytes` bytes of a request without completing it.
 fn begin_request(mut conn: Conn, bytes: usize) -> Conn {
-    // The node may close it meanwhile.
+    // The node may close the connection during the write.
     let _ = conn.send_raw(&[&b"*2\r\n$4\r\nECHO\r\n$9000000\r\n"[..], &vec![0; bytes]].concat());
     conn
 }

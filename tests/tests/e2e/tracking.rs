@@ -17,7 +17,7 @@ use super::pubsub::{drain_until_ping, is_hello_reply};
 /// A marker key. Its invalidation follows those of all earlier changes.
 const MARKER_KEY: &str = "~settled";
 
-/// Some connections to a server; the first speaks RESP2, the others RESP3.
+/// Several connections to a server. The first uses RESP2, and the others RESP3.
 struct Scenario {
     conns: Vec<Conn>,
     ids: Vec<String>,

@@ -100,7 +100,7 @@ fn member(
     Replica::start(parts, config, stats, Box::new(|_| ())).expect("the group starts")
 }
 
-/// Starts the groups, waits until each has a leader, and measures while nothing happens.
+/// Starts the groups, waits until each has a leader, and measures their idle cost.
 pub fn run() {
     let (dir, pid) = (Scratch::new(Medium::Memory), std::process::id());
     let transports = NODES.map(transport);

@@ -81,13 +81,13 @@ fn writes(keys: u64, seconds: f64, seed: u64) -> Shape {
     Shape { command: Command::Set, connections: 50, pipeline: 16, keys, seconds, seed }
 }
 
-/// The last entry that a node has applied.
+/// Returns the node's applied index.
 fn applied(node: &Node) -> u64 {
     node.info("master_repl_offset").parse().expect("a number")
 }
 
-/// An entry's index, by its name in CAIRN.RAFT STATUS: `purged_index` is the last that a node's log no
-/// longer has, `snapshot_index` the last in its pool's durable root.
+/// Returns an index field of CAIRN.RAFT STATUS. `purged_index` is the last entry purged from the
+/// log, and `snapshot_index` is the last entry in the pool's durable root.
 fn index(node: &Node, name: &str) -> u64 {
     let status = node.connect().call(&["CAIRN.RAFT", "STATUS"]).expect("the node answers");
     let at = status.items().iter().position(|item| item.text() == name);
@@ -178,7 +178,7 @@ struct Window {
     holds_us: [f64; 3],
 }
 
-/// Watches the leader while `during` runs.
+/// Collects the leader's statistics while `during` runs.
 fn watch(leader: &Node, during: impl FnOnce()) -> Window {
     let reset = leader.connect().call(&["CONFIG", "RESETSTAT"]).expect("the leader answers");
     assert_eq!(reset.text(), "OK");

@@ -22,8 +22,8 @@ pub(super) struct Durability {
 #[derive(Debug)]
 struct Quorum {
     sets: Vec<BTreeSet<NodeId>>,
-    /// The entry that begins a joint configuration needs a majority of both sets. A later one may be committed
-    /// under the next configuration, which keeps only one of them.
+    /// Whether both sets need a majority, as for the entry that begins a joint configuration. A
+    /// later entry may be committed under the next configuration, which keeps only one set.
     needs_all_sets: bool,
 }
 

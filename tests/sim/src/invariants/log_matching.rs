@@ -1,8 +1,8 @@
 //! Log Matching: "if two logs contain an entry with the same index and term, then the logs are
 //! identical in all entries up through the given index" (Ongaro, section 3.5).
 //!
-//! By induction: entries of the same index and term are the same and so are the terms of the ones
-//! before them.
+//! Checked by induction: entries with the same index and term must be identical, and their
+//! predecessors must have the same term.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use cairn_store::log::{LogId, OwnedEntry};
 
 use super::{Observation, Result, Violation};
 
-/// An entry, and the term of the one before it, where that is known.
+/// An entry's payload, and its predecessor's term if known.
 struct KnownEntry {
     payload: Vec<u8>,
     before: Option<Term>,
 }
 
-/// All entries that were ever in a log.
+/// The Log Matching checker. Records every entry seen in any log.
 #[derive(Default)]
 pub(super) struct LogMatching {
     known: BTreeMap<(LogIndex, Term), KnownEntry>,
@@ -93,7 +93,7 @@ impl LogMatching {
     }
 }
 
-/// Reads a part of a node's log.
+/// Reads the entries `first..=last` from a node's log.
 pub(super) fn read(
     look: &Observation<'_>,
     first: LogIndex,

@@ -32,7 +32,7 @@ pub struct ReadFreshness {
 
 /// A read that is not answered yet.
 struct PendingRead {
-    /// Writes that had been acknowledged when the client asked.
+    /// Number of writes acknowledged before the client sent the read.
     acknowledged: usize,
     readings: Vec<ReadRequirement>,
 }

@@ -12,7 +12,7 @@ pub(super) async fn run(stage: &ScenarioRunner) -> Option<()> {
     stage.world.set_quiet(true);
     stage.pause_us(50_000, 50_000).await?;
     stage.cut(campaigns, &leader.machine);
-    // It has asked for votes by then, and asks again every 250 to 450 ms.
+    // Wait until the partitioned member has requested votes. It retries every 250 to 450 ms.
     stage.pause_us(700_000, 1_100_000).await?;
     stage.fail(follows);
     stage.cut(follows, &leader.machine);

@@ -22,7 +22,7 @@ pub enum Scenario {
     StoppedMachine,
     /// A follower crashes and restarts immediately while another member campaigns.
     ForgottenLease,
-    /// A voter fails right after it has given its vote, and the next candidate asks for it.
+    /// A voter crashes right after voting, and another candidate then requests its vote.
     DoubleVote,
     /// A lagging member crashes during or just after a snapshot transfer.
     LostSnapshot,

@@ -1,4 +1,4 @@
-//! A disk that is full, or fails, under one node of three; each has an ext4 of its own.
+//! A full or failing disk on one of three nodes. Each node has its own ext4 file system.
 
 use std::fs::File;
 use std::path::Path;
@@ -48,7 +48,7 @@ fn full(scene: &mut Scenario, leader: bool) {
     restart(scene, at);
 }
 
-/// Every sync and write of its disk fails for a while.
+/// Makes all disk writes and syncs of one node fail for a while.
 fn fails(scene: &mut Scenario, leader: bool) {
     let at = if leader { scene.leader() } else { scene.follower() };
     scene.measured(|scene| {
@@ -65,7 +65,7 @@ fn fails(scene: &mut Scenario, leader: bool) {
 }
 
 pub(super) fn restart(scene: &mut Scenario, at: usize) {
-    // It may have ended by itself.
+    // The node may already have exited.
     scene.cluster.kill9(at);
     scene.cluster.up(at);
     scene.steady();

@@ -1,4 +1,4 @@
-//! Members that come and go, are restarted in turn, or come back with an empty disk.
+//! Membership changes, rolling restarts, and members that restart with an empty disk.
 
 use super::{DEFAULTS, Fault};
 use crate::rig::scenario::Scenario;

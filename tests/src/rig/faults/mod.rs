@@ -21,11 +21,11 @@ use crate::scratch::Medium;
 pub struct Fault {
     /// The fault's family, such as `partitions`.
     pub family: &'static str,
-    /// Its name within the family.
+    /// The fault's name within its family.
     pub name: &'static str,
     /// Default number of rounds.
     pub rounds: u64,
-    /// How many nodes the cluster has.
+    /// Number of nodes in the cluster.
     pub nodes: usize,
     /// Number of nodes that may join.
     pub spare: usize,
@@ -37,7 +37,7 @@ pub struct Fault {
     pub available: fn() -> Result<(), String>,
     /// Whether a round is irreversible, so that each needs a new cluster.
     pub is_final: bool,
-    /// Changes the nodes' command lines.
+    /// Adjusts each node's options.
     pub adapt: fn(usize, NodeOptions) -> NodeOptions,
     /// Runs one round. The cluster is healthy before and after.
     pub round: fn(&mut Scenario, u64),
@@ -57,7 +57,7 @@ const DEFAULTS: Fault = Fault {
     round: |_, _| {},
 };
 
-/// Every fault, in the order in which they are done.
+/// Returns all faults, in execution order.
 pub fn all() -> impl Iterator<Item = &'static Fault> {
     let families = [
         kills::FAULTS,
@@ -75,7 +75,7 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
 }
 
 impl Fault {
-    /// The family and the name.
+    /// Returns `family/name`.
     pub fn full_name(&self) -> String {
         format!("{}/{}", self.family, self.name)
     }

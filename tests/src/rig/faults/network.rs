@@ -56,7 +56,8 @@ fn large_values(scene: &mut Scenario, _: u64) {
     scene.steady();
 }
 
-/// Nodes on different continents stay with the leader they have, and elect another when it dies.
+/// Checks that nodes with intercontinental latency keep their leader, and elect a new one when it
+/// dies.
 fn far_apart(scene: &mut Scenario, _: u64) {
     let leader = scene.leader();
     with(scene, slow(150, 50));

@@ -54,9 +54,9 @@ pub enum Operation {
     Rollback,
     /// FLUSHALL
     Flush,
-    /// Taking the snapshot `b` after `a`.
+    /// Creating snapshot `b` after `a`.
     Create,
-    /// Dropping it.
+    /// Dropping snapshot `b`.
     Drop,
     /// The deletion of a tenant.
     DeleteTenant,
@@ -85,13 +85,14 @@ impl Operation {
 /// The fault injected into the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CoordinatorFault {
-    /// Its process is stopped.
+    /// The coordinator's process is paused.
     Pause,
-    /// It reaches no other node.
+    /// The coordinator is partitioned from all other nodes.
     Cut,
-    /// It is killed.
+    /// The coordinator is killed.
     Kill,
-    /// It loses its link to one node, so that its steps reach only some shards, and is killed a moment later.
+    /// The coordinator loses its link to one node, so that its steps reach only some shards, and is
+    /// killed shortly after.
     CutAndKill,
 }
 
@@ -146,13 +147,13 @@ pub fn interrupt(scene: &mut Scenario, operation: Operation, hit: CoordinatorFau
     let reply = request.join().expect("the client does not panic");
     scene.steady();
     scene.pause_for(500..501);
-    // A request that was aborted, or not yet begun, is run when its node is back.
+    // A request that was aborted or had not started runs once its node recovers.
     let is_done_now = is_done(scene, other, operation, "after", &what);
     let can_repeat = !matches!(operation, Operation::Create | Operation::Drop);
     assert!(!(can_repeat && was_done && is_done_now), "{what}: it has undone later writes");
     let is_acknowledged = reply.as_ref().is_some_and(|reply| !reply.is_error());
     assert!(!is_acknowledged || was_done || is_done_now, "{what}: {reply:?}, and it is not done");
-    // Nothing may be left that keeps the next operation from working.
+    // Check that no leftover state blocks the next operation.
     if has_later_snapshot(scene, other) {
         call_ok(scene.address(other), &["CAIRN.SNAPSHOT", "DROP", "b"]);
     }
@@ -161,7 +162,8 @@ pub fn interrupt(scene: &mut Scenario, operation: Operation, hit: CoordinatorFau
     call_ok(scene.address(other), &["CAIRN.SNAPSHOT", "DROP", "a"]);
 }
 
-/// Leaves an empty snapshot `a`, all keys with the value `before`, and what the operation removes.
+/// Creates an empty snapshot `a`, sets all keys to `before`, and creates whatever the operation
+/// will remove.
 fn set_up(scene: &mut Scenario, operation: Operation) {
     scene.stop_load();
     let at = scene.leader();
@@ -188,7 +190,7 @@ fn create_tenant(scene: &Scenario, at: usize) {
     call_ok(scene.address(at), &["CAIRN.IN", "@ada", "SET", "own", "data"]);
 }
 
-/// Sends the operation; its reply, if one comes.
+/// Sends the operation and returns a thread that yields its reply, if any.
 fn send(scene: &Scenario, at: usize, operation: Operation) -> JoinHandle<Option<Reply>> {
     let mut conn = open(scene.address(at), TIMEOUT).expect("the node listens");
     conn.queue(operation.words());
@@ -196,7 +198,8 @@ fn send(scene: &Scenario, at: usize, operation: Operation) -> JoinHandle<Option<
     std::thread::spawn(move || conn.receive().ok())
 }
 
-/// Whether the operation has taken effect since all keys were given `value`. It must have in all shards or in none.
+/// Returns whether the operation has taken effect since all keys were set to `value`. Asserts that
+/// it did so in all shards or in none.
 fn is_done(scene: &Scenario, at: usize, operation: Operation, value: &str, what: &str) -> bool {
     let values = read_all(scene, at);
     let is_kept = values.iter().all(|it| it.as_deref() == Some(value));

@@ -74,7 +74,7 @@ fn everybody(scene: &mut Scenario, _: u64) {
     scene.steady();
 }
 
-/// The leader and one more on one side, three on the other.
+/// Partitions the leader and one follower from the other three nodes.
 fn halves(scene: &mut Scenario, _: u64) {
     let few = [scene.leader(), scene.follower()];
     let many: Vec<usize> = scene.up().into_iter().filter(|at| !few.contains(at)).collect();

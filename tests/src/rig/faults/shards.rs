@@ -72,19 +72,19 @@ const JOINS: Fault = Fault { spare: 1, ..SHARDS };
 /// With two replicas per shard, one of three nodes can be drained.
 const DRAINS: Fault = Fault { adapt: |_, options| options.set("replicas", "2"), ..SHARDS };
 
-/// Keys of a thousand bytes: moving them takes seconds.
+/// Number of 1,000-byte keys: enough for a migration to take seconds.
 const KEYS: u64 = 20_000;
 /// Faults injected per migration.
 const HITS: u32 = 4;
 
-/// One shard becomes sixteen.
+/// Reshards from one shard to sixteen.
 fn reshard(scene: &mut Scenario, hit: fn(&mut Scenario)) {
     scene.load(KEYS);
     scene.cluster_command(&["SHARDS", "16"]);
     while_moving(scene, hit);
 }
 
-/// A fourth node gets its share of the replicas.
+/// Adds a fourth node, which receives its share of the replicas.
 fn joins(scene: &mut Scenario, hit: fn(&mut Scenario)) {
     reshard_to_six(scene);
     scene.join(1, 3);
@@ -183,7 +183,7 @@ fn kill_target(scene: &mut Scenario) {
 
 fn kill_moving(scene: &mut Scenario, source: bool) {
     let mut found = None;
-    // No replica may be moving in this round.
+    // A timeout is fine: this round might not move any replica.
     let _ = process::eventually(Duration::from_secs(3), || {
         let moving = scene.moving_replicas().into_iter().next();
         let id = moving.and_then(|one| if source { one.source } else { Some(one.target) });

@@ -41,7 +41,7 @@ enum FailingPart {
     Link,
 }
 
-/// Keys of a thousand bytes that make the pool worth sending.
+/// Number of 1,000-byte keys: enough for a sizeable snapshot transfer.
 const KEYS: u64 = 20_000;
 
 /// A follower is killed, falls behind the retained log, and restarts on a slow network. Its

@@ -9,15 +9,15 @@ use super::model::{Content, Database, Family, Field, Index, document};
 use crate::artifacts;
 use crate::resp::Reply;
 
-/// Documents that are read at once.
+/// Number of documents read per pipeline.
 const PIPELINE: usize = 500;
-/// More bytes than any artifact has, and more documents than any search finds.
+/// Limits that exceed the size of any artifact and the result count of any search.
 const ALL_BYTES: &str = "8000000";
 const ALL_DOCUMENTS: &str = "1000000";
 /// Poll interval while an index is being built.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// The value of a key of a flat map.
+/// Looks up `name` in a flat map reply.
 fn field<'a>(map: &'a Reply, name: &str) -> Result<&'a Reply, String> {
     map.field(name).ok_or_else(|| format!("{name} is missing in {map:?}"))
 }
@@ -26,7 +26,7 @@ fn number(reply: &Reply) -> Result<u64, String> {
     reply.text().parse().map_err(|_| format!("{reply:?} is no number"))
 }
 
-/// A database with all its branches and snapshots.
+/// Reads a database with all its branches and snapshots.
 pub(super) fn read_family(client: &mut Client, root: u64) -> Result<Family, String> {
     let mut numbers = vec![root];
     if root != 0 {
@@ -46,7 +46,7 @@ pub(super) fn read_family(client: &mut Client, root: u64) -> Result<Family, Stri
     Ok(Family { root, databases })
 }
 
-/// The names and numbers of a database's snapshots.
+/// Returns the names and numbers of a database's snapshots.
 pub(super) fn snapshots_of(client: &mut Client, db: u64) -> Result<Vec<(String, u64)>, String> {
     if db == 0 {
         return Ok(Vec::new());
@@ -56,7 +56,7 @@ pub(super) fn snapshots_of(client: &mut Client, db: u64) -> Result<Vec<(String, 
     listed.items().iter().map(one).collect()
 }
 
-/// The keys and the definitions of indexes in a database or a snapshot.
+/// Reads the keys and index definitions of a database or snapshot.
 pub(super) fn read_content(client: &mut Client, db: u64) -> Result<Content, String> {
     let mut content = Content::default();
     let keys = client.ask(db, &["KEYS", "*"])?;
@@ -92,7 +92,7 @@ fn stamp_of(hash: &Reply) -> Option<u64> {
     is_whole.then_some(stamp)
 }
 
-/// The stamp of an artifact, if all its bytes are those of that stamp.
+/// Reads an artifact and returns its stamp, after checking that its contents match the stamp.
 pub(super) fn read_artifact(client: &mut Client, db: u64, key: &str) -> Result<u64, String> {
     let reply = client.ask(db, &["CAIRN.READ", key, "0", ALL_BYTES])?;
     let bytes = reply.bytes().unwrap_or_default();

@@ -11,14 +11,14 @@ use super::TIMEOUT;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 
-/// The errors that the manual allows while nodes are down or keys move.
+/// The errors that the manual allows while nodes are down or keys are migrating.
 const TRANSIENT_ERRORS: [&str; 5] =
     ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "LOADING", "ERR no node that answers has the file"];
 const RETRY_DELAY: Duration = Duration::from_millis(30);
 
-/// The words of a command.
+/// A command's name and arguments.
 pub(super) type Request = Vec<Vec<u8>>;
-/// Where the nodes listen. A node that is replaced gets another address.
+/// The nodes' client addresses. A replaced node gets a new address.
 pub(super) type Addresses = Arc<Mutex<Vec<SocketAddr>>>;
 
 pub(super) fn request(words: &[&str]) -> Request {
@@ -27,11 +27,11 @@ pub(super) fn request(words: &[&str]) -> Request {
 
 /// The outcome of a pipeline.
 pub(super) enum Outcome {
-    /// All were executed, with these replies.
+    /// All commands were executed, with these replies.
     Done(Vec<Reply>),
     /// A command got this non-transient error.
     Refused(String),
-    /// Any of them may have been executed; the reason.
+    /// Any of the commands may have been executed. Carries the reason.
     Unknown(String),
 }
 
@@ -93,12 +93,12 @@ impl Client {
         Err(format!("{first} in database {db}: {why}"))
     }
 
-    /// The same for one command.
+    /// Like `send_retrying`, for a single command.
     pub(super) fn ask(&mut self, db: u64, words: &[&str]) -> Result<Reply, String> {
         Ok(self.send_retrying(db, &[request(words)])?.remove(0))
     }
 
-    /// A connection that has selected the database.
+    /// Returns a connection with `db` selected.
     fn connection(&mut self, db: u64) -> Result<Conn, String> {
         let start = Instant::now();
         loop {
@@ -146,7 +146,7 @@ fn outcome_of(replies: io::Result<Vec<Reply>>) -> Result<Outcome, String> {
     }
 }
 
-/// The first error among replies and their elements.
+/// Returns the first error in `replies`, searching nested replies too.
 fn first_error(replies: &[Reply]) -> Option<String> {
     replies.iter().find_map(|reply| match reply.is_error() {
         true => Some(reply.text()),

@@ -39,11 +39,14 @@ use self::tenant::Tenant;
 use super::scenario::Report;
 use crate::rng::Rng;
 
-/// Rounds of one cluster. Keys move only when shards are added, and shards never become fewer.
+/// Rounds before the cluster is replaced. Keys migrate only when shards are added, and the shard
+/// count never shrinks.
 const ROUNDS_PER_CLUSTER: u64 = 5;
-/// Tenants with a database from 16 on. One more has database 0, and one a database from 1 to 15.
+/// Number of tenants with a database numbered 16 or higher. Two more use database 0 and one of
+/// databases 1 to 15.
 const LATER_DATABASES: u64 = 3;
-/// How long tenants work in a round at most. On a busy machine the cluster then heals without their load.
+/// Maximum time that tenants run per round, so that on a busy machine the cluster can then heal
+/// without their load.
 const WORK: Duration = Duration::from_secs(15);
 /// Timeout for a reply, an index build or the cluster's recovery.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -108,7 +111,7 @@ fn run_round(
 ) -> Result<(), String> {
     let (is_over, start) = (AtomicBool::new(false), Instant::now());
     let goes_on = || !is_over.load(Ordering::Relaxed);
-    // The first tenant that finds something wrong ends the round.
+    // The first tenant to detect a failure ends the round.
     let work = |tenant: &mut Tenant<'_>| {
         let worked = tenant.work(|| goes_on() && start.elapsed() < WORK);
         worked.inspect_err(|_| is_over.store(true, Ordering::Relaxed))
@@ -121,7 +124,8 @@ fn run_round(
     run_concurrently(tenants, Tenant::audit_all, || Ok(()))
 }
 
-/// Has each tenant do `work` in a thread of its own, while this thread does `meanwhile`. Returns all their errors.
+/// Runs `work` for each tenant on its own thread, and `meanwhile` on this one. Returns all their
+/// errors.
 fn run_concurrently<'j>(
     tenants: &mut [Tenant<'j>],
     work: impl Fn(&mut Tenant<'j>) -> Result<(), String> + Sync,
@@ -142,7 +146,7 @@ fn run_concurrently<'j>(
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 
-/// Ends the tenants' work, also when a node does not start and the thread panics.
+/// Sets the tenants' stop flag on drop, even if the thread panics because a node fails to start.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {

@@ -19,7 +19,7 @@ impl Field {
     pub(super) const ALL: [Field; 4] = [Field::Color, Field::Shape, Field::Size, Field::Note];
     /// Number of document classes per field.
     pub(super) const CLASSES: u64 = 3;
-    /// Sizes of one class.
+    /// Number of distinct sizes per class.
     const SIZES: u64 = 100;
 
     pub(super) fn name(self) -> &'static str {
@@ -31,7 +31,7 @@ impl Field {
         }
     }
 
-    /// Its type in a schema.
+    /// Returns the field's type in an index schema.
     pub(super) fn kind(self) -> &'static str {
         match self {
             Field::Color | Field::Shape => "TAG",
@@ -40,12 +40,12 @@ impl Field {
         }
     }
 
-    /// The class of the document with this stamp.
+    /// Returns this field's class in the document with `stamp`.
     pub(super) fn class(self, stamp: u64) -> u64 {
         Rng::new(stamp ^ ((self as u64) << 60)).below(Field::CLASSES)
     }
 
-    /// Its value in the document with this stamp.
+    /// Returns this field's value in the document with `stamp`.
     pub(super) fn value(self, stamp: u64) -> String {
         let class = self.class(stamp);
         match self {
@@ -55,7 +55,7 @@ impl Field {
         }
     }
 
-    /// The query that finds the documents of a class.
+    /// Returns the query that matches the documents of a class.
     pub(super) fn query(self, class: u64) -> String {
         let (name, least) = (self.name(), class * Field::SIZES);
         match self {
@@ -66,7 +66,7 @@ impl Field {
     }
 }
 
-/// The fields and values of the hash with this stamp.
+/// Returns the fields and values of the hash with this stamp.
 pub(super) fn document(stamp: u64) -> impl Iterator<Item = (&'static str, String)> {
     let fields = Field::ALL.into_iter().map(move |field| (field.name(), field.value(stamp)));
     fields.chain([("stamp", stamp.to_string())])
@@ -90,7 +90,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// The keys that an index must find: those of a class, or all.
+    /// Returns the keys that a search of `index` must find, optionally restricted to one class.
     pub(super) fn found_by(&self, index: &Index, class: Option<(Field, u64)>) -> BTreeSet<&str> {
         let is_found = |(key, stamp): &(&String, &u64)| {
             key.starts_with(&index.prefix)
@@ -107,7 +107,7 @@ impl Content {
     }
 }
 
-/// A database that can be written to.
+/// A writable database and its snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Database {
     pub(super) content: Content,
@@ -129,9 +129,9 @@ impl Database {
 /// A database with its branches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Family {
-    /// The number that the tenant has chosen.
+    /// The number of the root database, chosen by the tenant.
     pub(super) root: u64,
-    /// That database and its branches, by their numbers.
+    /// The root database and its branches, by number.
     pub(super) databases: BTreeMap<u64, Database>,
 }
 

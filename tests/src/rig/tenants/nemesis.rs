@@ -10,9 +10,9 @@ use crate::rng::Rng;
 /// Injects a fault into a node, and leaves all nodes running.
 type Fault = fn(&mut Nodes<'_>, usize, &mut Rng) -> Result<(), String>;
 
-/// After these each node has all its data.
+/// Faults after which every node still has all its data.
 const FAULTS: [Fault; 6] = [kill, kill, kill, restart, kill_all, kill_all_and_keep_one_down];
-/// These cost a replica, so only one comes in a round, and last.
+/// Faults that destroy a replica. A round has at most one, as its last fault.
 const DISK_LOSSES: [Fault; 2] = [wipe, replace];
 
 /// Issues the round's command and injects faults. The cluster must be healthy.
@@ -67,7 +67,7 @@ fn add_shards(nodes: &mut Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, Strin
 fn move_replica(nodes: &Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, String> {
     let layout = nodes.layout()?;
     let shard = &layout["shards"][1 + rng.below(nodes.shards) as usize];
-    // A shard that was lost before it had keys is made anew, under another number.
+    // A shard that is lost before it has keys is recreated under a new number.
     let number = &shard["shard"];
     let there = texts(&shard["nodes"]);
     let from = there.get(rng.below(3) as usize);
@@ -104,7 +104,8 @@ fn kill_all(nodes: &mut Nodes<'_>, _: usize, _: &mut Rng) -> Result<(), String> 
     Ok(())
 }
 
-/// The others must serve everything without having heard from that node.
+/// Kills all nodes and restarts all but `late`. The others must serve all data without having heard
+/// from it.
 fn kill_all_and_keep_one_down(
     nodes: &mut Nodes<'_>,
     late: usize,
@@ -117,7 +118,7 @@ fn kill_all_and_keep_one_down(
     Ok(())
 }
 
-/// The node comes back empty at its address, and takes the old member's place.
+/// Restarts a node at the same address with an empty disk, so that it replaces the old member.
 fn wipe(nodes: &mut Nodes<'_>, at: usize, rng: &mut Rng) -> Result<(), String> {
     nodes.kill(at);
     nodes.wipe(at);

@@ -21,7 +21,7 @@ use crate::resp::{Conn, Reply};
 use crate::rig::sharding;
 use crate::scratch::{Medium, Scratch};
 
-/// One more than a shard has replicas, so that a replica has somewhere to go.
+/// Number of nodes: one more than the replication factor, so that replicas can move.
 pub(super) const NODES: usize = 4;
 const REPLICAS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,7 +39,7 @@ pub(super) struct Nodes<'j> {
     _scratch: Scratch,
 }
 
-/// Repeats `attempt` until it succeeds; after [`TIMEOUT`] its last error counts.
+/// Retries `attempt` until it succeeds. Returns its last error after [`TIMEOUT`].
 pub(super) fn retry<T>(mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
     let start = Instant::now();
     loop {
@@ -50,12 +50,12 @@ pub(super) fn retry<T>(mut attempt: impl FnMut() -> Result<T, String>) -> Result
     }
 }
 
-/// The texts in a list.
+/// Returns the strings in a JSON array.
 pub(super) fn texts(list: &Value) -> Vec<&str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// The numbers of all members, going by a layout.
+/// Returns the ids of all members in a layout.
 pub(super) fn members(layout: &Value) -> Vec<&str> {
     let nodes = layout["nodes"].as_array().into_iter().flatten();
     nodes.filter_map(|node| node["node"].as_str()).collect()
@@ -65,7 +65,7 @@ impl<'j> Nodes<'j> {
     pub(super) fn start(journal: &'j Journal) -> Nodes<'j> {
         let scratch = Scratch::new(Medium::Memory);
         let mut cluster = Cluster::plan_of(scratch.path(), NODES as u16);
-        // All of them share a few processors.
+        // All nodes share a few CPUs.
         cluster.set("io-threads", "1");
         let cluster = cluster.started();
         let addresses = Arc::new(Mutex::new(cluster.addresses()));
@@ -80,7 +80,7 @@ impl<'j> Nodes<'j> {
         self.journal.note("cluster", what);
     }
 
-    /// Ends a node as `kill -9` does.
+    /// Kills a node with SIGKILL.
     pub(super) fn kill(&mut self, at: usize) {
         self.note(format!("node {at} is killed"));
         self.journal.add_log(at, &self.cluster.node(at).log());
@@ -100,13 +100,13 @@ impl<'j> Nodes<'j> {
         self.cluster.up_all(which.iter().copied());
     }
 
-    /// Gives a node that is down an empty disk.
+    /// Erases a stopped node's disk.
     pub(super) fn wipe(&mut self, at: usize) {
         self.note(format!("node {at} loses its disk"));
         self.cluster.wipe(at);
     }
 
-    /// Gives a node that is down another address.
+    /// Assigns a new address to a stopped node.
     pub(super) fn readdress(&mut self, at: usize) {
         let port = ports::claim(1);
         self.note(format!("node {at} gets the port {port}"));
@@ -118,7 +118,7 @@ impl<'j> Nodes<'j> {
         self.cluster.set("join", &addresses.iter().map(peer).collect::<Vec<_>>().join(","));
     }
 
-    /// One command to one node; an error reply is an error.
+    /// Sends a command to node `at`. An error reply becomes an `Err`.
     fn call_at(&self, at: usize, words: &[&str]) -> Result<Reply, String> {
         let address = self.addresses.lock()[at];
         match Conn::open(address).and_then(|mut conn| conn.call(words)) {
@@ -127,7 +127,7 @@ impl<'j> Nodes<'j> {
         }
     }
 
-    /// One command to the first node that is up.
+    /// Sends a command to the first running node.
     pub(super) fn call(&self, words: &[&str]) -> Result<Reply, String> {
         let at = self.cluster.nodes.iter().position(Option::is_some).ok_or("no node is up")?;
         self.call_at(at, words)
@@ -166,7 +166,8 @@ impl<'j> Nodes<'j> {
         healed.map_err(|why| format!("the cluster does not heal: {why}"))
     }
 
-    /// The layout, if nothing moves and each shard has a leader and all its replicas, on nodes that run.
+    /// Returns the layout if nothing is migrating and every shard has a leader and all its replicas
+    /// on running nodes.
     fn healthy_layout(&self) -> Result<Value, String> {
         let layout = self.layout()?;
         sharding::is_settled(&layout)?;
@@ -240,7 +241,7 @@ fn check_deeply(dir: &Path) -> Result<(), String> {
     }
 }
 
-/// Runs a tool; returns all that it printed, too.
+/// Runs a tool. Also returns its combined stdout and stderr as text.
 fn run(command: &mut Command) -> (Output, String) {
     let output = command.output().expect("the cairn binary can be run");
     let said = [&output.stdout[..], &output.stderr].concat();

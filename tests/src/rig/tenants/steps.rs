@@ -6,15 +6,15 @@ use crate::artifacts;
 use crate::rng::Rng;
 
 const INDEXES: [&str; 2] = ["first", "second"];
-/// The last covers a part of the documents.
+/// Key prefixes of the indexes. The last matches only some of the documents.
 const PREFIXES: [&str; 3] = ["doc:", "doc:", "doc:1"];
 const SNAPSHOTS: [&str; 2] = ["early", "late"];
 const ARTIFACTS: u64 = 3;
 const BRANCHES_MAX: usize = 2;
-/// Documents that one usual write changes, at most.
+/// Maximum number of documents that an ordinary write changes.
 const WRITTEN_MAX: u64 = 20;
 
-/// One change of one database.
+/// One change to one database.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
     pub(super) db: u64,
@@ -27,7 +27,8 @@ pub(super) struct Step {
 /// The kinds of steps.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
-    /// Writes `count` documents from the number `first` on. Each has `stamp` plus its number.
+    /// Writes `count` documents, numbered from `first`. Each document's stamp is `stamp` plus its
+    /// number.
     Write {
         first: u64,
         count: u64,
@@ -45,7 +46,7 @@ pub(super) enum Change {
     Snapshot(&'static str),
     DropSnapshot(&'static str),
     Rollback(&'static str),
-    /// From a snapshot, or from the database as it is.
+    /// Creates a branch from a snapshot, or from the current state if `None`.
     Branch(Option<&'static str>),
     Adopt(u64),
     Forget,
@@ -56,7 +57,7 @@ fn document_key(number: u64) -> String {
 }
 
 impl Step {
-    /// The commands.
+    /// Returns the commands that perform this step.
     pub(super) fn requests(&self) -> Vec<Request> {
         let commands = self.change.commands();
         match self.is_transaction {
@@ -71,7 +72,7 @@ impl Step {
             && matches!(self.change, Change::CreateIndex(..) | Change::AlterIndex(..))
     }
 
-    /// Whether an error says that the step was done before.
+    /// Returns whether `error` means that the step was already applied.
     pub(super) fn was_done(&self, error: &str) -> bool {
         match self.change {
             Change::CreateIndex(..) => error.contains("Index already exists"),
@@ -207,7 +208,7 @@ impl Chooser {
         step
     }
 
-    /// None: the database does not allow the change that was drawn.
+    /// Draws a random change. Returns `None` if it is not valid for the database.
     fn change(&mut self, database: &Database, db: u64, numbers: &[u64]) -> Option<Change> {
         if (database.content.documents.len() as u64) < self.documents.div_ceil(2) {
             return Some(Change::Write { first: 0, count: self.documents, stamp: self.stamp() });
@@ -271,7 +272,7 @@ impl Chooser {
             9..12 if numbers.len() > BRANCHES_MAX => None,
             9..12 => Some(Change::Branch(kept.filter(|_| self.rng.once_in(2)))),
             12..14 => (other != db).then_some(Change::Adopt(other)),
-            // The root has the lowest number, and takes the whole family with it.
+            // The root has the lowest number. Deleting it deletes the whole family.
             _ => (db != numbers[0] || self.rng.once_in(4)).then_some(Change::Forget),
         }
     }

@@ -19,11 +19,13 @@ use super::{TIMEOUT, audit};
 use crate::rig::scenario::Report;
 use crate::rng::Rng;
 
-/// Steps before the first round, so that there are indexes, snapshots and branches to move.
+/// Number of steps before the first round, so that there are indexes, snapshots and branches to
+/// migrate.
 const FIRST_STEPS: u64 = 12;
-/// The longest pause between two steps: a little more than that between two slices of an index.
+/// Maximum pause between steps: slightly longer than the pause between two slices of an index
+/// build.
 const PAUSE_MS_MAX: u64 = 120;
-/// A command that a dying node has forwarded has reached the leader after this long.
+/// Maximum time for a command forwarded by a dying node to reach the leader.
 const IN_FLIGHT: Duration = Duration::from_millis(300);
 /// One in this many steps is followed by an audit of its database.
 const AUDITED: u64 = 6;
@@ -31,14 +33,14 @@ const AUDITED: u64 = 6;
 pub(super) struct Tenant<'j> {
     name: String,
     model: Family,
-    /// The numbers of all branches that there have been.
+    /// The numbers of all branches ever created.
     branches: BTreeSet<u64>,
     chooser: Chooser,
     client: Client,
-    /// For pauses and audits.
+    /// The random source for pauses and audits.
     rng: Rng,
     journal: &'j Journal,
-    /// Steps and searches.
+    /// Number of steps and searches performed.
     operations: usize,
     unknown: u64,
 }
@@ -65,7 +67,7 @@ impl<'j> Tenant<'j> {
         }
     }
 
-    /// Takes the first steps.
+    /// Runs the steps that precede the first round.
     pub(super) fn warm_up(&mut self) -> Result<(), String> {
         (0..FIRST_STEPS).try_for_each(|_| self.step().map(drop))
     }
@@ -85,7 +87,7 @@ impl<'j> Tenant<'j> {
         Ok(())
     }
 
-    /// Takes one step, and returns its database.
+    /// Runs one step and returns the database that it targeted.
     fn step(&mut self) -> Result<u64, String> {
         let step = self.chooser.next(&self.model);
         self.journal.note(&self.name, format!("{step:?}"));
@@ -100,7 +102,7 @@ impl<'j> Tenant<'j> {
         Ok(step.db)
     }
 
-    /// Has the cluster execute a step once. Returns the number of the branch, if the step makes one.
+    /// Executes a step exactly once. Returns the new branch's number, if the step creates one.
     fn execute(&mut self, step: &Step) -> Result<Option<u64>, String> {
         let (start, requests, mut may_be_done) = (Instant::now(), step.requests(), false);
         loop {
@@ -124,7 +126,8 @@ impl<'j> Tenant<'j> {
                 may_be_done = true;
                 continue;
             }
-            // Once the log has a later write, the step is in it or never will be.
+            // Use a write as a barrier: once it is logged, the step is either in the log or never
+            // will be.
             self.client.ask(self.model.root, &["DEL", "nothing"])?;
             let seen = audit::read_family(&mut self.client, self.model.root)?;
             let Some(from_before) = self.model.difference(&seen) else { continue };
@@ -187,7 +190,7 @@ impl<'j> Tenant<'j> {
         Ok(())
     }
 
-    /// The number of keys in the family's first database.
+    /// Returns the number of keys in the family's root database.
     pub(super) fn keys(&self) -> usize {
         let content = &self.model.databases[&self.model.root].content;
         content.documents.len() + content.artifacts.len()

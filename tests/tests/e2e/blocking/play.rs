@@ -108,7 +108,7 @@ pub struct Play {
 }
 
 impl Play {
-    /// Empties both servers.
+    /// Connects to both servers and flushes them.
     pub fn start([node, redis]: [SocketAddr; 2], protocol: u8) -> Play {
         let [node, redis] = [node, redis].map(|address| Side::start(address, protocol));
         Play { node, redis, waiting: BTreeSet::new(), lines: Vec::new() }

@@ -17,7 +17,7 @@ use super::{Disk, check};
 
 const IMAGES: usize = 4;
 
-/// The nodes of `plan`, with their directories on that disk.
+/// Returns a cluster of the nodes in `plan`, with their directories on `disk`.
 fn on(disk: &Path, plan: &[NodeOptions]) -> Cluster {
     let moved = plan
         .iter()

@@ -13,7 +13,7 @@ fn output(command: &mut Command) -> Output {
     command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }
 
-/// Runs a client and returns what it printed; it must succeed.
+/// Runs a client, asserts that it succeeds, and returns its output.
 fn printed(command: &mut Command) -> String {
     let output = output(command);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -97,7 +97,7 @@ fn redis_benchmark_runs_and_what_it_wrote_survives() {
     }
 }
 
-/// All keys with their values, in order.
+/// Returns all keys and their values, sorted by key.
 fn state(node: &Node) -> Vec<(String, String)> {
     let mut conn = node.connect();
     let keys = conn.call(&["KEYS", "*"]).expect("a reply");
@@ -147,7 +147,7 @@ impl Script {
     fn run(&self, node: &Node, words: &[&str]) {
         let port = node.address().port().to_string();
         let mut command = Command::new(&self.python);
-        // No bytecode beside the sources.
+        // `-B` keeps bytecode files out of the source tree.
         command.args(["-B".as_ref(), self.path.as_os_str()]).arg(port).args(words);
         assert_eq!(printed(&mut command).trim(), "ok");
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use cairn_tests::resp::Reply;
 
-/// A difference that is accepted.
+/// An accepted difference between the servers' replies.
 struct Tolerance {
-    /// Its name in the file.
+    /// The name in `tests/differences.txt`.
     name: &'static str,
     /// Whether it applies to this command.
     about: fn(&[Vec<u8>]) -> bool,
@@ -168,7 +168,7 @@ fn same_set(node: &Reply, redis: &Reply) -> bool {
         && sorted(node) == sorted(redis)
 }
 
-/// Flat pairs in RESP2, a map in RESP3.
+/// Compares pairs regardless of order: a flat array in RESP2, or a map in RESP3.
 fn same_pairs(node: &Reply, redis: &Reply) -> bool {
     let sorted =
         |reply: &Reply| reply.items().chunks(2).map(<[Reply]>::to_vec).collect::<BTreeSet<_>>();
@@ -186,7 +186,7 @@ fn same_shape(node: &Reply, redis: &Reply) -> bool {
         && node.items().iter().zip(redis.items()).all(|(node, redis)| same_shape(node, redis))
 }
 
-/// The type byte.
+/// Returns a reply's type byte.
 fn kind(reply: &Reply) -> u8 {
     match reply {
         Reply::Line(kind, _) | Reply::Bulk(kind, _) | Reply::List(kind, _) => *kind,
@@ -212,7 +212,7 @@ fn same_with_doubles(node: &Reply, redis: &Reply) -> bool {
     }
 }
 
-/// The bits of a double.
+/// Parses a reply as a double and returns its bits.
 fn double(reply: &Reply) -> Option<u64> {
     std::str::from_utf8(reply.bytes()?).ok()?.parse().ok().map(f64::to_bits)
 }

@@ -28,7 +28,7 @@ const STEPS: usize = 400;
 /// Maximum number of runs while shrinking.
 const SHRINK_TRIES: usize = 400;
 
-/// Both servers.
+/// The node under test and the redis-server that it is compared with.
 struct Pair {
     node: Node,
     oracle: Peer,
@@ -41,14 +41,14 @@ struct Mismatch {
     redis: String,
 }
 
-/// One stream's connections.
+/// The connections and state for running one command stream.
 struct Run {
     node: Conn,
     redis: Conn,
     pending: Vec<Vec<Vec<u8>>>,
     /// Commands queued for EXEC.
     queued: Vec<Vec<Vec<u8>>>,
-    /// SORT has run.
+    /// Whether SORT has run.
     sorted: bool,
     /// A pause fell inside a transaction, whose short TTLs start only at EXEC.
     owes_pause: bool,
@@ -201,7 +201,7 @@ fn clear_errno_command() -> Vec<Vec<u8>> {
     ["INCRBYFLOAT", "nosuch", "x"].map(|word| word.as_bytes().to_vec()).to_vec()
 }
 
-/// The members in a reply to SPOP.
+/// Returns the members in an SPOP reply.
 fn popped(reply: &Reply) -> BTreeSet<Vec<u8>> {
     let one = std::slice::from_ref(reply);
     let members = if reply.items().is_empty() { one } else { reply.items() };
@@ -253,7 +253,7 @@ fn same(step: &Step, node: &ScanResult, redis: &ScanResult) -> Result<(), Mismat
     Err(Mismatch { step: step.show(), node: format!("{node:?}"), redis: format!("{redis:?}") })
 }
 
-/// Runs a stream on empty servers. `seed` decides where pipelines are cut.
+/// Runs a command stream on empty servers. `seed` determines the pipeline boundaries.
 fn run(pair: &Pair, protocol: u8, seed: u64, steps: &[Step]) -> Result<(), Mismatch> {
     let mut rng = Rng::new(seed ^ 0xba7c);
     let mut run = Run::start(pair, protocol).expect("both servers answer");
@@ -286,7 +286,7 @@ fn shrink(pair: &Pair, protocol: u8, seed: u64, mut steps: Vec<Step>) -> Vec<Ste
     steps
 }
 
-/// Fails with a shrunk stream when the two servers answer differently.
+/// Runs the stream of `seed`. If the servers' replies differ, panics with a minimized stream.
 fn check_seed(pair: &Pair, protocol: u8, seed: u64) {
     let steps = stream(seed, STEPS);
     let Err(first) = run(pair, protocol, seed, &steps) else { return };

@@ -91,7 +91,7 @@ fn a_source_that_is_busy_is_waited_for() {
 #[ignore = "slow"]
 fn databases_that_the_target_lacks_are_left_out_and_counted() {
     let mut scene = Fixture::new(&["--databases", "32", "--repl-diskless-sync-delay", "0"]);
-    // With 16 or more it would have them all.
+    // With `databases` at 16 or more, the target would accept every database number.
     scene.node = scene.node.kill9().set("databases", "8").start();
     let mut conn = scene.redis.connect();
     for (db, key) in [("0", "here"), ("20", "there"), ("31", "there too")] {

@@ -1,11 +1,11 @@
-//! Values and databases that servers encode differently, or that Redis does not have. The other side is the redis-server
-//! in `PATH`, whichever version that is.
+//! Values and databases that servers encode differently, or that Redis lacks. Tested against
+//! whichever redis-server version is in `PATH`.
 
 use super::*;
 use crate::shards::check;
 use cairn_tests::node::standalone_node;
 
-/// Lengths around those at which the back length of a listpack entry grows.
+/// Lengths near the thresholds at which a listpack entry's backlen field grows.
 const LENGTHS: [usize; 9] =
     [125, 126, 4096, 16_377, 16_378, 16_379, 2_097_145, 2_097_146, 2_097_147];
 
@@ -14,7 +14,7 @@ fn export(node: &Node, file: &Path, options: &[&str]) -> Result<String, String> 
     cairn(&[&["export", text(file), "--host", "127.0.0.1", "--port", &port], options].concat())
 }
 
-/// The value of `--for` that suits a server.
+/// Returns the `--for` value that matches the server's version.
 fn target_of(server: &Peer) -> &'static str {
     let info = ask(&mut server.connect(), &["INFO", "server"]).text();
     let is_since = |field: &str, least: [u32; 2]| {
@@ -28,7 +28,8 @@ fn target_of(server: &Peer) -> &'static str {
     }
 }
 
-/// Gives each type a string of each length, in a listpack wherever Redis can be made to use one.
+/// Stores a string of each length in each type, in a listpack wherever Redis can be made to use
+/// one.
 fn add_lengths(conn: &mut Conn) {
     for len in LENGTHS {
         let (long, key) = ("x".repeat(len), |ty: &str| format!("{ty}:{len}"));
@@ -137,7 +138,7 @@ fn such_a_stream_is_restored_by_a_script_and_a_transaction_and_is_replayed() {
 fn named_databases_homes_and_tenants_get_numbers_that_redis_loads() {
     let ((scratch, node), (_other, imported)) = (standalone_node(), standalone_node());
     let (conn, dir) = (&mut node.connect(), scratch.path());
-    // The last but one is database 3 of the home 5.
+    // 12884901893 is database 3 of the user whose home is 5.
     let databases = ["0", "1", "2000000000", "ada", "12884901893", "@a", "@b"];
     for tenant in ["a", "b"] {
         for node in [&node, &imported] {

@@ -1,4 +1,4 @@
-//! The RDB file of a running node: SAVE, BGSAVE, save points, the stop, and `redis-cli --rdb`.
+//! RDB files written by a running node: SAVE, BGSAVE, save points, shutdown, and `redis-cli --rdb`.
 
 use cairn_tests::artifacts;
 use cairn_tests::cluster::Cluster;
@@ -206,7 +206,7 @@ fn redis_cli_fetches_an_rdb_file_and_replicas_are_still_refused() {
         assert_equal(contents(node.address()), loaded_by_redis(&file));
         fs::remove_file(&file).expect("removed");
     }
-    // A replica would take the file, and then wait for writes for ever.
+    // Replicas are rejected: they would load the file and then wait forever for writes.
     for first in ["PSYNC ? -1", "REPLCONF listening-port 1"] {
         check(
             &mut node.connect(),

@@ -1,6 +1,6 @@
-//! A new node in the directory of a Redis, and `cairn import` of the same files.
+//! Starting a new node in Redis's data directory, and `cairn import` of the same files.
 //!
-//! `files/` has AOFs that Redis 6.2.6 and 8.8.0 wrote. The short TTLs in them have passed.
+//! `files/` has AOFs written by Redis 6.2.6 and 8.8.0. Their short TTLs have expired.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -15,7 +15,7 @@ use crate::shards::check;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const AOF: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
 
-/// The names in a directory, except the lock and the socket.
+/// Lists the file names in a directory, except the lock and the socket.
 pub(super) fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).expect("a directory").flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -30,14 +30,14 @@ pub(super) fn commands(lines: &[&str]) -> Vec<u8> {
     out
 }
 
-/// A directory with a single AOF of these commands.
+/// Creates a directory with a single AOF that holds these commands.
 pub(super) fn with_aof(lines: &[&str]) -> Scratch {
     let scratch = Scratch::new(Medium::Memory);
     fs::write(scratch.path().join("appendonly.aof"), commands(lines)).expect("written");
     scratch
 }
 
-/// A copy of the files that a version of Redis has left.
+/// Returns a copy of the fixture files written by this Redis version.
 pub(super) fn recorded(version: &str) -> Scratch {
     let from =
         format!("{}/tests/e2e/import_export/files/redis-{version}", env!("CARGO_MANIFEST_DIR"));
@@ -60,7 +60,7 @@ fn append(path: &Path, bytes: &[u8]) {
         .expect("written");
 }
 
-/// The start fails, twice, and leaves the directory as it was.
+/// Asserts that two attempts to start fail with `reason` and leave the directory unchanged.
 #[track_caller]
 fn assert_refused(options: &NodeOptions, reason: &str) {
     let before = names(options.dir());
@@ -71,7 +71,7 @@ fn assert_refused(options: &NodeOptions, reason: &str) {
     }
 }
 
-/// A Redis with data in an RDB file, in the base of its AOF, and in the commands after that.
+/// Starts Redis with data in an RDB file, in the AOF base, and in the AOF commands after it.
 fn redis_with_history(dir: &Path, options: &[&str]) -> Peer {
     let redis = redis(dir, &[&AOF[..], options].concat());
     let mut conn = redis.connect();
@@ -306,7 +306,7 @@ fn a_load_that_is_killed_or_stopped_begins_again() {
         assert!(!process::wait(&mut node, TIMEOUT).expect("it ends").success() && has_begun);
         assert!(aof.exists() && !dir.join("shard-0.pool").exists());
     }
-    // Redis has run again.
+    // Simulate Redis running again and changing the AOF.
     fs::write(&aof, commands(&["INCR n", "INCR m"])).expect("written");
     let node = NodeOptions::new(dir).start();
     check(&mut node.connect(), &[("GET n", "1"), ("GET m", "1")]);

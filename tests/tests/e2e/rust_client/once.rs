@@ -12,9 +12,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// The connection ends before the next request.
+    /// Drop the connection before forwarding the next request.
     LoseRequest,
-    /// The connection ends before the next reply that holds this text.
+    /// Drop the connection before forwarding the next reply that contains this text.
     LoseReply(&'static str),
     /// The next handshake reports a time that starts with this digit.
     Time(u8),

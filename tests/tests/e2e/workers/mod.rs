@@ -22,7 +22,7 @@ use cairn_tests::process::setting;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
 
-/// How long a program may take with the usual number of tasks.
+/// Timeout for one program with the default number of tasks.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 #[needs(python)]

@@ -1,7 +1,7 @@
-//! Speed beside redis-rs and fred: `compare URL [CASE]`. See README.md.
+//! Compares the client's performance with redis-rs and fred: `compare URL [CASE]`. See README.md.
 //!
-//! Each library has a process, so that none inherits another's heap. The processes take short turns,
-//! so that a busy machine slows all alike.
+//! Each library runs in its own process, so that none inherits another's heap. The processes
+//! alternate in short turns, so that background load affects them equally.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Write};
@@ -42,11 +42,11 @@ const CASES: &[Case] = &[
     Case { name: "GET of 1 MB", value_bytes: 1 << 20, sets: false, ..SMALL },
 ];
 
-/// Each library takes and returns values in the type that costs it least.
+/// A client library under test. Each passes values in its cheapest type.
 trait Library: Clone + Send + 'static {
     async fn open(url: &str) -> Outcome<Self>;
     fn write(&mut self, key: &Bytes, value: &Bytes) -> impl Future<Output = Outcome<()>> + Send;
-    /// Returns the value's length.
+    /// Reads a key and returns the value's length.
     fn read(&mut self, key: &Bytes) -> impl Future<Output = Outcome<usize>> + Send;
 }
 
@@ -107,7 +107,7 @@ fn cpu_us() -> f64 {
     time.tv_sec as f64 * 1e6 + time.tv_nsec as f64 / 1e3
 }
 
-/// Returns the number of requests.
+/// Runs one turn of the workload and returns the number of requests.
 async fn turn(library: &impl Library, case: &'static Case, value: &Bytes) -> Outcome<u32> {
     let (is_over, mut callers) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
     for caller in 0..case.callers {
@@ -132,9 +132,9 @@ async fn turn(library: &impl Library, case: &'static Case, value: &Bytes) -> Out
     callers.join_all().await.into_iter().sum()
 }
 
-/// Takes a turn for each line of input, and prints its figures.
+/// Runs one turn per input line and prints its measurements.
 async fn work<L: Library>(url: &str, case: &'static Case) -> Outcome<()> {
-    // Every byte occurs, as in compressed data.
+    // Include every byte value, as compressed data does.
     let bytes: Bytes = (0..case.value_bytes + PAGE_BYTES).map(|at| (at * 151) as u8).collect();
     let mut library = L::open(url).await?;
     library.write(&"compare:0".into(), &bytes.slice(PAGE_BYTES..)).await?;

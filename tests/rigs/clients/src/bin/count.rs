@@ -1,4 +1,5 @@
-//! Load for fault rigs: `count cairn|redis-rs URL CLIENTS KEY_PREFIX`. See README.md.
+//! Load generator for fault-injection rigs: `count cairn|redis-rs URL CLIENTS KEY_PREFIX`. See
+//! README.md.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -14,7 +15,7 @@ use tokio::time::{sleep, timeout};
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 const PAUSE: Duration = Duration::from_millis(5);
-/// A request that hangs must not hang the rig.
+/// Request timeout, so that a hung request does not hang the rig.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 const LONG_BYTES: usize = 2 << 20;
 const ROUNDS_PER_LONG_VALUE: u64 = 200;
@@ -37,7 +38,7 @@ impl Library {
         match name {
             "cairn" => Ok(Self::Cairn(Client::connect(url).await?)),
             "redis-rs" => {
-                // The default time limits are shorter than an election.
+                // The default timeouts are shorter than an election.
                 let config = redis::AsyncConnectionConfig::new()
                     .set_connection_timeout(Some(WAIT_MAX))
                     .set_response_timeout(None);
@@ -50,7 +51,7 @@ impl Library {
         }
     }
 
-    /// Returns a text for each reply.
+    /// Sends the commands and returns each reply as text.
     async fn send(&mut self, steps: &[Step], is_atomic: bool) -> Outcome<Vec<String>> {
         match self {
             Self::Cairn(client) => {
@@ -105,7 +106,8 @@ fn step(name: &'static str, args: &[&str], wanted: impl Display) -> Step {
     Step { name, args: args.iter().map(ToString::to_string).collect(), wanted: wanted.to_string() }
 }
 
-/// A counter, and a list of the numbers from 1 on. Their keys share a hash tag.
+/// The expected state of a counter and of a list of consecutive numbers from 1. Their keys share a
+/// hash tag.
 struct Model {
     counter: String,
     count: u64,
@@ -176,7 +178,8 @@ async fn check(library: &mut Library, steps: &[Step], is_atomic: bool) -> Option
     Some(())
 }
 
-/// Works on fresh keys until the end or a failure. With two tags a pipeline may span shards.
+/// Runs the workload on new keys until shutdown or a failure. Uses two hash tags, so a pipeline may
+/// span shards.
 async fn count(library: &mut Library, tag: &str, first_round: u64) -> Option<()> {
     let (mut a, mut b) = (Model::new(&format!("{tag}:a")), Model::new(&format!("{tag}:b")));
     for round in first_round.. {
