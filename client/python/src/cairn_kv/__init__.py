@@ -1,4 +1,4 @@
-"""Memory for agents that outlives their processes, in Cairn or another Redis-compatible server."""
+"""Persistent agent memory in Cairn or another Redis-compatible server."""
 
 from ._async_client import AsyncClient, AsyncModel
 from ._client import Client

@@ -1,4 +1,4 @@
-"""Artifacts: files of any size that are written once, and read in place on the node's machine."""
+"""Artifacts: write-once files of any size, with zero-copy reads on the node's machine."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ Adoption = Literal["adopted", "copied", "exists"]
 
 _READ_BYTES = 16 << 20
 _DOWNLOADS_MAX = 3
-# TYPE answers text or bytes, as the client was told.
+# TYPE returns str or bytes, depending on `decode_responses`.
 _ARTIFACT_OR_GONE = ("artifact", b"artifact", "none", b"none")
 
 
 class Artifacts(Databases):
-    """The methods of a client that are about artifacts.
+    """Client methods for artifacts.
 
-    A write returns when a majority of the nodes has the bytes, however long that takes. With `nx`
-    it leaves a key that exists alone. It is never executed twice.
+    A write blocks, with no time limit, until a majority of the nodes has the data. With `nx`, it
+    does not overwrite an existing key. A write executes at most once.
     """
 
     def put_artifact(self, key: Key, data: Any, *, nx: bool = False) -> bool:
-        """Store bytes, or any contiguous buffer. False if `nx` kept them out."""
+        """Store bytes or any contiguous buffer. Return False if `nx` is set and the key exists."""
         view = memoryview(data)
         pieces = [view.cast("B")] if view.nbytes else []
         return self._nodes.run(lambda node: _put(node, key, view.nbytes, pieces, nx))
@@ -56,18 +56,22 @@ class Artifacts(Databases):
         return self._nodes.run(lambda node: _put(node, key, *encode(arrays, metadata), nx))
 
     def put_file(self, key: Key, path: FilePath, *, nx: bool = False) -> bool:
-        """Store a copy of a file. A file named *.safetensors must keep that format's rules."""
+        """Store a copy of a file. A *.safetensors file is validated first."""
         check_file(path)
         return self._nodes.run(lambda node: _put_file(node, key, path, nx))
 
     def adopt_file(
         self, key: Key, path: FilePath, *, copy: bool = True, nx: bool = False
     ) -> Adoption:
-        """Hand a file to the node without a copy. After "adopted" it is gone from its path.
+        """Move a file into the node without copying it.
 
-        The file and this process must belong to the node's user, and the file must lie on the file
-        system of the node's directory. Any other file is "copied" and stays. With `copy=False` that
-        is an error which begins with NOADOPT. "exists" says that `nx` kept the file out.
+        The node's user must own both the file and this process, and the file must be on the same
+        file system as the node's directory. Otherwise the file is copied, or with `copy=False` a
+        NOADOPT error is raised.
+
+        Returns:
+            "adopted" if the file was moved from its path, "copied" if it was copied and remains,
+            or "exists" if `nx` is set and the key exists.
         """
         check_file(path)
         try:
@@ -80,9 +84,9 @@ class Artifacts(Databases):
 
     @contextmanager
     def write_artifact(self, key: Key, size: int) -> Iterator[Draft]:
-        """Fill an artifact in place, through the draft's `buffer`.
+        """Write an artifact in place through the draft's `buffer`.
 
-        The key gets it at the end of the block. An exception leaves the key as it was.
+        The key is set when the block exits. An exception leaves the key unchanged.
         """
         with ExitStack() as stack:
             draft = self._nodes.run(lambda node: stack.enter_context(_draft(node, key, size)))
@@ -90,7 +94,7 @@ class Artifacts(Databases):
             draft._seal(nx=False)
 
     def artifact(self, key: Key) -> Artifact:
-        """Open an artifact or a string: in place on the node's machine, and elsewhere as a copy."""
+        """Open an artifact or a string: zero-copy on the node's machine, as a copy elsewhere."""
         if isinstance(found := self._fetch(key), Artifact):
             return found
         copy = Artifact(key, _memory_file(len(found)), len(found))
@@ -98,22 +102,22 @@ class Artifacts(Databases):
         return copy
 
     def stat_artifact(self, key: Key) -> dict[str, Any] | None:
-        """An artifact's `id`, `bytes`, `crc32`, and its `tier` on this node. None without key."""
+        """Return an artifact's `id`, `bytes`, `crc32` and local `tier`, or None if missing."""
         reply = self.execute_command("CAIRN.STAT", key, NEVER_DECODE=True)  # type: ignore[no-untyped-call]
         return None if reply is None else fields(reply)
 
     def reads_in_place(self) -> bool:
-        """Whether arrays and artifacts share the node's memory, or are copies."""
+        """Return whether reads of arrays and artifacts are zero-copy."""
         return self._nodes.run(lambda node: node.local is not None)
 
     def close(self) -> None:
-        """Close all connections. Arrays and open artifacts stay."""
+        """Close all connections. Arrays and open artifacts remain valid."""
         if "_nodes" in vars(self):
             self._nodes.close()
         super().close()
 
     def _fetch(self, key: Key) -> Artifact | bytes:
-        """A key's bytes. A string that crosses TCP needs no file."""
+        """Return a key's value: bytes for a string read over TCP, otherwise an `Artifact`."""
         if (found := self._nodes.run(partial(self._get, key))) is None:
             raise KeyError(key)
         return found
@@ -145,7 +149,7 @@ class Artifacts(Databases):
 
 
 def check_file(path: FilePath, name: str = "") -> None:
-    """Refuse a path that is no plain file, and a safetensors file that breaks the rules."""
+    """Reject non-regular files and invalid safetensors files."""
     about = os.stat(path)
     if not stat.S_ISREG(about.st_mode):
         raise ValueError(f"{os.fspath(path)!r} is no plain file. Give the path of one.")
@@ -182,7 +186,7 @@ def _adopt(node: Node, key: Key, path: FilePath, nx: bool) -> bool:
             "NOADOPT This client does not reach the node's Unix socket. Run it on the node's "
             "machine as the node's user, or allow a copy."
         )
-    # The node has another working directory.
+    # The node has a different working directory.
     whole = os.fsencode(os.path.join(os.getcwd(), path))
     with node.local.patient() as wire, unrepeatable():
         return wire.call("CAIRN.ADOPT", key, whole, *(["NX"] if nx else [])) is not None
@@ -195,7 +199,7 @@ def _put_file(node: Node, key: Key, path: FilePath, nx: bool) -> bool:
 
 
 def _download(node: Node, key: Key, identity: str, size: int) -> Artifact | None:
-    """A copy of one artifact. None if the key has lost it meanwhile."""
+    """Download an artifact. Return None if it is replaced or deleted concurrently."""
 
     def read(offset: int, wire: Wire) -> bool:
         wire.send([["CAIRN.READ", key, offset, _READ_BYTES, "ID", identity]])
@@ -225,12 +229,12 @@ def _map(wires: Wires, key: Key, wire: Wire) -> Artifact | None:
 
 
 def _is_artifact(wires: Wires, key: Key) -> bool:
-    """Whether a slow node may be fetching the key's file. A node that hangs times out here too."""
+    """Return whether the node may still be fetching the file. Times out if the node hangs."""
     return bool(wires.run(lambda wire: wire.call("TYPE", key)) == b"artifact")
 
 
 def _memory_file(size: int) -> BinaryIO:
-    """A file without a name. A copy lies in one, so that it serves all that the original does."""
+    """Create an anonymous file, so that a copy supports the same operations as the original."""
     if hasattr(os, "memfd_create"):
         file = os.fdopen(os.memfd_create("cairn"), "r+b", buffering=0)
     else:

@@ -1,7 +1,7 @@
-"""The client for asyncio.
+"""The asyncio client.
 
-Commands, snapshots and branches run in the event loop. Arrays, artifacts and models read files,
-copy memory and receive descriptors, which would hold it up. A blocking client does that in threads.
+Commands, snapshots and branches run in the event loop. Array, artifact and model operations would
+block it (file reads, memory copies, descriptor passing), so they use a blocking client in threads.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ T = TypeVar("T")
 def _in_thread(
     blocking: Callable[Concatenate[Any, P], T],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """A method of an object's `_blocking`, as a coroutine of that object."""
+    """Wrap a method of `self._blocking` in a coroutine that runs it in a thread."""
 
     @wraps(blocking)
     async def method(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
@@ -37,7 +37,7 @@ def _in_thread(
 
 
 class AsyncModel:
-    """`Model` for asyncio. `AsyncClient.model` makes it."""
+    """`Model` for asyncio. Created by `AsyncClient.model`."""
 
     def __init__(self, model: Model) -> None:
         self._blocking, self.name = model, model.name
@@ -52,9 +52,9 @@ class AsyncModel:
 
 
 class AsyncClient(AsyncTenants, AsyncDatabases):  # type: ignore[misc]
-    """All of `redis.asyncio.Redis`, and all that `Client` adds to `redis.Redis`.
+    """`redis.asyncio.Redis` with the same extensions as `Client`.
 
-    A call about arrays, artifacts or models runs to its end even if its task is cancelled.
+    Array, artifact and model calls run to completion even if their task is cancelled.
     """
 
     put_array = _in_thread(Client.put_array)
@@ -69,27 +69,27 @@ class AsyncClient(AsyncTenants, AsyncDatabases):  # type: ignore[misc]
     reads_in_place = _in_thread(Client.reads_in_place)
 
     def model(self, name: str) -> AsyncModel:
-        """A named set of files in versions, to publish or to read."""
+        """Return a handle for publishing or reading a model: a named, versioned set of files."""
         return AsyncModel(self._blocking.model(name))
 
     @asynccontextmanager
     async def write_artifact(self, key: Key, size: int) -> AsyncIterator[Draft]:
-        """Fill an artifact in place, through the draft's `buffer`.
+        """Write an artifact in place through the draft's `buffer`.
 
-        The key gets it at the end of the block. An exception or a cancellation within the block
-        leaves the key as it was.
+        The key is set when the block exits. An exception or cancellation inside the block leaves
+        the key unchanged.
         """
         writing = self._blocking.write_artifact(key, size)
         draft = await asyncio.to_thread(writing.__enter__)
         with ExitStack() as on_error:
-            # Dropping a draft waits for nothing, so it needs no thread.
+            # Discarding a draft does not block, so it needs no thread.
             on_error.push(writing)
             yield draft
             on_error.pop_all()
         await asyncio.to_thread(writing.__exit__, None, None, None)
 
     async def aclose(self, close_connection_pool: bool | None = None) -> None:
-        """Close all connections. Arrays and open artifacts stay."""
+        """Close all connections. Arrays and open artifacts remain valid."""
         if "_blocking" in vars(self):
             self._blocking.close()
         await super().aclose(close_connection_pool)

@@ -1,4 +1,4 @@
-"""A client of redis-py that also stores arrays and models, and reads them in place."""
+"""A redis-py client that also stores arrays and models, with zero-copy reads."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ if TYPE_CHECKING:
 
 
 class Client(Tenants, Artifacts):
-    """All of `redis.Redis`, snapshots and branches of its database, arrays, artifacts and models.
+    """`redis.Redis` extended with snapshots, branches, arrays, artifacts and models.
 
-    On the node's machine all processes that read an array share its memory. Elsewhere, and with
-    other servers, each gets a copy.
+    On the node's machine, all processes that read an array share its memory. On other machines, or
+    with other servers, each process gets a copy.
     """
 
     def model(self, name: str) -> Model:
-        """A named set of files in versions, to publish or to read."""
+        """Return a handle for publishing or reading a model: a named, versioned set of files."""
         return Model(self, name)
 
     def put_array(self, /, key: Key, array: Any, **options: Any) -> None:
-        """Store a NumPy array or a PyTorch tensor with its type and shape.
+        """Store a NumPy array or a PyTorch tensor with its dtype and shape.
 
-        The value is a safetensors file. `options` are those of `set`, such as `ex`.
+        The value is a safetensors file. `options`, such as `ex`, are passed to `set`.
         """
         _, pieces = encode({"array": array})
         self.set(key, b"".join(pieces), **options)
@@ -45,10 +45,10 @@ class Client(Tenants, Artifacts):
         *,
         name: str | None = None,
     ) -> NDArray[Any]:
-        """The value at a key as a read-only NumPy array. It stays as it is when the key changes.
+        """Return a key's value as a read-only NumPy array, unaffected by later writes.
 
-        A value from `put_array` says its type and shape. So does any safetensors file, where `name`
-        chooses one of several arrays. Any other string is taken for bare elements of `dtype`.
+        Safetensors values, including those from `put_array`, carry their dtype and shape; `name`
+        selects an array if there are several. Any other string is read as raw elements of `dtype`.
         """
         import numpy as np
 
@@ -67,7 +67,7 @@ class Client(Tenants, Artifacts):
         *,
         name: str | None = None,
     ) -> Any:
-        """The same as a PyTorch tensor. A write copies the page, so no other reader sees it."""
+        """Like `array`, but return a PyTorch tensor. Writes to it are private (copy-on-write)."""
         value = self._read(key, mmap.ACCESS_COPY)
         dtype_name = dtype and str(dtype).removeprefix("torch.")
         place = _checked(for_torch(_place(value, key, name, dtype_name)), key, dtype_name)
@@ -85,7 +85,7 @@ class Client(Tenants, Artifacts):
 
 
 def _place(value: memoryview, key: Key, name: str | None, dtype: str | None) -> Place:
-    """The array that a caller means."""
+    """Locate the requested array within `value`."""
     found = places(value)
     if found is None:
         if name is not None:

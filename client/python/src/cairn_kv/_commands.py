@@ -1,4 +1,4 @@
-"""The kinds of commands, as far as they matter when one is sent again."""
+"""Classification of commands by retry safety."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 Words = Sequence[Any]
 
-# These commands change no data. A test holds the list against the server's own table.
+# Commands that modify no data. A test checks this list against the server's command table.
 _READS = """
     BITCOUNT BITFIELD_RO BITPOS DBSIZE DUMP EVALSHA_RO EVAL_RO EXISTS EXPIRETIME FCALL_RO GEODIST
     GEOHASH GEOPOS GEORADIUSBYMEMBER_RO GEORADIUS_RO GEOSEARCH GET GETBIT GETRANGE HEXISTS
@@ -28,11 +28,11 @@ _READS = """
     PSUBSCRIBE PUNSUBSCRIBE SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE
 """
 _HARMLESS = frozenset(_READS.split())
-# One shard may refuse its part of these commands after another has executed its own.
+# Not atomic across shards: one shard may reject its part after another has executed.
 _OVER_SHARDS = ("DEL", "UNLINK", "MSET", "JSON.MSET", "FLUSH", "SWAPDB", "FT.", "CAIRN.")
-# A script may answer with any error after it has written.
+# A script may return any error after it has written.
 _SCRIPTS = ("EVAL", "FCALL")
-# A node answers these by itself, so no shard has a reply to keep. A test checks this list too.
+# Node-local commands, for which no shard stores a reply. A test checks this list too.
 _OF_NODE_NAMES = """
     ACL ASKING AUTH BGREWRITEAOF BGSAVE CLIENT CLUSTER COMMAND COMMANDLOG CONFIG DEBUG DISCARD ECHO
     EXEC FAILOVER FT.CURSOR FUNCTION HELLO HIMPORT HOTKEYS INFO LASTSAVE LATENCY LOLWUT MEMORY
@@ -45,19 +45,19 @@ _OF_NODE_NAMES = """
 """
 _OF_NODE = frozenset(_OF_NODE_NAMES.split())
 _BLOCKING = ("BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BZMPOP", "BZPOP", "WAIT")
-# The replies of a longer pipeline would take too much of the room that a shard has for receipts.
+# A longer pipeline would use too much of a shard's capacity for deduplication records.
 _PIPELINE_COMMANDS_MAX = 4096
 
 
 class Idempotent(str):
-    """The name of a command that this package has made safe to execute twice."""
+    """A command name that marks the call as safe to retry."""
 
 
 class Command:
-    """The facts about one command."""
+    """The retry-related properties of a command."""
 
     def __init__(self, words: Words) -> None:
-        # redis-py gives some subcommands in the command's own word.
+        # redis-py sometimes passes command and subcommand as one argument.
         self.words = inner = (*words[0].split(), *words[1:])
         if _name(inner, 0) == "CAIRN.IN":
             inner = inner[4 if _name(inner, 2) == "AT" else 2 :]
@@ -74,7 +74,7 @@ class Command:
 
     @property
     def is_refused_whole(self) -> bool:
-        """Whether a refusal proves that nothing of it was executed."""
+        """Whether a rejection guarantees that no part of the command executed."""
         return self.name == "CAIRN.DB" or not self.name.startswith(_OVER_SHARDS + _SCRIPTS)
 
 
@@ -97,7 +97,7 @@ class Batch:
         return len(self.commands) == 1 and self.commands[0].blocks
 
     def places_of_prefix(self) -> list[int]:
-        """The commands that get CAIRN.ONCE: none, unless the whole batch can then be repeated."""
+        """Return the indexes to prefix with CAIRN.ONCE; none if a retry would still be unsafe."""
         if self.is_harmless or any(
             one.blocks or (one.is_of_node and not one.is_harmless) for one in self._body
         ):
@@ -106,13 +106,13 @@ class Batch:
             return [len(self.commands) - 1]
         if len(self.commands) > _PIPELINE_COMMANDS_MAX:
             return []
-        # A repeated read would see the writes behind it, so its first reply is kept too.
+        # A retried read would see the batch's later writes, so it is deduplicated too.
         return [place for place in range(self._writes[-1] + 1) if not self._body[place].is_of_node]
 
 
 def _name(words: Words, place: int) -> str:
     word = words[place] if place < len(words) else ""
-    # The word may be a long key or script, and no name is that long.
+    # Truncate: the argument may be a large key or script, and command names are short.
     if isinstance(word, bytes):
         word = word[:32].decode("latin-1")
     return word[:32].upper() if isinstance(word, str) else ""

@@ -1,4 +1,4 @@
-"""Clients made of URLs, without a word of a password in any error."""
+"""Client construction from URLs. Errors never include any part of a password."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ _PORT = 6379
 
 
 def connect(url: str) -> Client:
-    """A blocking client. With several hosts in the URL it goes on when one of them fails."""
+    """Create a blocking client. If the URL lists several hosts, it fails over between them."""
     return cast(Client, Client.from_pool(_pool(url, redis.connection.parse_url, blocking_pool)))
 
 
 def aconnect(url: str) -> AsyncClient:
-    """The same for asyncio. It connects at its first use."""
+    """Like `connect`, for asyncio. The client connects on first use."""
     pool = _pool(url, redis.asyncio.connection.parse_url, asyncio_pool)
     return cast(AsyncClient, AsyncClient.from_pool(pool))
 
@@ -58,9 +58,9 @@ def _one_for_each_host(url: str) -> list[str]:
 
 
 def _check(url: str) -> None:
-    """Refuse a URL that parsers would take apart in the middle of its password.
+    """Reject a URL that parsers would split inside its password.
 
-    They would show a part of it as a host or a port, in errors and in logs.
+    Part of the password would appear as a host or port in errors and logs.
     """
     try:
         parts = urlsplit(url)
@@ -74,7 +74,7 @@ def _check(url: str) -> None:
 
 
 def _database(parts: SplitResult) -> int | str:
-    """The database that a URL means. redis-py takes 0 for what it cannot read."""
+    """Parse a URL's database strictly. redis-py falls back to 0 on invalid input."""
     named = parse_qs(parts.query, keep_blank_values=True).get("db", [])
     if parts.scheme != "unix" and (path := unquote(parts.path).strip("/")):
         named.append(path)
@@ -88,7 +88,7 @@ def _database(parts: SplitResult) -> int | str:
 
 
 def _refusal(reason: str = "The server's URL cannot be read.") -> ValueError:
-    # The URL is not shown, because it may have a password.
+    # Omit the URL: it may contain a password.
     return ValueError(
         f"{reason} A URL has the form {_FORM}, or begins with rediss:// for TLS or unix:// for a "
         "socket. Percent-encode what else than letters and digits is in the password: / is %2F, "

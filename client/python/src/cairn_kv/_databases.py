@@ -1,4 +1,4 @@
-"""A database as a whole: its snapshots, branches and rules."""
+"""Database-level operations: snapshots, branches and settings."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _NAME = re.compile(f"([0-9]{{1,20}}|(?=[^/]*[A-Za-z]){_PART})(/{_PART})?")
 
 
 def number_or_name(given: object) -> int | str:
-    """A database as SELECT takes it. redis-py would take None or "" for database 0."""
+    """Validate a database for SELECT. redis-py would treat None or "" as database 0."""
     text = str(given)
     if not _NAME.fullmatch(text) or not (text.isdigit() or isinstance(given, str)):
         raise ValueError(f"{NAMING} Got {given!r}.")
@@ -36,19 +36,19 @@ def number_or_name(given: object) -> int | str:
 
 @dataclass
 class Difference:
-    """The keys in which a database differs from another state."""
+    """The keys that differ between two database states."""
 
     added: set[bytes] = field(default_factory=set)
     changed: set[bytes] = field(default_factory=set)
     removed: set[bytes] = field(default_factory=set)
 
     def __bool__(self) -> bool:
-        """Whether they differ at all."""
+        """Return whether any key differs."""
         return bool(self.added or self.changed or self.removed)
 
 
 class _Selected:
-    """The database of a client of either kind."""
+    """Database selection, shared by the blocking and asyncio clients."""
 
     connection_pool: Any
 
@@ -58,18 +58,18 @@ class _Selected:
 
     @property
     def number(self) -> int:
-        """The number by which this client has selected its database."""
+        """The selected database's number. Raises `AttributeError` if selected by name."""
         if isinstance(selected := self._selected, str):
             raise AttributeError("This client has selected its database by its `name`.")
         return selected
 
     @property
     def name(self) -> str | None:
-        """The name by which it has; None for a number."""
+        """The selected database's name, or None if selected by number."""
         return selected if isinstance(selected := self._selected, str) else None
 
     def database(self, number: int | str) -> Self:
-        """A client with connections of its own for a database such as 7, "ada" or "ada/run1"."""
+        """Return a client with its own pool for a database such as 7, "ada" or "ada/run1"."""
         pool = self.connection_pool
         options = {**pool.connection_kwargs, "db": number_or_name(number)}
         options |= {"connection_class": pool.connection_class}
@@ -79,14 +79,14 @@ class _Selected:
 
 
 class _Operations:
-    """The methods that both kinds of client get, as steps."""
+    """Sans-I/O operations shared by the blocking and asyncio clients."""
 
     def snapshot(self, name: str, *, replace: bool = False) -> Steps[None]:
-        """Keep the database as it is now. A name that is taken is an error, unless `replace`."""
+        """Take a snapshot. An existing name is an error unless `replace` is set."""
         yield _call("SNAPSHOT", name, *(["REPLACE"] if replace else []))
 
     def snapshots(self) -> Steps[list[dict[str, Any]]]:
-        """Its snapshots, the newest first."""
+        """List the database's snapshots, newest first."""
         return [fields(one) for one in (yield _call("SNAPSHOTS"))]
 
     def drop_snapshot(self, name: str) -> Steps[None]:
@@ -94,13 +94,13 @@ class _Operations:
         yield _call("DROP", name)
 
     def rollback(self, name: str) -> Steps[None]:
-        """Give the database the keys of a snapshot again. All snapshots stay."""
+        """Restore the database's keys from a snapshot. All snapshots are kept."""
         yield _call("ROLLBACK", name)
 
     def adopt(self, branch: _Selected, *, if_unchanged: bool = False) -> Steps[None]:
-        """Give the database the keys of a branch, which stays.
+        """Replace the database's keys with those of a branch. The branch is kept.
 
-        With `if_unchanged`, raise `ConflictError` if that would lose changes of its own.
+        With `if_unchanged`, raise `ConflictError` if the database's own changes would be lost.
         """
         yield from _unless_conflict("ADOPT", branch._selected, *_flags(IFUNCHANGED=if_unchanged))
 
@@ -113,11 +113,11 @@ class _Operations:
         dry_run: bool = False,
         forget: bool = False,
     ) -> Steps[Merged]:
-        """Bring all changes of a branch into this database, its origin, or raise `ConflictError`.
+        """Merge a branch into this database, its origin, or raise `ConflictError`.
 
-        `prefer` lets this database or the branch win conflicts. With `allow_equal`, equal results
-        are no conflict, which is wrong for counters. A `dry_run` changes nothing, and lists the
-        conflicts. With `forget` the branch goes with the merge.
+        `prefer` resolves conflicts in favor of this database ("ours") or the branch ("theirs").
+        With `allow_equal`, identical results do not conflict; this is unsafe for counters.
+        `dry_run` lists the conflicts without changing anything. `forget` deletes the merged branch.
         """
         if prefer not in (None, "ours", "theirs"):
             raise ValueError(f"prefer is 'ours', 'theirs' or None, got {prefer!r}.")
@@ -136,16 +136,16 @@ class _Operations:
         count: int = 1000,
         max_bytes: int | None = None,
     ) -> Steps[KeyChanges]:
-        """The old and new values of a key, by field and member. `other` is as in `diff`."""
+        """Return a key's old and new values, by field or member. `other` is as in `diff`."""
         page = ["LIMIT", offset, count, *_options(MAXLEN=max_bytes)]
         told = fields((yield _call("CHANGES", key, *_state(other), *page)))
         told["changes"] = [Change(*one) for one in told["changes"]]
         return KeyChanges(*(told[name] for name in KeyChanges.__match_args__))
 
     def diff(self, other: str | _Selected | None = None) -> Steps[Difference]:
-        """The keys in which this database differs from a snapshot or another database.
+        """Return the keys that differ from a snapshot or another database.
 
-        Without `other`, the keys that this branch has changed since its fork or its last merge.
+        Without `other`, return the keys that this branch has changed since its fork or last merge.
         """
         which = _state(other)
         found, cursor = Difference(), b"0"
@@ -158,7 +158,7 @@ class _Operations:
                 return found
 
     def forget(self) -> Steps[None]:
-        """Delete the database with its snapshots, and with its branches unless it is one."""
+        """Delete the database, its snapshots and, unless it is itself a branch, its branches."""
         yield _call("FORGET")
 
     def set_rules(
@@ -170,7 +170,7 @@ class _Operations:
         keep: int | None = None,
         branches: int | None = None,
     ) -> Steps[None]:
-        """Set its time to live, its memory limit, and how many snapshots and branches it has."""
+        """Set the database's TTL, memory limit, eviction policy, and snapshot and branch limits."""
         rules = _options(
             TTL=ttl_ms, MAXMEMORY=max_bytes, POLICY=policy, KEEP=keep, BRANCHES=branches
         )
@@ -178,16 +178,16 @@ class _Operations:
             yield _call("SET", *rules)
 
     def schedule_snapshots(self, seconds: int, keep: int) -> Steps[None]:
-        """Take a snapshot this often if it has changed, and keep so many. Two zeros end that."""
+        """Snapshot every `seconds` if changed, retaining `keep`. Pass 0, 0 to disable."""
         yield _call("SET", "SCHEDULE", seconds, keep)
 
     def describe(self) -> Steps[dict[str, Any]]:
-        """Its size, last use and rules, and the numbers of its branches."""
+        """Return the database's size, last access, settings and branch numbers."""
         return fields((yield _call("INFO")))
 
 
 class Databases(_Selected, redis.Redis):
-    """The methods of a client that are about the database of its URL."""
+    """Client methods that operate on the selected database."""
 
     snapshot = blocking(_Operations.snapshot)
     snapshots = blocking(_Operations.snapshots)
@@ -203,21 +203,21 @@ class Databases(_Selected, redis.Redis):
     describe = blocking(_Operations.describe)
 
     def at(self, name: str) -> Self:
-        """A client that reads a snapshot."""
+        """Return a read-only client for a snapshot."""
         return self.database(run(self, _number(name)))
 
     def branch(
         self, snapshot: str | None = None, *, name: str | None = None, ttl_ms: int | None = None
     ) -> Self:
-        """A client for a new database that begins with the keys of this one, or of a snapshot.
+        """Create a branch of this database or of a snapshot, and return a client for it.
 
-        With `ttl_ms` the branch goes by itself once nobody has used it for so long. With a
-        `name` others find it as `database/name`.
+        With `ttl_ms`, the branch expires after being idle for that long. With `name`, other clients
+        can select it as `database/name`.
         """
         return self.database(run(self, _branch(snapshot, name, ttl_ms)))
 
     def databases(self, prefix: str | None = None) -> Iterator[dict[str, Any]]:
-        """All databases but 0 to 15 and all branches, or those whose names have the `prefix`."""
+        """Iterate over databases (except 0 to 15) and branches, optionally by name `prefix`."""
         cursor: bytes | None = b"0"
         while cursor is not None:
             cursor, page = run(self, _page(cursor, prefix))
@@ -225,7 +225,7 @@ class Databases(_Selected, redis.Redis):
 
 
 class AsyncDatabases(_Selected, redis.asyncio.Redis):  # type: ignore[misc]
-    """The same for asyncio."""
+    """`Databases` for asyncio."""
 
     snapshot = awaited(_Operations.snapshot)
     snapshots = awaited(_Operations.snapshots)
@@ -241,21 +241,21 @@ class AsyncDatabases(_Selected, redis.asyncio.Redis):  # type: ignore[misc]
     describe = awaited(_Operations.describe)
 
     async def at(self, name: str) -> Self:
-        """A client that reads a snapshot."""
+        """Return a read-only client for a snapshot."""
         return self.database(await arun(self, _number(name)))
 
     async def branch(
         self, snapshot: str | None = None, *, name: str | None = None, ttl_ms: int | None = None
     ) -> Self:
-        """A client for a new database that begins with the keys of this one, or of a snapshot.
+        """Create a branch of this database or of a snapshot, and return a client for it.
 
-        With `ttl_ms` the branch goes by itself once nobody has used it for so long. With a
-        `name` others find it as `database/name`.
+        With `ttl_ms`, the branch expires after being idle for that long. With `name`, other clients
+        can select it as `database/name`.
         """
         return self.database(await arun(self, _branch(snapshot, name, ttl_ms)))
 
     async def databases(self, prefix: str | None = None) -> AsyncIterator[dict[str, Any]]:
-        """All databases but 0 to 15 and all branches, or those whose names have the `prefix`."""
+        """Iterate over databases (except 0 to 15) and branches, optionally by name `prefix`."""
         cursor: bytes | None = b"0"
         while cursor is not None:
             cursor, page = await arun(self, _page(cursor, prefix))
@@ -272,7 +272,7 @@ def _branch(snapshot: str | None, name: str | None, ttl_ms: int | None) -> Steps
 
 
 def _page(cursor: bytes, prefix: str | None) -> Steps[tuple[bytes | None, list[dict[str, Any]]]]:
-    """The next cursor, which is None at the end, and some databases."""
+    """Return the next cursor (None at the end) and a page of databases."""
     cursor, page = yield _call("LIST", cursor, *_options(PREFIX=prefix, COUNT=1000))
     return None if cursor == b"0" else cursor, [fields(one) for one in page]
 
@@ -305,7 +305,7 @@ def _options(**given: object) -> list[object]:
 
 
 def fields(reply: Any) -> dict[str, Any]:
-    """A map of either protocol, with names as Python writes them."""
+    """Convert a RESP2 or RESP3 map to a dict with snake_case keys."""
     pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
     return {name.decode().replace("-", "_"): _text(value) for name, value in pairs}
 

@@ -1,4 +1,4 @@
-"""An artifact while it is written. It belongs to one connection, and vanishes with it."""
+"""Artifacts being written. A draft is discarded when its connection closes."""
 
 from __future__ import annotations
 
@@ -17,26 +17,26 @@ _COPIES_MAX = 3
 
 
 class Draft:
-    """The room for an artifact. No reader sees it before it is sealed."""
+    """An artifact being written. It is invisible to readers until sealed."""
 
     def __init__(self, wire: Wire, key: Key, size: int, *, in_place: bool) -> None:
         self._wire, self._key, self._size = wire, key, size
         self._owner, self._forks = os.getpid(), _forks.count()
         wire.call("CAIRN.CREATE", key, size)
         self._file = wire.take_file() if in_place else None
-        # A descriptor that is not used would bar the seal.
+        # An unused open descriptor would prevent sealing.
         wire.close_files()
         self._mapping: mmap.mmap | None = None
         self._is_closed = False
 
     @property
     def buffer(self) -> memoryview:
-        """The bytes to fill, zeros at first. Over TCP they are sent at the end."""
+        """The writable, zero-initialized buffer. Over TCP it is sent when the block exits."""
         if self._is_closed:
             raise ValueError("This draft has ended. Write to it inside of its `with` block.")
         if self._mapping is None and self._size:
             self._mapping = mmap.mmap(-1 if self._file is None else self._file, self._size)
-        # Each caller gets a view of its own, so the mapping knows while one is in use.
+        # Return a new view each time, so that the mapping tracks outstanding references.
         return memoryview(bytearray() if self._mapping is None else self._mapping)
 
     def _write(self, offset: int, data: memoryview) -> None:
@@ -51,7 +51,7 @@ class Draft:
 
     def _seal(self, nx: bool) -> bool:
         if os.getpid() != self._owner:
-            # A forked child has left its parent's block.
+            # A forked child is exiting the `with` block that it inherited.
             return False
         if self._mapping is not None:
             if self._file is None:
@@ -69,7 +69,7 @@ class Draft:
         try:
             source = os.open(f"/proc/self/fd/{self._file}", os.O_RDONLY)
         except OSError:
-            # Only the node's user may open the draft anew. Others cannot try it and copy it later.
+            # Only the node's user can reopen the draft, so other users must copy before sealing.
             if _forks.count() != self._forks:
                 self._copy(self._file)
             self._close()
@@ -81,7 +81,7 @@ class Draft:
             os.close(source)
 
     def _seal_or_copy(self, source: int, nx: bool) -> bool:
-        """Seal the draft. A forked child may still be able to write to it: then seal a copy."""
+        """Seal the draft, or a copy of it if a forked child still has write access."""
         for _ in range(_COPIES_MAX):
             try:
                 return self._ask_to_seal(nx)
@@ -92,7 +92,7 @@ class Draft:
         return self._ask_to_seal(nx)
 
     def _copy(self, source: int) -> None:
-        """Begin a new draft with the bytes of the old one. No descriptor is kept to inherit."""
+        """Copy the data into a new draft, keeping no descriptor that a child could inherit."""
         self._wire.call("CAIRN.CREATE", self._key, self._size)
         os.close(self._wire.take_file())
         for offset in range(0, self._size, PIECE_BYTES):
@@ -106,7 +106,7 @@ class Draft:
     def _close(self) -> None:
         self._is_closed = True
         if self._mapping is not None:
-            # A mapping that is still in use ends with its last view.
+            # A mapping still in use is unmapped when its last view is released.
             with suppress(BufferError):
                 self._mapping.close()
         if self._file is not None:

@@ -1,7 +1,7 @@
-"""Connections of redis-py that send each write once, and go on at the next host.
+"""redis-py connections with failover and write deduplication.
 
-redis-py passes commands, pipelines and subscriptions through their connection's `retry`. Each such
-call is one `Request` here. The connection tells it what is sent and heard, and obeys its decisions.
+redis-py runs commands, pipelines and subscriptions through the connection's `retry`. Each such call
+is one `Request`, which observes commands and replies and decides whether to retry.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from ._hosts import Hosts
 from ._repeats import BREAKS, RefusedError, Request, Session
 
 if TYPE_CHECKING:
-    # The mixins stand before six classes of redis-py, which have no common type.
+    # The mixins extend six redis-py classes that have no common base type.
     from typing import Any as _Base
 else:
     _Base = object
 
-# A closed connection is not among these: a healthy node may close one.
+# Excludes closed connections, which also occur with healthy nodes.
 _NODE_FAILURES = (redis.TimeoutError, redis.BusyLoadingError, ClusterDownError)
 
-# A connection and its request. A subscriber's connection serves several threads or tasks at once.
+# The current connection and request. Threads or tasks may share a subscriber's connection.
 _current: ContextVar[tuple[object, Request | None]] = ContextVar("request", default=(None, None))
 
 
 class _Serving:
-    """A block in which a connection's commands belong to a request, or to none."""
+    """Context manager that sets or clears a connection's current request."""
 
     def __init__(self, connection: object, request: Request | None) -> None:
         self._inner, self._outer = (connection, request), _current.get()
@@ -42,13 +42,13 @@ class _Serving:
         _current.set(self._inner)
 
     def __exit__(self, *_: object) -> None:
-        # The collector may close an abandoned coroutine in the middle of another's request.
+        # The garbage collector may close an abandoned coroutine during an unrelated request.
         if _current.get() is self._inner:
             _current.set(self._outer)
 
 
 class _GuardedRetry:
-    """A `Retry` of redis-py, which counts and pauses, with the connection's rules around it."""
+    """Wraps redis-py's `Retry` (attempt count, backoff) in the connection's retry policy."""
 
     def __init__(self, retry: Any, call_with_retry: Callable[..., Any]) -> None:
         self._retry, self.call_with_retry = retry, call_with_retry
@@ -58,7 +58,7 @@ class _GuardedRetry:
 
 
 class _Failover(_Base):  # type: ignore[misc]
-    """The part that blocking and asyncio connections share."""
+    """Failover logic shared by blocking and asyncio connections."""
 
     def __init__(self, *, hosts: Hosts | None = None, **options: Any) -> None:
         self._hosts, self._epoch = hosts, hosts.epoch if hosts else 0
@@ -79,7 +79,7 @@ class _Failover(_Base):  # type: ignore[misc]
         return self.send_packed_command(self.pack_commands([words]), check_health)
 
     def pack_commands(self, commands: Iterable[Any]) -> Any:
-        # A request's words depend on the server, so they are packed once the connection is open.
+        # The CAIRN.ONCE prefix depends on the server, so defer packing until connected.
         return Batch(list(commands)) if self._request else super().pack_commands(commands)
 
     def _packed(self, command: Any) -> Any:
@@ -109,7 +109,7 @@ class _Failover(_Base):  # type: ignore[misc]
 
     @contextmanager
     def _opening(self) -> Iterator[None]:
-        """Aim at the current host, and leave it if the handshake fails."""
+        """Target the current host, and fail over if the handshake fails."""
         if self._hosts is not None:
             self._epoch = self._hosts.epoch
             self.host, self.port = self._hosts.address(self._epoch)
@@ -126,10 +126,10 @@ class _Failover(_Base):  # type: ignore[misc]
 
     @contextmanager
     def _failing(self, request: Request, error: Exception) -> Iterator[None]:
-        """Surround redis-py's cleanup after a failed attempt. An exception ends the attempts."""
+        """Wrap redis-py's cleanup after a failed attempt. Raises to stop retrying."""
         if isinstance(error.refusal if isinstance(error, RefusedError) else error, _NODE_FAILURES):
             self._leave()
-        # A retry within the handshake would stay with the same host.
+        # A retry inside the handshake would use the same host again.
         if self._is_opening or not request.goes_on_after(error):
             # A WatchError would make the caller run its transaction again.
             with suppress(redis.RedisError), _Serving(self, None):
@@ -145,7 +145,7 @@ class _Failover(_Base):  # type: ignore[misc]
 
 class _Blocking(_Failover):
     def connect(self) -> None:
-        # A pool calls this before it lends a connection, so no request goes to a host that is left.
+        # The pool calls this on checkout, so no request goes to the old host after a failover.
         if self._is_left:
             self.disconnect()
         if self._sock is None:
@@ -179,7 +179,7 @@ class _Blocking(_Failover):
         return reply
 
     def can_read(self, timeout: float = 0) -> Any:
-        # A subscriber keeps its connection, so it follows the client when it polls.
+        # A subscriber holds on to its connection, so it fails over when it polls.
         if self._is_left:
             self.connect()
         return super().can_read(timeout)
@@ -218,7 +218,7 @@ class _Asyncio(_Failover):
         await super().send_packed_command(self._packed(command), check_health=False)
 
     async def read_response(self, *args: Any, **options: Any) -> Any:
-        # Only a subscriber asks for pushes. It follows the client when it polls.
+        # Only subscribers request pushes. They fail over when they poll.
         if options.get("push_request") and self._is_left:
             await self.connect()
         try:
@@ -230,7 +230,7 @@ class _Asyncio(_Failover):
         return reply
 
     async def disconnect(self, nowait: bool = False, *args: Any, **options: Any) -> None:
-        # A silent node never confirms the end of TLS.
+        # An unresponsive node never completes the TLS shutdown.
         with suppress(redis.TimeoutError):
             await super().disconnect(nowait or self._is_left, *args, **options)
 
@@ -243,7 +243,7 @@ class _Asyncio(_Failover):
             return await self._retry.call_with_retry(do, guard, *more, **options)
 
 
-# This package's connection for each of redis-py's.
+# Maps each redis-py connection class to its failover subclass.
 KINDS: dict[type, type] = {
     kind: type(kind.__name__, (mixin, kind), {"__module__": __name__})
     for mixin, module in ((_Blocking, redis), (_Asyncio, redis.asyncio))

@@ -1,9 +1,9 @@
-"""Files under paths, as deepagents and Strands keep them. This module knows neither framework.
+"""Framework-independent file storage for the deepagents and Strands backends.
 
-The keys of a volume share a hash tag, so they are in one slot of any cluster:
+A volume's keys share a hash tag, and therefore a cluster slot:
 
-- the index, a sorted set of the paths without scores;
-- a string for each file: the microseconds at which it was made and changed, and its content.
+- the index, a lexicographically sorted set of paths;
+- one string per file: creation and modification times in microseconds, then the content.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _DELETE = load("scripts/delete_files.lua")
 _STAT = load("scripts/stat_files.lua")
 _PATHS_AT_ONCE = 1000
 _FILES_AT_ONCE = 100
-# No text has this byte in UTF-8, so it sorts behind all paths with the same beginning.
+# Never occurs in UTF-8, so it is an upper bound for all paths with a given prefix.
 _BEHIND = b"\xff"
 
 
@@ -56,7 +56,7 @@ class Volume:
         return f"{self._tag}:file:{quote(path)}"
 
     def read(self, paths: Sequence[str]) -> Steps[dict[str, File]]:
-        """Those of these files that exist."""
+        """Read files, omitting missing ones."""
         found: dict[str, File] = {}
         for some in pages(paths):
             packed = yield Call("MGET", *map(self._key, some))
@@ -64,7 +64,7 @@ class Volume:
         return found
 
     def stat(self, paths: Sequence[str]) -> Steps[list[Stat]]:
-        """The same without their contents."""
+        """Return file metadata, omitting missing files."""
         found = []
         for some in pages(paths):
             told = yield from _STAT.call([*map(self._key, some)], [])
@@ -76,18 +76,18 @@ class Volume:
         return found
 
     def write(self, path: str, content: bytes, *, replacing: File | None = None) -> Steps[bool]:
-        """Store a file. The answer is `False` if it is no longer the one that `replacing` was."""
+        """Store a file. Return False if `replacing` no longer matches (compare-and-swap)."""
         expected = "" if replacing is None else replacing.digest()
         keys = [self.index, write_id(self._tag), self._key(path)]
         return bool((yield from _PUT.call(keys, [WRITE_ID_MS, as_bytes(path), content, expected])))
 
     def delete(self, paths: Sequence[str]) -> Steps[None]:
-        """Delete these files, all at once."""
+        """Delete files atomically."""
         words: list[Word] = [WRITE_ID_MS, *map(as_bytes, paths)]
         yield from _DELETE.call([self.index, write_id(self._tag), *map(self._key, paths)], words)
 
     def paths(self, beginning: str, *, is_shallow: bool = False) -> Steps[list[str]]:
-        """The paths with this beginning, in order. Shallow paths end at their next slash."""
+        """List the paths with a prefix, sorted. `is_shallow` truncates them at the next slash."""
         head = as_bytes(beginning)
         start, end = b"[" + head, b"(" + head + _BEHIND
         found: dict[bytes, None] = {}
@@ -102,5 +102,5 @@ class Volume:
 
 
 def pages(paths: Sequence[str]) -> Iterator[Sequence[str]]:
-    """As many files at a time as one command reads."""
+    """Split paths into batches, one per command."""
     return (paths[at : at + _FILES_AT_ONCE] for at in range(0, len(paths), _FILES_AT_ONCE))

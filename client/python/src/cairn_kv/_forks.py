@@ -1,6 +1,7 @@
-"""What a forked child must leave to its parent.
+"""Fork safety.
 
-A child inherits the descriptors of its parent, and the `with` blocks that it stands in.
+A child inherits its parent's descriptors and active `with` blocks, but must not interfere with the
+parent's resources.
 """
 
 from __future__ import annotations
@@ -19,18 +20,18 @@ _count = 0
 
 
 def count() -> int:
-    """How often this process has begun to fork."""
+    """Return the number of forks that this process has started."""
     return _count
 
 
 def close_in_children(file: IO[bytes]) -> None:
-    """Keep an unbuffered file from the children that are forked from now on."""
+    """Close an unbuffered file in every child forked from now on."""
     _private.add(file)
 
 
 @contextmanager
 def scratch_directory() -> Iterator[Path]:
-    """A temporary directory, which stays when a child leaves the block."""
+    """Create a temporary directory that only the creating process removes."""
     path, owner = tempfile.mkdtemp(prefix="cairn-"), os.getpid()
     try:
         yield Path(path)

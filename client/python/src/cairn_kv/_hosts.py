@@ -1,4 +1,4 @@
-"""The hosts of a URL, of which a client uses one at a time."""
+"""A URL's host list. A client uses one host at a time."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 
 class Hosts:
-    """All connections of a client share this, so only one has to wait for a silent node."""
+    """Failover state shared by a client's connections, so that only one has to time out."""
 
     def __init__(self, addresses: Sequence[tuple[str, int]]) -> None:
         self.addresses = addresses
-        # The number of times that a host was left.
+        # Number of failovers so far.
         self.epoch = 0
 
     def __repr__(self) -> str:
@@ -20,6 +20,6 @@ class Hosts:
         return self.addresses[epoch % len(self.addresses)]
 
     def leave(self, epoch: int) -> None:
-        """Go on to the next host. Connections that fail together move the client only once."""
+        """Fail over to the next host. Concurrent failures in one epoch advance only once."""
         if self.epoch == epoch:
             self.epoch = epoch + 1

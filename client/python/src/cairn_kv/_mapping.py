@@ -1,4 +1,4 @@
-"""An artifact that a reader holds open. Nothing here talks to a server."""
+"""Read access to an open artifact. No network I/O."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 
 class Artifact:
-    """The bytes that a key held when it was opened. They never change.
+    """An immutable view of a key's value at the time it was opened.
 
-    Arrays and tensors lie on these bytes without a copy, and they outlive `close`.
+    Arrays and tensors are zero-copy views of it, and remain valid after `close`.
     """
 
     def __init__(self, key: Key, file: BinaryIO, size: int) -> None:
@@ -54,44 +54,44 @@ class Artifact:
         return dict(self._header.metadata)
 
     def array(self, name: str) -> NDArray[Any]:
-        """One array of a safetensors file, for NumPy. It is read-only."""
+        """Return one array of a safetensors file as a read-only NumPy array."""
         return as_array(self.buffer, self._header.places[name])
 
     def tensor(self, name: str) -> Any:
-        """The same for PyTorch. A write copies the page, so no other reader sees it."""
+        """Like `array`, but return a PyTorch tensor. Writes to it are private (copy-on-write)."""
         place = self._header.places[name]
         if not self._is_pinned:
             return as_tensor(self._mapped(mmap.ACCESS_COPY), place)
         with warnings.catch_warnings():
-            # PyTorch has no read-only tensors. `pin` tells its caller so.
+            # PyTorch has no read-only tensors. `pin` documents the risk.
             warnings.filterwarnings("ignore", "The given buffer is not writable")
             return as_tensor(self.buffer, place)
 
     def arrays(self) -> dict[str, NDArray[Any]]:
-        """All arrays by name."""
+        """Return all arrays by name."""
         return {name: self.array(name) for name in self._header.places}
 
     def tensors(self) -> dict[str, Any]:
-        """All tensors by name, as `load_state_dict` takes them."""
+        """Return all tensors by name, suitable for `load_state_dict`."""
         return {name: self.tensor(name) for name in self._header.places}
 
     def pin(self) -> None:
-        """Pin the bytes in place: for CUDA where PyTorch finds a GPU, and with mlock elsewhere.
+        """Pin the memory: with CUDA if PyTorch finds a GPU, otherwise with mlock.
 
-        Arrays and tensors that are taken afterwards lie on the pinned memory. It is read-only, so
-        a write to such a tensor kills the process. The pin ends when the artifact is closed and the
-        last of them is gone.
+        Arrays and tensors obtained afterwards use the pinned memory. It is read-only, so writing to
+        such a tensor crashes the process. The memory is unpinned once the artifact is closed and
+        all of them are released.
         """
         if self.size and not self._is_pinned:
             pinned = _pinning.pin(self.fileno(), self.size)
             self._mappings, self._is_pinned = {mmap.ACCESS_READ: memoryview(pinned)}, True
 
     def fileno(self) -> int:
-        """The file's descriptor. The path /proc/self/fd/N opens it anew."""
+        """Return the file descriptor. The file can be reopened as /proc/self/fd/N."""
         return self._file.fileno()
 
     def close(self) -> None:
-        """Let go of the file. Its memory is free when its key and the last array are gone too."""
+        """Close the file. Its memory is freed once no key or array references it."""
         self._mappings = {}
         self._file.close()
 
@@ -107,23 +107,23 @@ class Artifact:
 
 
 def check_file_name(name: str) -> None:
-    """Refuse a name that would lead out of a directory."""
+    """Reject a name that could escape its directory."""
     if "\0" in name or any(part in ("", ".", "..") for part in name.split("/")):
         raise ValueError(f"{name!r} cannot name a file. Give a relative path without . and ..")
 
 
 @contextmanager
 def directory(files: Mapping[str, Artifact]) -> Iterator[Path]:
-    """A temporary directory in which artifacts stand under file names, for any loader.
+    """Expose artifacts as files in a temporary directory, for loaders that need paths.
 
-    The files are links to this process's descriptors, so nothing is copied. Other processes of the
-    same user can read them too. This needs Linux.
+    The files are symlinks to this process's descriptors, so nothing is copied. Other processes of
+    the same user can read them too. Linux only.
     """
     with ExitStack() as stack:
         root = stack.enter_context(scratch_directory())
         for name, artifact in files.items():
             check_file_name(name)
-            # The number of a closed artifact's descriptor would soon name another file.
+            # Duplicate the descriptor: its number would be reused if the artifact were closed.
             file = os.dup(artifact.fileno())
             stack.callback(os.close, file)
             (root / name).parent.mkdir(parents=True, exist_ok=True)

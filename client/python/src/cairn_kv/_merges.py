@@ -1,4 +1,4 @@
-"""The results of merges, and of comparing two states of a key."""
+"""Result types for merges and key diffs."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import redis
 
 
 class ConflictError(redis.ResponseError):
-    """A merge or an adoption was refused, since it would lose changes. Nothing was changed."""
+    """A merge or adopt was rejected because it would lose changes. Nothing was modified."""
 
 
 class Conflict(NamedTuple):
-    """A place that both sides have changed. `part` is the field, member or path."""
+    """A location that both sides modified. `part` is the field, member or path."""
 
     key: bytes
     kind: Literal["key", "field", "member", "path", "index"]
@@ -22,7 +22,7 @@ class Conflict(NamedTuple):
 
 @dataclass
 class Merged:
-    """How many keys of the origin a merge changes, and its first thousand conflicts."""
+    """A merge's result: counts of affected keys in the origin, and the first 1,000 conflicts."""
 
     added: int
     changed: int
@@ -32,7 +32,7 @@ class Merged:
 
 
 class Change(NamedTuple):
-    """A field, member, path, index or id with its two texts. None stands for a missing one."""
+    """The old and new value of a field, member, path, index or ID. None means absent."""
 
     part: bytes | None
     old: bytes | None
@@ -41,7 +41,7 @@ class Change(NamedTuple):
 
 @dataclass
 class KeyChanges:
-    """The differences between two states of a key. A deadline of -1 is none."""
+    """The differences between two states of a key. An expiry time of -1 means no TTL."""
 
     old_type: str
     new_type: str

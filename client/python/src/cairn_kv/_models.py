@@ -1,8 +1,8 @@
-"""A model: a named set of files, in versions, of which one is current.
+"""Models: named, versioned sets of files with one current version.
 
-The key `model:{NAME}` has the catalog as JSON: the versions, and the order in which they became
-current. One write to it switches all readers. A file lies at `model:{NAME}:ID:FILE`. The ID is new
-for each load, so such a key never holds other bytes, and a reader cannot mix two versions.
+`model:{NAME}` holds the JSON catalog: the versions and their activation order. One write to it
+switches all readers atomically. Files are stored at `model:{NAME}:ID:FILE`. Each load gets a new
+ID, so file keys are immutable and a reader cannot mix two versions.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# A file's bytes: a path, the bytes themselves, or the arrays of a safetensors file.
+# A file's content: a path, raw bytes, or arrays to encode as safetensors.
 Source = FilePath | bytes | Mapping[str, Any]
 
-# Replaces the catalog if it is still ARGV[1], and deletes the keys from the third on with it.
-# They go first, because a full server refuses a script that begins with SET.
-# KEYS[2] keeps the reply for ARGV[3] milliseconds, so that a late copy changes nothing.
+# Compare-and-swap: replaces the catalog if it still equals ARGV[1], and deletes KEYS[3] onwards.
+# Deletes come first because a server that is out of memory rejects a script whose first write is
+# SET. KEYS[2] caches the reply for ARGV[3] milliseconds, so that a delayed duplicate is a no-op.
 _REPLACE = Script("""
 local reply = redis.call('GET', KEYS[2])
 if reply then return tonumber(reply) end
@@ -56,12 +56,12 @@ class _Entry(TypedDict):
 
 class _Catalog(TypedDict):
     versions: dict[str, _Entry]
-    # The last one is current.
+    # The last entry is the current version.
     history: list[str]
 
 
 class VersionInfo(NamedTuple):
-    """A version in a model's list. It is not whole while it loads, or if its loader died."""
+    """A version's summary. `is_whole` is False during loading, or if the loader crashed."""
 
     name: str
     files: list[str]
@@ -70,7 +70,7 @@ class VersionInfo(NamedTuple):
 
 
 class Version:
-    """All files of one version, open. They stay as they are, whatever becomes of the model."""
+    """The open files of one version. Later changes to the model do not affect them."""
 
     def __init__(self, name: str, files: dict[str, Artifact]) -> None:
         self.name, self.files = name, files
@@ -82,11 +82,11 @@ class Version:
         self.close()
 
     def arrays(self) -> dict[str, NDArray[Any]]:
-        """The arrays of all its safetensors files, for NumPy."""
+        """Return the NumPy arrays of all safetensors files, by name."""
         return {name: file.array(name) for name, file in self._homes().items()}
 
     def tensors(self) -> dict[str, Any]:
-        """The same for PyTorch."""
+        """Return the PyTorch tensors of all safetensors files, by name."""
         return {name: file.tensor(name) for name, file in self._homes().items()}
 
     def pin(self) -> None:
@@ -95,11 +95,11 @@ class Version:
             file.pin()
 
     def directory(self) -> AbstractContextManager[Path]:
-        """A temporary directory with its files, for any loader. Nothing is copied."""
+        """Expose the files in a temporary directory, without copying them."""
         return directory(self.files)
 
     def close(self) -> None:
-        """Close its files. Arrays and tensors stay."""
+        """Close the files. Arrays and tensors remain valid."""
         for file in self.files.values():
             file.close()
 
@@ -116,7 +116,7 @@ class Version:
 
 
 class Model:
-    """The versions of one model. `Client.model` makes it."""
+    """The versions of one model. Created by `Client.model`."""
 
     def __init__(self, client: Artifacts, name: str) -> None:
         self._client, self.name = client, name
@@ -125,20 +125,20 @@ class Model:
     def load(
         self, version: str, files: FilePath | Mapping[str, Source], *, adopt: bool = False
     ) -> list[str]:
-        """Store a version beside the others. Readers get it after `switch`.
+        """Store a new version. It becomes current only after `switch`.
 
         Args:
-            version: A name that no other version of this model has.
-            files: A directory, whose hidden files are left out. Or a source for each file name: a
-                path, bytes, or a dict of arrays or tensors.
-            adopt: Hand paths over as `adopt_file` does, and copy only where that is impossible.
+            version: A name that is unique within this model.
+            files: A directory (hidden files are skipped), or a mapping from file name to a path,
+                bytes, or a dict of arrays or tensors.
+            adopt: Move paths into the node as `adopt_file` does, falling back to a copy.
 
         Returns:
-            The names of the files that were adopted, and so are gone from their paths.
+            The names of the adopted files, which no longer exist at their original paths.
         """
         sources = _checked(files if isinstance(files, Mapping) else _files_in(Path(files)))
         entry = _Entry(id=token_hex(8), files=list(sources), is_whole=False)
-        # The catalog names the files first, so `drop` finds them if this process dies.
+        # Record the files in the catalog first, so that `drop` finds them after a crash.
         self._change(lambda catalog: self._begin(catalog, version, entry))
         adopted: list[str] = []
         try:
@@ -159,7 +159,7 @@ class Model:
         return adopted
 
     def switch(self, version: str) -> None:
-        """Make a version the current one, for all readers at once."""
+        """Atomically make a version current for all readers."""
 
         def edit(catalog: _Catalog) -> None:
             self._whole(catalog, version)
@@ -171,12 +171,12 @@ class Model:
         self._change(edit)
 
     def rollback(self) -> str:
-        """Go back to the version that was current before, and return its name."""
+        """Switch to the previously current version and return its name."""
         leaving = self.current()
 
         def edit(catalog: _Catalog) -> str:
             history = catalog["history"]
-            # A write whose reply was lost must not go back a second time.
+            # A retry after a lost reply must not roll back twice.
             if history[-1:] in ([], [leaving]):
                 if len(history) < 2:
                     raise LookupError(
@@ -189,11 +189,11 @@ class Model:
         return self._change(edit)
 
     def current(self) -> str | None:
-        """The name of the current version. A reader asks this to learn of a switch."""
+        """Return the current version's name, or None. Poll this to detect a switch."""
         return _current(self._read()[1])
 
     def versions(self) -> list[VersionInfo]:
-        """All versions, the oldest first."""
+        """List all versions, oldest first."""
         _, catalog = self._read()
         return [
             VersionInfo(name, entry["files"], entry["is_whole"], name == _current(catalog))
@@ -201,7 +201,7 @@ class Model:
         ]
 
     def open(self, version: str | None = None) -> Version:
-        """Open all files of the current version, or of a named one."""
+        """Open all files of the given version, by default the current one."""
         _, catalog = self._read()
         while True:
             name = _current(catalog) if version is None else version
@@ -219,11 +219,11 @@ class Model:
                     ) from None
 
     def drop(self, version: str) -> None:
-        """Delete a version that is not current. Readers that have it open keep it."""
+        """Delete a non-current version. Readers that have it open are unaffected."""
         self._remove(version, self._entry(self._read()[1], version))
 
     def _put(self, key: str, source: Source, adopt: bool) -> bool:
-        """Store one file, and say whether it was adopted."""
+        """Store one file and return whether it was adopted."""
         if isinstance(source, Mapping):
             self._client.put_safetensors(key, source)
         elif isinstance(source, bytes):
@@ -281,11 +281,11 @@ class Model:
         return text, json.loads(text) if text else _Catalog(versions={}, history=[])
 
     def _change(self, edit: Callable[[_Catalog], T], *deleted: str) -> T:
-        """Edit the catalog, and delete keys with it.
+        """Atomically edit the catalog and delete the given keys.
 
-        `edit` runs again if another write came first. That may be its own, whose reply was lost.
+        `edit` is retried after a conflicting write, which may be its own if a reply was lost.
         """
-        # A silent host may wake and execute its copy after a rollback has restored the catalog.
+        # ABA: a stalled host may execute a duplicate after a rollback has restored the catalog.
         ttl_ms = _REPLY_TTL_MS if "hosts" in self._client.get_connection_kwargs() else 0
         while True:
             before, catalog = self._read()
@@ -323,7 +323,7 @@ def _files_in(root: Path) -> dict[str, Source]:
 
 
 def _checked(sources: Mapping[str, Source]) -> Mapping[str, Source]:
-    """Find bad files before the first good one is taken from its path."""
+    """Validate all sources before any file is moved."""
     if not sources:
         raise ValueError("A version needs at least one file.")
     for name, source in sources.items():

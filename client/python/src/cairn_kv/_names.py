@@ -1,7 +1,7 @@
-"""Users' text in the names of keys.
+"""Escaping of user-supplied text in key names.
 
-A name stays readable, and no text can be taken for another part of a key: what has a meaning there
-(`%`, braces) and what cannot be printed is percent-encoded, as in URLs.
+Reserved characters (`%`, braces) and unprintable ones are percent-encoded as in URLs, which keeps
+keys readable and unambiguous.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ _RESERVED = frozenset("%{}")
 
 
 def quote(text: str) -> str:
-    """`text` as a part of a key. Distinct texts have distinct results, none of them empty."""
+    """Escape `text` for use in a key. The encoding is injective and never empty."""
     if not text:
-        # An empty hash tag is none, so keys of one thread would lie in several slots.
+        # An empty hash tag is ignored, which would put a thread's keys in different slots.
         return "%"
     return "".join(
         char if char.isprintable() and char not in _RESERVED else _percent(char) for char in text
@@ -22,7 +22,7 @@ def quote(text: str) -> str:
 
 
 def unquote_name(name: str) -> str:
-    """The text that `quote` made `name` of."""
+    """Invert `quote`."""
     return "" if name == "%" else unquote(name, errors="surrogatepass")
 
 
@@ -31,12 +31,12 @@ def _percent(char: str) -> str:
 
 
 def glob(text: str) -> str:
-    """A pattern that matches `text` alone."""
+    """Return a glob pattern that matches `text` literally."""
     return "".join(f"\\{char}" if char in "*?[]\\^-" else char for char in text)
 
 
 def as_bytes(text: str) -> bytes:
-    """UTF-8, also of a text with half of a surrogate pair."""
+    """Encode as UTF-8, allowing lone surrogates."""
     return text.encode("utf-8", "surrogatepass")
 
 

@@ -1,4 +1,4 @@
-"""The node that a client's artifacts go to and come from. A transfer stays with one node."""
+"""Node selection for artifact transfers. Each transfer uses a single node."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ T = TypeVar("T")
 
 _THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
 _SHARED_OPTIONS = ("username", "password", "socket_timeout")
-# Docker, Podman and Kubernetes leave these in a container.
+# Marker files that Docker, Podman and Kubernetes create in a container.
 _CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/var/run/secrets/kubernetes.io")
 
 
 class _NoSocketError(Exception):
-    """The reason why a node that may be on this machine cannot share its memory."""
+    """Explains why zero-copy reads are unavailable from a possibly local node."""
 
 
 class Node:
-    """The connections to one node. `local` leads to its Unix socket, if that can be reached."""
+    """The connections to one node. `local` uses its Unix socket, if reachable."""
 
     def __init__(self, kind: Any, options: dict[str, Any], *, is_watched: bool) -> None:
         self.remote = Wires(kind, options, is_watched=is_watched)
@@ -59,7 +59,7 @@ class Node:
 
 
 class Nodes:
-    """Follows a pool from host to host."""
+    """Tracks a connection pool's current node across failovers."""
 
     def __init__(self, pool: redis.ConnectionPool) -> None:
         self._pool = pool
@@ -67,7 +67,7 @@ class Nodes:
         self._last: tuple[int, Node] | None = None
 
     def run(self, transfer: Callable[[Node], T]) -> T:
-        """Have `transfer` use the current node. If that fails, it begins anew at the next."""
+        """Run `transfer` on the current node, restarting it on the next if the node fails."""
         if self._hosts is None:
             return transfer(self._node(0))
         retries = len(self._hosts.addresses)
@@ -104,8 +104,8 @@ class Nodes:
 
 
 def _local_options(kind: Any, options: dict[str, Any]) -> dict[str, Any] | None:
-    """The options for a node's Unix socket, if this process can reach it."""
-    # Another machine must not choose the socket that the password goes to.
+    """Return connection options for the node's Unix socket, if reachable."""
+    # A remote server must not choose which local socket receives the password.
     if "path" not in options and options.get("host") not in _THIS_MACHINE:
         if any(map(os.path.exists, _CONTAINER_MARKS)):
             raise _NoSocketError("it runs in a container, and reaches the node over TCP")
@@ -114,7 +114,7 @@ def _local_options(kind: Any, options: dict[str, Any]) -> dict[str, Any] | None:
         with redis.Redis.from_pool(redis.ConnectionPool(kind, **options)) as client:
             server: Any = client.info("server")
     except redis.exceptions.NoPermissionError:
-        # Without INFO only a URL with the socket's path leads there.
+        # Without INFO, the socket path can only come from the URL.
         if "path" not in options:
             raise _NoSocketError("its user may not ask INFO for the node's socket") from None
         server = {"unixsocket": options["path"]}
@@ -123,10 +123,10 @@ def _local_options(kind: Any, options: dict[str, Any]) -> dict[str, Any] | None:
         return None
     if not os.access(path, os.W_OK):
         raise _NoSocketError(f"it cannot see the node's socket {path}, or may not write to it")
-    # An option that the URL leaves out has redis-py's default, which None would lift.
+    # Omit unset options: passing None would override redis-py's defaults.
     same = {name: options[name] for name in _SHARED_OPTIONS if name in options}
     if "path" not in options:
-        # A node in a container may name a path at which another node listens here.
+        # A containerized node may report a path that belongs to a different node on this host.
         with redis.Redis(unix_socket_path=path, retry=Retry(NoBackoff(), 0), **same) as there:
             try:
                 theirs: Any = there.info("server")

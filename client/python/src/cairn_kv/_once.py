@@ -1,4 +1,4 @@
-"""The words of the prefix CAIRN.ONCE: an id, and a time by the cluster's clock."""
+"""Arguments of the CAIRN.ONCE prefix: a request ID and a timestamp in cluster time."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ import secrets
 import time
 from typing import NamedTuple
 
-# Clocks drift, and the server behind an address may be upgraded.
+# Resync periodically: clocks drift, and the server may be upgraded.
 _ASK_AFTER_S = 60
 _ASK_AFTER_REFUSAL_S = 1
-# Connections to one cluster differ by less than this about its time.
+# Maximum clock skew between connections to the same cluster.
 _AHEAD_US_MAX = 1_000_000
 
 
 class Stamp(NamedTuple):
-    """The name of one request. A shard keeps the replies of each id's newest time."""
+    """Identifies a request. A shard keeps the replies for each ID's latest timestamp."""
 
     id: str
     time_us: int
 
     @staticmethod
     def take(now_us: int) -> Stamp:
-        """Reuse the id that was freed last, so that shards keep few receipts."""
+        """Reuse the most recently freed ID, to minimize the shards' deduplication records."""
         try:
             last = _free.pop()
         except IndexError:
@@ -32,7 +32,7 @@ class Stamp(NamedTuple):
         return Stamp(last.id, max(now_us, last.time_us + 1))
 
     def free(self) -> None:
-        """Give back the id of an answered request. Any other request may still be under way."""
+        """Release the ID. Call only after a reply; until then the request may be in flight."""
         _free.append(self)
 
     def prefix(self, step: int) -> tuple[str, str, str]:
@@ -45,7 +45,7 @@ if hasattr(os, "register_at_fork"):
 
 
 class Clock:
-    """The cluster's time, as one connection has learnt it from the bare CAIRN.ONCE."""
+    """A connection's estimate of cluster time, from CAIRN.ONCE without arguments."""
 
     def __init__(self) -> None:
         self._offset_us: int | None = None
@@ -58,11 +58,11 @@ class Clock:
         return time.monotonic() >= self._ask_at_s
 
     def now_us(self) -> int | None:
-        """None while the server does not offer the prefix."""
+        """Return the cluster time, or None if the prefix is unavailable."""
         return None if self._offset_us is None else _monotonic_us() + self._offset_us
 
     def learn(self, reply: object) -> None:
-        """Take the server's time, or its error."""
+        """Update the clock from the server's timestamp or error reply."""
         self._offset_us = reply - _monotonic_us() if isinstance(reply, int) else None
         self.is_unsupported = is_unknown_prefix(reply)
         is_refused = self._offset_us is None and not self.is_unsupported

@@ -1,7 +1,8 @@
-"""A file's bytes in memory, without a descriptor for each mapping.
+"""File mappings that do not hold a descriptor.
 
-Python's `mmap` keeps a copy of the descriptor, so a process could hold only a thousand arrays. Here
-`mmap` reserves the addresses, and the file is mapped over them. The object unmaps them as its own.
+Python's `mmap` duplicates the descriptor, which would limit a process to about 1,000 arrays.
+Instead, an anonymous `mmap` reserves the address range and the file is mapped over it. The `mmap`
+object still unmaps the range.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ _MAP_FIXED = 0x10
 
 
 def map_file(file: int, size: int, access: int) -> memoryview:
-    """A file's bytes in place. The mapping ends with its last view."""
+    """Map a file. It is unmapped when the last view is released."""
     if not size:
         return memoryview(b"" if access == mmap.ACCESS_READ else bytearray())
     return memoryview(mapping(mmap.mmap, file, size, access))
 
 
 def mapping(kind: type[M], file: int, size: int, access: int) -> M:
-    """What `kind(file, size, access=access)` gives, for as long as it is used as a buffer."""
+    """Like `kind(file, size, access=access)`, but only for use as a buffer."""
     if os.name != "posix":
         return kind(file, size, access=access)
     if (found := os.fstat(file).st_size) < size:
@@ -42,7 +43,7 @@ def mapping(kind: type[M], file: int, size: int, access: int) -> M:
 
 
 def address_of(pages: mmap.mmap) -> int:
-    """Where a mapping begins, also a read-only one."""
+    """Return a mapping's address. Also works for read-only mappings."""
     # A Py_buffer has eleven fields, of which the first is the address.
     view = (ctypes.c_void_p * 11)()
     ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(pages), view, 0)

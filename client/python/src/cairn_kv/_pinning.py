@@ -1,4 +1,4 @@
-"""A mapping whose pages stay in memory, so that a GPU can fetch them by itself.
+"""Pinned (page-locked) mappings, for DMA by a GPU.
 
 The mapping is shared and read-only. The kernel would copy every page of a private writable one.
 """
@@ -20,18 +20,18 @@ _READ_ONLY = 8
 
 
 class Pinned(mmap.mmap):
-    """The pin lasts as long as the mapping, and so as long as any array on it."""
+    """A mapping that stays pinned for as long as any array references it."""
 
     _unregister: Callable[[], object] | None = None
 
     def __del__(self) -> None:
-        # CUDA must let go before the pages are unmapped. The kernel ends an mlock by itself.
+        # Unregister from CUDA before unmapping. Unmapping releases an mlock implicitly.
         if self._unregister is not None:
             self._unregister()
 
 
 def pin(file: int, size: int) -> Pinned:
-    """Map a file, and pin it: with CUDA where PyTorch finds a GPU, and with mlock elsewhere."""
+    """Map and pin a file: with CUDA if PyTorch finds a GPU, otherwise with mlock."""
     mapping = _pages.mapping(Pinned, file, size, mmap.ACCESS_READ)
     address = _pages.address_of(mapping)
     if (cuda := _cuda()) is None:

@@ -1,4 +1,4 @@
-"""Pools of connections, with this package's defaults."""
+"""Connection pools with this package's defaults."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from redis.retry import Retry
 from . import _failover
 from ._repeats import BREAKS, REFUSALS
 
-# When a leader dies, or a server is started anew, that is a delay and no error. redis-py does the
-# same for clients that are not made of URLs.
+# Retry through a leader failure or server restart. redis-py does the same for clients that are not
+# created from a URL.
 _RETRIES = 10
 _BACKOFF = ExponentialWithJitterBackoff(base=0.01, cap=1)
-# A thread uses one connection at a time, so the number of threads is limit enough.
+# Effectively unlimited: the number of threads already bounds the number of connections.
 _CONNECTIONS_MAX = 2**31
-# Only a timeout shows that a node is silent, and older versions of redis-py have none.
+# Needed to detect an unresponsive node. Older redis-py versions have no default timeout.
 _TIMEOUT_S = 5
-# Options that begin so mean the same to blocking and to asyncio connections.
+# Prefixes of the options that blocking and asyncio connections share.
 _PORTABLE = (
     *("host", "port", "path", "db", "username", "password", "credential_provider"),
     *("client_name", "protocol", "encoding", "socket_", "ssl_"),
@@ -39,7 +39,7 @@ def asyncio_pool(options: dict[str, Any]) -> redis.asyncio.ConnectionPool:
 
 
 def blocking_pool_like(pool: redis.asyncio.ConnectionPool) -> redis.ConnectionPool:
-    """A blocking pool for the hosts, the user and the database of an asyncio one."""
+    """Create a blocking pool with the hosts, user and database of an asyncio pool."""
     given = pool.connection_kwargs
     options = {name: given[name] for name in given if name.startswith(_PORTABLE)}
     kind = redis.UnixDomainSocketConnection if "path" in given else tcp_kind(pool.connection_class)
@@ -47,7 +47,7 @@ def blocking_pool_like(pool: redis.asyncio.ConnectionPool) -> redis.ConnectionPo
 
 
 def tcp_kind(kind: type) -> type[redis.Connection]:
-    """redis-py's own blocking connection, with TLS if `kind` has it."""
+    """Return redis-py's blocking connection class, with TLS if `kind` uses it."""
     has_tls = issubclass(kind, redis.SSLConnection | redis.asyncio.SSLConnection)
     return redis.SSLConnection if has_tls else redis.Connection
 

@@ -1,4 +1,4 @@
-"""The rules by which a request is sent again. They use no socket."""
+"""The retry policy. No I/O."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from ._once import Clock, Stamp, is_unknown_prefix
 
 
 class OutcomeUnknownError(redis.ConnectionError):
-    """A write was sent, and no reply came. It may have been executed, or may still be."""
+    """A write was sent but got no reply. It may have executed, or may still execute."""
 
 
 class RefusedError(redis.ConnectionError):
-    """Carries a refusal past redis-py's pipelines, which would keep it as a reply."""
+    """Propagates a rejection through redis-py's pipelines, which would treat it as a reply."""
 
     def __init__(self, refusal: Exception) -> None:
         super().__init__(str(refusal))
@@ -28,7 +28,7 @@ BREAKS = (redis.ConnectionError, redis.TimeoutError)
 REFUSALS = (exceptions.ClusterDownError, exceptions.TryAgainError, redis.BusyLoadingError)
 FINAL = (redis.AuthenticationError, OutcomeUnknownError)
 
-# redis-py takes the code off the text of these errors.
+# redis-py strips the error code from these errors' messages.
 _CODES: dict[type, str] = {
     exceptions.ClusterCrossSlotError: "CROSSSLOT",
     exceptions.ClusterDownError: "CLUSTERDOWN",
@@ -36,18 +36,18 @@ _CODES: dict[type, str] = {
     exceptions.OutOfMemoryError: "OOM",
     exceptions.TryAgainError: "TRYAGAIN",
 }
-# As the answer to a repetition, none of these says what became of the first attempt.
+# In reply to a retry, none of these errors reveals the outcome of the first attempt.
 _PASSING = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "NOONCE")
 _LASTING = ("NOREPLY", "TOOLATE", "OOM", "TIMELIMIT", "MISCONF", "NOPERM", "CROSSSLOT")
 
 
 class Session:
-    """The state of a connection that outlasts a request."""
+    """Connection state that persists across requests."""
 
     def __init__(self, *, has_one_host: bool) -> None:
         self.has_one_host = has_one_host
-        # The stamps that were refused in a row. A transaction under WATCH comes back as a new
-        # request, so a request cannot count them.
+        # Consecutive rejected stamps. Counted per session because a transaction under WATCH is
+        # retried as a new request.
         self.refused_stamps = 0
         self.open()
 
@@ -59,32 +59,32 @@ class Session:
         return not (batch.is_harmless or self.is_queuing) and self.clock.is_due
 
     def stamp(self) -> Stamp | None:
-        """None if the next write has to go without the prefix."""
+        """Return a stamp for the next write, or None to send it without the prefix."""
         if self.refused_stamps > 1:
-            # A new time has not helped.
+            # Retrying with a new timestamp did not help.
             self.refused_stamps = 0
             self.clock.learn(None)
         now_us = self.clock.now_us()
         return None if now_us is None or self.is_queuing else Stamp.take(now_us)
 
     def note(self, batch: Batch) -> None:
-        """Follow a MULTI that the caller sends alone. Queued commands refuse the prefix."""
+        """Track a MULTI that is sent separately. Queued commands cannot take the prefix."""
         for command in batch.commands:
             if command.name in ("MULTI", "EXEC", "DISCARD", "RESET"):
                 self.is_queuing = command.name == "MULTI"
 
 
 class Request:
-    """All attempts at one batch. The end of its `with` block chooses the error for the caller."""
+    """Retry state for one batch. `__exit__` selects the error that the caller sees."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._stamp: Stamp | None = None
         self._places: list[int] = []
         self._is_transaction = self._has_lost_watch = False
-        # An attempt got no reply, or was refused when a part may have been executed.
+        # Set when an attempt got no reply, or was rejected after possible partial execution.
         self._is_in_doubt = self._has_begun = False
-        # The attempt under way, and the error of each reply so far.
+        # The in-flight attempt, and the error (or None) of each reply so far.
         self._sent: Batch | None = None
         self._errors: list[Exception | None] = []
 
@@ -100,7 +100,7 @@ class Request:
             raise error.refusal from None
 
     def sending(self, batch: Batch) -> list[Words]:
-        """The words of the next attempt."""
+        """Return the commands to send in the next attempt."""
         if self._stamp is None:
             self._places, self._is_transaction = batch.places_of_prefix(), batch.is_transaction
             self._stamp = self._session.stamp() if self._places else None
@@ -108,7 +108,7 @@ class Request:
         self._session.note(batch)
         words: list[Words] = [command.words for command in batch.commands]
         if self._has_lost_watch:
-            # This gets the reply of the first EXEC, or else keeps that from being executed.
+            # Fetches the original EXEC's reply, or prevents it from executing later.
             words[-1] = ("DISCARD",)
         if self._stamp is not None:
             for step, place in enumerate(self._places):
@@ -116,7 +116,7 @@ class Request:
         return words
 
     def heard(self, error: Exception | None) -> None:
-        """Note a reply. The last one raises if the replies are not the request's outcome."""
+        """Record a reply. On the last one, raise if the replies are not a definite outcome."""
         if self._stamp is None or self._sent is None:
             return
         self._errors.append(error)
@@ -129,7 +129,7 @@ class Request:
         self._session.refused_stamps = 0
 
     def goes_on_after(self, error: Exception) -> bool:
-        """Note that an attempt has failed, and say whether another may follow."""
+        """Record a failed attempt and return whether to retry."""
         sent, self._sent = self._sent, None
         if isinstance(error, FINAL):
             return False
@@ -143,14 +143,14 @@ class Request:
         return self._stamp is not None
 
     def goes_on_without_watch(self) -> bool:
-        """Note that the connection had a WATCH, and say whether the outcome is to be asked for."""
+        """Record that a WATCH was lost, and return whether to query the outcome."""
         self._has_lost_watch = self._is_transaction and (self._is_in_doubt or self._has_begun)
-        # A write before MULTI cannot be asked for: redis-py has given its connection away.
+        # A write before MULTI cannot be queried: redis-py has released its connection.
         self._is_in_doubt |= self._has_begun and not self._is_transaction
         return self._has_lost_watch
 
     def _keeps_rule_of_redis_py(self, sent: Batch, error: Exception) -> bool:
-        """Programs with one host rely on it, to outlast a restart or to wait beyond the timeout."""
+        """Whether to retry as redis-py does, for restarts and long blocking calls on one host."""
         has_waited = sent.only_blocks and isinstance(error, redis.TimeoutError)
         return self._session.has_one_host and (self._session.clock.is_unsupported or has_waited)
 
@@ -162,15 +162,15 @@ class Request:
                 if _code(error) in _PASSING:
                     raise RefusedError(error)
                 if self._has_lost_watch:
-                    # After a refused command, DISCARD says nothing of the first EXEC.
+                    # After a rejected command, DISCARD does not reveal the original EXEC's outcome.
                     raise _unknown(error) from error
             return
-        # A pipeline that was refused in part is not repeated: that would change its order.
+        # Do not retry a partially rejected pipeline: that would reorder its commands.
         errors = [one for place in self._places if (one := self._errors[place])]
         if len(errors) < len(self._places):
             return
         codes = set(map(_code, errors))
-        # A script may answer a TOOLATE of its own, after its writes.
+        # Match the message: a script may return its own TOOLATE after writing.
         if all(
             _code(one) == "NOONCE" or "TOOLATE the time is over a minute" in str(one)
             for one in errors
@@ -185,7 +185,7 @@ class Request:
 
 @contextmanager
 def unrepeatable() -> Iterator[None]:
-    """Mark the step of a transfer that changes a key. The steps before it leave no trace."""
+    """Mark a transfer's key-modifying step as not retryable. Earlier steps have no effect."""
     try:
         yield
     except BREAKS as error:

@@ -1,4 +1,4 @@
-"""Who carries out steps: a blocking client or an asyncio one, each for callers of both kinds."""
+"""Runners execute steps on a blocking or asyncio client, for both sync and async callers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ._steps import Steps, arun, run
 
 T = TypeVar("T")
 
-# More requests at once than these would only take more of the server's connections.
+# Concurrency limit. A higher one would only use more server connections.
 _TURNS_MAX = 64
 
 
@@ -29,7 +29,7 @@ class Runner(Protocol):
 
 
 class BlockingRunner:
-    """Uses a blocking client, in another thread if the caller is asyncio."""
+    """Runs steps on a blocking client, in a worker thread for asyncio callers."""
 
     def __init__(self, client: Any) -> None:
         self.client = _checked(client, asyncio_wanted=False)
@@ -52,7 +52,7 @@ class _Home:
 
 
 class AsyncRunner:
-    """Uses an asyncio client, in one event loop at a time. Callers in other threads wait for it."""
+    """Runs steps on an asyncio client, in one event loop at a time. Other threads submit to it."""
 
     def __init__(self, client: Any) -> None:
         self.client = _checked(client, asyncio_wanted=True)
@@ -85,7 +85,7 @@ class AsyncRunner:
         return await arun(self.client, steps, home.turns)
 
     async def _move_in(self, home: _Home) -> None:
-        # One task alone does this: a cluster's client has a lock that a waiter ties to its loop.
+        # Serialized, because contention would bind a cluster client's internal lock to this loop.
         async with home.beginning:
             if home.ending is None:
                 await self.client.initialize()
@@ -93,14 +93,14 @@ class AsyncRunner:
                 await anext(home.ending)
 
     def _home_for(self, loop: asyncio.AbstractEventLoop) -> _Home:
-        """The client's loop. This one takes its place if it has none that runs."""
+        """Return the client's event loop, rebinding to `loop` if none is running."""
         with self._lock:
             if self._home is None or not self._home.loop.is_running():
                 self._home = _Home(loop, asyncio.Semaphore(_turns(self.client)))
             return self._home
 
     async def _alone(self, steps: Steps[T]) -> T:
-        """Use a connection of this call's own: the client's may belong to a loop unknown here."""
+        """Use a dedicated connection, since the client's may belong to an unknown event loop."""
         pool = getattr(self.client, "connection_pool", None)
         if pool is None:
             raise RuntimeError(
@@ -113,12 +113,12 @@ class AsyncRunner:
 
 
 def runner_for(client: Any) -> Runner:
-    """The runner for a client of either kind."""
+    """Return the runner for a blocking or asyncio client."""
     return (AsyncRunner if iscoroutinefunction(client.execute_command) else BlockingRunner)(client)
 
 
 def only_blocking(client: Any) -> Runner:
-    """The runner of a class that has no twin for asyncio."""
+    """Return a runner for a class that supports only blocking clients."""
     if iscoroutinefunction(client.execute_command):
         raise TypeError(
             "This class needs a blocking client, such as cairn_kv.connect(url). Its asyncio "
@@ -130,9 +130,9 @@ def only_blocking(client: Any) -> Runner:
 async def _disconnect_in_the_end(
     client: Any, home: weakref.ref[_Home]
 ) -> AsyncGenerator[None, None]:
-    """Close a client's connections with their loop, so that the next loop opens new ones.
+    """Close a client's connections at loop shutdown, so that the next loop opens new ones.
 
-    A loop that ends closes the generators that were begun in it.
+    Relies on the event loop closing its async generators at shutdown.
     """
     try:
         yield
@@ -144,7 +144,7 @@ async def _disconnect_in_the_end(
 
 
 def _turns(client: Any) -> int:
-    """How many requests go out at once. A pool raises at its limit, and others may use it too."""
+    """Return the concurrency limit, with headroom: the pool may be shared and raises when full."""
     if (pool := getattr(client, "connection_pool", None)) is not None:
         limit = pool.max_connections
     else:
@@ -160,7 +160,7 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def _checked(client: Any, *, asyncio_wanted: bool) -> Any:
-    """Refuse a client of the other kind, and one that takes all replies for text."""
+    """Reject a blocking/asyncio mismatch, or a client with `decode_responses`."""
     if iscoroutinefunction(client.execute_command) != asyncio_wanted:
         wanted = "redis.asyncio.Redis" if asyncio_wanted else "redis.Redis"
         other = "without" if asyncio_wanted else "with"

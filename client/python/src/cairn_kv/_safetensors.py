@@ -1,6 +1,6 @@
-"""Values that say what they hold: the safetensors format, read and written without a copy.
+"""Zero-copy encoding and decoding of the safetensors format.
 
-The rules are those of the format's README in huggingface/safetensors.
+Follows the specification in the README of huggingface/safetensors.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
-# The format's name for each type, its name in NumPy and PyTorch, and its bits. Neither library has
-# single elements below a byte.
+# Maps each safetensors dtype to its NumPy/PyTorch name and bit width. Neither library supports
+# sub-byte elements.
 _TYPES = {
     "F4": ("float4_e2m1", 4),
     "F6_E2M3": ("float6_e2m3", 6),
@@ -41,19 +41,19 @@ _TYPES = {
     "C64": ("complex64", 64),
 }
 _CODES = {name: code for code, (name, bits) in _TYPES.items() if bits >= 8}
-# An element of this type of PyTorch is two of F4, so the last dimension of a tensor is halved.
+# This PyTorch dtype packs two F4 values per element, which halves the last dimension.
 _F4_PAIR = "float4_e2m1fn_x2"
 _CODES[_F4_PAIR] = "F4"
 _METADATA = "__metadata__"
 # The format's own limit.
 _HEADER_BYTES_MAX = 100_000_000
-# Vector instructions want their data at such a multiple.
+# Data alignment in bytes, for SIMD instructions.
 _ALIGNMENT = 64
 _SHORT_BYTES = 1024
 
 
 class Place(NamedTuple):
-    """An array within a value: its type, its shape, and where its bytes begin and end."""
+    """An array's dtype, shape and byte range within a value."""
 
     dtype: str
     shape: tuple[int, ...]
@@ -69,9 +69,9 @@ class Header(NamedTuple):
 def encode(
     arrays: Mapping[str, Any], metadata: Mapping[str, str] | None = None
 ) -> tuple[int, Iterator[memoryview]]:
-    """The size of a file with these arrays or tensors, and its bytes.
+    """Encode arrays or tensors as a file, and return its size and chunks.
 
-    The pieces are made one by one, so only one tensor at a time has a copy outside of its GPU.
+    Chunks are generated lazily, so only one GPU tensor at a time is copied to host memory.
     """
     if _METADATA in arrays or not all(isinstance(name, str) for name in arrays):
         raise ValueError(f"An array's name must be a string other than {_METADATA}.")
@@ -97,7 +97,7 @@ def encode(
 
 
 def parse(value: memoryview, source: object) -> Header:
-    """The header of a whole file. The ValueError names `source` and the rule that it breaks."""
+    """Parse and validate a complete file's header. A ValueError names `source` and the cause."""
     try:
         return _parse(value)
     except (ValueError, RecursionError) as error:
@@ -105,7 +105,7 @@ def parse(value: memoryview, source: object) -> Header:
 
 
 def places(value: memoryview) -> dict[str, Place] | None:
-    """The arrays of a value by name. None if it is not in this format."""
+    """Return a value's array locations by name, or None if it is not valid safetensors."""
     try:
         return _parse(value).places
     except (ValueError, RecursionError):
@@ -113,7 +113,7 @@ def places(value: memoryview) -> dict[str, Place] | None:
 
 
 def as_array(value: memoryview, place: Place, dtype: Any = None) -> NDArray[Any]:
-    """A NumPy array on a value's own memory."""
+    """Return a zero-copy NumPy view of a value."""
     import numpy as np
 
     try:
@@ -124,7 +124,7 @@ def as_array(value: memoryview, place: Place, dtype: Any = None) -> NDArray[Any]
 
 
 def as_tensor(value: memoryview, place: Place) -> Any:
-    """A PyTorch tensor on a value's own memory."""
+    """Return a zero-copy PyTorch view of a value."""
     import torch
 
     place = for_torch(place)
@@ -136,7 +136,7 @@ def as_tensor(value: memoryview, place: Place) -> Any:
 
 
 def for_torch(place: Place) -> Place:
-    """A place with the type and the shape that PyTorch has for it."""
+    """Convert a `Place` to PyTorch's dtype and shape."""
     if place.dtype != _TYPES["F4"][0]:
         return place
     *outer, last = place.shape
@@ -180,7 +180,7 @@ def _elements(array: Any) -> memoryview:
         if not array.numel():
             return memoryview(b"")
         tensor = array.detach().cpu().resolve_conj().resolve_neg()
-        # PyTorch cannot copy all of its types of one byte.
+        # PyTorch cannot copy some of its one-byte dtypes.
         tensor = (tensor.view(torch.uint8) if tensor.element_size() == 1 else tensor).contiguous()
         # A tensor of one element counts as contiguous with any stride, which `view` refuses.
         return memoryview(tensor.as_strided([tensor.numel()], [1]).view(torch.uint8).numpy())
@@ -214,7 +214,7 @@ def _read(text: bytes, size: int) -> Header:
     return Header(found, metadata or {})
 
 
-# Checking a header would take a good part of the time in which an array is mapped.
+# Cached because header validation is a large part of the cost of mapping an array.
 _read_short = lru_cache(maxsize=256)(_read)
 
 
@@ -233,7 +233,7 @@ def _place(name: str, about: Any, start: int) -> Place:
 
 
 def _count(shape: list[int]) -> int:
-    """The elements of a shape. The product stops at 64 bits: longer ones take quadratic time."""
+    """Return the element count, limited to 64 bits to avoid quadratic-time multiplication."""
     count = 0 if 0 in shape else 1
     for length in shape:
         if (count := count * length) >> 64:

@@ -1,4 +1,4 @@
-"""The package's Lua scripts, and the ids by which they know a repeated write."""
+"""Lua script loading, and the write IDs with which scripts deduplicate retries."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from uuid import uuid4
 
 from ._steps import Script
 
-# redis-py repeats a command up to ten times, and waits for each reply for up to five seconds.
+# TTL of a write ID. redis-py retries up to ten times, waiting up to five seconds each time.
 WRITE_ID_MS = 300_000
 
 
 def load(path: str, *, whole: bool = False) -> Script:
-    """The script at a path in the package. With `whole`, `whole.lua` stands before it."""
+    """Load a script from the package. `whole` prepends `whole.lua`."""
     paths = ["scripts/whole.lua", path] if whole else [path]
     package = resources.files(__package__)
     return Script("\n".join(package.joinpath(one).read_text("utf-8") for one in paths))
 
 
 def write_id(tag: str) -> str:
-    """A new key for the id of a write, in the slot of the keys that begin with `tag`."""
+    """Return a unique write ID key in the same slot as the keys prefixed with `tag`."""
     return f"{tag}:write:{uuid4().hex}"

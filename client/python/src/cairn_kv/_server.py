@@ -1,4 +1,4 @@
-"""A Cairn server of one's own, for as long as a block of Python lasts."""
+"""A local Cairn server as a context manager."""
 
 from __future__ import annotations
 
@@ -15,11 +15,10 @@ from ._forks import close_in_children, scratch_directory
 
 _START_SECONDS = 30
 _STOP_SECONDS = 30
-# A server whose program was killed ends within that.
+# Time allowed for the server of a killed process to release its directory.
 _IN_USE_SECONDS = 10
 
-# The shell stops the server when it reads a line, or when its input ends. So that happens too when
-# Python is killed and cannot do it.
+# The shell stops the server on a line of input or EOF, so it also does so if Python is killed.
 _WATCH = """
 exec 3<&0
 "$@" 3<&- </dev/null &
@@ -39,7 +38,7 @@ def server(
     port: int = 0,
     options: Sequence[str] = (),
 ) -> Iterator[str]:
-    """Run Cairn on this machine, and give its URL.
+    """Run a local Cairn server and yield its URL.
 
     ```python
     with cairn_kv.server("./memory") as url:
@@ -47,13 +46,13 @@ def server(
     ```
 
     Args:
-        directory: Where the data lie. They are there again when a server is started on the same
-            directory. Without one they are deleted in the end.
-        port: Where the server listens, on 127.0.0.1 alone. Any free port if not given.
-        options: More options, as `cairn --help` lists them: `["--memory", "512mb"]`.
+        directory: The data directory, which persists across restarts. Defaults to a temporary
+            directory that is deleted on exit.
+        port: The port to listen on, on 127.0.0.1 only. Defaults to any free port.
+        options: Extra arguments from `cairn --help`, such as `["--memory", "512mb"]`.
 
     Raises:
-        RuntimeError: If there is no server to start, or it does not start. The error says why.
+        RuntimeError: If no server binary is found or the server fails to start.
     """
     program, owner = _program(), os.getpid()
     with scratch_directory() as scratch:
@@ -68,7 +67,7 @@ def server(
 
 
 def _start(words: list[str], log: Path) -> tuple[subprocess.Popen[bytes], str]:
-    """Start a server, once the one that had its directory before has ended."""
+    """Start a server, retrying while a previous one still holds the directory."""
     deadline = time.monotonic() + _START_SECONDS
     while True:
         with log.open("wb") as output:
@@ -80,7 +79,7 @@ def _start(words: list[str], log: Path) -> tuple[subprocess.Popen[bytes], str]:
                 stderr=output,
                 # `CAIRN_` variables are meant for another server, so this one does not get them.
                 env={name: value for name, value in os.environ.items() if name[:6] != "CAIRN_"},
-                # Ctrl-C is for Python, which then stops the server in order.
+                # Only Python should receive Ctrl-C. It then stops the server gracefully.
                 start_new_session=True,
             )
         assert process.stdin is not None
@@ -97,11 +96,11 @@ def _start(words: list[str], log: Path) -> tuple[subprocess.Popen[bytes], str]:
 
 
 class _InUseError(Exception):
-    """Another server has the directory."""
+    """The directory is in use by another server."""
 
 
 def _program() -> str:
-    """The server's binary: that of cairn-kv-server, or another one that is named or installed."""
+    """Find the server binary: CAIRN_BIN, then cairn-kv-server, then PATH."""
     if named := os.environ.get("CAIRN_BIN"):
         return named
     try:
@@ -120,7 +119,7 @@ def _program() -> str:
 
 
 def _url(process: subprocess.Popen[bytes], log: Path, deadline: float) -> str:
-    """The address that the server says it is ready on."""
+    """Wait until the server logs that it is ready, and return its URL."""
     while time.monotonic() < deadline:
         ended = process.poll() is not None
         text = _text(log)
@@ -138,14 +137,14 @@ def _text(log: Path) -> str:
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
-    """Have the server hand over what it has and end, as on SIGTERM."""
+    """Stop the server gracefully with SIGTERM, or kill it after a timeout."""
     assert process.stdin is not None
-    # The end of the input would not do: a child that a library has forked may hold the pipe.
+    # Closing the pipe is not enough: a child forked by a library may hold it open.
     with suppress(BrokenPipeError), process.stdin:
         process.stdin.write(b"\n")
     try:
         process.wait(_STOP_SECONDS)
     except subprocess.TimeoutExpired:
-        # Nothing acknowledged is lost by that.
+        # Acknowledged writes survive SIGKILL.
         os.killpg(process.pid, 9)
         process.wait()

@@ -1,10 +1,10 @@
-"""Transcripts of sessions, as the Claude Agent SDK keeps them. This module does not import it.
+"""Session transcript storage for the Claude Agent SDK. Does not import the SDK.
 
-The keys of a project share a hash tag, so they are in one slot of any cluster:
+A project's keys share a hash tag, and therefore a cluster slot:
 
-- a hash from each session to the millisecond of its last entry, and its summary as JSON;
-- a set for each session: the subpaths of its subagents' transcripts;
-- a list for each transcript, with its entries as JSON, and a set of their uuids.
+- a hash from session to the time of its last entry (milliseconds) and its JSON summary;
+- per session, a set of its subagents' transcript subpaths;
+- per transcript, a list of JSON entries and a set of their UUIDs.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _APPEND = load("scripts/append_entries.lua", whole=True)
 _DELETE = load("scripts/delete_entries.lua")
 
 Entry = Mapping[str, Any]
-# Makes a session's next summary of its last one, which is None at first, and of new entries.
+# Computes a session's summary from the previous summary (initially None) and the new entries.
 Fold = Callable[[Any, list[Any]], Any]
 
 
@@ -41,7 +41,7 @@ class Project:
         return f"{self._sessions}:subpaths:{quote(session)}"
 
     def _transcript(self, session: str, subpath: str) -> list[str]:
-        # No quoted text has a brace, so the two parts stay apart.
+        # `quote` escapes braces, so they are unambiguous delimiters.
         name = quote(session) + (f"{{{quote(subpath)}}}" if subpath else "")
         return [f"{self._sessions}:entries:{name}", f"{self._sessions}:uuids:{name}"]
 
@@ -52,7 +52,7 @@ class Project:
     def append(
         self, session: str, subpath: str, entries: Sequence[Entry], fold: Fold
     ) -> Steps[None]:
-        """Append the entries whose uuids are new, and change the summary in the same write."""
+        """Atomically append the entries with new UUIDs and update the summary."""
         keys = self._for_write(session, [subpath])
         while fresh := (yield from _unseen(keys[-1], entries)):
             old = new = b""
@@ -80,7 +80,7 @@ class Project:
         return sorted(map(as_text, (yield Call("SMEMBERS", self._subpaths(session)))))
 
     def delete(self, session: str, subpath: str) -> Steps[None]:
-        """Delete a transcript. A main one takes those of its subagents along."""
+        """Delete a transcript. Deleting a main transcript also deletes its subagents'."""
         while True:
             subpaths = [subpath] if subpath else ["", *(yield from self.subpaths(session))]
             words: list[Word] = [WRITE_ID_MS, as_bytes(session), *map(as_bytes, subpaths)]
@@ -89,7 +89,7 @@ class Project:
 
 
 def _unseen(uuids_key: str, entries: Sequence[Entry]) -> Steps[list[Entry]]:
-    """The first entry of each uuid that is not stored, and all entries without one."""
+    """Drop entries with a stored or duplicate UUID. Entries without a UUID are kept."""
     uuids = [*filter(None, map(_uuid, entries))]
     stored = (yield Call("SMISMEMBER", uuids_key, *uuids)) if uuids else []
     seen = {uuid for uuid, is_stored in zip(uuids, stored, strict=True) if is_stored}

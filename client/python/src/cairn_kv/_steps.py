@@ -1,8 +1,7 @@
-"""What an operation asks of the server, apart from how that is sent.
+"""Sans-I/O operations.
 
-An operation is a generator: it yields requests, is sent their replies, and returns its result.
-`run` carries it out over a blocking client and `arun` over an asyncio one, so each rule is written
-once for both.
+An operation is a generator that yields requests, receives their replies and returns its result.
+`run` drives it on a blocking client and `arun` on an asyncio client, so both share the logic.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ T = TypeVar("T")
 
 Word = bytes | str | int | float
 
-# How long a request waits for a pool whose connections are all in use, and how often it looks.
+# Timeout and poll interval for an exhausted connection pool.
 _POOL_WAIT_S = 60
 _POOL_PAUSE_S = 0.01
 
 
 class Client(Protocol):
-    """A client of redis-py, for one server or for a cluster, blocking or asyncio."""
+    """Any redis-py client: standalone or cluster, blocking or asyncio."""
 
     def execute_command(self, *args: Any, **options: Any) -> Any: ...
 
@@ -47,14 +46,14 @@ class Call:
 
 
 class Pipeline(NamedTuple):
-    """Commands that are sent together. An error stands in the place of its command's reply."""
+    """A batch of commands. Errors are returned as replies, not raised."""
 
     calls: list[Call]
     is_transaction: bool = False
 
 
 def raise_errors(replies: list[Any]) -> list[Any]:
-    """The replies of a pipeline, unless one of them is an error."""
+    """Raise the first error among a pipeline's replies, or return them."""
     for reply in replies:
         if isinstance(reply, Exception):
             raise reply
@@ -62,14 +61,14 @@ def raise_errors(replies: list[Any]) -> list[Any]:
 
 
 class Keys:
-    """The names of all keys that match a pattern, on all nodes."""
+    """A request to scan all nodes for keys that match a pattern."""
 
     def __init__(self, pattern: str) -> None:
         self.pattern = pattern
 
 
 class Local:
-    """Work that needs no server, in a blocking form and in one for asyncio."""
+    """Client-side work, with blocking and asyncio implementations."""
 
     def __init__(self, do: Callable[[], Any], ado: Callable[[], Awaitable[Any]]) -> None:
         self.do = do
@@ -81,7 +80,7 @@ Steps = Generator[Request, Any, T]
 
 
 class Script:
-    """A Lua script, sent once and then called by its hash. A second execution must do no harm."""
+    """A Lua script called with EVALSHA, falling back to EVAL. It must be idempotent."""
 
     def __init__(self, source: str) -> None:
         self.source = source
@@ -91,22 +90,22 @@ class Script:
         try:
             return (yield Call(Idempotent("EVALSHA"), self.sha, len(keys), *keys, *words))
         except NoScriptError:
-            # EVAL has the server keep it, on the node that has these keys.
+            # EVAL caches the script on the node that owns these keys.
             return (yield Call(Idempotent("EVAL"), self.source, len(keys), *keys, *words))
 
 
 def ping() -> Steps[None]:
-    """See that the server answers."""
+    """Check connectivity."""
     yield Call("PING")
 
 
 def pause(seconds: float) -> Local:
-    """Wait, without holding up an event loop."""
+    """Sleep without blocking an event loop."""
     return Local(lambda: time.sleep(seconds), lambda: asyncio.sleep(seconds))
 
 
 def run(client: Client, steps: Steps[T]) -> T:
-    """Carry out `steps` over a blocking client."""
+    """Run `steps` on a blocking client."""
     try:
         request = next(steps)
         while True:
@@ -121,7 +120,7 @@ def run(client: Client, steps: Steps[T]) -> T:
 
 
 async def arun(client: Client, steps: Steps[T], turns: asyncio.Semaphore | None = None) -> T:
-    """Carry out `steps` over an asyncio client. Each request takes one of `turns`."""
+    """Run `steps` on an asyncio client. `turns` limits concurrent requests."""
     try:
         request = next(steps)
         while True:
@@ -142,7 +141,7 @@ async def arun(client: Client, steps: Steps[T], turns: asyncio.Semaphore | None 
 def blocking(
     operation: Callable[Concatenate[Any, P], Steps[T]],
 ) -> Callable[Concatenate[Any, P], T]:
-    """An operation as a method of a blocking client."""
+    """Wrap an operation as a blocking client method."""
 
     @wraps(operation)
     def method(self: Client, /, *args: P.args, **options: P.kwargs) -> T:
@@ -154,7 +153,7 @@ def blocking(
 def awaited(
     operation: Callable[Concatenate[Any, P], Steps[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """An operation as a method of an asyncio client."""
+    """Wrap an operation as an asyncio client method."""
 
     @wraps(operation)
     async def method(self: Client, /, *args: P.args, **options: P.kwargs) -> T:
@@ -164,7 +163,7 @@ def awaited(
 
 
 def _ask(client: Client, request: Call | Pipeline | Keys) -> Any:
-    """Send a request. A pool without a free connection raises before anything is sent."""
+    """Send a request. Pool exhaustion is safe to retry, since nothing has been sent."""
     until = time.monotonic() + _POOL_WAIT_S
     while True:
         try:

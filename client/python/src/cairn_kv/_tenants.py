@@ -1,4 +1,4 @@
-"""Tenants, each of which sees a server of its own."""
+"""Tenant management. Each tenant sees an isolated server."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from ._steps import Call, Steps, awaited, blocking
 
 
 class Limits(TypedDict, total=False):
-    """0 lifts a limit, but for `branches` -1 does.
+    """Tenant quotas. 0 means unlimited, except for `branches`, which uses -1.
 
-    `ops` and `cpu_ms` are for a second, and like `connections` for a node.
+    `ops` and `cpu_ms` are per second. They and `connections` apply per node.
     """
 
     max_bytes: int | None
@@ -36,10 +36,10 @@ _OPTIONS |= {"max_bytes": "MAXMEMORY", "cpu_ms": "CPU", "time_limit_ms": "TIMELI
 
 @dataclass(frozen=True)
 class Credentials:
-    """A tenant's login. The server cannot tell the token again, and `repr` does not show it.
+    """A tenant's credentials. The token cannot be retrieved again, and `repr` omits it.
 
-    The `url` has the hosts of the operator's client, and none of its options. The operator selects
-    the tenant's keys as `database`.
+    `url` has the hosts of the operator's client, without its options. The operator can access the
+    tenant's keys by selecting `database`.
     """
 
     name: str
@@ -50,16 +50,16 @@ class Credentials:
 
 
 class _Operations:
-    """The methods that both kinds of client get, as steps."""
+    """Sans-I/O operations shared by the blocking and asyncio clients."""
 
     connection_pool: Any
 
     def create_tenant(self, name: str, **limits: Unpack[Limits]) -> Steps[Credentials]:
-        """Make a tenant. A limit that is not given has the server's default."""
+        """Create a tenant. Omitted limits use the server's defaults."""
         return _credentials(self.connection_pool, (yield _call("CREATE", name, *_words(limits))))
 
     def tenants(self) -> Steps[list[str]]:
-        """The names of all tenants, in order."""
+        """Return all tenant names, sorted."""
         names, cursor = set[bytes](), b"0"
         while True:
             cursor, page = yield _call("LIST", cursor, "COUNT", 1000)
@@ -68,33 +68,33 @@ class _Operations:
                 return sorted(name.decode() for name in names)
 
     def describe_tenant(self, name: str | None = None) -> Steps[dict[str, Any]]:
-        """A tenant's limits, and its account at this node. Without a name, the caller's own."""
+        """Return a tenant's limits and its usage on this node. Defaults to the calling tenant."""
         return fields((yield _call("INFO", *([] if name is None else [name]))))
 
     def set_tenant_limits(self, name: str, **limits: Unpack[Limits]) -> Steps[None]:
-        """Change these limits of a tenant. Its others stay."""
+        """Update the given limits of a tenant, leaving the others unchanged."""
         yield _call("SET", name, *_words(limits))
 
     def suspend_tenant(self, name: str) -> Steps[None]:
-        """Close a tenant's connections, and refuse new ones. Its data stay."""
+        """Close a tenant's connections and reject new ones. Its data is kept."""
         yield _call("SUSPEND", name)
 
     def resume_tenant(self, name: str) -> Steps[None]:
-        """Let a suspended tenant in again."""
+        """Allow a suspended tenant to connect again."""
         yield _call("RESUME", name)
 
     def renew_tenant_token(self, name: str, *, keep_old: bool = False) -> Steps[Credentials]:
-        """Give a tenant a new token. With `keep_old` the last is valid until the next renewal."""
+        """Rotate a tenant's token. `keep_old` keeps the old one valid until the next rotation."""
         reply = yield _call("RENEW", name, *(["KEEP"] if keep_old else []))
         return _credentials(self.connection_pool, reply)
 
     def delete_tenant(self, name: str) -> Steps[bool]:
-        """Delete a tenant with all that it has. False if there was none."""
+        """Delete a tenant and all its data. Return False if it does not exist."""
         return bool((yield _call("DELETE", name)))
 
 
 class Tenants:
-    """The methods of a client that are about tenants."""
+    """Client methods for tenants."""
 
     create_tenant = blocking(_Operations.create_tenant)
     tenants = blocking(_Operations.tenants)
@@ -107,7 +107,7 @@ class Tenants:
 
 
 class AsyncTenants:
-    """The same for asyncio."""
+    """`Tenants` for asyncio."""
 
     create_tenant = awaited(_Operations.create_tenant)
     tenants = awaited(_Operations.tenants)

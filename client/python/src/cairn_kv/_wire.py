@@ -1,7 +1,7 @@
-"""Commands with long values and with descriptors.
+"""A minimal RESP client for large values and descriptor passing.
 
-redis-py copies a long value several times, and drops the descriptor that comes with a reply. So it
-only opens the connection here, with TLS, password and database. This module uses its socket.
+redis-py copies large values several times and drops descriptors attached to replies. It is used
+only to set up the connection (TLS, authentication, database); this module then uses the socket.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ import redis
 T = TypeVar("T")
 
 Key = str | bytes
-# A list of buffers is sent as one word.
+# A list of buffers is sent as one argument.
 Word = Key | int | Sequence[memoryview]
 
-# Shorter pieces are cheaper to copy than to send alone.
+# Smaller chunks are cheaper to coalesce than to send separately.
 _GATHER_BYTES = 64 << 10
 
 
 class Wire:
-    """One connection, for one thread at a time."""
+    """A single connection. Not thread-safe."""
 
     def __init__(self, connection: Any, *, is_patient: bool) -> None:
         connection.connect()
@@ -36,7 +36,7 @@ class Wire:
         self._unread = bytearray()
         self._files: list[int] = []
         self.is_local = self._socket.family == socket.AF_UNIX
-        # A call waits beyond the timeout for as long as this says so.
+        # Liveness check: a call waits past the timeout while this returns True.
         self.is_working: Callable[[], bool] = lambda: False
 
     def call(self, *words: Word) -> Any:
@@ -61,7 +61,7 @@ class Wire:
             self._socket.sendall(gathered)
 
     def reply(self) -> Any:
-        """The next reply: a number, bytes or None. An error is raised."""
+        """Read the next reply: an integer, bytes or None. Error replies are raised."""
         kind, rest = self._line()
         if kind == b":":
             return int(rest)
@@ -74,7 +74,7 @@ class Wire:
         return value
 
     def wait(self, is_working: Callable[[], bool]) -> None:
-        """Wait until a reply begins: beyond the timeout, for as long as `is_working` says so."""
+        """Wait for the start of a reply, extending the timeout while `is_working` returns True."""
         while not self._unread:
             try:
                 with _RedisErrors():
@@ -84,7 +84,7 @@ class Wire:
                     raise
 
     def reply_into(self, buffers: Sequence[memoryview]) -> bool:
-        """Receive a string straight into buffers. A null, or another length, leaves them alone."""
+        """Read a bulk string directly into `buffers`. On null or a size mismatch, return False."""
         if (size := _length(*self._line())) is None:
             return False
         fits = size == sum(map(len, buffers))
@@ -92,13 +92,13 @@ class Wire:
         return fits
 
     def take_file(self) -> int:
-        """The descriptor that came with the last reply. The caller closes it."""
+        """Return the descriptor received with the last reply. The caller must close it."""
         if not self._files:
             raise OSError("The node's descriptor was lost: this process has too many open files.")
         return self._files.pop()
 
     def close_files(self) -> None:
-        """Close the descriptors that nobody has taken."""
+        """Close unclaimed descriptors."""
         while self._files:
             os.close(self._files.pop())
 
@@ -133,7 +133,7 @@ class Wire:
         return piece
 
     def _fill(self, buffers: Sequence[memoryview]) -> None:
-        """Receive the bytes of a string, and the end of its line."""
+        """Read a bulk string's payload and trailing CRLF."""
         with _RedisErrors():
             for buffer in buffers:
                 done = min(len(buffer), len(self._unread))
@@ -147,7 +147,7 @@ class Wire:
 
 
 class Wires:
-    """Connections to one server. Each thread takes its own, so a slow reply holds up no other."""
+    """A connection pool for one server. One connection per thread avoids head-of-line blocking."""
 
     def __init__(
         self, kind: Callable[..., Any], options: dict[str, Any], *, is_watched: bool = False
@@ -157,7 +157,7 @@ class Wires:
         self._pid = os.getpid()
 
     def run(self, talk: Callable[[Wire], T]) -> T:
-        """Have `talk` use a connection. It may be called twice."""
+        """Call `talk` with a connection, retrying once if a pooled connection is stale."""
         if self._pid != os.getpid():
             self._pid = os.getpid()
             self.close()
@@ -165,15 +165,16 @@ class Wires:
             try:
                 return self._lend(idle, talk)
             except redis.ConnectionError:
-                # The server may have been started again since the last call.
+                # The server may have restarted since the last call.
                 self.close()
         return self._lend(self._open(is_patient=False), talk)
 
     @contextmanager
     def patient(self) -> Iterator[Wire]:
-        """A new connection for slow commands, which ends with the block.
+        """Open a dedicated connection for slow commands, closed when the block exits.
 
-        A watched server is waited for while it answers other connections, and any other for ever.
+        With `is_watched`, calls wait while the server answers PING on another connection. Otherwise
+        they have no timeout.
         """
         wire = self._open(is_patient=not self._is_watched)
         wire.is_working = self._answers
@@ -188,7 +189,7 @@ class Wires:
             idle.close()
 
     def _answers(self) -> bool:
-        # A refusal is an answer too: the user may lack the right to PING.
+        # An error reply also proves liveness: the user may lack permission for PING.
         with suppress(redis.ResponseError):
             self.run(lambda wire: wire.call("PING"))
         return True
@@ -206,7 +207,7 @@ class Wires:
         try:
             result = talk(wire)
         except BaseException:
-            # A reply that comes late would be taken for the next one.
+            # A late reply would be mistaken for the next command's.
             wire.close()
             raise
         self._idle.append(wire)
@@ -228,7 +229,7 @@ def _pieces(commands: Iterable[Sequence[Word]]) -> Iterator[bytes | memoryview]:
 
 
 def _length(kind: bytes, rest: bytes) -> int | None:
-    """The length of the string that a line announces. None for the null of either protocol."""
+    """Parse a bulk string's length. Return None for a RESP2 or RESP3 null."""
     if kind == b"_" or (kind, rest) == (b"$", b"-1"):
         return None
     if kind != b"$":
@@ -237,7 +238,7 @@ def _length(kind: bytes, rest: bytes) -> int | None:
 
 
 class _RedisErrors:
-    """Turns a socket's errors into those that users of redis-py expect."""
+    """Translates socket errors into redis-py exceptions."""
 
     def __enter__(self) -> None:
         pass

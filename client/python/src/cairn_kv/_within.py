@@ -1,4 +1,4 @@
-"""Steps in another database than the client's, over the client's own connections."""
+"""Runs steps in another database over the client's existing connections."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Database = int | str
 
 
 def within(database: Database | None, steps: Steps[T]) -> Steps[T]:
-    """Put CAIRN.IN before each command. redis-py then leaves the replies as they came."""
+    """Prefix each command with CAIRN.IN. This bypasses redis-py's response callbacks."""
     if database is None:
         return (yield from steps)
     try:

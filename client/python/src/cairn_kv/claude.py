@@ -23,15 +23,15 @@ __all__ = ["CairnSessionStore"]
 
 
 class CairnSessionStore(sdk.SessionStore):
-    """Keeps the transcripts of sessions, so that any machine can resume them.
+    """Stores session transcripts, so that any machine can resume a session.
 
     ```python
     options = ClaudeAgentOptions(session_store=CairnSessionStore(cairn_kv.aconnect(url)))
     ```
 
     Args:
-        client: A client of redis-py, blocking or asyncio.
-        prefix: The beginning of the names of all keys.
+        client: A blocking or asyncio redis-py client.
+        prefix: The prefix of all keys.
     """
 
     def __init__(
@@ -44,37 +44,37 @@ class CairnSessionStore(sdk.SessionStore):
         self._turns: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
 
     async def append(self, key: sdk.SessionKey, entries: list[sdk.SessionStoreEntry]) -> None:
-        """Append entries, all or none. An entry whose `uuid` is stored already is left out."""
+        """Append entries atomically, skipping those whose `uuid` is already stored."""
 
         def fold(data: Any, fresh: list[sdk.SessionStoreEntry]) -> Any:
             last = None if data is None else _summary(Session(key["session_id"], 0, data))
             return sdk.fold_session_summary(last, key, fresh)["data"]
 
-        # The SDK wants the order of its calls, and goes on while a slow one is still under way.
+        # The SDK expects calls to apply in order, but does not wait for a slow one to finish.
         turn = asyncio.get_running_loop(), key["project_key"], *_transcript(key)
         async with self._turns.setdefault(turn, asyncio.Lock()):
             await self._runner.arun(self._project(key).append(*_transcript(key), entries, fold))
 
     async def load(self, key: sdk.SessionKey) -> list[sdk.SessionStoreEntry] | None:
-        """All entries of a transcript, or `None` if it has none."""
+        """Return a transcript's entries, or `None` if it has none."""
         return await self._runner.arun(self._project(key).load(*_transcript(key))) or None
 
     async def list_sessions(self, project_key: str) -> list[sdk.SessionStoreListEntry]:
-        """A project's sessions, each with the server's time of its last entry."""
+        """List a project's sessions, each with the server time of its last entry."""
         summaries = await self.list_session_summaries(project_key)
         return [{"session_id": one["session_id"], "mtime": one["mtime"]} for one in summaries]
 
     async def list_session_summaries(self, project_key: str) -> list[sdk.SessionSummaryEntry]:
-        """The same with their summaries. No transcript is read for this."""
+        """List a project's sessions with their summaries, without reading transcripts."""
         sessions = await self._runner.arun(Project(self._prefix, project_key).sessions())
         return [*map(_summary, sessions)]
 
     async def delete(self, key: sdk.SessionKey) -> None:
-        """Delete a transcript. A main one takes those of its subagents along."""
+        """Delete a transcript. Deleting a main transcript also deletes its subagents'."""
         await self._runner.arun(self._project(key).delete(*_transcript(key)))
 
     async def list_subkeys(self, key: sdk.SessionListSubkeysKey) -> list[str]:
-        """The subpaths of a session's subagents."""
+        """List the subpaths of a session's subagents."""
         return await self._runner.arun(self._project(key).subpaths(key["session_id"]))
 
     def _project(self, key: sdk.SessionListSubkeysKey) -> Project:

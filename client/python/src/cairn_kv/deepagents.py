@@ -1,4 +1,4 @@
-"""A backend for the files of deepagents."""
+"""A file backend for deepagents."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ __all__ = ["CairnBackend"]
 
 
 class CairnBackend(Routed, protocol.BackendProtocol):
-    """Keeps an agent's files, in the database or branch that its run's config names.
+    """Stores an agent's files in the database or branch named in the run's config.
 
     ```python
     agent = create_deep_agent(model, backend=CairnBackend(cairn_kv.connect(url)))
     ```
 
-    A directory exists while it has files. A failure of the server is raised, and not shown to the
-    model.
+    Directories exist implicitly while they contain files. Server errors are raised, not shown to
+    the model.
 
     Args:
-        client: A blocking client. The asyncio methods use it in other threads.
-        volume: The name of this tree of files. A volume lies in one slot of a cluster.
+        client: A blocking client. The asyncio methods run it in worker threads.
+        volume: The name of this file tree. A volume occupies one cluster slot.
         prefix, require_database: As for `CairnSaver`.
     """
 
@@ -50,7 +50,7 @@ class CairnBackend(Routed, protocol.BackendProtocol):
         self._volume = Volume(prefix, volume)
 
     def ls(self, path: str) -> protocol.LsResult:
-        """The files and directories right below `path`. No content is read for this."""
+        """List the direct children of `path`, without reading file contents."""
         paths = self._run(self._volume.paths(_directory(path), is_shallow=True))
         files = self._run(self._volume.stat([one for one in paths if not one.endswith("/")]))
         entries = [*map(_info, files)] + [
@@ -61,7 +61,7 @@ class CairnBackend(Routed, protocol.BackendProtocol):
         return protocol.LsResult(entries=sorted(entries, key=lambda entry: entry["path"]))
 
     def read(self, file_path: str, offset: int = 0, limit: int = 2000) -> protocol.ReadResult:
-        """Some lines of a text, or all of another file in base64."""
+        """Read a range of lines from a text file, or a whole binary file as base64."""
         if (file := self._file(file_path)) is None:
             return protocol.ReadResult(error=f"File '{file_path}' not found")
         data = _data(file, is_media=utils._get_backend_read_file_type(file_path) != "text")
@@ -82,7 +82,7 @@ class CairnBackend(Routed, protocol.BackendProtocol):
     def edit(
         self, file_path: str, old_string: str, new_string: str, replace_all: bool = False
     ) -> protocol.EditResult:
-        """Replace a text in a file. Edits at the same time take effect one after the other."""
+        """Replace text in a file. Concurrent edits are serialized."""
         while (file := self._file(file_path)) is not None:
             data = _data(file)
             if data["encoding"] != "utf-8":
@@ -108,7 +108,7 @@ class CairnBackend(Routed, protocol.BackendProtocol):
         return protocol.DeleteResult(path=file_path)
 
     def glob(self, pattern: str, path: str | None = None) -> protocol.GlobResult:
-        """The files whose paths match, the newest first. No content is read for this."""
+        """List matching files, newest first, without reading their contents."""
         try:
             files = self._run(self._volume.stat(self._matching(path or "/", pattern)))
         except utils.InvalidGlobPatternError as error:
@@ -124,7 +124,7 @@ class CairnBackend(Routed, protocol.BackendProtocol):
         *,
         max_count: int | None = None,
     ) -> protocol.GrepResult:
-        """The lines that have a literal text. This reads the files that `path` and `glob` leave."""
+        """Find lines that contain a literal string. Reads the files matching `path` and `glob`."""
         try:
             paths = self._matching(path or "/", glob) if glob else self._tree(path or "/")
         except utils.InvalidGlobPatternError as error:
@@ -138,7 +138,7 @@ class CairnBackend(Routed, protocol.BackendProtocol):
         return protocol.GrepResult(matches=matches)
 
     def upload_files(self, files: list[tuple[str, bytes]]) -> list[protocol.FileUploadResponse]:
-        """Store files of any kind, one after the other."""
+        """Store text or binary files sequentially."""
         responses = []
         for path, content in files:
             if is_valid := _is_file_path(path):
@@ -148,7 +148,7 @@ class CairnBackend(Routed, protocol.BackendProtocol):
         return responses
 
     def download_files(self, paths: list[str]) -> list[protocol.FileDownloadResponse]:
-        """The bytes of files."""
+        """Return the contents of files as bytes."""
         files = self._run(self._volume.read([*map(_normal, paths)]))
 
         def response(path: str) -> protocol.FileDownloadResponse:

@@ -1,7 +1,7 @@
-"""SGLang's KV cache in Cairn or another Redis-compatible server: a backend for its HiCache.
+"""An SGLang HiCache backend that stores the KV cache in Cairn or a Redis-compatible server.
 
-A page is one string, so it is stored and evicted whole. Its bytes go straight between the socket
-and SGLang's memory.
+Each page is one string, so it is stored and evicted atomically. Data moves directly between the
+socket and SGLang's memory.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ _Page = Sequence[memoryview]
 
 
 class CairnStorage(HiCacheStorage):  # type: ignore[misc]
-    """The class for `--hicache-storage-backend dynamic`.
+    """The backend class for `--hicache-storage-backend dynamic`.
 
-    SGLang's extra config gives `url`, and may give `prefix` and `ttl_s`. When the server fails, the
-    error is logged and the pages count as missing, so SGLang computes them.
+    SGLang's extra config must set `url`, and may set `prefix` and `ttl_s`. Server errors are logged
+    and treated as cache misses, so SGLang recomputes the pages.
     """
 
     def __init__(self, storage_config: Any, _options: Any = None) -> None:
@@ -49,19 +49,19 @@ class CairnStorage(HiCacheStorage):  # type: ignore[misc]
         self._client = connect(extra["url"])
         self._client.ping()
         pool = self._client.connection_pool
-        # A miss at once is better than a request that waits for retries.
+        # Fail fast: a cache miss is better than waiting for retries.
         options = {"socket_timeout": _TIMEOUT_S, **pool.connection_kwargs, "retry": None}
         self._wires = Wires(pool.connection_class, options)
 
     def register_mem_pool_host(self, mem_pool_host: Any) -> None:
-        """Learn SGLang's memory. Servers share pages only if they order the bytes alike."""
+        """Register SGLang's host memory pool. Servers share pages only if their layouts match."""
         self.mem_pool_host = pool = mem_pool_host
         calls = "v1" if self._config.extra_config.get("interface_v1") else "flat"
         form = f"{pool.layout}-{pool.page_size}-{str(pool.dtype).removeprefix('torch.')}-{calls}:"
         self._scope = self._model + _shard(self._config) + form
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: str) -> None:
-        """Refuse further pools at the start, and not at the first request."""
+        """Reject non-KV pools at startup rather than on the first request."""
         if host_pool_name != "kv":
             raise NotImplementedError(
                 f"This model has a pool '{host_pool_name}' beside its KV cache, and CairnStorage "
@@ -73,7 +73,7 @@ class CairnStorage(HiCacheStorage):  # type: ignore[misc]
         return self.batch_exists([key]) == 1
 
     def batch_exists(self, keys: list[str], extra_info: Any = None) -> int:
-        """The number of stored pages before the first that is missing."""
+        """Return the number of stored pages before the first miss."""
         commands = [["EXISTS", self._scope + key] for key in keys]
         found = self._try(lambda wire: _ask(wire, commands), len(keys))
         return len(list(itertools.takewhile(bool, found)))
@@ -85,7 +85,7 @@ class CairnStorage(HiCacheStorage):  # type: ignore[misc]
     def batch_get(
         self, keys: list[str], target_locations: Any = None, target_sizes: Any = None
     ) -> list[Any]:
-        """The same for several pages."""
+        """Like `get`, for several pages."""
         found = self._load(keys, _tensor_pages(target_locations))
         return [one if hit else None for one, hit in zip(target_locations, found, strict=True)]
 
@@ -102,7 +102,7 @@ class CairnStorage(HiCacheStorage):  # type: ignore[misc]
         target_locations: Any = None,
         target_sizes: Any = None,
     ) -> bool:
-        """The same for several pages. True if all are stored."""
+        """Like `set`, for several pages. Return True if all were stored."""
         # The list keeps the copies alive while their addresses are in use.
         tensors = [value.contiguous() for value in values]
         return all(self._store(keys, _tensor_pages(tensors)))
@@ -110,13 +110,13 @@ class CairnStorage(HiCacheStorage):  # type: ignore[misc]
     def batch_get_v1(
         self, keys: list[str], host_indices: Any, extra_info: Any = None
     ) -> list[bool]:
-        """Receive pages into their places in SGLang's memory, and say which were there."""
+        """Read pages directly into SGLang's memory pool. Return a hit flag per page."""
         return self._load(keys, self._pool_pages(len(keys), host_indices))
 
     def batch_set_v1(
         self, keys: list[str], host_indices: Any, extra_info: Any = None
     ) -> list[bool]:
-        """Send pages from their places in SGLang's memory, and say which are stored."""
+        """Write pages directly from SGLang's memory pool. Return a success flag per page."""
         return self._store(keys, self._pool_pages(len(keys), host_indices))
 
     def clear(self) -> None:
@@ -153,7 +153,7 @@ class CairnStorage(HiCacheStorage):  # type: ignore[misc]
         probe = "PEXPIRE" if ttl_ms else "EXISTS"
 
         def talk(wire: Wire) -> list[bool]:
-            # A key is a hash of the tokens, so a page that is there need not be sent again.
+            # A key is a hash of the tokens, so an existing page need not be resent.
             known = _ask(wire, [[probe, name, *expiry[1:]] for name in names])
             rows = zip(names, pages, known, strict=True)
             _ask(wire, [["SET", name, page, *expiry] for name, page, there in rows if not there])
@@ -179,7 +179,7 @@ def _part(text: str) -> str:
 
 
 def _shard(config: Any) -> str:
-    """The part of a key that says which share of a page a rank holds."""
+    """Return the key component that identifies this rank's shard of a page."""
     # With MLA all tensor-parallel ranks hold the same bytes, and only one of them stores them.
     is_shared = getattr(config, "is_rank_replicated", config.is_mla_model)
     shares = [

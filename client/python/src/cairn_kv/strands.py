@@ -1,4 +1,4 @@
-"""A storage for Strands Agents."""
+"""A storage backend for Strands Agents."""
 
 from __future__ import annotations
 
@@ -32,19 +32,19 @@ T = TypeVar("T")
 
 
 class CairnStorage:
-    """Keeps the sessions, snapshots and memories of Strands' agents.
+    """Stores the sessions, snapshots and memories of Strands agents.
 
     ```python
     sessions = SnapshotSessionManager("chat", storage=CairnStorage(cairn_kv.connect(url)))
     ```
 
-    Keys follow the rules of Strands' own storages. Each failure is a `StorageError`.
+    Keys follow the rules of Strands' built-in backends. All failures raise `StorageError`.
 
     Args:
-        client: A blocking client, since Strands makes a new event loop for each blocking call.
-        volume: The name of this tree of keys. A volume lies in one slot of a cluster.
-        prefix: The beginning of the names of all keys on the server.
-        search_strategy: As for Strands' own storages. The default reads the whole namespace.
+        client: A blocking client, since Strands creates an event loop for each blocking call.
+        volume: The name of this key tree. A volume occupies one cluster slot.
+        prefix: The prefix of all keys on the server.
+        search_strategy: As for Strands' built-in backends. The default scans the whole namespace.
     """
 
     _namespaced: object = None
@@ -70,7 +70,7 @@ class CairnStorage:
             raise StorageError(f"Wrote '{key}' but indexing failed") from error
 
     async def read(self, key: str) -> bytes | None:
-        """The bytes under a key, or `None`."""
+        """Return a key's value, or `None` if it does not exist."""
         path = self._path(key)
         found = await self._run(f"read '{key}'", self._volume.read([path]))
         return found[path].content if found else None
@@ -80,17 +80,17 @@ class CairnStorage:
         await self._run(f"delete '{key}'", self._volume.delete([self._path(key)]))
 
     async def list(self, query: str = "") -> builtins.list[str]:
-        """The keys that begin with `query`, in order."""
+        """List the keys with the prefix `query`, sorted."""
         beginning = self._namespace + _normalize_prefix(query)
         paths = await self._run(f"list '{query}'", self._volume.paths(beginning))
         return [path.removeprefix(self._namespace) for path in paths]
 
     async def search(self, query: str) -> builtins.list[StorageSearchResult]:
-        """The entries that the search strategy finds, the best first."""
+        """Return the search strategy's results, best first."""
         return await self._strategy.search(self, query)
 
     def namespace(self, prefix: str) -> Self:
-        """A view of the keys below `prefix`."""
+        """Return a view of the keys under `prefix`."""
         view = copy.copy(self)
         if folder := _normalize_prefix(prefix).rstrip("/"):
             view._namespace += f"{folder}/"

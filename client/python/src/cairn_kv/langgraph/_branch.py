@@ -1,4 +1,4 @@
-"""The branch of one run, from the beginning of its `with` block to the end."""
+"""A per-run branch, scoped to a `with` block."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ._merging import Prefer, Rules, merge
 
 
 class Branch:
-    """A run's own copy of a database. `branch()` of a saver, a store or a backend makes it.
+    """A run's private copy of a database. Created by `branch()` on a saver, store or backend.
 
     ```python
     with checkpointer.branch(config) as run:
@@ -40,7 +40,7 @@ class Branch:
 
     @property
     def number(self) -> int:
-        """The branch's number, which may stand wherever a database does."""
+        """The branch's number, usable wherever a database is expected."""
         if self._number is None:
             raise RuntimeError(
                 "This branch exists only within its `with` block, until it is merged or forgotten. "
@@ -54,27 +54,27 @@ class Branch:
         return naming(self.number, self._config)
 
     def diff(self) -> Diff:
-        """The run's changes so far."""
+        """Return the run's changes so far."""
         return self._runner.run(within(self.number, diff(None)))
 
     async def adiff(self) -> Diff:
-        """The run's changes so far."""
+        """Return the run's changes so far."""
         return await self._runner.arun(within(self.number, diff(None)))
 
     def merge(self, *, prefer: Prefer = None) -> Diff:
-        """Merge before the block ends. After a `MergeConflictError` the branch is still there."""
+        """Merge before the block exits. On `MergeConflictError`, the branch is kept."""
         return self._runner.run(self._merge(prefer))
 
     async def amerge(self, *, prefer: Prefer = None) -> Diff:
-        """Merge before the block ends. After a `MergeConflictError` the branch is still there."""
+        """Merge before the block exits. On `MergeConflictError`, the branch is kept."""
         return await self._runner.arun(self._merge(prefer))
 
     def forget(self) -> None:
-        """Drop the run's changes without an exception."""
+        """Discard the run's changes without raising an exception."""
         self._runner.run(self._forget())
 
     async def aforget(self) -> None:
-        """Drop the run's changes without an exception."""
+        """Discard the run's changes without raising an exception."""
         await self._runner.arun(self._forget())
 
     def __enter__(self) -> Self:
@@ -115,6 +115,6 @@ class Branch:
 
     def _forget(self) -> Steps[None]:
         number, self._number = self.number, None
-        # The branch's TTL removes it otherwise, and this error must not hide the run's own.
+        # Best effort: the branch expires anyway, and an error here must not mask the run's.
         with suppress(redis.RedisError):
             yield Call("CAIRN.IN", number, "CAIRN.DB", "FORGET")

@@ -1,4 +1,4 @@
-"""Which checkpoint is meant, and how it is read: what both checkpointers share."""
+"""Checkpoint lookup and loading, shared by both checkpointers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from ._values import Description, restore
 
 
 class Place(NamedTuple):
-    """What a config points at."""
+    """The thread, namespace and checkpoint that a config identifies."""
 
     thread: Thread
     namespace: str
@@ -37,7 +37,7 @@ class Place(NamedTuple):
 
 
 class Checkpoints:
-    """The settings of a checkpointer, and what it remembers of threads."""
+    """A checkpointer's settings and per-thread caches."""
 
     def __init__(self, prefix: str, deadlines: Deadlines) -> None:
         self.prefix = prefix
@@ -47,7 +47,7 @@ class Checkpoints:
         self._database: Database | None = None
 
     def of(self, database: Database | None) -> Checkpoints:
-        """The same for the threads of another database."""
+        """Return a view for another database."""
         other = copy.copy(self)
         other._database = database
         return other
@@ -62,7 +62,7 @@ class Checkpoints:
         return Thread(self.prefix, str(thread_id), self._database)
 
     def place(self, config: RunnableConfig) -> Place:
-        """Where `config` points. Some callers leave the namespace out: it is the root then."""
+        """Resolve `config`. A missing namespace means the root."""
         configurable = config.get("configurable") or {}
         if "thread_id" not in configurable:
             raise ValueError(
@@ -93,7 +93,7 @@ class Checkpoints:
     def load(
         self, serde: SerializerProtocol, thread: Thread, found: list[Stored]
     ) -> Steps[list[CheckpointTuple]]:
-        """Checkpoints as LangGraph has them, with all their values."""
+        """Load stored checkpoints and their values as `CheckpointTuple`s."""
         found, blobs = yield from with_blobs(thread, found, _described)
         serde = self.serde_of(serde, thread)
         tuples = []
@@ -121,7 +121,7 @@ def config_of(thread: Thread, namespace: str, checkpoint_id: str) -> RunnableCon
 def by_version(
     namespace: str, versions: ChannelVersions, values: Mapping[str, Description]
 ) -> dict[Version, Description | None]:
-    """How each version of a channel is stored, `None` where it has no value."""
+    """Map each channel version to its description, or to `None` if it has no value."""
     return {
         (namespace, channel, version): values.get(channel) for channel, version in versions.items()
     }

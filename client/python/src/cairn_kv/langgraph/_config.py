@@ -1,4 +1,4 @@
-"""The database that a run's config names."""
+"""Database selection through a run's config."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _DATABASE = re.compile(rf"(?=[^/]*[A-Za-z]){_NAME}|({_NAME})?/{_NAME}")
 
 
 class ThreadId(str):
-    """A thread's id that knows its database.
+    """A thread ID that carries its database.
 
-    LangGraph makes the config of a subgraph's state from the parent's `thread_id` alone.
+    LangGraph builds the config for a subgraph's state from only the parent's `thread_id`.
     """
 
     database: Database
@@ -51,7 +51,7 @@ def naming(database: Database, config: RunnableConfig) -> RunnableConfig:
 
 
 def address(thread_id: str, database: Database | None) -> dict[str, object]:
-    """The part of `configurable` that leads back to a thread."""
+    """Return the `configurable` entries that identify a thread."""
     if database is None:
         return {"thread_id": thread_id}
     known = ThreadId(thread_id)
@@ -60,7 +60,7 @@ def address(thread_id: str, database: Database | None) -> dict[str, object]:
 
 
 def checked(database: object) -> Database:
-    """Refuse None, "" and "0": a missing or foreign id must not lead to a shared database."""
+    """Reject None, "" and "0": a missing or external ID must not select a shared database."""
     if type(database) is int and database >= 0:
         return database
     if isinstance(database, str) and _DATABASE.fullmatch(database):

@@ -1,4 +1,4 @@
-"""Deadlines, given as LangGraph's `TTLConfig`."""
+"""TTL settings from LangGraph's `TTLConfig`."""
 
 from __future__ import annotations
 
@@ -10,17 +10,14 @@ _KNOWN = {"refresh_on_read", "omit_expired", "default_ttl", "sweep_interval_minu
 
 
 class Deadlines(NamedTuple):
-    """How long data live after a write, 0 for ever, and whether reads count as well."""
+    """The TTL that writes set (0 for none), and whether reads refresh it."""
 
     default_ms: int = 0
     refresh_on_read: bool = True
 
     @classmethod
     def of(cls, config: TTLConfig | None) -> Deadlines:
-        """Read a `TTLConfig`.
-
-        Servers remove what has expired by themselves, so there is no sweeping to configure.
-        """
+        """Parse a `TTLConfig`. The sweep interval is ignored, since the server expires keys."""
         config = config or {}
         if unknown := set(config) - _KNOWN:
             raise ValueError(f"ttl has no option {', '.join(sorted(unknown))}")
@@ -34,7 +31,7 @@ class Deadlines(NamedTuple):
 
 
 def to_ms(minutes: float | None) -> int:
-    """Minutes, in which LangGraph gives a TTL, as whole milliseconds; 0 if there is none."""
+    """Convert a TTL from minutes to milliseconds, and None to 0."""
     if minutes is None:
         return 0
     if not minutes > 0:

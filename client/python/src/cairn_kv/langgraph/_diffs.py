@@ -1,6 +1,6 @@
-"""The changed keys of a database, read as items, threads and files.
+"""Interprets a database's changed keys as items, threads and files.
 
-Keys are known by their form, whatever their prefix. So one diff covers all savers, stores and
+Keys are recognized by pattern, regardless of prefix, so one diff covers all savers, stores and
 backends that use the database.
 """
 
@@ -33,12 +33,12 @@ _FORMS = {
     "file": _TAG % b"files" + rb":file:(?P<name>.+)",
 }
 _PATTERNS = {kind: re.compile(form, re.DOTALL) for kind, form in _FORMS.items()}
-# The ids of writes and merges, and a volume's index, say nothing that other keys do not.
+# Write IDs, merge IDs and volume indexes add no information to a diff.
 _HIDDEN = re.compile(rb".*(\}:write:[0-9a-f]{32}|:files:\{[^{}]+\}:index)", re.DOTALL)
 
 
 class ItemChange(NamedTuple):
-    """An item of a store with its two values. None stands for a missing item."""
+    """A store item's old and new value. None means absent."""
 
     namespace: Namespace
     key: str
@@ -47,7 +47,7 @@ class ItemChange(NamedTuple):
 
 
 class ThreadChange(NamedTuple):
-    """A thread, with the ids of the checkpoints that it has gained and lost, the oldest first."""
+    """A changed thread, with the IDs of its added and removed checkpoints, oldest first."""
 
     thread_id: str
     kind: Literal["added", "changed", "removed"]
@@ -56,7 +56,7 @@ class ThreadChange(NamedTuple):
 
 
 class FileChange(NamedTuple):
-    """A file with its two contents. None stands for a missing file."""
+    """A file's old and new content. None means absent."""
 
     volume: str
     path: str
@@ -78,7 +78,7 @@ class Diff:
         return bool(self.items or self.threads or self.files or self.keys)
 
     def __str__(self) -> str:
-        """A line for each change. It has no values, so it may be logged."""
+        """Return one line per change. Values are omitted, so it is safe to log."""
         lines = [f"{_kind(x.old, x.new)} item {x.namespace} {x.key!r}" for x in self.items]
         lines += [f"{one.kind} thread {one.thread_id!r}" for one in self.threads]
         lines += [f"{_kind(one.old, one.new)} file {one.path!r}" for one in self.files]
@@ -87,11 +87,11 @@ class Diff:
 
 @dataclass
 class Unit:
-    """An item, a thread or a file: keys that make sense only together."""
+    """The keys of one item, thread or file, which must be merged together."""
 
     kind: Literal["item", "thread", "file"]
     keys: list[str]
-    # The sorted sets that have `name`: an index, and for an item the deadlines.
+    # The sorted sets that contain `name`: the index and, for an item, the expiry set.
     lists: list[str] = field(default_factory=list)
     name: bytes = b""
     # The string of an item or a file, or the revision of a thread, if it has changed.
@@ -102,7 +102,7 @@ class Unit:
 
 
 class Changes:
-    """The units that have changed in any way, by their first keys, and all other changed keys."""
+    """The changed units, indexed by first key, and all other changed keys."""
 
     def __init__(self) -> None:
         self.units: dict[str, Unit] = {}
@@ -112,13 +112,13 @@ class Changes:
         return _diff(self.units.values(), self.others)
 
     def diff_of(self, keys: set[bytes]) -> Diff:
-        """The part that these keys belong to."""
+        """Return the part of the diff that involves `keys`."""
         units = [unit for unit in self.units.values() if keys & {*map(as_bytes, unit.keys)}]
         shown = {as_bytes(key) for unit in units if unit.shown for key in unit.keys}
         return _diff(units, keys - shown)
 
     def read(self, kind: str, key: re.Match[bytes], parts: list[Change]) -> None:
-        """Note the changes of a key. A `ValueError` says that it only looks like one of ours."""
+        """Record a key's changes. Raise `ValueError` if its content is not in our format."""
         prefix, tag = key["prefix"].decode(), unquote_name(key["tag"].decode())
         name = unquote_name((key.groupdict().get("name") or b"").decode())
         if kind == "thread":
@@ -163,7 +163,7 @@ class Changes:
             self.units[key] = Unit("file", [key], lists, as_bytes(path), part, shown=shown)
 
     def _read_thread(self, thread: _thread.Thread, key: str, parts: list[Change]) -> None:
-        # The data come before the index, and say all.
+        # The data key sorts before the index, which adds no information.
         if not parts or thread.data in self.units:
             return
         [revision] = (part for part in parts if part.part == b"revision" and key == thread.data)
@@ -192,7 +192,7 @@ def changes(snapshot: str | None) -> Steps[Changes]:
         for (kind, match), reply in zip(some, raise_errors(replies), strict=True):
             page = fields(reply)
             parts = [*page["changes"]]
-            # The server also ends a page by its size.
+            # The server also limits a page's size in bytes.
             while len(parts) < page["count"]:
                 page = fields((yield _values(kind, match[0], since, len(parts))))
                 parts += page["changes"]

@@ -1,9 +1,8 @@
-"""Encrypted values that are stored once, too.
+"""Deduplication of encrypted values.
 
-A cipher gives other bytes each time, so nothing would ever be known by its content, and each step
-would store the whole history again. So a saver remembers how it has seen a value encrypted, and
-uses that again within the same thread. The server sees by this which values of a thread are equal,
-as it must to store them once. It sees no such thing between two threads.
+Encryption is randomized, which defeats content addressing: each step would store the whole history
+again. A saver therefore caches each value's ciphertext and reuses it within the thread. This
+reveals to the server which values are equal within a thread, but not across threads.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ Typed = tuple[str, bytes]
 
 
 class Ciphertexts:
-    """What was encrypted or decrypted last, by the digest of its thread and its meaning."""
+    """A cache of recent ciphertexts, keyed by a digest of the thread and the plaintext."""
 
     def __init__(self) -> None:
         self._found: OrderedDict[bytes, Typed] = OrderedDict()
@@ -44,7 +43,7 @@ class Ciphertexts:
 
 
 class Steady(SerializerProtocol):
-    """Gives the same bytes for the same value of one thread, while it remembers them."""
+    """A serializer that reuses cached ciphertexts for equal values within a thread."""
 
     def __init__(self, serde: EncryptedSerializer, known: Ciphertexts, thread: str) -> None:
         self._serde = serde

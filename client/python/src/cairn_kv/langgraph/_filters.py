@@ -1,4 +1,4 @@
-"""Which items and namespaces a search means."""
+"""Search filters for items and namespaces."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
 
 
 def matches(value: Mapping[str, Any], filter: Mapping[str, Any]) -> bool:
-    """Whether an item's value has all that `filter` asks for."""
+    """Return whether an item's value satisfies every condition in `filter`."""
     return all(_matches(_at(value, key), wanted) for key, wanted in filter.items())
 
 
 def _at(value: Any, path: str) -> Any:
-    """What a value has under a key, or else at a path of keys with periods between them."""
+    """Look up `path` as a literal key, then as a dotted path."""
     if path in value or not isinstance(path, str):
         return value.get(path)
     for key in path.split("."):
@@ -55,12 +55,12 @@ def _compare(value: Any, name: str, other: Any) -> bool:
     try:
         return _ORDERS[name](value, other)
     except TypeError:
-        # Nothing is before or behind what is missing or of another kind.
+        # Missing values and incomparable types never match.
         return False
 
 
 def in_namespace(condition: MatchCondition, namespace: tuple[str, ...]) -> bool:
-    """Whether a namespace begins, or ends, with a path. `*` stands for any label."""
+    """Match a namespace against a prefix or suffix. `*` matches any label."""
     path = condition.path
     if condition.match_type not in ("prefix", "suffix"):
         raise ValueError(f'match_type is "prefix" or "suffix", got {condition.match_type!r}')

@@ -1,4 +1,4 @@
-"""The writes that a delta channel's value is made of."""
+"""The write history from which delta channels are reconstructed."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from ._thread import CHECKPOINT, Thread, exactly, field, span
 from ._torn import with_blobs
 from ._values import Description, restore
 
-# Ancestors are mostly the checkpoints before, so they are read ahead.
+# Read-ahead size. Ancestors are usually the immediately preceding checkpoints.
 _AT_ONCE = 64
 
 
 def delta_history(
     serde: SerializerProtocol, place: Place, channels: Sequence[str]
 ) -> Steps[Mapping[str, DeltaChannelHistory]]:
-    """For each channel the writes since its last stored value, oldest first, and that value."""
+    """Return each channel's last stored value and the writes since, oldest first."""
     ancestors = yield from _ancestors(place, set(channels))
 
     def described(found: list[Stored]) -> list[Description]:
@@ -39,7 +39,7 @@ def delta_history(
 
 
 def _ancestors(place: Place, channels: set[str]) -> Steps[list[Stored]]:
-    """A checkpoint's ancestors, newest first, until each channel has had a value."""
+    """Return ancestors, newest first, until a stored value is found for every channel."""
     thread, namespace, checkpoint_id = place
     target = (
         exactly(field(CHECKPOINT, namespace, checkpoint_id)) if checkpoint_id else span(namespace)
@@ -62,13 +62,13 @@ def _ancestors(place: Place, channels: set[str]) -> Steps[list[Stored]]:
 def _replayed(
     ancestors: list[Stored], channels: Sequence[str]
 ) -> tuple[dict[str, list[Write]], dict[str, Description]]:
-    """For each channel the writes since its last stored value, and that value."""
+    """Return each channel's writes since its last stored value, and that value."""
     writes: dict[str, list[Write]] = {channel: [] for channel in channels}
     seeds: dict[str, Description] = {}
     for ancestor in reversed(ancestors):
         for channel in writes.keys() & ancestor.record.values.keys():
             seeds[channel], writes[channel] = ancestor.record.values[channel], []
-        # An ancestor's writes came after its value, and made its child's.
+        # An ancestor's writes apply on top of its value to produce its child's.
         for write in ancestor.writes():
             if write.channel in writes:
                 writes[write.channel].append(write)

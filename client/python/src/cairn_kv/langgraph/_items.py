@@ -1,13 +1,13 @@
-"""Where a store's items lie on the server, and what they look like.
+"""Key layout and encoding of store items.
 
-Items whose namespaces have the same first label share a hash tag, so they are in one slot of any
-cluster. There are, for each such label:
+Items with the same first namespace label share a hash tag, and therefore a cluster slot. Each such
+label has:
 
-- the index, a sorted set without scores: each item's namespace, its labels joined by periods, a
-  zero byte and its key;
-- the deadlines, a sorted set of the same names;
-- a string for each item: when it was made and changed, its TTL, and its value as JSON;
-- a document for each item that has vectors (`_vectors.py`).
+- the index, a lexicographically sorted set of item names: the dot-joined namespace, a NUL byte and
+  the key;
+- `deadlines`, a sorted set of the same names by expiry time;
+- one string per item: creation time, update time, TTL and JSON value;
+- one document per item that has vectors (`_vectors.py`).
 """
 
 from __future__ import annotations
@@ -56,17 +56,17 @@ def all_roots(prefix: str) -> str:
 
 
 def all_vectors(prefix: str) -> str:
-    """The beginning of the keys of all vectors."""
+    """Return the key prefix of all vector documents."""
     return f"{prefix}:vectors:"
 
 
 def name_of_vectors(prefix: str, key: bytes) -> bytes:
-    """The name of the item whose vectors lie at `key`."""
+    """Extract the item name from a vector document's key."""
     return as_bytes(unquote_name(key.decode().removeprefix(all_vectors(prefix)).partition("}:")[2]))
 
 
 def label_of(index: bytes) -> str:
-    """The label whose index is called `index`."""
+    """Extract the label from an index key."""
     return unquote_name(index.decode().partition(":store:{")[2].removesuffix("}:index"))
 
 
@@ -75,13 +75,13 @@ def name_of(namespace: Namespace, key: str) -> bytes:
 
 
 def parts_of(name: bytes) -> tuple[Namespace, str]:
-    """The namespace and key that `name_of` made `name` of."""
+    """Invert `name_of`."""
     namespace, _, key = as_text(name).partition("\0")
     return tuple(namespace.split(".")), key
 
 
 def ranges(namespace: Namespace) -> list[tuple[bytes, bytes]]:
-    """The ranges of the index that have a namespace, and those below it."""
+    """Return the index ranges that cover a namespace and its descendants."""
     if not namespace:
         return [(b"-", b"+")]
     path = as_bytes(".".join(namespace))
@@ -89,7 +89,7 @@ def ranges(namespace: Namespace) -> list[tuple[bytes, bytes]]:
 
 
 class Stored(NamedTuple):
-    """What an item's string says."""
+    """A decoded item."""
 
     created_at: datetime
     updated_at: datetime
@@ -103,7 +103,7 @@ class Stored(NamedTuple):
 
 
 def pack_value(value: Mapping[str, Any]) -> bytes:
-    """A value as the server keeps it, behind the times that a script adds."""
+    """Serialize a value as JSON. The write script prepends the timestamps."""
     try:
         text = json.dumps(dict(value), ensure_ascii=False, separators=(",", ":"), default=_simpler)
     except (TypeError, ValueError) as error:
@@ -114,7 +114,7 @@ def pack_value(value: Mapping[str, Any]) -> bytes:
 
 
 def as_stored(value: Any) -> Any:
-    """A value as it is read back, so that filters and embeddings see what was stored."""
+    """Normalize a value to its stored form, for filters and embeddings."""
     if isinstance(value, Mapping):
         return {key: as_stored(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -127,7 +127,7 @@ def as_stored(value: Any) -> Any:
 
 
 def _simpler(value: Any) -> Any:
-    """What LangGraph's SQL stores write for a type that JSON lacks."""
+    """Convert a non-JSON type as LangGraph's SQL stores do."""
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, date | time):

@@ -1,8 +1,7 @@
-"""What a client remembers of threads, so that it sends nothing twice.
+"""A client-side cache of each thread's stored blobs, to avoid resending them.
 
-None of this has to be true: the server looks whether the blobs that a write does not bring are
-there. If not, as after pruning or when a backup was restored, the client forgets the thread and
-sends everything.
+The cache may be stale: the server verifies that the blobs omitted from a write exist. If any is
+missing, as after pruning or a restore, the client invalidates the thread and sends everything.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from threading import Lock
 
 from ._values import Description
 
-# Some 100 bytes each.
+# About 100 bytes each.
 _MOST_NAMES = 200_000
 
 # Namespace, channel and version.
@@ -21,7 +20,7 @@ Version = tuple[str, str, str | int | float]
 
 
 class Known:
-    """What is stored for one thread."""
+    """The blobs and channel versions known to be stored for one thread."""
 
     def __init__(self) -> None:
         self.blobs: set[bytes] = set()
@@ -32,7 +31,7 @@ class Known:
 
 
 class Memory:
-    """What is known of the threads that were used last."""
+    """An LRU cache of `Known` entries by thread."""
 
     def __init__(self) -> None:
         self._threads: OrderedDict[str, Known] = OrderedDict()
@@ -45,7 +44,7 @@ class Memory:
     def learn(
         self, identity: str, blobs: Iterable[bytes], values: Mapping[Version, Description | None]
     ) -> None:
-        """Remember what a read has shown, or a write has stored."""
+        """Cache the blobs and versions that were just read or written."""
         with self._lock:
             known = self._threads.pop(identity, None) or Known()
             self._size -= len(known)

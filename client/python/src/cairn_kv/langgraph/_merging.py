@@ -1,8 +1,8 @@
-"""The merge of a branch, by items, threads and files.
+"""Branch merges at the granularity of items, threads and files.
 
-The server merges keys and fields. Alone it would refuse two runs that have only read an item with
-a TTL, and a preferred side would get a mixture of two threads. So `merge.lua` runs before and after
-the server's merge, in one transaction with it.
+The server merges by key and field. On its own, it would report a conflict between two runs that
+only read an item with a TTL, and `prefer` would mix two versions of a thread. `merge.lua` therefore
+runs before and after the server's merge, in the same transaction.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Prefer = Literal["ours", "theirs"] | None
 
 
 class MergeConflictError(ConflictError):
-    """A branch and its origin have changed the same things, so nothing was merged."""
+    """A branch and its origin have conflicting changes. Nothing was merged."""
 
     # The branch's side of each conflict.
     conflicts: Diff
@@ -39,7 +39,7 @@ class MergeConflictError(ConflictError):
 
 @dataclass(frozen=True)
 class Rules:
-    """The caller's answer to conflicts."""
+    """The conflict resolution policy."""
 
     prefer: Prefer
     allow_equal: bool
@@ -54,7 +54,7 @@ class Rules:
 
 
 def merge(branch: Database, rules: Rules) -> Steps[Diff]:
-    """Merge a branch into its origin, and forget it."""
+    """Merge a branch into its origin and delete it."""
     about = fields((yield Call("CAIRN.IN", branch, "CAIRN.DB", "INFO")))
     number, origin = about["db"], about.get("merges_into", -1)
     if origin < 0:
@@ -63,14 +63,14 @@ def merge(branch: Database, rules: Rules) -> Steps[Diff]:
             "a server without merges."
         )
     changed = yield from within(number, changes(None))
-    # This key is written in the branch, so the origin has it exactly if the merge has happened.
+    # This key is written in the branch, so it exists in the origin if and only if the merge ran.
     receipt = write_id("cairn:{merge}")
     words: list[Word] = [origin, number, WRITE_ID_MS, rules.prefer or "", int(rules.allow_equal)]
     units = changed.units.values()
     before = [word for unit in units for word in (*_place(unit), *_base(unit))]
     after = [word for unit in units for word in _place(unit)]
     calls = [
-        # A script that the server lacks would fail alone, so the source is sent.
+        # Send the source: NOSCRIPT would not abort the rest of the transaction.
         Call("EVAL", _MERGE.source, 1, receipt, "before", *words, *before),
         Call("CAIRN.DB", "MERGE", number, *rules.options(), "DRYRUN"),
         Call("CAIRN.DB", "MERGE", number, *rules.options(), "FORGET"),
@@ -82,7 +82,7 @@ def merge(branch: Database, rules: Rules) -> Steps[Diff]:
 
 
 def _commit(calls: list[Call], receipt: str) -> Steps[list[Any] | None]:
-    """The transaction's replies, or None if an attempt whose replies were lost has merged."""
+    """Return the transaction's replies, or None if an earlier attempt already merged."""
     for _ in range(_TRIES):
         try:
             return (yield from _attempt(calls, receipt))
@@ -133,7 +133,7 @@ def _place(unit: Unit) -> list[Word]:
 
 
 def _base(unit: Unit) -> list[Word]:
-    """A unit's old parts, each behind a count that is 0 if the part has not changed."""
+    """Encode a unit's old parts, each prefixed with a count that is 0 if it is unchanged."""
     main, deadline = ([one.old or b""] if one else [] for one in (unit.main, unit.deadline))
     vectors = [word or b"" for one in unit.vectors for word in (one.part, one.old)]
     return [*_counted(main), *_counted(vectors), *_counted(deadline)]

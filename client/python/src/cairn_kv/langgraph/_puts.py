@@ -1,4 +1,4 @@
-"""How checkpoints and pending writes are stored: each by one script."""
+"""Stores checkpoints and pending writes, each with a single script call."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ from ._thread import CHECKPOINT, WRITES, Thread, field, script
 from ._values import Description, Encoder, blobs_of, named_by
 
 _WRITE = script("write.lua", whole=True)
-# From then on all values are sent, whatever the parent checkpoint says of them.
+# After this many attempts, send all values instead of reusing the parent checkpoint's.
 _TRIES_WITH_KNOWN = 3
 
 
 @dataclass
 class Changes:
-    """What one script does to a thread."""
+    """The changes that one script call applies to a thread."""
 
     encoder: Encoder
-    # The described values must be on the server in the end, whether or not they are sent.
+    # Values that must exist on the server after the write, whether or not they are sent.
     described: Iterable[Description]
     member: bytes
     expected: Mapping[bytes, bytes] = default(default_factory=dict)
@@ -62,7 +62,7 @@ def put(
     for channel, write in writes.items():
         values[channel] = _TranscriptRef(write.transcript_id, write.head)
     rest = {key: value for key, value in checkpoint.items() if key != "channel_values"}
-    # The database is left out, since a merge takes the checkpoint to another one.
+    # Omit the database, since a merge moves the checkpoint to another one.
     about = {k: v for k, v in get_checkpoint_metadata(config, metadata).items() if k != KEY}
     texts = serde.dumps_typed(rest), serde.dumps_typed(about)
     one = _Put(checkpoints, serde, parent, checkpoint, new_versions, values, writes, texts)
@@ -74,7 +74,7 @@ def put(
 
 @dataclass
 class _Put:
-    """One checkpoint on its way."""
+    """A checkpoint write in progress."""
 
     checkpoints: Checkpoints
     serde: SerializerProtocol
@@ -122,7 +122,7 @@ class _Put:
         return (yield from transcripts.plan(put, encoder))
 
     def _unchanged(self) -> Steps[Mapping[Version, Description | None]]:
-        """How the values are stored that have no new version."""
+        """Return the stored descriptions of the channels that have no new version."""
         thread, namespace, parent_id = self.parent
         old = {
             (namespace, channel, version)
@@ -147,7 +147,7 @@ def put_writes(
     task_id: str,
     task_path: str,
 ) -> Steps[None]:
-    """Store what a task wrote, until the next checkpoint has it."""
+    """Store a task's pending writes."""
     thread, namespace, checkpoint_id = checkpoints.place(config)
     if checkpoint_id is None:
         raise ValueError("put_writes needs the checkpoint_id that the writes belong to")
@@ -169,7 +169,7 @@ def _number(channel: str, at: int) -> int:
 
 
 def _write(checkpoints: Checkpoints, thread: Thread, changes: Changes) -> Steps[bool]:
-    """Send changes, without the blobs that are there. It is `False` if that was wrong."""
+    """Send changes, omitting known blobs. Return False if a precondition failed."""
     known = checkpoints.memory.of(thread.identity).blobs
     sent = {name: blob for name, blob in changes.encoder.blobs.items() if name not in known}
     named = {name for one in changes.described for name in blobs_of(one)} | named_by(sent)

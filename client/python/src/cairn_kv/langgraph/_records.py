@@ -1,4 +1,4 @@
-"""Checkpoints and pending writes as they are stored, and how they are read back."""
+"""Storage format and reads of checkpoints and pending writes."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ T = TypeVar("T")
 
 
 class SweptError(Exception):
-    """Something was pruned between two steps of a read, which begins anew then."""
+    """Data was pruned during a multi-step read, which must be retried."""
 
 
 def steadily(begin: Callable[[], Steps[T]]) -> Steps[T]:
-    """Read until nothing is pruned in between."""
+    """Retry a read until no concurrent prune interferes."""
     for _ in range(TRIES):
         try:
             return (yield from begin())
@@ -43,7 +43,7 @@ def damaged() -> RuntimeError:
 
 
 class Record(NamedTuple):
-    """A checkpoint without its values, which are described."""
+    """A checkpoint with descriptions in place of its values."""
 
     parent: str | None
     values: dict[str, Description]
@@ -60,7 +60,7 @@ class Record(NamedTuple):
 
 
 class Head(NamedTuple):
-    """Where a transcript forked off another one, and the seq of its last entry."""
+    """A transcript's fork point and last sequence number."""
 
     parent_id: str | None
     fork_seq: int
@@ -85,7 +85,7 @@ class Write(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """A checkpoint as it was found, with what each of its tasks wrote, in the order of arrival."""
+    """A stored checkpoint with each task's writes, in arrival order."""
 
     namespace: str
     checkpoint_id: str
@@ -97,10 +97,10 @@ class Stored(NamedTuple):
         return field(CHECKPOINT, self.namespace, self.checkpoint_id)
 
     def writes(self) -> list[Write]:
-        """The pending writes that count, in the order of `writes_sort_key`.
+        """Return the effective pending writes, ordered by `writes_sort_key`.
 
-        A task may have been executed again, and have written again. Its first result stays then,
-        but of errors, interrupts and the like the last one counts, as in LangGraph's own savers.
+        If a task ran more than once, its first result wins, but for errors, interrupts and other
+        special writes the last wins, as in LangGraph's own savers.
         """
         found: dict[tuple[str, int], Write] = {}
         for write in (write for writes in self.tasks for write in writes):
@@ -115,13 +115,13 @@ class Stored(NamedTuple):
 
 
 def pack_writes(writes: Iterable[Write]) -> bytes:
-    """Writes, so that more can be appended behind them."""
+    """Serialize writes with length prefixes, so that more can be appended."""
     packed = [ormsgpack.packb(tuple(write)) for write in writes]
     return b"".join(len(write).to_bytes(4, "big") + write for write in packed)
 
 
 def unpack_writes(packed: bytes) -> list[Write]:
-    """All that one task has appended."""
+    """Deserialize one task's writes."""
     writes, at = [], 0
     while at < len(packed):
         end = at + 4 + int.from_bytes(packed[at : at + 4], "big")
@@ -136,7 +136,7 @@ def read(thread: Thread, ranges: list[Word], limit: int, ttl_ms: int = 0) -> Ste
     try:
         found = yield from _READ.call(keys, [ttl_ms, limit, *ranges])
     except OutOfMemoryError:
-        # A full Cairn may refuse the script as a whole, for its new deadline.
+        # When out of memory, Cairn may reject the whole script because it refreshes the TTL.
         found = yield from _READ.call(keys, [0, limit, *ranges])
     stored = []
     for member, record, packed in found:
@@ -157,7 +157,7 @@ def fetch(thread: Thread, descriptions: Iterable[Description]) -> Steps[dict[byt
 def look_for(
     thread: Thread, descriptions: Iterable[Description]
 ) -> Steps[tuple[dict[bytes, bytes], set[bytes]]]:
-    """The blobs of these descriptions that are there, and the names of the others."""
+    """Return the referenced blobs that exist, and the names of the missing ones."""
     named = {name for one in descriptions for name in blobs_of(one)}
     blobs = yield from present(thread, named)
     inner = named_by(blobs) - named
@@ -166,7 +166,7 @@ def look_for(
 
 
 def fields(thread: Thread, names: list[bytes]) -> Steps[list[bytes | None]]:
-    """The values of some fields of a thread, `None` for those that are not there."""
+    """Read fields of a thread, with `None` for missing ones."""
     found: list[bytes | None] = []
     for at in range(0, len(names), _FIELDS_AT_ONCE):
         found += yield Call("HMGET", thread.data, *names[at : at + _FIELDS_AT_ONCE])
@@ -174,7 +174,7 @@ def fields(thread: Thread, names: list[bytes]) -> Steps[list[bytes | None]]:
 
 
 def present(thread: Thread, names: Iterable[bytes]) -> Steps[dict[bytes, bytes]]:
-    """Those of these fields that are there."""
+    """Read fields of a thread, omitting missing ones."""
     wanted = list(names)
     found = yield from fields(thread, wanted)
     return {name: value for name, value in zip(wanted, found, strict=True) if value is not None}

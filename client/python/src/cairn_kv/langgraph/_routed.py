@@ -1,4 +1,4 @@
-"""The choice of a database for each call, which savers, stores and backends share."""
+"""Per-call database routing, shared by savers, stores and backends."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _BRANCH_TTL_MS = 3_600_000
 
 
 class Routed:
-    """Works in the database that the run's config names, or else in that of its client."""
+    """Routes calls to the database in the run's config, defaulting to the client's."""
 
     def __init__(self, runner: Runner, require_database: bool) -> None:
         self._runner, self._requires_database = runner, require_database
         self._fixed: Database | None = None
 
     def database(self, database: int | str) -> Self:
-        """A view that works in one database, whatever a config says. It shares the connections."""
+        """Return a view bound to one database, regardless of configs. It shares connections."""
         view = copy.copy(self)
         view._fixed = checked(database)
         return view
@@ -43,10 +43,10 @@ class Routed:
         prefer: Prefer = None,
         allow_equal: bool = False,
     ) -> Branch:
-        """A branch of the config's database for one run, to be used by `with` or `async with`.
+        """Branch the config's database for one run. Use in `with` or `async with`.
 
-        The end of the block merges it, and an exception forgets it. If the process dies, the
-        branch goes after `ttl_ms` without use. `prefer` and `allow_equal` are as in `merge`.
+        The branch is merged on normal exit and discarded on an exception. If the process crashes,
+        it expires after being idle for `ttl_ms`. `prefer` and `allow_equal` are as in `merge`.
         """
         if self._fixed is not None:
             raise ValueError(
@@ -58,11 +58,11 @@ class Routed:
         return Branch(self._runner, self._database(config), config, name, ttl_ms, rules)
 
     def merge(self, branch: int | str, *, prefer: Prefer = None, allow_equal: bool = False) -> Diff:
-        """Merge a branch into its origin and forget it, or raise `MergeConflictError`.
+        """Merge a branch into its origin and delete it, or raise `MergeConflictError`.
 
-        `prefer` lets the origin ("ours") or the branch ("theirs") win each conflict. With
-        `allow_equal`, two changes with the same result are no conflict, which is wrong for
-        counters. The result is the branch's changes, also those that lost.
+        `prefer` resolves conflicts in favor of the origin ("ours") or the branch ("theirs"). With
+        `allow_equal`, identical results do not conflict; this is unsafe for counters. Returns the
+        branch's changes, including those that lost a conflict.
         """
         return self._runner.run(merge(checked(branch), Rules(prefer, allow_equal)))
 
@@ -73,7 +73,7 @@ class Routed:
         return await self._runner.arun(merge(checked(branch), Rules(prefer, allow_equal)))
 
     def diff(self, database: int | str, snapshot: str | None = None) -> Diff:
-        """The changes of a database since a snapshot, or those of a branch since its fork."""
+        """Return a database's changes since a snapshot, or a branch's since its fork."""
         return self._runner.run(within(checked(database), diff(snapshot)))
 
     async def adiff(self, database: int | str, snapshot: str | None = None) -> Diff:
@@ -88,12 +88,12 @@ class Routed:
 
     def _routed(self, steps: Steps[T], config: RunnableConfig | None) -> Steps[T]:
         database = self._database(config)
-        # Other servers have no CAIRN.IN, and need none for this.
+        # Avoid CAIRN.IN for the client's own database, so that other servers work too.
         is_own = database is None or database == self._own_database()
         return steps if is_own else within(database, steps)
 
     def _database(self, config: RunnableConfig | None = None) -> Database | None:
-        """The database of a call. None stands for that of the client."""
+        """Resolve a call's database. None means the client's."""
         if self._fixed is not None:
             return self._fixed
         for one in (config, var_child_runnable_config.get()):

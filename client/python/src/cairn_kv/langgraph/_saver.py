@@ -1,4 +1,4 @@
-"""The checkpointers: what LangGraph calls, over a blocking or an asyncio client."""
+"""LangGraph checkpointers for blocking and asyncio clients."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from ._routed import Routed
 
 
 class _Saver(Routed, BaseCheckpointSaver[str]):
-    """All of LangGraph's interface, each operation once; `_runner` carries its steps out."""
+    """The shared checkpointer implementation. `_runner` executes each operation's steps."""
 
     def __init__(
         self,
@@ -51,25 +51,25 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         self._checkpoints = Checkpoints(prefix, Deadlines.of(ttl))
 
     def get_next_version(self, current: str | None, channel: None) -> str:
-        """The version after `current`. Two branches of a thread never get the same one."""
+        """Return the version after `current`, unique across branches of a thread."""
         count = "0" if current is None else str(current).partition(".")[0]
-        # Versions are compared as text, so those of another checkpointer keep their width.
+        # Versions compare as strings, so preserve the width that another checkpointer used.
         return f"{int(count) + 1:0{max(10, len(count))}}.{token_urlsafe(6)}"
 
     def setup(self) -> None:
-        """See that the server answers. There is nothing to create."""
+        """Check connectivity. No other setup is needed."""
         self._runner.run(ping())
 
     async def asetup(self) -> None:
-        """See that the server answers. There is nothing to create."""
+        """Check connectivity. No other setup is needed."""
         await self._runner.arun(ping())
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
-        """The checkpoint that `config` names, or the latest one of its thread."""
+        """Return the checkpoint that `config` names, or its thread's latest."""
         return self._run(self._get(config), config)
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
-        """The checkpoint that `config` names, or the latest one of its thread."""
+        """Return the checkpoint that `config` names, or its thread's latest."""
         return await self._arun(self._get(config), config)
 
     def list(
@@ -80,7 +80,7 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         before: RunnableConfig | None = None,
         limit: int | None = None,
     ) -> Iterator[CheckpointTuple]:
-        """The checkpoints of a thread, newest first. Without `config` those of all threads."""
+        """List a thread's checkpoints, newest first. Without `config`, cover all threads."""
         for page in self._pages(config, filter, before, limit):
             yield from self._run(page, config)
 
@@ -92,7 +92,7 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         before: RunnableConfig | None = None,
         limit: int | None = None,
     ) -> AsyncIterator[CheckpointTuple]:
-        """The checkpoints of a thread, newest first. Without `config` those of all threads."""
+        """List a thread's checkpoints, newest first. Without `config`, cover all threads."""
         for page in self._pages(config, filter, before, limit):
             for found in await self._arun(page, config):
                 yield found
@@ -104,7 +104,7 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         metadata: CheckpointMetadata,
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
-        """Store a checkpoint. All of it is there, or nothing."""
+        """Store a checkpoint atomically."""
         steps = puts.put(self._of(config), self.serde, config, checkpoint, metadata, new_versions)
         return self._run(steps, config)
 
@@ -115,7 +115,7 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         metadata: CheckpointMetadata,
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
-        """Store a checkpoint. All of it is there, or nothing."""
+        """Store a checkpoint atomically."""
         steps = puts.put(self._of(config), self.serde, config, checkpoint, metadata, new_versions)
         return await self._arun(steps, config)
 
@@ -126,7 +126,7 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         task_id: str,
         task_path: str = "",
     ) -> None:
-        """Store what a task wrote, before the next checkpoint has it."""
+        """Store a task's pending writes."""
         steps = puts.put_writes(self._of(config), self.serde, config, writes, task_id, task_path)
         self._run(steps, config)
 
@@ -137,7 +137,7 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         task_id: str,
         task_path: str = "",
     ) -> None:
-        """Store what a task wrote, before the next checkpoint has it."""
+        """Store a task's pending writes."""
         steps = puts.put_writes(self._of(config), self.serde, config, writes, task_id, task_path)
         await self._arun(steps, config)
 
@@ -150,11 +150,11 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         await self._arun(threads.delete(self._of(None), thread_id))
 
     def delete_for_runs(self, run_ids: Sequence[str]) -> None:
-        """Delete the checkpoints of some runs. This reads all threads."""
+        """Delete the checkpoints of the given runs. Scans all threads."""
         self._run(threads.delete_for_runs(self._of(None), self.serde, run_ids))
 
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
-        """Delete the checkpoints of some runs. This reads all threads."""
+        """Delete the checkpoints of the given runs. Scans all threads."""
         await self._arun(threads.delete_for_runs(self._of(None), self.serde, run_ids))
 
     def copy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
@@ -166,31 +166,31 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
         await self._arun(threads.copy(self._of(None), source_thread_id, target_thread_id))
 
     def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
-        """Leave the latest checkpoint of each namespace, or with `"delete"` nothing."""
+        """Keep each namespace's latest checkpoint, or none with `strategy="delete"`."""
         self._run(threads.prune(self._of(None), self.serde, thread_ids, strategy))
 
     async def aprune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
-        """Leave the latest checkpoint of each namespace, or with `"delete"` nothing."""
+        """Keep each namespace's latest checkpoint, or none with `strategy="delete"`."""
         await self._arun(threads.prune(self._of(None), self.serde, thread_ids, strategy))
 
     def get_transcript(self, *, config: RunnableConfig, ref: _TranscriptRef) -> _Transcript:
-        """The entries of a transcript up to `ref.head`."""
+        """Return a transcript's entries up to `ref.head`."""
         return self._run(self._transcript(config, ref), config)
 
     async def aget_transcript(self, *, config: RunnableConfig, ref: _TranscriptRef) -> _Transcript:
-        """The entries of a transcript up to `ref.head`."""
+        """Return a transcript's entries up to `ref.head`."""
         return await self._arun(self._transcript(config, ref), config)
 
     def get_delta_channel_history(
         self, *, config: RunnableConfig, channels: Sequence[str]
     ) -> Mapping[str, DeltaChannelHistory]:
-        """The writes since the last stored value of each channel, and that value."""
+        """Return each channel's last stored value and the writes since."""
         return self._run(self._history(config, channels), config)
 
     async def aget_delta_channel_history(
         self, *, config: RunnableConfig, channels: Sequence[str]
     ) -> Mapping[str, DeltaChannelHistory]:
-        """The writes since the last stored value of each channel, and that value."""
+        """Return each channel's last stored value and the writes since."""
         return await self._arun(self._history(config, channels), config)
 
     def _of(self, config: RunnableConfig | None) -> Checkpoints:
@@ -224,23 +224,23 @@ class _Saver(Routed, BaseCheckpointSaver[str]):
 
 
 class CairnSaver(_Saver):
-    """Keeps the state of LangGraph's threads in Cairn, or in any server that speaks its protocol.
+    """A LangGraph checkpointer backed by Cairn or another Redis-compatible server.
 
     ```python
     with CairnSaver.from_conn_string("redis://localhost:6379") as checkpointer:
         graph = builder.compile(checkpointer=checkpointer)
     ```
 
-    `ainvoke` and its like work too: they use the blocking client in other threads. A program that
-    is all asyncio takes `AsyncCairnSaver`.
+    Async calls such as `ainvoke` also work, by running the blocking client in worker threads. Fully
+    asynchronous programs should use `AsyncCairnSaver`.
 
     Args:
         client: A `redis.Redis` or `redis.RedisCluster`.
-        serde: How values become bytes; LangGraph's serializer if not given.
-        ttl: When threads expire, as `{"default_ttl": minutes, "refresh_on_read": True}`. A thread
-            has one deadline for all that it has, and each write moves it.
-        prefix: What the names of all keys begin with.
-        require_database: Refuse a call whose config has no `cairn_database`, instead of using the
+        serde: The serializer. Defaults to LangGraph's.
+        ttl: Thread expiry, as `{"default_ttl": minutes, "refresh_on_read": True}`. One TTL covers
+            the whole thread, and each write refreshes it.
+        prefix: The prefix of all keys.
+        require_database: Reject a call whose config has no `cairn_database`, instead of using the
             client's database.
     """
 
@@ -266,7 +266,7 @@ class CairnSaver(_Saver):
         prefix: str = "cairn",
         require_database: bool = False,
     ) -> Iterator[CairnSaver]:
-        """A checkpointer with a client of its own, which is closed in the end."""
+        """Yield a checkpointer with its own client, which is closed on exit."""
         with connect(conn_string) as client:
             yield cls(
                 client, serde=serde, ttl=ttl, prefix=prefix, require_database=require_database
@@ -274,14 +274,14 @@ class CairnSaver(_Saver):
 
 
 class AsyncCairnSaver(_Saver):
-    """`CairnSaver` over an asyncio client.
+    """`CairnSaver` for an asyncio client.
 
     ```python
     async with AsyncCairnSaver.from_conn_string("redis://localhost:6379") as checkpointer:
         graph = builder.compile(checkpointer=checkpointer)
     ```
 
-    It may be made before its event loop runs. Other threads may call its blocking methods.
+    It can be created before its event loop starts. Other threads may call its blocking methods.
 
     Args:
         client: A `redis.asyncio.Redis` or `redis.asyncio.RedisCluster`.
@@ -310,7 +310,7 @@ class AsyncCairnSaver(_Saver):
         prefix: str = "cairn",
         require_database: bool = False,
     ) -> AsyncIterator[AsyncCairnSaver]:
-        """A checkpointer with a client of its own, which is closed in the end."""
+        """Yield a checkpointer with its own client, which is closed on exit."""
         async with aconnect(conn_string) as client:
             yield cls(
                 client, serde=serde, ttl=ttl, prefix=prefix, require_database=require_database

@@ -1,4 +1,4 @@
-"""The stores: what LangGraph calls, over a blocking or an asyncio client."""
+"""LangGraph stores for blocking and asyncio clients."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ._vectors import Vectors
 
 
 class _Store(Routed, BaseStore):
-    """All of LangGraph's interface comes down to batches; `_runner` carries their steps out."""
+    """The shared store implementation. Every operation is a batch that `_runner` executes."""
 
     supports_ttl = True
 
@@ -38,19 +38,19 @@ class _Store(Routed, BaseStore):
         self._vectors = None if index is None else Vectors(index, prefix)
 
     def setup(self) -> None:
-        """See that the server answers, and create the index. Its first use would do that too."""
+        """Check connectivity and create the index, which is otherwise created on first use."""
         self._runner.run(self._setup())
 
     async def asetup(self) -> None:
-        """See that the server answers, and create the index. Its first use would do that too."""
+        """Check connectivity and create the index, which is otherwise created on first use."""
         await self._runner.arun(self._setup())
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
-        """Carry out several operations: first what reads, then what writes."""
+        """Execute a batch of operations: reads first, then writes."""
         return self._run(self._batch(ops))
 
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
-        """Carry out several operations: first what reads, then what writes."""
+        """Execute a batch of operations: reads first, then writes."""
         return await self._arun(self._batch(ops))
 
     def _setup(self) -> Steps[None]:
@@ -66,7 +66,7 @@ class _Store(Routed, BaseStore):
 
 
 class CairnStore(_Store):
-    """Keeps what LangGraph's agents remember beyond one thread.
+    """A LangGraph store for long-term memory shared across threads.
 
     ```python
     with CairnStore.from_conn_string("redis://localhost:6379") as store:
@@ -75,11 +75,11 @@ class CairnStore(_Store):
 
     Args:
         client: A `redis.Redis` or `redis.RedisCluster`.
-        index: For a search by meaning, as `{"dims": 384, "embed": model, "fields": ["text"]}`.
-            With `"approximate": True` many items are searched faster, and a few may be missed.
-        ttl: When items expire, as `{"default_ttl": minutes, "refresh_on_read": True}`.
-        prefix: What the names of all keys begin with.
-        require_database: Refuse a call whose config has no `cairn_database`, instead of using the
+        index: Enables semantic search, as `{"dims": 384, "embed": model, "fields": ["text"]}`.
+            `"approximate": True` speeds up large stores at some cost in recall.
+        ttl: Item expiry, as `{"default_ttl": minutes, "refresh_on_read": True}`.
+        prefix: The prefix of all keys.
+        require_database: Reject a call whose config has no `cairn_database`, instead of using the
             client's database.
     """
 
@@ -105,7 +105,7 @@ class CairnStore(_Store):
         prefix: str = "cairn",
         require_database: bool = False,
     ) -> Iterator[CairnStore]:
-        """A store with a client of its own, which is closed in the end."""
+        """Yield a store with its own client, which is closed on exit."""
         with connect(conn_string) as client:
             yield cls(
                 client, index=index, ttl=ttl, prefix=prefix, require_database=require_database
@@ -113,9 +113,9 @@ class CairnStore(_Store):
 
 
 class AsyncCairnStore(_Store):
-    """`CairnStore` over an asyncio client.
+    """`CairnStore` for an asyncio client.
 
-    It may be made before its event loop runs. Other threads may call its blocking methods.
+    It can be created before its event loop starts. Other threads may call its blocking methods.
 
     Args:
         client: A `redis.asyncio.Redis` or `redis.asyncio.RedisCluster`.
@@ -144,7 +144,7 @@ class AsyncCairnStore(_Store):
         prefix: str = "cairn",
         require_database: bool = False,
     ) -> AsyncIterator[AsyncCairnStore]:
-        """A store with a client of its own, which is closed in the end."""
+        """Yield a store with its own client, which is closed on exit."""
         async with aconnect(conn_string) as client:
             yield cls(
                 client, index=index, ttl=ttl, prefix=prefix, require_database=require_database

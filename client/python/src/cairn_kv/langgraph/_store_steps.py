@@ -1,4 +1,4 @@
-"""What both stores do, step by step, without a socket."""
+"""Sans-I/O operations shared by both stores."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _NO_INDEX = 'needs a store with an index, such as index={"dims": 384, "embed": m
 
 
 def batch(prefix: str, vectors: Vectors | None, ops: Iterable[Op]) -> Steps[list[Result]]:
-    """Carry out operations: first what reads, then what writes, each item's last write alone."""
+    """Execute reads, then writes. Only the last write to each item is applied."""
     results: list[Result] = []
     puts: dict[tuple[Namespace, str], PutOp] = {}
     for op in ops:
@@ -77,7 +77,7 @@ def _check_put(op: PutOp, vectors: Vectors | None) -> None:
 
 
 def _put(prefix: str, vectors: Vectors | None, ops: list[PutOp]) -> Steps[None]:
-    """Write items. Those with the same first label are written all at once, or not at all."""
+    """Write items. Those with the same first label are written atomically."""
     values = [b"" if op.value is None else pack_value(op.value) for op in ops]
     documents = [b""] * len(ops) if vectors is None else (yield from vectors.documents(ops))
     by_root: dict[str, list[tuple[PutOp, bytes, bytes]]] = {}
@@ -126,9 +126,9 @@ def _search(prefix: str, vectors: Vectors | None, op: SearchOp) -> Steps[list[Se
 
 
 def _nearest(prefix: str, vectors: Vectors, op: SearchOp, vector: bytes) -> Steps[list[SearchItem]]:
-    """The items nearest to a vector, and behind them those without vectors.
+    """Return the items nearest to a vector, followed by items without vectors.
 
-    The filter is applied here. So more and more items are asked for, until enough have passed it.
+    Filtering is client-side, so the query repeats with a larger count until enough items match.
     """
     end = count = op.offset + op.limit
     stored: dict[bytes, Stored] = {}
@@ -163,7 +163,7 @@ def _passes(stored: Stored, op: SearchOp) -> bool:
 
 
 def _list(prefix: str, op: SearchOp, but: Container[bytes] = ()) -> Steps[list[SearchItem]]:
-    """Look through a namespace and those below it, in the order of namespaces and keys."""
+    """Scan a namespace and its descendants, ordered by namespace and key."""
     found: list[SearchItem] = []
     to_skip = op.offset
     for root in (yield from _roots(prefix, op.namespace_prefix)):
@@ -194,7 +194,7 @@ def _search_item(name: bytes, stored: Stored, score: float | None = None) -> Sea
 
 
 def _items(root: Root, names: list[bytes]) -> Steps[list[tuple[bytes, Stored]]]:
-    """The items of these names, but for those that have expired just now."""
+    """Fetch items by name, skipping any that have just expired."""
     if not names:
         return []
     packed = yield Call("MGET", *map(root.item, names))
@@ -206,10 +206,10 @@ def _items(root: Root, names: list[bytes]) -> Steps[list[tuple[bytes, Stored]]]:
 
 
 def _touch(root: Root, items: list[tuple[bytes, Stored]]) -> Steps[None]:
-    """Have items with a TTL live on from now."""
+    """Refresh the items' TTLs."""
     if mortal := [name for name, stored in items if stored.ttl_ms]:
         keys = [root.deadlines, *(key for name in mortal for key in root.keys(name))]
-        # A full Cairn may refuse the script as a whole.
+        # When out of memory, Cairn may reject the whole script.
         with suppress(OutOfMemoryError):
             yield from _TOUCH.call(keys, [*mortal])
 
@@ -243,7 +243,7 @@ def _names(
 
 
 def _roots(prefix: str, namespace: Namespace) -> Steps[Iterator[Root]]:
-    """The one root that a namespace is in, or all of them."""
+    """Return a namespace's root, or all roots if the namespace is empty."""
     if namespace:
         return iter([Root(prefix, namespace[0])])
     names = yield Keys(all_roots(prefix))

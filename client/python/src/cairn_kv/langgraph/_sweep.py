@@ -1,4 +1,4 @@
-"""Removing checkpoints, and what they alone needed."""
+"""Checkpoint removal and garbage collection of unreferenced data."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Id = tuple[str, str]
 
 
 class Contents(NamedTuple):
-    """All that a thread has, but for its blobs."""
+    """A thread's contents, excluding blobs."""
 
     revision: bytes
     members: list[bytes]
@@ -30,17 +30,17 @@ class Contents(NamedTuple):
 
 
 def sweep(thread: Thread, choose: Callable[[dict[Id, Record]], set[Id]]) -> Steps[None]:
-    """Remove all checkpoints but those that `choose` keeps.
+    """Remove all checkpoints except those that `choose` returns.
 
-    What is still needed is found out here and removed by a script, which refuses when somebody has
-    written meanwhile. Then all of this is done anew.
+    The client computes the live set and a script deletes the rest. If there was a concurrent write,
+    the script refuses and the sweep is retried.
     """
     for _ in range(TRIES):
         contents = yield from _contents(thread)
         if not contents.members:
             return
         kept = choose(contents.checkpoints)
-        # Tasks may write before their checkpoint is stored, so only those of a removed one go.
+        # Writes may precede their checkpoint, so delete only those of removed checkpoints.
         removed = {_id(name) for name in contents.members if name.startswith(CHECKPOINT)} - kept
         members = [name for name in contents.members if _id(name) not in removed]
         needed = yield from _needed(thread, members, {id: contents.checkpoints[id] for id in kept})
@@ -64,7 +64,7 @@ def _contents(thread: Thread) -> Steps[Contents]:
 
 
 def _needed(thread: Thread, members: list[bytes], kept: dict[Id, Record]) -> Steps[set[bytes]]:
-    """The fields that stay when these members of the index do. A missing field needs no others."""
+    """Return the fields reachable from these index members, tolerating missing fields."""
     needed = {b"revision", *members}
     tasks = yield from present(thread, (name for name in members if name.startswith(WRITES)))
     described = [write.value for packed in tasks.values() for write in unpack_writes(packed)]
@@ -81,7 +81,7 @@ def _needed(thread: Thread, members: list[bytes], kept: dict[Id, Record]) -> Ste
 
 
 def _entries(thread: Thread, transcripts: set[Id], needed: set[bytes]) -> Steps[list[Description]]:
-    """What the entries of transcripts hold, and of those that they forked off."""
+    """Return the entry descriptions of transcripts and their ancestors, and extend `needed`."""
     described: list[Description] = []
     seen: set[Id] = set()
     while transcripts:
@@ -105,9 +105,9 @@ def _entries(thread: Thread, transcripts: set[Id], needed: set[bytes]) -> Steps[
 def _remove(
     thread: Thread, revision: bytes, members: list[bytes], gone: list[bytes]
 ) -> Steps[bool]:
-    """Remove some members of the index and some fields, a part at a time.
+    """Remove index members and fields in batches.
 
-    What names others goes before them, so that no part leaves a name of nothing.
+    Referrers are removed before their targets, so no batch leaves a dangling reference.
     """
     gone.sort(
         key=lambda name: (name.startswith(VALUE), name.startswith(NAMES), name[:1] != CHECKPOINT)
@@ -131,7 +131,7 @@ def keep_latest(checkpoints: dict[Id, Record]) -> set[Id]:
 def with_ancestors(
     checkpoints: dict[Id, Record], channels: Mapping[Id, Collection[str]]
 ) -> set[Id]:
-    """Some checkpoints, with the ancestors that the delta channels of each are replayed from."""
+    """Return the given checkpoints plus the ancestors needed to replay their delta channels."""
     seen: set[tuple[Id, str]] = set()
     for start, names in channels.items():
         for channel in names:

@@ -1,24 +1,22 @@
-"""Where a thread lies on the server.
+"""Key layout of a thread.
 
-Two keys hold a thread, and both have its id as their hash tag, so they are in one slot of any
-cluster, are deleted together and have one deadline:
+A thread has two keys, both with its ID as the hash tag. They share a cluster slot and a TTL, and
+are deleted together:
 
-- the index, a sorted set without scores: which checkpoints there are, in order, and which tasks
-  have pending writes;
+- the index, a lexicographically sorted set of checkpoints and of tasks with pending writes;
 - the data, a hash:
 
-| field                                | value                                                     |
-|--------------------------------------|-----------------------------------------------------------|
-| `c` namespace, checkpoint            | metadata and checkpoint, with its values described  |
-| `w` namespace, checkpoint, task      | pending writes                                            |
-| `t` namespace, transcript            | where it forked off, and its last entry                   |
-| `e` namespace, transcript, seq       | an entry                                                  |
-| `b` digest                           | a value                                                   |
-| `l` digest                           | digests of a list's elements                              |
-| `revision`                           | a random number from each write; pruning adds a leading 0 |
+| field                           | value                                             |
+|---------------------------------|---------------------------------------------------|
+| `c` namespace, checkpoint       | metadata, checkpoint and value descriptions       |
+| `w` namespace, checkpoint, task | pending writes                                    |
+| `t` namespace, transcript       | fork point and last sequence number               |
+| `e` namespace, transcript, seq  | an entry                                          |
+| `b` digest                      | a value                                           |
+| `l` digest                      | digests of a list's elements                      |
+| `revision`                      | random, set by each write; pruning prepends a 0   |
 
-A third key is there for some minutes after each write: its id. By that a write which comes twice
-is known.
+Each write also creates a write ID key, which lives for a few minutes to deduplicate retries.
 """
 
 from __future__ import annotations
@@ -42,11 +40,11 @@ class Thread:
         self.thread_id, self.database = thread_id, database
         self.data = f"{prefix}:thread:{{{quote(thread_id)}}}"
         self.index = f"{self.data}:index"
-        # Threads of two databases may have one id, and a client must not take one for the other.
+        # Cache key. Includes the database, since thread IDs are unique only within one.
         self.identity = f"{database} {self.data}"
 
     def for_write(self) -> list[str]:
-        """The keys of a write, with an id of its own."""
+        """Return the keys for a write, including a new write ID."""
         return [self.data, self.index, write_id(self.data)]
 
 
@@ -56,7 +54,7 @@ def all_threads(prefix: str) -> str:
 
 
 def thread_id_of(index: bytes) -> str:
-    """The thread whose index is called `index`."""
+    """Extract the thread ID from an index key."""
     return unquote_name(index.decode().partition(":thread:{")[2].removesuffix("}:index"))
 
 
@@ -66,17 +64,17 @@ def field(kind: bytes, *parts: str | int) -> bytes:
 
 
 def parts_of(name: bytes) -> list[str]:
-    """What `field` made `name` of."""
+    """Invert `field`."""
     return [unquote_name(part.decode()) for part in name[1:].split(b"\0")]
 
 
 def span(namespace: str, before: str | None = None) -> list[Word]:
-    """The range of the index that has a namespace's checkpoints, from its end to its beginning."""
+    """Return the index range of a namespace's checkpoints, upper bound first."""
     start = field(CHECKPOINT, namespace)
     end = b"(" + (field(CHECKPOINT, namespace, before) if before else start + b"\1")
     return [end, b"[" + start + b"\0"]
 
 
 def exactly(name: bytes) -> list[Word]:
-    """The range of the index that has one member."""
+    """Return the index range that contains only `name`."""
     return [b"[" + name, b"[" + name]

@@ -1,4 +1,4 @@
-"""What concerns whole threads, or all of them."""
+"""Thread-level operations: list, copy, prune and delete."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _PAGE = 32
 
 
 def threads(checkpoints: Checkpoints) -> Steps[list[Thread]]:
-    """All threads there are, by looking at the names of all keys."""
+    """List all threads by scanning the keyspace."""
     names = yield Keys(all_threads(checkpoints.prefix))
     return [checkpoints.thread(id) for id in sorted({thread_id_of(name) for name in names})]
 
@@ -64,7 +64,7 @@ def copy(checkpoints: Checkpoints, source_id: str, target_id: str) -> Steps[None
 
 
 def _copy_between_nodes(source: Thread, target: Thread) -> Steps[bool]:
-    """Copy a thread by way of this client, as the slots of a cluster know nothing of each other."""
+    """Copy a thread through the client, since a script cannot span cluster slots."""
     lives_ms, data, index = yield from _DUMP.call([source.data, source.index], [])
     if data is None or index is None:
         return True
@@ -75,7 +75,7 @@ def _copy_between_nodes(source: Thread, target: Thread) -> Steps[bool]:
 def prune(
     checkpoints: Checkpoints, serde: SerializerProtocol, thread_ids: Sequence[str], strategy: str
 ) -> Steps[None]:
-    """Leave the latest checkpoint of each namespace, and what delta channels need of the others."""
+    """Keep each namespace's latest checkpoint and the ancestors that delta channels need."""
     if strategy not in ("keep_latest", "delete"):
         raise ValueError(f'strategy is "keep_latest" or "delete", got {strategy!r}')
 
@@ -92,7 +92,7 @@ def prune(
 def delete_for_runs(
     checkpoints: Checkpoints, serde: SerializerProtocol, run_ids: Collection[str]
 ) -> Steps[None]:
-    """Remove the checkpoints of some runs. No index says where they are: all threads are read."""
+    """Remove the checkpoints of the given runs. Runs are not indexed, so scan all threads."""
     if not run_ids:
         return
 
@@ -109,10 +109,10 @@ def delete_for_runs(
 
 
 def _replayable(serde: SerializerProtocol, records: dict[Id, Record], kept: set[Id]) -> set[Id]:
-    """Some checkpoints, and those that their delta channels are replayed from.
+    """Return `kept` plus the checkpoints needed to replay their delta channels.
 
-    A checkpoint tells only of the delta channels of the graph that wrote it. It carries the
-    versions of another graph's too, so all checkpoints are asked which delta channels there are.
+    A checkpoint identifies only the delta channels of the graph that wrote it, but may carry
+    versions of another graph's, so delta channels are collected from all checkpoints.
     """
     deltas: defaultdict[str, set[str]] = defaultdict(set)
     for (namespace, _), record in records.items():
@@ -128,7 +128,7 @@ def _replayable(serde: SerializerProtocol, records: dict[Id, Record], kept: set[
 
 
 class Listing:
-    """A walk through checkpoints, newest first, a page at a time."""
+    """A paginated listing of checkpoints, newest first."""
 
     def __init__(
         self,
@@ -147,7 +147,7 @@ class Listing:
         self._left = limit
 
     def pages(self) -> Iterator[Steps[list[CheckpointTuple]]]:
-        """Steps that each give a page. They are to be carried out in turn."""
+        """Yield one operation per page. They must be run in order."""
         found: list[tuple[Thread, list[bytes]]] = []
 
         def find() -> Steps[list[CheckpointTuple]]:
@@ -162,7 +162,7 @@ class Listing:
                 yield self._page(thread, members[at : at + _PAGE])
 
     def _members(self) -> Steps[list[tuple[Thread, list[bytes]]]]:
-        """The checkpoints that may be meant, by thread."""
+        """Return the candidate checkpoints, by thread."""
         if self._config is None:
             some = yield from threads(self._checkpoints)
             namespace = checkpoint_id = None

@@ -1,7 +1,7 @@
-"""Leaving out the writes that stopped in their middle.
+"""Detects and skips torn writes.
 
-Version 0.1.0 of this package left such torn writes when memory ran out on Cairn 0.1. Their callers
-got an error, so they count as never made. Such a script wrote in this order:
+Version 0.1.0 of this package left partial writes when Cairn 0.1 ran out of memory. The caller got
+an error, so they are treated as never having happened. The script wrote in this order:
 
 1. the member of the index, which `read.lua` skips if nothing follows;
 2. a task's pending writes;
@@ -24,7 +24,7 @@ K = TypeVar("K")
 
 
 def whole_checkpoints(thread: Thread, records: Mapping[K, tuple[str, Record]]) -> Steps[set[K]]:
-    """The records whose transcripts reach as far as they say. Each comes with its namespace."""
+    """Given (namespace, record) pairs, return the keys of those with complete transcripts."""
     ends = [
         (
             key,
@@ -45,7 +45,7 @@ def whole_checkpoints(thread: Thread, records: Mapping[K, tuple[str, Record]]) -
 
 
 def without_torn_checkpoints(thread: Thread, found: list[Stored]) -> Steps[list[Stored]]:
-    """The checkpoints that are whole."""
+    """Return only the completely written checkpoints."""
     records = {at: (stored.namespace, stored.record) for at, stored in enumerate(found)}
     whole = yield from whole_checkpoints(thread, records)
     yield from _still_there(thread, [found[at] for at in records.keys() - whole])
@@ -55,7 +55,7 @@ def without_torn_checkpoints(thread: Thread, found: list[Stored]) -> Steps[list[
 def with_blobs(
     thread: Thread, found: list[Stored], described: Callable[[list[Stored]], list[Description]]
 ) -> Steps[tuple[list[Stored], dict[bytes, bytes]]]:
-    """Checkpoints without their torn pending writes, and the blobs of what `described` wants."""
+    """Return the checkpoints minus torn pending writes, and the blobs that `described` selects."""
     blobs, missing = yield from look_for(thread, described(found))
     if not missing:
         return found, blobs
@@ -72,8 +72,8 @@ def with_blobs(
 
 
 def _whole_writes(task: list[Write], missing: set[bytes]) -> list[Write]:
-    """A task's writes without the results that lack a blob. LangGraph executes it again."""
-    # A write's number is its place in its result, so it tells where that result begins.
+    """Drop a task's results that lack a blob, so that LangGraph reruns the task."""
+    # A write's number is its offset within its result, which gives the result's start.
     results = [at - write.number if write.number >= 0 else ~at for at, write in enumerate(task)]
     pairs = list(zip(results, task, strict=True))
     torn = {result for result, write in pairs if not missing.isdisjoint(blobs_of(write.value))}
@@ -81,6 +81,6 @@ def _whole_writes(task: list[Write], missing: set[bytes]) -> list[Write]:
 
 
 def _still_there(thread: Thread, found: list[Stored]) -> Steps[None]:
-    """Tell a torn write from a pruned one: a sweep removes a record before what that names."""
+    """Distinguish torn from pruned writes: a sweep removes a record before its referents."""
     if None in (yield from fields(thread, [stored.name for stored in found])):
         raise SweptError

@@ -1,8 +1,8 @@
-"""Transcripts: message lists of which a checkpoint has only a pointer.
+"""Transcripts: message lists that checkpoints reference by pointer.
 
-The graph hands `put` each entry once. What it may hand over is written at LangGraph's
-`_TranscriptWrite`. `plan` holds a put against that and against what is stored; the script that
-stores it looks whether this is still so.
+The graph passes each entry to `put` once, under the contract of LangGraph's `_TranscriptWrite`.
+`plan` validates a put against that contract and the stored state. The write script then verifies
+that the state has not changed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from ._values import Description, Encoder, restore, transcript_of
 
 
 class Plan(NamedTuple):
-    """What a put stores of its transcripts, and which fields must be as they were until then."""
+    """The transcript fields to write, and the expected values that guard the write."""
 
     expected: dict[bytes, bytes]
     fields: dict[bytes, bytes]
@@ -36,7 +36,7 @@ class Plan(NamedTuple):
 
 
 class Put(NamedTuple):
-    """A put as far as transcripts are concerned."""
+    """The transcript-related part of a put."""
 
     parent: Place
     checkpoint_id: str
@@ -48,7 +48,7 @@ class Put(NamedTuple):
 
 
 def written(values: Mapping[str, Any]) -> dict[str, _TranscriptWrite]:
-    """The values that concern transcripts. A bare pointer is a write without entries."""
+    """Extract the transcript writes. A bare pointer is a write without entries."""
     return {
         channel: _TranscriptWrite(value.transcript_id, value.head, value.head)
         if isinstance(value, _TranscriptRef)
@@ -59,7 +59,7 @@ def written(values: Mapping[str, Any]) -> dict[str, _TranscriptWrite]:
 
 
 def plan(put: Put, encoder: Encoder) -> Steps[Plan | None]:
-    """What to store, or `None` if this put is there already."""
+    """Return the write plan, or `None` if this put is already stored."""
     _check_message_ids(put.writes)
     thread, namespace, parent_id = put.parent
     own = field(CHECKPOINT, namespace, put.checkpoint_id)
@@ -92,7 +92,7 @@ def plan(put: Put, encoder: Encoder) -> Steps[Plan | None]:
 def read(
     thread: Thread, serde: SerializerProtocol, namespace: str, ref: _TranscriptRef
 ) -> Steps[_Transcript]:
-    """The entries up to `ref.head`, those that an ancestor holds included."""
+    """Read the entries up to `ref.head`, including those inherited from ancestors."""
     transcript_id: str | None = ref.transcript_id
     until = ref.head
     later = False
@@ -124,7 +124,7 @@ def read(
 def _next_head(
     write: _TranscriptWrite, heads: dict[str, Head], parent_heads: dict[str, int], versioned: bool
 ) -> Head:
-    """The transcript's head behind this write."""
+    """Validate a write and return the resulting transcript head."""
     if write.entries and not versioned:
         raise _broken(write, "has entries on a channel without a new version")
     if (write.parent_transcript_id is None) != (write.fork_seq is None):
@@ -180,7 +180,7 @@ def _new_head(
 
 
 def _pointers(put: Put, packed: bytes | None) -> dict[str, int]:
-    """The heads that a checkpoint's pointers have, on the channels of this put."""
+    """Return a checkpoint's transcript heads for the channels of this put."""
     values = Record.unpack(packed).values if packed is not None else {}
     refs = [transcript_of(values.get(channel)) for channel in put.writes]
     return {ref.transcript_id: ref.head for ref in refs if ref is not None}
@@ -194,7 +194,7 @@ def _check_message_ids(writes: Mapping[str, _TranscriptWrite]) -> None:
 
 
 def _check_replay(put: Put, record: Record) -> Steps[None]:
-    """Refuse a put of a known checkpoint that would store something else."""
+    """Reject a repeated put that differs from the stored checkpoint."""
     for channel, write in put.writes.items():
         if transcript_of(record.values.get(channel)) != (write.transcript_id, write.head):
             raise _broken(write, f"is not what checkpoint {put.checkpoint_id} points at")

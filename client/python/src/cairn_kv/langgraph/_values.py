@@ -1,17 +1,15 @@
-"""How values are stored: each message once, whoever refers to it.
+"""Content-addressed value storage, which stores each message once.
 
-A value becomes a small description and blobs, which are named by their content. A long list is
-described by the names of its elements, and these names lie in blobs of 8, 16, 32 ... too, as a list
-of `n` elements is cut by the binary digits of `n`. So a list that grew by one element shares nearly
-everything with the one before, and a history of `n` messages costs `n log n` names, not `n²`
-messages.
+A value is encoded as a small description plus blobs. A long list is described by its elements'
+digests, which are themselves stored in blobs of 8, 16, 32 ... digests, following the binary
+representation of its length. After an append, a list shares almost all blobs with its previous
+version, so a history of `n` messages costs `n log n` digests instead of `n²` messages.
 
-A name here is that of the field that holds the blob: `b` for a value, `l` for a list of names, and
-a digest.
+A blob's name is its hash field: `b` (value) or `l` (digest list), followed by its digest.
 
-A small dict is described item by item, as it may hold such lists. Its keys stand in the description
-only under LangGraph's plain serializer. Any other one may encrypt, so it gets the keys too. They
-are then one more item, and the other items are numbered.
+A small dict is described per item, since it may contain such lists. Its keys appear in plaintext
+only with LangGraph's default serializer. Other serializers may encrypt, so the keys are serialized
+as an extra item and the remaining items are numbered.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from langgraph.checkpoint.serde.base import SerializerProtocol
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 from langgraph.checkpoint.serde.types import _DeltaSnapshot, _TranscriptRef
 
-# A description is what msgpack can hold; its first element says which kind it is.
+# A msgpack-serializable list whose first element is a type tag.
 Description = list[Any]
 _SMALL, _BLOB, _LIST, _DICT, _SNAPSHOT, _TRANSCRIPT, _KEYS = range(7)
 
@@ -36,7 +34,7 @@ _DICT_KEYS = 16
 
 
 class Encoder:
-    """Describes values, and gathers the blobs that their descriptions name."""
+    """Encodes values as descriptions and collects the referenced blobs."""
 
     def __init__(self, serde: SerializerProtocol) -> None:
         self._serde = serde
@@ -53,13 +51,13 @@ class Encoder:
         return self._list_or_whole(value)
 
     def would_hide(self, description: Description) -> bool:
-        """Whether a stored description shows keys that this encoder would not."""
+        """Return whether a stored description exposes dict keys that this encoder would hide."""
         if description[0] == _SNAPSHOT:
             return self.would_hide(description[1])
         return self._hides_keys and description[0] == _DICT and _keys(description[1]) is None
 
     def whole(self, value: Any) -> Description:
-        """Describe `value` as one piece."""
+        """Encode `value` without splitting it."""
         payload = self._payload(value)
         if len(payload) < _SMALL_BYTES:
             return [_SMALL, payload]
@@ -72,11 +70,11 @@ class Encoder:
         return {"": [_KEYS, self._payload(list(value))], **items}
 
     def _list_or_whole(self, value: Any) -> Description:
-        # Long lists of numbers are vectors: nobody appends to them.
+        # Numeric lists are assumed to be vectors, which are not appended to.
         if type(value) is not list or not value or isinstance(value[0], int | float | None):
             return self.whole(value)
         payloads = [self._payload(item) for item in value]
-        # The names of small elements would take as much as the elements do.
+        # For small elements, digests would take as much space as the data.
         if sum(map(len, payloads)) < _SMALL_BYTES * len(payloads):
             return self.whole(value)
         digests = [self._add(VALUE, payload) for payload in payloads]
@@ -97,7 +95,7 @@ class Encoder:
 
 
 def blobs_of(description: Description) -> Iterator[bytes]:
-    """The names in a description. Lists of names have further ones, which `named_by` gives."""
+    """Yield the directly referenced blob names. `named_by` resolves the indirect ones."""
     match description:
         case [kind, digest] if kind == _BLOB:
             yield VALUE + digest
@@ -113,7 +111,7 @@ def blobs_of(description: Description) -> Iterator[bytes]:
 
 
 def named_by(blobs: Mapping[bytes, bytes]) -> set[bytes]:
-    """The names in those of these blobs that are lists of names."""
+    """Return the blob names referenced by the digest lists among `blobs`."""
     lists = (payload for name, payload in blobs.items() if name.startswith(NAMES))
     return {VALUE + digest for payload in lists for digest in _split(payload)}
 
@@ -133,7 +131,7 @@ def is_delta_snapshot(description: Description) -> bool:
 def restore(
     serde: SerializerProtocol, description: Description, blobs: Mapping[bytes, bytes]
 ) -> Any:
-    """The value that was described, made of the blobs that its description names."""
+    """Reconstruct a value from its description and blobs."""
     match description:
         case [kind, payload] if kind == _SMALL:
             return _load(serde, payload)
@@ -176,7 +174,7 @@ def _split(digests: bytes) -> list[bytes]:
 
 
 def _chunks(length: int) -> list[tuple[int, int]]:
-    """Where the chunks of a list begin and end: the largest first, as in binary numbers."""
+    """Return a list's power-of-two chunk ranges, largest first."""
     found = []
     start = 0
     for digit in reversed(range(length.bit_length())):

@@ -1,10 +1,10 @@
-"""Search by meaning: the vectors of a store's items, and the server's index of them.
+"""Semantic search: item embeddings and their server-side index.
 
-An item with vectors has a JSON document beside it, under the same hash tag. The script that writes
-the item writes that document too, and both expire together. It holds:
+An embedded item has a JSON document with the same hash tag. One script writes both, and they expire
+together. The document contains:
 
-- `within`: a tag for the item's namespace, and for each namespace above it;
-- `vectors`: one for each text of the item. The nearest of them counts.
+- `within`: tags for the item's namespace and each of its ancestors;
+- `vectors`: one vector per text of the item. The nearest determines the score.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ _STALLED_S = 30
 
 
 class CairnIndexConfig(IndexConfig, total=False):
-    """LangGraph's `index` of a store, with Cairn's own option."""
+    """LangGraph's `IndexConfig` with a Cairn-specific option."""
 
     approximate: bool
-    """Search many items much faster, and miss a few of the nearest."""
+    """Use approximate search (HNSW): much faster on large stores, with slightly lower recall."""
 
 
 class Vectors:
-    """The `index` of a store."""
+    """A store's vector index."""
 
     def __init__(self, config: IndexConfig, prefix: str) -> None:
         if "dims" not in config or "embed" not in config:
@@ -48,20 +48,20 @@ class Vectors:
         self._fields = config.get("fields") or ["$"]
         self._prefix = prefix
         self._is_approximate = bool(config.get("approximate"))
-        # Each kind has its own index, so the option also holds for items that are there already.
+        # Use a separate index per mode, so that the option also applies to existing items.
         kind = ":approximate" if self._is_approximate else ""
         self._index = f"{all_vectors(prefix)}{self._dims}{kind}"
         self._is_created = False
 
     def elsewhere(self) -> Vectors:
-        """The same for another database, which may lack the index."""
+        """Return a copy for another database, where the index may not exist yet."""
         other = copy.copy(self)
         other._is_created = False
         return other
 
     def create(self) -> Steps[None]:
-        """Have the server index the vectors, and wait until it has those that were there."""
-        # A snapshot and a full server refuse FT.CREATE even if they have the index.
+        """Create the index if needed, and wait for the backfill."""
+        # FT.CREATE fails on a snapshot or when out of memory, even if the index exists.
         try:
             about = yield Call("FT.INFO", self._index)
         except ResponseError:
@@ -99,7 +99,7 @@ class Vectors:
                 raise
 
     def _can_search(self) -> Steps[bool]:
-        """Create the index. A server that refuses it can still be read if it has no vectors."""
+        """Create the index. If that is rejected and there are no vectors, return False."""
         try:
             yield from self.create()
         except ResponseError:
@@ -127,7 +127,7 @@ class Vectors:
         ]
 
     def embed(self, query: str) -> Steps[bytes]:
-        """The vector of a query, as the server takes it."""
+        """Embed a query as a little-endian float32 vector."""
         vector = yield Local(
             lambda: self._model.embed_query(query), lambda: self._model.aembed_query(query)
         )
@@ -136,7 +136,7 @@ class Vectors:
     def nearest(
         self, namespace: Namespace, vector: bytes, count: int
     ) -> Steps[list[tuple[bytes, float]]]:
-        """The names of the nearest items in a namespace or below it, each with its cosine."""
+        """Return the name and cosine similarity of the nearest items in or below a namespace."""
         among = f"@within:{{{_tag(namespace)}}}" if namespace else "*"
         search = Call(
             *("FT.SEARCH", self._index, f"{among}=>[KNN {count} @vectors $vector AS distance]"),
@@ -150,7 +150,7 @@ class Vectors:
         except ResponseError as error:
             if "no such index" not in str(error).lower():
                 raise
-            # FLUSHDB takes the index along, and so may a rollback.
+            # FLUSHDB drops the index, and so may a rollback.
             if not (yield from self._can_search()):
                 return []
             reply = yield search
@@ -171,12 +171,12 @@ class Vectors:
             raise ValueError(
                 f'The model makes vectors of {len(vector)} numbers, and "dims" says {self._dims}'
             )
-        # Nine digits tell any two 32-bit numbers apart.
+        # Nine significant digits round-trip any float32.
         return [float(f"{number:.9g}") for number in vector]
 
 
 def _tag(namespace: Namespace) -> str:
-    """A namespace in letters and digits, which no query has to escape."""
+    """Hash a namespace to an alphanumeric tag that needs no escaping in queries."""
     path = ".".join(namespace).encode("utf-8", "surrogatepass")
     return hashlib.blake2b(path, digest_size=16).hexdigest()
 
@@ -188,12 +188,12 @@ def _document(namespace: Namespace, vectors: list[list[float]]) -> bytes:
 
 
 def _cosine(distance: float) -> float:
-    """A vector of zeros has no angle to any other: LangGraph counts that as 0."""
+    """Convert distance to similarity. NaN (a zero vector) becomes 0, as in LangGraph."""
     return 1 - distance if distance == distance else 0.0
 
 
 def _pairs(reply: Any) -> dict[Word, Any]:
-    """A map in either protocol."""
+    """Convert a RESP2 or RESP3 map to a dict."""
     return reply if isinstance(reply, dict) else dict(zip(reply[::2], reply[1::2], strict=True))
 
 
