@@ -1,12 +1,12 @@
-# The image that docker/build makes: its context is the root file system that docker/rootfs writes.
+# Built by docker/build. The build context is the root file system from docker/rootfs.
 FROM scratch
 ADD rootfs.tar /
-# Whoever is in the container's network may connect unless there is a password, as with Redis's image.
-# What an import holds for its target has no other place either where the root file system is read-only.
+# As with the Redis image, anyone on the container's network can connect unless a password is set.
+# TMPDIR is /data so that imports can write temporary files when the root file system is read-only.
 ENV CAIRN_DIR=/data CAIRN_BIND="0.0.0.0 -::" CAIRN_HTTP_BIND="0.0.0.0 -::" CAIRN_PROTECTED_MODE=no TMPDIR=/data
 VOLUME /data
 WORKDIR /data
 EXPOSE 6379/tcp 7379/tcp 8379/tcp 16379/udp
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s CMD ["/cairn", "health"]
-# It starts as root, and runs the node as the user who owns the data.
+# Starts as root, then drops privileges to the owner of the data.
 ENTRYPOINT ["/entrypoint"]

@@ -1,4 +1,4 @@
-# Three nodes, one cluster: start it by `docker/cluster up`. Containers in the network `cairn` reach all by that name.
+# A three-node cluster. Start it with `docker/cluster up`. In the network `cairn`, that name resolves to all nodes.
 x-node: &node
   image: ${CAIRN_IMAGE:-cairn}
   user: "10001:10001"
@@ -11,9 +11,9 @@ x-node: &node
 x-environment: &environment
   CAIRN_JOIN: node-1:16379,node-2:16379,node-3:16379
   CAIRN_EXPECT: 3
-  CAIRN_CLUSTER_SECRET_FILE: /secret/cluster # made by the first node that starts, and kept
+  CAIRN_CLUSTER_SECRET_FILE: /secret/cluster # generated once, by the first node to start
   CAIRN_MEMORY: ${CAIRN_MEMORY:-1gb}
-  CAIRN_REQUIREPASS: ${CAIRN_REQUIREPASS:-} # without one, all in the network may connect
+  CAIRN_REQUIREPASS: ${CAIRN_REQUIREPASS:-} # if empty, anyone on the network can connect
   CAIRN_ALLOW_UNAUTHENTICATED: ${CAIRN_ALLOW_UNAUTHENTICATED:-}
   CAIRN_SENTINEL_PORT: 26379
   CAIRN_SENTINEL_MASTER_NAME: ${CAIRN_SENTINEL_MASTER_NAME:-mymaster}

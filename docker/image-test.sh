@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Starts the image in the ways that compose files start Redis's: users, volumes, shells, secrets and addresses.
+# Tests the image as a drop-in replacement for Redis's: users, volumes, shells, secrets and addresses.
 #
-#   docker/image-test.sh IMAGE [CASE...]      needs Docker, and root to give directories to other users
+#   docker/image-test.sh IMAGE [CASE...]      needs Docker, and root for chown
 set -euo pipefail
 image=$1
 name=cairn-image-test-$$
@@ -25,7 +25,7 @@ trap end EXIT
 options=(--name "$name" --network none --env CAIRN_MEMORY=64mb)
 inside() { docker exec "$name" "$@"; }
 same() { [ "$1" = "$2" ] || { echo "got '$1', wanted '$2'" >&2; return 1; }; }
-# start ARGUMENT...: those of `docker run`.
+# start ARGUMENT...: passes the arguments to `docker run`.
 start() {
     docker rm --force "$name" >/dev/null 2>&1 || true
     docker run --detach "${options[@]}" "$@" >/dev/null

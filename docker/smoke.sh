@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Takes a cluster in containers through its life, and checks every key that was acknowledged: written
-# from this machine and from a container; each node killed; one cut off; a fourth node; all four back with
-# other IPs; an upgrade one by one; the fourth taken out; a restore; taken down.
+# Lifecycle test of a containerized cluster, which verifies every acknowledged write. Covers writes from the host and a
+# container, killing each node, a partition, adding a fourth node, a restart with new IPs, a rolling upgrade, removing
+# the fourth node, a restore and teardown.
 #
 #   docker/smoke.sh                        builds the image first; needs Docker and redis-cli
 #   docker/smoke.sh --short                ends after the first kill, as in CI
 #   CAIRN_BIN=target/debug/cairn docker/smoke.sh
 #
-# It has addresses, names and volumes of its own, so that a cluster which runs here is left alone.
+# Uses its own addresses, names and volumes, so it does not affect a running cluster.
 set -euo pipefail
 repo=$(cd "$(dirname "$0")/.." && pwd)
 export CAIRN_PROJECT=cairn-smoke CAIRN_HOST=127.0.0.57 CAIRN_MEMORY=64mb CAIRN_IMAGE=cairn-smoke
@@ -32,12 +32,12 @@ end() {
 }
 trap end EXIT
 
-# ask PORT COMMAND...: from this machine.
+# ask PORT COMMAND...: sends a command from the host.
 ask() { timeout 10 redis-cli -h "$CAIRN_HOST" -p "$1" "${@:2}"; }
-# The same from a container that knows one name for all nodes.
+# Sends a command from a container, using the DNS name that all nodes share.
 ask_inside() { timeout 10 docker exec "$CAIRN_PROJECT-client" /redis-cli -h cairn "$@"; }
 
-# write COMMAND...: sets 20 keys with whatever asks; each is tried until it is acknowledged.
+# write COMMAND...: sets 20 keys using COMMAND, retrying each until it is acknowledged.
 write() {
     local key
     for key in $(seq $((acknowledged + 1)) $((acknowledged + 20))); do
@@ -49,7 +49,7 @@ write() {
     done
 }
 
-# check PORT: every key has its value at that node.
+# check PORT: verifies every acknowledged key on that node.
 check() {
     local key wanted found
     wanted=$(for key in $(seq "$acknowledged"); do echo "value $key"; done)
@@ -88,7 +88,7 @@ docker exec "$CAIRN_PROJECT-other" sh -c 'redis-cli -p 7000 -a secret ping | gre
 docker rm --force --volumes "$CAIRN_PROJECT-other" >/dev/null
 say "the image takes the command and the health check of Redis's"
 
-# A plain `up` keeps what an earlier one was given, also when the containers are gone.
+# A plain `up` keeps the previous settings, even after the containers are removed.
 plain() { env -u CAIRN_HOST -u CAIRN_MEMORY -u CAIRN_IMAGE "$repo/docker/cluster" "$@"; }
 password='a $b "c'
 CAIRN_REQUIREPASS=$password cluster up
@@ -105,7 +105,7 @@ docker run --detach --name "$CAIRN_PROJECT-client" --network "$network" cairn-sm
 write ask 6379
 write ask_inside
 for port in 6379 6380 6381; do
-    # Addresses that lead somewhere from here, not those inside the network.
+    # The advertised addresses must be reachable from the host.
     ask $port role | grep --quiet --line-regexp --fixed-strings "$CAIRN_HOST"
 done
 say "three nodes serve; written from here and from a container"
@@ -123,7 +123,7 @@ docker run --rm -v "$CAIRN_PROJECT-restored:/data" cairn-smoke check --dir /data
 say "a backup was restored into a volume"
 
 for node in "${killed[@]}"; do
-    # Killed as a crash kills, so that the restart policy counts; `docker kill` would end it for good.
+    # Simulate a crash, so that the restart policy applies. `docker kill` would bypass it.
     before=$(docker inspect --format '{{.State.Pid}}' "$(container $node)")
     kill -9 "$before"
     write ask_inside
@@ -147,7 +147,7 @@ say "a fourth node joined"
 
 before=$(addresses)
 cluster rm --stop --force >/dev/null 2>&1
-# It takes an address, so that the nodes get others.
+# Occupy an IP address, so that the nodes get different ones.
 docker run --detach --name "$CAIRN_PROJECT-other" --network "$network" cairn-smoke-client /sleep 900 >/dev/null
 cluster up
 [ "$before" != "$(addresses)" ]

@@ -1,5 +1,5 @@
-# A usual deployment of Redis: an AOF, a password in a secret, and a backup job.
-# `check` swaps it to Cairn and back, and changes only the image of the service `redis`.
+# A typical Redis deployment: an AOF, a password in a secret, and a backup job.
+# `check` switches it to Cairn and back by changing only the image of the `redis` service.
 services:
   redis:
     image: redis:8.8 # The swap changes this line.

@@ -11,7 +11,7 @@ spec:
   selector:
     matchLabels: { app: cairn }
 ---
-# Only a new node needs these. They stand outside the pods' template, so a change restarts nobody.
+# Bootstrap settings for new nodes. Kept out of the pod template, so that a change restarts no pods.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -23,7 +23,7 @@ data:
   CAIRN_SHARDS: "1"
   CAIRN_REPLICAS: "3"
 ---
-# Clients ask this service: any pod takes any command.
+# The client service. Any pod accepts any command.
 apiVersion: v1
 kind: Service
 metadata:
@@ -36,7 +36,7 @@ spec:
     - { name: redis, port: 6379, targetPort: redis }
     - { name: direct, port: 7379, targetPort: direct }
 ---
-# Names for the pods, also before they are ready: they find each other by them.
+# Headless service for peer discovery. Includes pods that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:
@@ -55,7 +55,7 @@ kind: StatefulSet
 metadata:
   name: cairn
   labels: { app: cairn, app.kubernetes.io/name: cairn, app.kubernetes.io/instance: "cairn" }
-  # The chart judges an upgrade by these.
+  # The chart validates upgrades against these.
   annotations:
     cairn/replicas: "3"
     cairn/shards: "1"
@@ -63,7 +63,7 @@ metadata:
 spec:
   serviceName: cairn-peers
   replicas: 3
-  # A cluster begins when all of its first nodes have met, so none may wait for another to be ready.
+  # Bootstrap needs all initial nodes, so no pod may wait for another to be ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: cairn }
@@ -127,14 +127,14 @@ spec:
               valueFrom: { secretKeyRef: { name: cairn, key: cluster-secret } }
             - name: CAIRN_REQUIREPASS
               valueFrom: { secretKeyRef: { name: cairn, key: password } }
-            # An empty password in the Secret must not open the node.
+            # An empty password in the Secret must not allow unauthenticated access.
             - { name: CAIRN_PROTECTED_MODE, value: "yes" }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: direct, containerPort: 7379 }
             - { name: http, containerPort: 8379 }
             - { name: peers, containerPort: 16379, protocol: UDP }
-          # A node that waits for the others does not answer yet.
+          # A node does not respond while it waits for its peers.
           startupProbe:
             exec: { command: [/cairn, health] }
             periodSeconds: 2

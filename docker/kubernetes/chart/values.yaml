@@ -1,68 +1,67 @@
-# The image that docker/build makes, in a registry that your machines pull from.
+# The image built by docker/build, in a registry that your cluster can pull from.
 image:
   repository: cairn
   tag: ""
   pullPolicy: IfNotPresent
-# The hooks and the deletion of old backups run in this image.
-# It needs sh with the usual tools, getent and redis-cli.
+# Image for hooks and backup pruning. Needs sh, common Unix tools, getent and redis-cli.
 toolsImage: redis:7.2-alpine
 # For example [{ name: registry }].
 imagePullSecrets: []
-# The name of the service and the StatefulSet. Empty: the release's, with "-cairn" unless it has that word.
+# Name of the Service and StatefulSet. Default: the release name, plus "-cairn" unless it contains "cairn".
 fullnameOverride: ""
 
-# Nodes: 1, or 3 and more. Three go on without one, five without two.
+# Number of nodes: 1, or at least 3. Three tolerate one failure, five tolerate two.
 replicas: 3
-# The limit for the data of each node, such as 512mb, 4gb or 1.5Gi.
+# Data memory limit per node, such as 512mb, 4gb or 1.5Gi.
 memory: 1gb
-# With one shard every node holds all data. More shards spread them for good, and limit commands with several keys.
+# With one shard, every node holds all data. Sharding is irreversible and restricts multi-key commands.
 shards: 1
-# Nodes that hold each of several shards.
+# Replication factor when there are several shards.
 replicasPerShard: 3
-# Further options of `cairn --help`, for example { maxmemory-policy: allkeys-lru }.
+# Extra options from `cairn --help`, for example { maxmemory-policy: allkeys-lru }.
 options: {}
 
 auth:
-  # Without a password every pod that reaches the service may connect.
+  # If false, any pod that can reach the service can connect.
   enabled: true
-  # Empty: a random one, which upgrades keep.
+  # Default: a random password, preserved across upgrades.
   password: ""
-  # A Secret of yours in place of the chart's, with the keys `password` and `cluster-secret`.
+  # A Secret to use instead of the chart's, with the keys `password` and `cluster-secret`.
   existingSecret: ""
 
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt. With it the ports for clients speak only TLS.
+  # A Secret with tls.crt, tls.key and ca.crt. If set, the client ports require TLS.
   existingSecret: ""
-  # Clients must show a certificate of ca.crt.
+  # Require client certificates signed by ca.crt.
   authClients: false
 
 sentinel:
-  # Each node answers as a Sentinel on port 26379.
+  # Serve the Sentinel protocol on port 26379 of each node.
   enabled: false
   masterName: mymaster
-  # That port asks for a password: the clients', unless `password` or `passwordKey` gives another.
+  # Require a password on that port: the client password, unless `password` or `passwordKey` is set.
   auth: true
   password: ""
-  # The key of auth.existingSecret that holds it.
+  # The key in auth.existingSecret that holds the Sentinel password.
   passwordKey: ""
 
-# Kubernetes lets no upgrade change these.
+# Immutable after installation (a Kubernetes restriction).
 persistence:
-  # false keeps the data in the pod's memory. The other nodes fill its successor.
+  # If false, data lives in the pod's memory, and a replacement pod syncs from the other nodes.
   enabled: true
-  # Empty: the default class. For persistent memory name one that mounts with -o dax, such as pmem-csi-sc-ext4.
+  # Empty: the default class. For persistent memory, use a class that mounts with -o dax, such as pmem-csi-sc-ext4.
   storageClass: ""
   size: 10Gi
 
 backup:
-  # In cron's form, for example "0 4 * * *". Empty: no backups.
+  # Cron schedule, for example "0 4 * * *". Empty disables backups.
   schedule: ""
-  # The PersistentVolumeClaim that gets the files. Give each release its own.
+  # The PersistentVolumeClaim for backup files. Use a separate one for each release.
   existingClaim: ""
-  # The newest so many files stay.
+  # Number of backups to retain.
   keep: 14
 
-# A new release of one node begins with this backup.
+# Initialize a new single-node release from this backup.
 restore:
   existingClaim: ""
   file: ""
@@ -70,36 +69,36 @@ restore:
 monitoring:
   # A PodMonitor for the Prometheus Operator.
   podMonitor: false
-  # A PrometheusRule. It covers all nodes that a Prometheus scrapes, so one release needs it.
+  # A PrometheusRule. It covers all nodes that a Prometheus scrapes, so enable it in only one release.
   alerts: false
-  # A ConfigMap for the sidecar of Grafana's chart. One release needs it.
+  # A dashboard ConfigMap for the Grafana chart's sidecar. Enable it in only one release.
   dashboard: false
-  # The labels by which your Prometheus selects these.
+  # Labels by which your Prometheus selects these resources.
   labels: {}
 
 service:
   type: ClusterIP
   annotations: {}
 
-# Pods spread evenly: `preferred`, `required` (a pod rather waits) or `none`.
+# Topology spread: `preferred`, `required` (a pod stays pending if it cannot be satisfied) or `none`.
 spread:
   zones: preferred
   machines: preferred
-# Evictions take one node at a time. A release of one node has no budget.
+# A PodDisruptionBudget that allows one eviction at a time. Not created for a single node.
 disruptionBudget: true
 rollout:
   # An upgrade waits while a pod is down or a replica is being rebuilt. true restarts pods regardless.
   force: false
 
-# Requests and limits for memory follow from `memory`, unless they are given here.
+# Memory requests and limits are derived from `memory` unless set here.
 resources:
   requests: { cpu: 500m }
-# Of hooks, backups and the test.
+# Resources for hooks, backups and the test.
 jobResources:
   requests: { cpu: 50m, memory: 64Mi }
   limits: { memory: 512Mi }
 
-# These hold for the pods of jobs too.
+# These also apply to job pods.
 nodeSelector: {}
 tolerations: []
 podSecurityContext:
@@ -114,7 +113,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
 
-# These hold for the nodes alone.
+# These apply only to node pods.
 affinity: {}
 priorityClassName: ""
 podLabels: {}

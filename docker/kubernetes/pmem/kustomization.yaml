@@ -1,4 +1,4 @@
-# Data in persistent memory that PMEM-CSI hands out as ext4 mounted with -o dax.
+# Stores data in persistent memory, provisioned by PMEM-CSI as ext4 with -o dax.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../base]

@@ -1,5 +1,5 @@
-# Data in memory: the fastest, and gone with its pod. A pod that comes back is filled by the others,
-# so what was acknowledged is lost only with two of three at once.
+# Stores data in memory: fastest, but lost with the pod. A replacement pod syncs from the others, so acknowledged writes
+# are lost only if two of the three pods fail together.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../base]

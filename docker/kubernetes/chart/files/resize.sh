@@ -1,21 +1,21 @@
 # shellcheck shell=sh
-# The chart's hook. It does what no restart does, since the cluster keeps these facts itself.
-#   pre    takes the nodes out whose pods are about to go: else they would count in the majority for good.
-#          Then it waits for nodes that are down, unless FORCE is true: the StatefulSet would not
-#   post   sets the shards, their replicas and the memory limit
-# Each round looks at the cluster anew, so a hook that was interrupted may run again.
-# Further arguments are redis-cli's.
+# The chart's hook. Updates state that the cluster persists, which a restart would not change.
+#   pre    removes the nodes whose pods are being scaled away, which would otherwise count towards the quorum forever.
+#          Then, unless FORCE is true, waits for nodes that are down, which the StatefulSet would not do
+#   post   sets the shard count, replication factor and memory limit
+# Each iteration rereads the cluster state, so an interrupted hook is safe to rerun.
+# Remaining arguments are passed to redis-cli.
 set -u
 phase=$1
 shift
 flags=$*
 [ -z "${CAIRN_REQUIREPASS:-}" ] || export REDISCLI_AUTH="$CAIRN_REQUIREPASS"
 
-# shellcheck disable=SC2086 # One word a flag.
+# shellcheck disable=SC2086 # Split into flags.
 ask() { timeout 30 redis-cli -e $flags -h "$host" "$@"; }
 order() { echo "$*" && ask "$@"; }
 
-# Sets `status`, with a line for each node and shard, from a node that stays and reaches the leader.
+# Sets `status` (one line per node and shard) from a remaining node that can reach the leader.
 look() {
     for ordinal in $(seq 0 $((NODES - 1))); do
         host=$NAME-$ordinal.$NAME-peers
@@ -50,8 +50,8 @@ take_out() {
     for node in $nodes; do order cairn.raft remove "$node" || return 1; done
 }
 
-# The StatefulSet replaces its last pod first, and waits for each new one. So only that pod may be down now, and the
-# upgrade may be its remedy.
+# The StatefulSet replaces its last pod first and waits for each replacement. Only that pod is allowed to be down, since
+# the upgrade may fix it.
 await_nodes() {
     [ "${FORCE:-}" != true ] || return 0
     nodes=$(echo "$status" | grep '"address"')

@@ -36,7 +36,7 @@ securityContext: {{ toJson .Values.securityContext }}
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
-{{/* A job logs in with the next four. Its Secrets are optional, since a hook may run before they are made. */}}
+{{/* The next four templates authenticate jobs. Secrets are optional, since a hook may run before they exist. */}}
 {{- define "cairn.clientEnv" -}}
 {{- if .Values.auth.enabled -}}
 { name: CAIRN_REQUIREPASS, valueFrom: { secretKeyRef: { name: {{ include "cairn.secret" . }}, key: password, optional: true } } }
@@ -64,7 +64,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{ divf (mulf (regexFind "[0-9.]+" .Values.memory) (get $sizes (trunc 1 $unit))) 1048576 | floor | int64 }}
 {{- end }}
 
-{{/* `memory` as the node takes it, which knows no fractions. */}}
+{{/* `memory` in the node's syntax, which does not allow fractions. */}}
 {{- define "cairn.memory" -}}
 {{ regexMatch "^[0-9]+[mg]b$" .Values.memory | ternary .Values.memory (print (include "cairn.memoryMi" .) "mb") }}
 {{- end }}
@@ -94,7 +94,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- toYaml $resources }}
 {{- end }}
 
-{{/* The annotations of the StatefulSet that runs, as JSON. Unlike its spec, `kubectl scale` leaves them alone. */}}
+{{/* The live StatefulSet's annotations, as JSON. Unlike its spec, they are unaffected by `kubectl scale`. */}}
 {{- define "cairn.installed" -}}
 {{ lookup "apps/v1" "StatefulSet" .Release.Namespace (include "cairn.name" .) | dig "metadata" "annotations" dict | toJson }}
 {{- end }}

@@ -13,7 +13,7 @@ spec:
         spec:
           {{- include "cairn.pod" . | nindent 10 }}
           restartPolicy: Never
-          # Old files are deleted only once a new one is whole.
+          # Old backups are deleted only after the new one is complete.
           initContainers:
             - name: backup
               {{- include "cairn.image" . | nindent 14 }}

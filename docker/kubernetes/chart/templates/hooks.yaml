@@ -15,7 +15,7 @@ spec:
     spec:
       {{- include "cairn.pod" . | nindent 6 }}
       restartPolicy: Never
-      # A hook that a later upgrade replaces must give no more orders.
+      # A hook superseded by a later upgrade must stop sending commands promptly.
       terminationGracePeriodSeconds: 1
       containers:
         - name: resize

@@ -1,5 +1,5 @@
 {{- $name := include "cairn.name" . -}}
-# Only a new node needs these. They stand outside the pods' template, so a change restarts nobody.
+# Bootstrap settings for new nodes. Kept out of the pod template, so that a change restarts no pods.
 apiVersion: v1
 kind: ConfigMap
 metadata:

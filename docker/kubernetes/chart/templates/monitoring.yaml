@@ -22,7 +22,7 @@ spec:
         username: { name: {{ $name }}-monitor, key: username }
         password: { name: {{ include "cairn.secret" . }}, key: password }
 ---
-# The operator takes a user's name only from a Secret.
+# The Prometheus Operator reads the username only from a Secret.
 apiVersion: v1
 kind: Secret
 metadata:

@@ -1,4 +1,4 @@
-{{- /* Values that pass the schema and cannot work. This file renders nothing. */}}
+{{- /* Rejects invalid values that pass the schema. This file renders nothing. */}}
 {{- $name := include "cairn.name" . }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) }}
 {{- fail (printf "%s cannot name services and jobs: set fullnameOverride to at most 45 small letters, digits and dashes, a letter first" $name) }}
@@ -48,7 +48,7 @@
 {{- $installed := include "cairn.installed" . | fromJson }}
 {{- with get $installed "cairn/replicas" }}
 {{- if ne (get $installed "cairn/persistence") (toJson $.Values.persistence) }}
-{{- /* Kubernetes would refuse it too, but only after the hook has taken nodes out. */}}
+{{- /* Kubernetes would reject this too, but only after the hook has removed nodes. */}}
 {{- fail (printf "persistence cannot change: keep %s, or restore a backup into a new release" (get $installed "cairn/persistence")) }}
 {{- end }}
 {{- if lt (int $.Values.shards) (int (get $installed "cairn/shards")) }}

@@ -1,5 +1,5 @@
 {{- $name := include "cairn.name" . -}}
-# Clients ask this service: any pod takes any command.
+# The client service. Any pod accepts any command.
 apiVersion: v1
 kind: Service
 metadata:
@@ -18,7 +18,7 @@ spec:
     - { name: sentinel, port: 26379, targetPort: sentinel }
     {{- end }}
 ---
-# Names for the pods, also before they are ready: they find each other by them.
+# Headless service for peer discovery. Includes pods that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:

@@ -5,7 +5,7 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: { {{ include "cairn.labels" . }} }
-  # The chart judges an upgrade by these.
+  # The chart validates upgrades against these.
   annotations:
     cairn/replicas: {{ quote .Values.replicas }}
     cairn/shards: {{ quote .Values.shards }}
@@ -16,7 +16,7 @@ metadata:
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
-  # A cluster begins when all of its first nodes have met, so none may wait for another to be ready.
+  # Bootstrap needs all initial nodes, so no pod may wait for another to be ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: {{ $name }} }
@@ -25,7 +25,7 @@ spec:
       labels: {{- merge (printf "{%s}" (include "cairn.labels" .) | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       {{- $annotations := deepCopy .Values.podAnnotations }}
       {{- if or .Values.auth.password .Values.sentinel.password }}
-      {{- /* A new password restarts the pods. The sum is short, to tell little about it. */}}
+      {{- /* A password change restarts the pods. The hash is truncated to limit what it reveals. */}}
       {{- $_ := list .Values.auth.password .Values.sentinel.password | toJson | sha256sum | trunc 5 | set $annotations "cairn/passwords" }}
       {{- end }}
       {{- with $annotations }}
@@ -105,7 +105,7 @@ spec:
             {{- if .Values.auth.enabled }}
             - name: CAIRN_REQUIREPASS
               valueFrom: { secretKeyRef: { name: {{ $secret }}, key: password } }
-            # An empty password in the Secret must not open the node.
+            # An empty password in the Secret must not allow unauthenticated access.
             - { name: CAIRN_PROTECTED_MODE, value: "yes" }
             {{- end }}
             {{- if .Values.tls.existingSecret }}
@@ -137,7 +137,7 @@ spec:
             {{- if .Values.sentinel.enabled }}
             - { name: sentinel, containerPort: 26379 }
             {{- end }}
-          # A node that waits for the others does not answer yet.
+          # A node does not respond while it waits for its peers.
           startupProbe:
             exec: { command: [/cairn, health] }
             periodSeconds: 2
@@ -153,7 +153,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
           {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
-          # The service sends new clients here until every machine has heard that the pod ends.
+          # The service routes new clients here until the endpoint's removal reaches every machine.
           lifecycle:
             preStop: { sleep: { seconds: 5 } }
           {{- end }}
