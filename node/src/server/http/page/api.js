@@ -1,4 +1,4 @@
-// Questions to the node. Words and replies of commands are raw strings (see words.js).
+// Requests to the node. Command arguments and replies are raw strings (see words.js).
 
 import { list } from './words.js';
 
@@ -6,7 +6,7 @@ const TIMEOUT_MS = 12000;
 const COMMANDS_MAX = 500;
 
 export async function request(path, options) {
-  // A relative address would inherit a password in the page's own, which fetch refuses.
+  // A relative URL would inherit credentials from the page's URL, which fetch rejects.
   const answer = await fetch(location.origin + path, { signal: AbortSignal.timeout(TIMEOUT_MS), ...options }).catch(() => {
     throw new Error('This node does not answer. Is it down?');
   });
@@ -15,13 +15,13 @@ export async function request(path, options) {
   throw Object.assign(new Error(why), { isTooLong: answer.status === 413 });
 }
 
-/// The user who looks at the page, and that user's commands.
+/// The current user and their permitted commands.
 export const session = {};
 export const may = (command) => session.commands.includes(command);
 
-/// Executes commands, each with its database as the first word. Each result has a `value` or an `error`.
+/// Executes commands, each given as [database, ...arguments]. Each result has a `value` or an `error`.
 export async function batch(commands) {
-  // CAIRN.IN needs the right to SELECT, which database 0 does not.
+  // CAIRN.IN requires permission for SELECT, so omit it for database 0.
   const all = commands.map((words) => words.map(String)).map((words) => (words[0] === '0' ? words.slice(1) : ['CAIRN.IN', ...words]));
   const results = [];
   while (all.length) {
@@ -38,20 +38,20 @@ export function valueOf({ value, error }) {
 
 export const call = async (...words) => valueOf((await batch([words]))[0]);
 
-/// Executes a change. Database 0 is another one for a user with another home, so the login must still be the page's.
+/// Executes a write, after checking that the login is unchanged: database 0 depends on the user's home.
 export async function write(...words) {
   const { user, home } = await request('/api/session');
   if (user !== session.user || home !== session.home) throw new Error('Your user or its home has changed, so nothing was modified. Reload the page.');
   return call(...words);
 }
 
-/// The reply of a command like SCAN, with null as its last cursor.
+/// Executes a SCAN-style command. The returned cursor is null at the end.
 export async function scan(...words) {
   const [cursor, ...lists] = await call(...words);
   return [cursor === '0' ? null : cursor, ...lists];
 }
 
-/// Reads `most` elements, or fewer if the reply would be too long.
+/// Reads `most` elements, retrying with fewer if the reply is too large.
 export async function fitting(most, read) {
   try {
     return await read(most);
@@ -63,7 +63,7 @@ export async function fitting(most, read) {
 
 export const reports = (status, field) => status.nodes.map((node) => node.report?.[field]);
 
-/// Adds up what nodes tell of things with the same name.
+/// Aggregates the nodes' entries that have the same key.
 export function merged(lists, same, add) {
   const all = new Map();
   for (const one of lists.flatMap(list).filter((one) => one instanceof Object)) {

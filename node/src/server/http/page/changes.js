@@ -1,4 +1,4 @@
-// The buttons that change a database. Each asks first.
+// Buttons that modify a database. Each asks for confirmation.
 
 import { el, put } from './dom.js';
 import { count, encode, plural, readable } from './words.js';
@@ -27,7 +27,7 @@ const branch = (state, origin) => confirm({
   },
 });
 
-/// These commands take a name, which may have passed to another snapshot since the page was loaded.
+/// These commands take a snapshot name, which may have been reused since the page was loaded.
 async function onSnapshot(command, state, origin) {
   const same = (await call(origin.id, 'CAIRN.DB', 'SNAPSHOTS')).find((one) => one.db === state.db);
   if (!same) throw new Error('This snapshot was dropped or replaced meanwhile, so nothing was changed. Choose another in the history.');

@@ -1,14 +1,14 @@
-// The page about the cluster: its problems, nodes and shards.
+// The cluster page: problems, nodes and shards.
 
 import { el } from './dom.js';
 import { bytes, cores, count, list, micros, number, plural, span, text } from './words.js';
 import { section, table } from './widgets.js';
 
-// ---- What is wrong
+// ---- Problems
 
 const KINDS = { bad: 'Act now', warning: 'Warning', note: 'Note' };
 
-/// The problems of all, the worst first, each once with the nodes that have it.
+/// Returns all problems, deduplicated and most severe first, each with the affected nodes.
 export function problemsOf(status) {
   const found = new Map();
   const add = (problem, address) => {
@@ -98,7 +98,7 @@ function shardTable({ layout, nodes }) {
   const name = (node) => names.get(node) || text(node);
   const isSilent = (id) => nodes.some((node) => node.address === name(id) && !node.answers);
   const leader = (shard) => (2 * list(shard.nodes).filter(isSilent).length < list(shard.nodes).length ? shard.leader : null);
-  // The first one holds what all nodes must know, and no keys once these are spread.
+  // Shard 0 holds cluster metadata, and no keys once the data is sharded.
   const shards = list(layout.shards).filter((shard) => shard.shard !== 0 || shard.keys > 0);
   const slots = (shard) => number(shard.slots_held) ?? list(shard.slots).reduce((sum, run) => sum + run[1] - run[0] + 1, 0);
   const coming = shards.reduce((sum, shard) => sum + (number(shard.coming) || 0), 0);

@@ -1,4 +1,4 @@
-// The page about commands, and the clients that send them.
+// The commands page: command statistics, slow commands and clients.
 
 import { el } from './dom.js';
 import { bytes, count, list, micros, moment, number, span, text } from './words.js';

@@ -1,4 +1,4 @@
-// The page that shows two states of a family side by side.
+// The compare page: a side-by-side diff of two states of a database family.
 
 import { el } from './dom.js';
 import { byName, moment, readable } from './words.js';
@@ -11,10 +11,10 @@ const KINDS = ['added', 'changed', 'removed'];
 const OPEN_KEYS = 8;
 const CHANGES = 20;
 const VALUE_BYTES = 16 << 10;
-/// Words and gaps that stay on each side of a change in a long text.
+/// Tokens of context on each side of a change in a long text.
 const CONTEXT = 40;
 
-/// Two texts, with the words marked that lie between their common head and tail.
+/// Highlights the words between two texts' common prefix and suffix.
 function marked(texts) {
   const [a, b] = texts.map((text) => text.match(/[\p{L}\p{M}\p{N}]{1,30}|[^]/gu) ?? []);
   const most = Math.min(a.length, b.length);
@@ -27,7 +27,7 @@ function marked(texts) {
   });
 }
 
-/// A row with the old and the new text. A side that lacks the part has null.
+/// A row with the old and new text. Null means absent on that side.
 function sides(part, texts) {
   const shown = texts.includes(null) ? texts : marked(texts);
   return el('div', { class: 'sides' }, ['del', 'ins'].map((side, at) => (texts[at] == null ? el('div', {})
@@ -42,7 +42,7 @@ function change([part, ...values], isJson) {
   return row;
 }
 
-/// The rows for a key's type and deadline, where they differ.
+/// Rows for a key's type and expiry time, if they differ.
 function properties(told) {
   const [types, deadlines] = ['type', 'deadline-ms'].map((name) => [told[`old-${name}`], told[`new-${name}`]]);
   if (types.some((type) => type == null || type === 'none')) return [];
@@ -104,7 +104,7 @@ function choosers(state, family, from) {
 const neighbour = (state, family) => (family[family.findIndex((one) => one.db === state.db) + 1] ?? family[0]).db;
 
 export async function comparePage(state, params) {
-  // The differences need not wait for the family.
+  // Load the family concurrently with the diff.
   const family = loadFamily(state);
   const from = params.from ?? (state['base-ms'] > 0 ? 'base' : neighbour(state, await family));
   if (from === state.db) return empty('There is nothing to compare with. Take a snapshot, or make a branch.');

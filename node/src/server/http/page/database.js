@@ -1,4 +1,4 @@
-// The frame of the pages about one database, branch or snapshot.
+// The shared layout of the pages for a database, branch or snapshot.
 
 import { el } from './dom.js';
 import { bytes, moment, plural, span } from './words.js';

@@ -1,11 +1,11 @@
-// The page that finds a database.
+// The database search page.
 
 import { el } from './dom.js';
 import { ago, byName, bytes, encode, plural } from './words.js';
 import { batch, scan, session } from './api.js';
 import { badge, facts, go, href, paged, search } from './widgets.js';
 
-/// CAIRN.DB LIST leaves out Redis's own databases.
+/// CAIRN.DB LIST omits databases 0 to 15.
 const CLASSIC = Array.from({ length: 16 }, (_, db) => String(db));
 
 const nameOf = (one) => one.name || String(one.db);
@@ -15,10 +15,10 @@ const row = (one) => el('a', { class: 'row', href: href('keys', { db: nameOf(one
   one.kind === 'branch' && badge('branch', 'branch'),
   facts(plural(one.keys, 'key', 'keys'), one.bytes > 0 && bytes(one.bytes), one['used-ms'] > 0 && `used ${ago(one['used-ms'])}`));
 
-/// The databases that need no list: the one that was typed, or the first sixteen.
+/// Looks up databases directly: the one that was typed, or else 0 to 15.
 async function known(typed) {
   const all = typed ? [typed] : CLASSIC;
-  // DBSIZE would count as a use of the database, but only it adds up the shards of database 0.
+  // DBSIZE counts as an access, but is the only command that sums the shards of database 0.
   const told = await batch(all.map((db) => (CLASSIC.includes(db) ? [db, 'DBSIZE'] : [db, 'CAIRN.DB', 'INFO'])));
   return told.map(({ value }, at) => (value instanceof Object ? value : { db: all[at], keys: value }))
     .filter((one) => one.keys > 0 || one.name || one.snapshots > 0 || (one.db === '0' && one.keys === 0));

@@ -1,4 +1,4 @@
-// Elements. Whatever comes from outside becomes text, never markup.
+// DOM helpers. External data is always inserted as text, never as markup.
 
 const SVG = 'http://www.w3.org/2000/svg';
 
@@ -33,7 +33,7 @@ function change(old, wanted) {
   before.slice(after.length).forEach((child) => child.remove());
 }
 
-/// Updates an element in place, so that focus and selection stay.
+/// Updates an element in place, preserving focus and selection.
 export function fill(id, ...children) {
   const old = find(id);
   const wanted = old.cloneNode(false);

@@ -1,12 +1,12 @@
-// States: a database, a branch or a snapshot. Each is the map of CAIRN.DB INFO, with a `title` for people, and an `id`
-// for commands. The id of a branch or a snapshot is its number, because its name can pass to another.
+// A state is a database, branch or snapshot: its CAIRN.DB INFO map, plus a display `title` and an `id` for commands.
+// Branches and snapshots are identified by number, because names can be reused.
 
 import { readable } from './words.js';
 import { batch, call, session } from './api.js';
 
-/// The numbers of a family agree in their lower 32 bits.
+/// Database numbers in a family share their low 32 bits.
 const FAMILIES = 2 ** 32;
-/// Each INFO names all branches of the family. So many fit into one answer, with the longest names.
+/// Each INFO lists all of the family's branches. This many INFOs fit in one response, even with the longest names.
 const BRANCHES_AT_ONCE = 12;
 /// For the same reason, an INFO of every branch would take quadratic time.
 export const BRANCHES_A_PAGE = 20;
@@ -16,7 +16,7 @@ const titled = (info) => ({ id: String(info.db), ...info, title: readable(info.n
 export async function loadState(db) {
   const [{ value: info, error }] = await batch([[db, 'CAIRN.DB', 'INFO']]);
   if (error?.startsWith('NOSUCHDB')) throw new Error(error);
-  // Keys can be read without it: by a user who lacks the command, and in a database 0 that lies on several shards.
+  // Keys are still readable if INFO fails, as it does without permission or in a sharded database 0.
   if (error) return titled({ db, error, name: db === '0' ? session.home : null });
   if (info.kind === 'database') return titled({ ...info, id: db, name: info.name || (/\D/.test(db) ? db : '') });
   if (info.kind === 'branch') return titled(info);
@@ -24,7 +24,7 @@ export async function loadState(db) {
   return titled({ ...info, name: snapshots.find((one) => one.db === info.db)?.name });
 }
 
-/// Each of these databases and branches that is still there, followed by its snapshots.
+/// Loads the given databases and branches that still exist, each followed by its snapshots.
 async function withSnapshots(ids) {
   const told = await batch(ids.flatMap((db) => [[db, 'CAIRN.DB', 'INFO'], [db, 'CAIRN.DB', 'SNAPSHOTS']]));
   return ids.flatMap((id, at) => {
@@ -36,8 +36,8 @@ async function withSnapshots(ids) {
   });
 }
 
-/// A family's database, a page of its branches after the newest `skip`, and `state`. Each comes with its snapshots, and
-/// with the one into which it merges.
+/// Loads a family's database, a page of its branches (skipping the newest `skip`) and `state`, each with its snapshots
+/// and its merge target.
 export async function loadFamily(state, skip = 0) {
   if (state.error) throw new Error(state.error);
   const isDatabase = state.kind === 'database';

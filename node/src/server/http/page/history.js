@@ -1,12 +1,12 @@
-// The page with a family's graph. A database or a branch is a line, with its present state at the top. Its snapshots
-// lie on the line, and its branches leave it where they were made.
+// The history page. Each database or branch is a line with its current state at the top. Snapshots are points on the
+// line, and branches fork from where they were created.
 
 import { el } from './dom.js';
 import { bytes, count, moment, plural } from './words.js';
 import { badge, button, facts, go, link, quiet, some } from './widgets.js';
 import { BRANCHES_A_PAGE, loadFamily } from './family.js';
 
-/// Gives each line its snapshots and branches as `events`, the newest first. Returns the lines that leave no other.
+/// Attaches each line's snapshots and branches as `events`, newest first. Returns the root lines.
 function arrange(family, isWhole) {
   const states = new Map(family.map((one) => [one.db, { ...one, events: [] }]));
   const roots = [];
@@ -18,7 +18,7 @@ function arrange(family, isWhole) {
     one.anchor = isOfSnapshot ? origin : one;
     (line && line !== one ? line.events : roots).push(one);
   }
-  // Numbers rise, so they tell the order within a millisecond.
+  // Database numbers increase, so they break ties within a millisecond.
   for (const { events } of states.values()) events.sort((a, b) => b.anchor['made-ms'] - a.anchor['made-ms'] || b.anchor.db - a.anchor.db || b.db - a.db);
   return roots;
 }

@@ -1,4 +1,4 @@
-// The page with a database's indexes: their fields, their failures, and a trial query.
+// The indexes page: fields, indexing failures and a test query.
 
 import { el, put } from './dom.js';
 import { byName, bytes, encode, plural, readable } from './words.js';

@@ -9,7 +9,7 @@ const OPEN_LEVELS = 2;
 const OPEN_MEMBERS_MAX = 12;
 const SHORT_CHARACTERS = 300;
 
-/// A number as it was written. JavaScript's own would round a long id.
+/// A number's source text. A JavaScript number would round large IDs.
 class Digits extends String {}
 
 const parse = (source) => JSON.parse(source, (_, value, context) => (typeof value === 'number' ? new Digits(context?.source ?? value) : value));
@@ -40,7 +40,7 @@ export function treeOf(raw) {
   }
 }
 
-/// The tree of a document. A part that is too long for one reply is read member by member.
+/// Renders a document as a tree. A subtree too large for one reply is loaded member by member.
 export async function documentTree(db, key, path = '$') {
   const ask = (command) => call(db, command, key, encode(path));
   try {

@@ -1,4 +1,4 @@
-// The page with a database's keys, and the value of one beside them. A phone shows one of the two.
+// The keys page: the key list beside the selected value. Narrow screens show one at a time.
 
 import { el, put } from './dom.js';
 import { byName, encode, readable } from './words.js';
@@ -19,7 +19,7 @@ export function keysPage({ id: db }, { match, key: first }) {
       : [button('‹ All keys', () => choose(null), 'back'), el('h3', {}, code(readable(key, 400) || '""')), later(() => valueView(db, key))]);
   }
 
-  // The list keeps its place, and the address still names the key.
+  // Update the URL without re-rendering, so that the list keeps its scroll position.
   function choose(key, row) {
     const before = page.querySelector('[aria-current]');
     before?.removeAttribute('aria-current');

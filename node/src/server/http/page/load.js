@@ -1,11 +1,11 @@
-// The page about load: plots of the last minutes, or of the last day.
+// The load page: plots of the last five minutes or the last day.
 
 import { el, svg } from './dom.js';
 import { cores, count, list, micros, number, span } from './words.js';
 import { refresh } from './widgets.js';
 import { last } from './cluster.js';
 
-/// What the plots may show: a field of the reports, how far it goes back, at least and at most, and between two points.
+/// The selectable time ranges: report field, minimum and maximum span, and sample interval, in milliseconds.
 const SPANS = {
   lately: { field: 'history', title: 'The last five minutes', least: 60 * 1000, most: 5 * 60 * 1000, step: 2000 },
   today: { field: 'day', title: 'The last 24 hours', least: 60 * 60 * 1000, most: 24 * 60 * 60 * 1000, step: 5 * 60 * 1000 },
@@ -14,7 +14,7 @@ let chosen = SPANS.lately;
 
 const WIDE = 360, HIGH = 150, LEFT = 52, BOTTOM = 18, TOP = 8;
 
-/// What nodes told before they fell silent: their lines end where they did.
+/// Each node's last reported points, so that an unreachable node's line remains visible.
 const remembered = new Map();
 
 function linesOf(status, field) {
@@ -23,7 +23,7 @@ function linesOf(status, field) {
     const name = `${chosen.field} ${node.node}`;
     if (points.length) remembered.set(name, points);
     const told = remembered.get(name) || [];
-    // A clock that is off must not move the line out of the picture.
+    // Compensate for clock skew, which could move the line off the plot.
     const off = points.length ? status.now_ms - points.at(-1)[0] : 0;
     const shift = Math.abs(off) > 2 * chosen.step + 1000 ? off : 0;
     return { address: node.address, style: `s${at % 7}`, answers: node.answers,
@@ -31,7 +31,7 @@ function linesOf(status, field) {
   });
 }
 
-/// A round number that is not below the highest value.
+/// Rounds up to 1, 2 or 5 times a power of ten.
 function ceiling(highest) {
   const power = 10 ** Math.floor(Math.log10(highest || 1));
   return [1, 2, 5, 10].map((step) => step * power).find((top) => top >= highest) || 10 * power;
@@ -41,7 +41,7 @@ function plot(title, explanation, all, words, least = 10) {
   const lines = all.filter((line) => line.points.some(([, value]) => value != null));
   const values = lines.flatMap((line) => line.points.map(([, y]) => y).filter((y) => y != null));
   const top = ceiling(Math.max(...values, least));
-  // Of a cluster that has just begun, what there is fills the picture.
+  // For a recently started cluster, scale the time axis to the available data.
   const oldest = Math.min(...all.flatMap((line) => line.points.map(([ms]) => ms)), 0);
   const wide = Math.min(chosen.most, Math.max(chosen.least, -oldest));
   const x = (ms) => (LEFT + (WIDE - LEFT - 6) * (1 + Math.min(ms, 0) / wide)).toFixed(1);

@@ -1,4 +1,4 @@
-// The console's frame: it shows the page that the address names, and asks every two seconds how the cluster is.
+// The console's entry point: routes by URL, and polls the cluster status every two seconds.
 
 import { el, fill, find, put } from './dom.js';
 import { byName, list, text } from './words.js';
@@ -14,7 +14,7 @@ import { DATABASE_PAGES, databasePage } from './database.js';
 
 const EVERY_MS = 2000;
 
-/// Pages with `figures` follow the status. Those about databases read only when they are opened.
+/// Pages with `figures` refresh on each status poll. Database pages load only when opened.
 const PAGES = {
   cluster: { title: 'Cluster', figures: clusterPage },
   databases: { title: 'Databases' },
@@ -44,7 +44,7 @@ function route() {
 function showFigures() {
   if (!status || !PAGES[current].figures) return;
   fill('main', PAGES[current].figures(status));
-  // The page's policy forbids a style in an attribute, but not one that a script sets.
+  // The Content Security Policy forbids style attributes, but allows styles set by script.
   for (const part of document.querySelectorAll('[data-share]')) part.style.width = `${part.dataset.share}%`;
 }
 

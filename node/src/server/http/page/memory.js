@@ -1,4 +1,4 @@
-// The page about memory: how full it is, and of what.
+// The memory page: usage and its breakdown.
 
 import { el } from './dom.js';
 import { bytes, count, list, moment, number, text } from './words.js';
@@ -62,7 +62,7 @@ function holders(status) {
 }
 
 function snapshotList(status, report) {
-  // Where the data are spread, each node knows its part, and the status has the sum.
+  // In a sharded cluster, each node reports its part and the status has the total.
   const all = list(status.snapshots ?? report?.snapshots);
   if (report?.snapshots === null) return withheld('CAIRN.SNAPSHOT LIST');
   if (!all.length) return el('p', { class: 'quiet' }, 'None. ', el('code', {}, 'CAIRN.SNAPSHOT CREATE name'), ' takes a snapshot that you can roll back to.');

@@ -1,4 +1,4 @@
-// The page with a database's models. The key `model:{NAME}` has a catalog of versions, as the Python package writes it.
+// The models page. `model:{NAME}` holds the version catalog that the Python package writes.
 
 import { el } from './dom.js';
 import { byName, bytes, decode, encode, plural, readable, visible } from './words.js';
@@ -9,7 +9,7 @@ const CATALOG = /^model:\{([^{}]+)\}$/;
 
 const nameOf = (key) => readable(key.match(CATALOG)[1].replace(/%([0-9A-F]{2})/g, (_, hex) => String.fromCharCode(parseInt(hex, 16))));
 
-// JavaScript puts members such as "10" before all others. A sign before each string keeps the versions in order.
+// JavaScript orders integer-like keys such as "10" first. Prefixing every string preserves the version order.
 const STRING = /"((?:[^"\\]|\\.)*)"/g;
 const parseMarked = (source) => JSON.parse(source.replace(STRING, '"_$1"'));
 

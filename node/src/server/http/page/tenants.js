@@ -1,4 +1,4 @@
-// The page about tenants: what they use, and which are at a limit.
+// The tenants page: usage, and which tenants have reached a quota.
 
 import { el } from './dom.js';
 import { byName, bytes, count, micros, text } from './words.js';

@@ -9,7 +9,7 @@ import { documentTree, treeOf } from './json.js';
 const ELEMENTS = 50;
 const SHORT_BYTES = 300;
 const SHORT_BINARY_BYTES = 24;
-/// A string is read in pieces of this size, and a longer field only when it is opened.
+/// Chunk size for reading strings. Larger fields are loaded only when expanded.
 const PIECE_BYTES = 32 << 10;
 
 export const typeName = (type) => ({ 'ReJSON-RL': 'JSON', zset: 'sorted set', vectorset: 'vector set', trietype0: 'suggestions' })[type] ?? type;
@@ -22,7 +22,7 @@ function whole(raw) {
   return tree ? [tree, fold(el('span', { class: 'quiet' }, 'As text'), () => asText(raw), false)] : asText(raw);
 }
 
-/// A raw string. A long one shows its beginning until it is opened.
+/// Renders a raw string. A large one is truncated until expanded.
 export function element(raw) {
   const most = decode(raw.slice(0, SHORT_BYTES), true) == null ? SHORT_BINARY_BYTES : SHORT_BYTES;
   if (raw.length <= most) return code(readable(raw, most));
@@ -35,7 +35,7 @@ async function string(db, key, length) {
   if (length <= PIECE_BYTES) return length ? whole(await call(db, 'GET', key) ?? '') : empty('It is empty.');
   async function read(from) {
     const raw = await call(db, 'GETRANGE', key, from, from + PIECE_BYTES + 3);
-    // A piece ends with its last character.
+    // Extend the chunk to a UTF-8 character boundary.
     const end = PIECE_BYTES + raw.slice(PIECE_BYTES).match(/^[\x80-\xbf]{0,3}/)[0].length;
     return [raw.length > end ? from + end : null, [asText(raw.slice(0, end))]];
   }
@@ -60,7 +60,7 @@ const set = (db, key) => rows({
   render: (members) => members.map((member) => el('div', { class: 'single' }, element(member))),
 });
 
-/// Elements by their ranks. One that is too long does not hide those behind it.
+/// Pages through elements by rank. An oversized element does not block the following ones.
 const ranked = (length, range, row) => rows({
   first: 0,
   async read(from) {
@@ -101,7 +101,7 @@ async function artifact(db, key) {
   return el('div', { class: 'rows' }, Object.entries(stat ?? {}).map(([name, value]) => pair(name, code(String(value)))));
 }
 
-/// For each type: how it is shown, the command for its length, and the unit of that.
+/// Per type: renderer, length command, and length unit (singular and plural).
 const TYPES = {
   string: [string, 'STRLEN', 'byte', 'bytes'],
   hash: [hash, 'HLEN', 'field', 'fields'],

@@ -1,9 +1,9 @@
-// The parts that pages share.
+// Shared UI components.
 
 import { el, put } from './dom.js';
 import { count } from './words.js';
 
-/// The address of a page. The part behind `#` never reaches a server's log.
+/// Returns a page's URL. It uses the fragment, which never reaches server logs.
 export const href = (page, params = {}) => `#/${page}?${new URLSearchParams(Object.entries(params).filter(([, value]) => value != null))}`;
 export const link = (page, params, ...children) => el('a', { href: href(page, params) }, children);
 export const refresh = () => dispatchEvent(new Event('hashchange'));
@@ -25,10 +25,10 @@ export const facts = (...all) => quiet(all.filter(Boolean).map((fact) => el('spa
 export const failure = (error) => el('p', { class: 'problem bad', role: 'alert' }, error.message);
 export const section = (id, title, ...children) => el('section', {}, el('h2', {}, title), el('div', { id }, children));
 
-/// Says who may see something: commands, and words between them.
+/// A notice of the required permissions. Uppercase arguments are formatted as commands.
 export const withheld = (...words) => el('p', { class: 'quiet' }, 'Shown to users who may execute ', words.map((word) => (/^[A-Z]/.test(word) ? el('code', {}, word) : word)), '.');
 
-/// A table of cells by columns, each a title and a class. On a phone each cell has its title beside it.
+/// A table whose columns are [title, class] pairs. On narrow screens, each cell shows its column title.
 export function table(columns, rows) {
   const cell = (content, at) => {
     const [title, kind] = columns[at];
@@ -48,7 +48,7 @@ export function search(label, value, action, submit) {
   return el('form', { class: 'search', onsubmit }, input, el('button', {}, action));
 }
 
-/// A place that shows the result of `load`, or its failure. A late result cannot land on another page.
+/// A placeholder for the result or error of `load`. A late result cannot appear on another page.
 export function later(load) {
   const place = el('div', { 'aria-busy': 'true' }, el('p', { class: 'quiet loading' }, 'Loading…'));
   load().catch(failure).then((result) => {
@@ -58,24 +58,24 @@ export function later(load) {
   return place;
 }
 
-/// A heading that makes its content when it is first opened.
+/// A collapsible section whose content is rendered when first opened.
 export function fold(summary, content, isOpen, kind) {
   const body = el('div', {}, isOpen && content());
   const ontoggle = () => body.hasChildNodes() || put(body, content());
   return el('details', { class: kind, open: isOpen, ontoggle }, el('summary', {}, summary), body);
 }
 
-/// The first `step` of many items, and a button for the next.
+/// Renders `step` items and a "Show more" button.
 export function some(items, render, step = 50, from = 0) {
   const left = items.length - from - step;
   const next = el('div', { class: 'more' }, button(`Show more (${count(left)} left)`, () => next.replaceWith(...some(items, render, step, from + step))));
   return [...items.slice(from, from + step).map((item, at) => render(item, from + at)), ...(left > 0 ? [next] : [])];
 }
 
-/// A search that finds little pauses after so long, and asks whether to go on.
+/// A scan with few matches pauses after this long and asks whether to continue.
 const SEARCH_MS = 3000;
 
-/// A list that follows a cursor. `read` gives the next cursor, null at the end, and items. `render` makes rows of items.
+/// A paginated list. `read` returns the next cursor (null at the end) and items. `render` turns items into rows.
 export function paged({ first = '0', read, render, none, step = 50, order, kind = 'rows' }) {
   const [rows, foot] = [el('div', { class: kind }), el('div', { class: 'more' })];
   let [cursor, waiting] = [first, []];
@@ -102,7 +102,7 @@ export function paged({ first = '0', read, render, none, step = 50, order, kind 
   return [rows, foot];
 }
 
-/// Asks before a change. `act` gets the form's fields, and the question stays open if it fails.
+/// A confirmation dialog. `act` receives the form's fields, and the dialog stays open if it fails.
 export function confirm({ title, body, action, isDangerous, act }) {
   const [outcome, submit] = [el('div', {}), el('button', { class: isDangerous ? 'danger' : 'primary' }, action)];
   const cancel = button('Cancel', () => dialog.close());

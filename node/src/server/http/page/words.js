@@ -1,4 +1,4 @@
-// Figures, times and bytes as people read them.
+// Human-readable formatting of numbers, times and bytes.
 
 export const list = (value) => (Array.isArray(value) ? value : []);
 export const number = (value) => (Number.isFinite(value) ? value : null);
@@ -34,11 +34,11 @@ export function moment(ms) {
 export const ago = (ms) => (ms > 0 ? `${span((Date.now() - ms) / 1000)} ago` : '–');
 export const byName = new Intl.Collator('en', { numeric: true }).compare;
 
-// Keys and values travel as raw strings, with one character for each byte.
+// Keys and values are transferred as raw strings, with one character per byte.
 
 export const encode = (typed) => Array.from(new TextEncoder().encode(typed), (byte) => String.fromCharCode(byte)).join('');
 
-/// The text of a raw string, or null if it is no UTF-8. One that was cut may end within a character.
+/// Decodes a raw string as UTF-8, or returns null if invalid. With `isCut`, it may end mid-character.
 export function decode(raw, isCut = false) {
   try {
     return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(raw, (it) => it.charCodeAt(0)), { stream: isCut });
@@ -52,10 +52,10 @@ function escaped(character) {
   return code.length > 2 ? `\\u${code.padStart(4, '0')}` : `\\x${code.padStart(2, '0')}`;
 }
 
-/// Spells out the characters that are invisible, or that turn the text around them.
+/// Escapes invisible and bidirectional control characters.
 export const visible = (words) => words.replace(/[\0-\x08\x0b-\x1f\x7f-\x9f\u200b\u202a-\u202e\u2066-\u2069\ufeff]/g, escaped);
 
-/// The first `most` bytes of a raw string as text. Binary data look as in redis-cli.
+/// Formats the first `most` bytes of a raw string. Binary data is escaped as in redis-cli.
 export function readable(raw, most = 200) {
   const [part, isCut] = [raw.slice(0, most), raw.length > most];
   return visible(decode(part, isCut) ?? part.replace(/[^ -~]/g, escaped)) + (isCut ? '…' : '');
