@@ -1,4 +1,4 @@
-"""Has one of three libraries enqueue jobs that do nothing, and work them off.
+"""Enqueues and processes no-op jobs with one of three libraries.
 
     jobs.py bullmq|celery|rq HOST:PORT COUNT
 
@@ -11,7 +11,7 @@ import threading
 
 LIBRARY, ADDRESS, COUNT = sys.argv[1], sys.argv[2], int(sys.argv[3])
 URL = f"redis://{ADDRESS}"
-# Jobs that BullMQ's producer and worker each have on their way.
+# In-flight jobs for each of BullMQ's producer and worker.
 CONCURRENCY = 16
 
 ran = 0

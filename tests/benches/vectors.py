@@ -1,4 +1,4 @@
-"""Exact searches for the 10 nearest of so many vectors of 384, in one process: the peers of `vectors.rs`."""
+"""In-process baselines for `vectors.rs`: exact 10-NN search over N 384-dimensional vectors."""
 
 import sys
 import time

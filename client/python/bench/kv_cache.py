@@ -1,11 +1,11 @@
-"""LMCache's own bench against several servers, and small reads beside it.
+"""Runs LMCache's benchmark against several servers, with concurrent small reads.
 
     pip install torch==2.13.0 lmcache==0.5.6
     python bench/kv_cache.py cairn=127.0.0.1:6379 redis=127.0.0.1:6380 [--slices 3]
 
-The servers take turns, so a busy moment of the machine hits all alike. Each needs 1 GiB of room.
-A second process sends one small GET after the other, with a pause of 1 ms. Only the GETs that
-overlap a measured round count. The keys `bench-model@*` are deleted.
+Runs are interleaved, so machine noise affects all servers equally. Each needs 1 GiB free. A second
+process sends small GETs sequentially, 1 ms apart; only those that overlap a measured round count.
+Deletes the keys `bench-model@*`.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Figures:
 
 
 class Rounds(io.StringIO):
-    """LMCache's output. A round's line is printed at its end, which gives the round's span."""
+    """Parses LMCache's output. Each round is logged as it ends, which gives its time span."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,8 +1,7 @@
-"""What a chat costs in LangGraph's savers: bytes stored, and the time of a put.
+"""Measures storage size and put latency of a chat in LangGraph checkpointers.
 
-Each turn is a question and an answer of 1 KB each, in a graph with one node over `MessagesState`.
-`one-run` has an agent work on for all these turns, with its messages in a transcript. Give it a
-server without other data.
+Each turn is a 1 KB question and a 1 KB answer, in a single-node graph over `MessagesState`.
+`one-run` executes all turns in one run, with the messages in a transcript. Use an empty server.
 
     python bench/savers.py cairn URL [TURNS]
     python bench/savers.py cairn URL 2000 one-run
@@ -39,7 +38,7 @@ def text() -> str:
 
 @contextmanager
 def saver(kind: str, target: str) -> Iterator[tuple[Any, Callable[[], int]]]:
-    """A checkpointer, and a function that counts the bytes its data take."""
+    """Yield a checkpointer and a function that returns its storage size in bytes."""
     if kind == "cairn":
         import redis
 

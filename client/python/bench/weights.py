@@ -1,10 +1,10 @@
-"""A safetensors file in /dev/shm: its memory while it is adopted, mapped and pinned, and the time
-to publish it and to roll it back under readers.
+"""Measures memory use while a safetensors file in /dev/shm is adopted, mapped and pinned, and the
+latency of publishing and rolling back with active readers.
 
     CAIRN_BIN=target/release/cairn python bench/weights.py [GB]
 
-This needs room for two versions, and the right to lock one (`ulimit -l`). Memory is the whole
-machine's, from /proc/meminfo, so other programs blur it.
+Needs space for two versions and permission to lock one (`ulimit -l`). Memory figures are
+machine-wide (/proc/meminfo), so other programs add noise.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def memory_mb() -> np.ndarray:
 
 @contextmanager
 def step(name: str) -> Iterator[None]:
-    """Print a step's time, and the memory before it, at its highest, and after it."""
+    """Print a step's duration and its initial, peak and final memory use."""
     seen, is_done = [memory_mb()], threading.Event()
 
     def watch() -> None:
@@ -67,7 +67,7 @@ def weights(size: int, value: int) -> dict[str, Any]:
 
 
 def follow(url: str, told: Any, is_done: Any) -> None:
-    """Compute on the current version, and look for another each 5 ms."""
+    """Read the current version, polling for a switch every 5 ms."""
     model, name, arrays = cairn_kv.connect(url).model("bench"), None, {}
     while not is_done.wait(0.005):
         if is_new := model.current() != name:

@@ -1,7 +1,7 @@
-"""Fifty writers of one conversation, while the leader of three nodes is killed again and again.
+"""Fifty writers share a conversation while a three-node cluster's leader is repeatedly killed.
 
-Each writer reads the conversation and appends a message to what it has read. If somebody else was
-faster it is told so, and begins anew. In the end each message must be there once.
+Each writer reads the conversation, appends a message and retries on conflict. Every message must be
+stored exactly once.
 
     CAIRN_BIN=target/release/cairn python bench/writers.py [SECONDS]
 """
@@ -37,7 +37,7 @@ THREAD: Any = {"configurable": {"thread_id": "conversation", "checkpoint_ns": ""
 
 
 class Nodes:
-    """Three nodes of a cluster, each a process of its own."""
+    """A three-node cluster, one process per node."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -70,7 +70,7 @@ class Nodes:
                         await asyncio.sleep(0.1)
 
     def kill_leader(self) -> None:
-        """Kill whoever leads, and start it again a moment later."""
+        """Kill the leader and restart it after a short delay."""
         for port in PORTS:
             try:
                 with redis.Redis(port=port) as client:
@@ -93,7 +93,7 @@ class Nodes:
 
 
 async def write(number: int, until: float, seen: Counter[str]) -> list[str]:
-    """Append messages, and give the ids of those that were acknowledged."""
+    """Append messages and return the acknowledged IDs."""
     done: list[str] = []
     url = f"redis://127.0.0.1:{PORTS[number % 3]}"
     async with AsyncCairnSaver.from_conn_string(url) as saver:
@@ -117,7 +117,7 @@ async def write(number: int, until: float, seen: Counter[str]) -> list[str]:
 
 
 async def again(operation: Any, seen: Counter[str]) -> Any:
-    """Repeat the very same operation when nobody answers for longer than redis-py waits."""
+    """Retry the same operation after redis-py gives up."""
     while True:
         try:
             return await operation()

@@ -1,4 +1,4 @@
-"""An agent that goes on where it was, even after `kill -9`.
+"""An agent that resumes where it left off, even after `kill -9`.
 
 Install the package as its README says. Then start this, kill it, and start it again.
 """
@@ -43,7 +43,7 @@ with cairn_kv.server("./memory") as url, CairnSaver.from_conn_string(url) as che
     saved = agent.get_state(thread)
     for line in saved.values.get("chapters", []):
         print("remembered:", line)
-    # Without new input the graph goes on with the step that was not finished, if there is one.
+    # Without new input, the graph resumes any unfinished step.
     work = None if saved.created_at else {"topic": "the sea", "chapters": []}
     print(f"To kill this agent: kill -9 {os.getpid()}")
     for step in agent.stream(work, thread, durability="sync"):

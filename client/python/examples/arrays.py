@@ -1,4 +1,4 @@
-"""A NumPy array that outlives its process. Run this several times, also side by side.
+"""A NumPy array that outlives its process. Run this repeatedly or concurrently.
 
 python arrays.py redis://localhost:6379
 """

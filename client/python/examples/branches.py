@@ -1,6 +1,6 @@
-"""An agent that packs a bag. It fails, goes back, tries two other ways and keeps the better.
+"""An agent that packs a bag. It fails, rolls back, tries two branches and keeps the better.
 
-It begins by emptying the database of its URL: python branches.py redis://localhost:6379/100
+It first empties the URL's database: python branches.py redis://localhost:6379/100
 """
 
 import sys
@@ -15,7 +15,7 @@ THINGS = {"tent": (6, 30), "stove": (3, 14), "rope": (4, 16), "map": (2, 9), "ax
 
 
 def pack(memory: cairn_kv.Client, rank: Callable[[int, int], float], *, weighs: bool = True) -> int:
-    """Pack the best things first. All that the agent knows is in its database."""
+    """Pack the highest-ranked items first. All agent state is in its database."""
     for name in sorted(THINGS, key=lambda name: -rank(*THINGS[name])):
         if not weighs or total(memory, 0) + THINGS[name][0] <= LIMIT_KG:
             memory.sadd("bag", name)
@@ -47,5 +47,5 @@ with cairn_kv.connect(sys.argv[1]) as memory:
 
     memory.adopt(ways[uses.index(max(uses))])
     for way in ways:
-        way.close()  # The branch goes a minute later.
+        way.close()  # The branch expires a minute later.
     print(f"kept {sorted(name.decode() for name in memory.sscan_iter('bag'))}")

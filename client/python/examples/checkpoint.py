@@ -1,6 +1,6 @@
-"""A checkpoint in /dev/shm, served to two processes with the memory of one.
+"""Two processes share one copy of a model checkpoint in /dev/shm.
 
-The two follow a switch to a new version, and a rollback.
+Both follow a switch to a new version and a rollback.
 
     python checkpoint.py
 """
@@ -32,7 +32,7 @@ def serve(url: str, turn) -> None:
 
 
 def memory_mib(array: np.ndarray) -> tuple[int, int]:
-    """The memory under an array, and the share that the kernel charges to this process."""
+    """Return the resident (RSS) and proportional (PSS) size of an array's mapping."""
     pattern = r"^(\w+)-(\w+) .*?^Rss: +(\d+).*?^Pss: +(\d+)"
     for start, end, size, share in re.findall(
         pattern, Path("/proc/self/smaps").read_text(), re.MULTILINE | re.DOTALL
@@ -43,7 +43,7 @@ def memory_mib(array: np.ndarray) -> tuple[int, int]:
 
 
 def train(path: Path) -> None:
-    """Leave a checkpoint, as `safetensors.numpy.save_file` would."""
+    """Write a checkpoint, as `safetensors.numpy.save_file` would."""
     weights = np.ones(SHAPE, np.float32)
     about = f'"dtype":"F32","shape":{list(SHAPE)},"data_offsets":[0,{weights.nbytes}]'
     header = f'{{"weights":{{{about}}}}}'.ljust(120).encode()
@@ -70,7 +70,7 @@ def main(shm: Path, url: str) -> None:
 
 
 if __name__ == "__main__":
-    # A node adopts files on the file system of its own directory.
+    # A node can only adopt files on the same file system as its directory.
     with (
         tempfile.TemporaryDirectory(dir="/dev/shm") as shm,
         cairn_kv.server(Path(shm, "node"), options=["--memory", "128mb"]) as url,

@@ -1,11 +1,11 @@
-"""An agent that remembers what it is told, and finds it again by its meaning.
+"""An agent that stores what it is told and recalls it by semantic search.
 
     pip install ./client/python/server './client/python[langgraph,server]' langgraph
     pip install onnxruntime 'tokenizers>=1' huggingface_hub
     python remember.py "I am allergic to peanuts." "My sister lives in Lisbon."
     python remember.py "Which food should I avoid?"
 
-The first start downloads a model of 90 MB.
+The first run downloads a 90 MB model.
 """
 
 import sys
@@ -27,7 +27,7 @@ network = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx")
 
 
 def embed(texts: Sequence[str]) -> list[list[float]]:
-    """The meaning of each text, as 384 numbers: the mean over its tokens."""
+    """Embed each text in 384 dimensions, with mean pooling over its tokens."""
     vectors = []
     for tokens in map(tokenizer.encode, texts):
         ids = tokens.ids[: sum(tokens.attention_mask)]

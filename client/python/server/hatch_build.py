@@ -1,4 +1,4 @@
-"""Puts a release binary into the wheel, and says on which machines it runs."""
+"""Build hook that adds a release binary to the wheel and sets the platform tag."""
 
 import os
 import re
@@ -12,7 +12,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 _ELF_64_LITTLE_ENDIAN = b"\x7fELF\x02\x01"
 _MACHINES = {21: "ppc64le", 62: "x86_64", 183: "aarch64", 243: "riscv64"}
 _PT_INTERP = 3
-# Rust's standard library needs no less.
+# The minimum that Rust's standard library supports.
 _GLIBC_MINOR_MIN = 17
 
 
@@ -35,13 +35,13 @@ class BinaryHook(BuildHookInterface[Any]):
 
 
 def _platform(binary: bytes) -> str:
-    """The platforms that a binary runs on. It may have been built on another machine."""
+    """Derive the platform tag from the binary, which may have been built elsewhere."""
     machine = _MACHINES.get(int.from_bytes(binary[18:20], "little"))
     if not binary.startswith(_ELF_64_LITTLE_ENDIAN) or machine is None:
         return re.sub(r"[-.]", "_", sysconfig.get_platform())
     loader = _loader(binary)
     if loader is None:
-        # A static binary needs no C library, whichever versions the one inside of it names.
+        # A static binary needs no C library, regardless of the glibc version strings in it.
         return f"manylinux_2_{_GLIBC_MINOR_MIN}_{machine}.musllinux_1_1_{machine}"
     if b"musl" in loader:
         return f"musllinux_1_2_{machine}"
@@ -50,7 +50,7 @@ def _platform(binary: bytes) -> str:
 
 
 def _loader(binary: bytes) -> bytes | None:
-    """The path of the program that links an ELF binary at its start. A static one has none."""
+    """Return an ELF binary's dynamic loader path, or None if it is static."""
     [table] = struct.unpack_from("<Q", binary, 32)
     entry_bytes, entries = struct.unpack_from("<HH", binary, 54)
     for at in range(table, table + entries * entry_bytes, entry_bytes):

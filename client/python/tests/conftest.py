@@ -1,4 +1,4 @@
-"""Servers for the tests: Cairn, and redis-server where there is one."""
+"""Server fixtures: Cairn, and redis-server if installed."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ pytest_make_collect_report = pytest_runtest_makereport
 
 @contextmanager
 def _checked_server(directory: Path, options: list[str]) -> Iterator[str]:
-    """A Cairn that must not abort any operation, as it does after a panic."""
+    """Run Cairn, and assert on exit that it aborted no operation (as after a panic)."""
     with cairn_kv.server(directory, options=options) as url:
         yield url
         with redis.Redis.from_url(url) as client:
@@ -49,7 +49,7 @@ def _checked_server(directory: Path, options: list[str]) -> Iterator[str]:
 
 @pytest.fixture(scope="session", params=["cairn", "redis"])
 def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A server that all tests share: they keep to prefixes of their own."""
+    """A server shared by all tests, each of which uses its own key prefix."""
     directory = tmp_path_factory.mktemp(request.param)
     if request.param == "cairn":
         with _checked_server(directory, options=["--memory", "256mb"]) as found:
@@ -61,14 +61,14 @@ def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 
 @pytest.fixture(scope="session")
 def near_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A Cairn whose clients read in place."""
+    """A Cairn server with zero-copy reads."""
     with _checked_server(tmp_path_factory.mktemp("near"), options=["--memory", "512mb"]) as found:
         yield found
 
 
 @pytest.fixture(scope="session")
 def far_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A Cairn that has only TCP, as on another machine."""
+    """A TCP-only Cairn server, which simulates a remote node."""
     options = ["--memory", "512mb", "--unixsocket", "no"]
     with _checked_server(tmp_path_factory.mktemp("far"), options=options) as found:
         yield found
@@ -99,7 +99,7 @@ def prefix() -> str:
 
 
 class Overtaken(redis.Redis):
-    """A client whose next script comes a moment after somebody else's."""
+    """A client that runs `meanwhile` just before its next script, to simulate a race."""
 
     meanwhile: Callable[[], object] | None = None
 
@@ -133,7 +133,7 @@ def redis_server(directory: Path, *options: str) -> Iterator[str]:
 
 
 def until(holds: Callable[[], bool]) -> None:
-    """Wait for what must come true soon."""
+    """Poll until a condition holds, failing after 30 seconds."""
     deadline = time.monotonic() + 30
     while not holds():
         assert time.monotonic() < deadline, "this did not come true"

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 
 class Proxy:
-    """Passes on what clients and a server say to each other."""
+    """Forwards traffic between clients and a server."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
@@ -28,11 +28,11 @@ class Proxy:
         self._listener.close()
 
     def cut_next_script(self, meanwhile: Callable[[], object] = lambda: None) -> None:
-        """Lose the reply to the next script, and do `meanwhile` before the client knows."""
+        """Drop the next script's reply, and run `meanwhile` before disconnecting."""
         self.cut_next(b"EVALSHA", meanwhile)
 
     def cut_next(self, word: bytes, meanwhile: Callable[[], object]) -> None:
-        """The same for the next request that has this word."""
+        """Like `cut_next_script`, for the next request that contains `word`."""
         self._word, self._meanwhile = word, meanwhile
 
     def _accept(self) -> None:

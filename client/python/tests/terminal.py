@@ -1,4 +1,4 @@
-"""The `cairn` binary as a user runs it."""
+"""Helpers for running the `cairn` CLI."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ PROGRAM = os.environ.get("CAIRN_BIN", "cairn")
 
 
 class Tool:
-    """One of its commands, with the options that lead to a node."""
+    """A subcommand with its connection options."""
 
     def __init__(self, *words: str) -> None:
         self._words = [PROGRAM, *words]

@@ -1,4 +1,4 @@
-"""Arrays: in place on Cairn, and as copies from any other server."""
+"""Arrays: zero-copy on Cairn, copied from other servers."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_a_node_that_hangs_is_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None
     with cairn_kv.server(options=["--memory", "64mb"]) as url, cairn_kv.connect(url) as client:
         client.put_artifact("file", b"x")
         pid = client.info("server")["process_id"]
-        # The URL names no timeout, so that of redis-py holds. It is made shorter for this test.
+        # The URL sets no timeout, so redis-py's default applies. Shorten it for this test.
         start = redis.UnixDomainSocketConnection.__init__
         assert start.__defaults__ == ("", 5)
         monkeypatch.setattr(start, "__defaults__", ("", 1))

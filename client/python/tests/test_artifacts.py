@@ -1,4 +1,4 @@
-"""Artifacts: in place over the Unix socket, and as copies over TCP."""
+"""Artifacts: zero-copy over the Unix socket, copied over TCP."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from cairn_kv._wire import Wire
 
 from .conftest import until
 
-# More than one piece of a write and of a read, and no multiple of either.
+# Larger than a read or write chunk, and not a multiple of either.
 LONG = np.random.default_rng(0).bytes((17 << 20) + 3)
 
 
@@ -38,7 +38,7 @@ def entry(first: int, last: int, **other: Any) -> dict[str, Any]:
 
 
 def mapping_of(address: int) -> dict[str, str]:
-    """The kernel's account of the mapping at an address. Empty if there is none."""
+    """Return the smaps entry for an address, or an empty dict if it is unmapped."""
     found: dict[str, str] = {}
     for line in Path("/proc/self/smaps").read_text().splitlines():
         first, _, rest = line.partition(" ")
@@ -145,7 +145,7 @@ def test_what_cannot_be_stored_is_refused(client: Client, prefix: str, tmp_path:
         pass
     with pytest.raises(ValueError, match="no plain file"):
         client.put_file(prefix, tmp_path)
-    # This file says that it is empty, and is not.
+    # This file reports size 0 but has content.
     with pytest.raises(OSError, match="changed its size"):
         client.put_file(prefix, "/proc/self/status")
     with pytest.raises(TypeError, match="only strings"):

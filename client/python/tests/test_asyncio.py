@@ -1,4 +1,4 @@
-"""The asyncio client. It shares its rules with the blocking one, whose tests cover them."""
+"""The asyncio client. The blocking client's tests cover the shared logic."""
 
 from __future__ import annotations
 

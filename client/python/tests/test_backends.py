@@ -1,4 +1,4 @@
-"""Files and sessions below their frameworks, whose own tests run in tests/rigs/libraries."""
+"""File and session storage without the frameworks, which tests/rigs/libraries covers."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ NOISY: Any = {"dims": 2, "embed": lambda texts: [[len(one), random.random()] for
 
 
 class User:
-    """A database of its own, with a saver and a store."""
+    """A user's database, with a saver and a store."""
 
     def __init__(self, client: Any, name: str) -> None:
         self.client, self.name, self.config = client, name, config(name)
@@ -175,7 +175,7 @@ def test_each_pair_of_changes_to_an_item(ada: User, allow_equal: bool, prefer: A
 def test_items_that_expire_during_a_run_merge(ada: User) -> None:
     ada.memory.batch([PutOp(N, "put", {}, ttl=0.005), PutOp(N, "read", {}, ttl=60)])
     key = "cairn:store:{notes}:item:notes%00read"
-    # A transaction lets both sides extend the item in time, however slow the machine is.
+    # Use a transaction, so that both sides extend the TTL in time even on a slow machine.
     with ada.client.database(ada.name) as client, client.pipeline() as both:
         both.pexpire(key, 1).execute_command("CAIRN.DB", "BRANCH").pexpire(key, 60_000).get(key)
         _, number, _, packed = both.execute()

@@ -1,4 +1,4 @@
-"""Clients of Redis Cluster, which go to each key's node by themselves."""
+"""Redis Cluster clients, which route each key to its node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .test_conformance import passed
 
 @pytest.fixture(scope="module", params=["cairn", "redis"])
 def port(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """A port where only keys of one slot go together, and others are refused."""
+    """A cluster-mode port, which rejects cross-slot commands."""
     directory = tmp_path_factory.mktemp("cluster")
     if request.param == "cairn":
         direct = free_port()

@@ -1,4 +1,4 @@
-"""LangGraph's own tests of checkpointers."""
+"""LangGraph's checkpointer conformance suite."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cairn_kv.langgraph import AsyncCairnSaver, CairnSaver
 
 
 async def passed(name: str, make: Callable[[], BaseCheckpointSaver[str]]) -> int:
-    """How many of the tests a checkpointer passes, which must be all."""
+    """Assert that a checkpointer passes all tests, and return their number."""
 
     @checkpointer_test(name=name)
     async def checkpointer() -> AsyncIterator[BaseCheckpointSaver[str]]:

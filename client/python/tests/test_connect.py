@@ -1,4 +1,4 @@
-"""URLs, clients and event loops. What is wrong with a URL is said without showing it."""
+"""URLs, clients and event loops. URL errors must not reveal the URL."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_an_asyncio_store_is_made_before_any_loop(url: str, prefix: str) -> None
     store.put(("a",), "k", {"n": 0})
 
     async def count() -> None:
-        # The loop uses the client, and then a node that is no coroutine uses the store.
+        # The loop uses the client, and then a synchronous graph node uses the store.
         assert await saver.aget_tuple({"configurable": {"thread_id": "t"}}) is None
         item = await asyncio.to_thread(store.get, ("a",), "k")
         await store.aput(("a",), "k", {"n": item.value["n"] + 1})

@@ -1,4 +1,4 @@
-"""Snapshots, branches and rules of one database."""
+"""Snapshots, branches and settings of a database."""
 
 from __future__ import annotations
 

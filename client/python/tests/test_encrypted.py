@@ -24,7 +24,7 @@ OLD_THREAD = Path(__file__).parent / "fixtures/encrypted-thread-0.1.0.json"
 
 
 class Wrapped:
-    """A serializer that encrypts, and is no `EncryptedSerializer`."""
+    """An encrypting serializer that is not an `EncryptedSerializer`."""
 
     dumps_typed, loads_typed = AES.dumps_typed, AES.loads_typed
 
@@ -67,7 +67,7 @@ def test_two_threads_share_no_ciphertext(url: str, prefix: str) -> None:
 def test_encrypted_messages_are_stored_once(url: str, prefix: str) -> None:
     client = redis.Redis.from_url(url)
     for turn in range(12):
-        # Each turn comes to another process.
+        # A new saver per turn simulates a new process.
         say(graph := graph_with("add_messages", CairnSaver(client, prefix=prefix, serde=AES)), turn)
     assert b"answer" not in _stored(client, prefix)
     assert len(_stored(client, prefix)) < 12 * 9000

@@ -1,4 +1,4 @@
-"""The worked agent, killed in the middle of its work."""
+"""The example agent, killed mid-run."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 AGENT = Path(__file__).parents[1] / "examples" / "agent.py"
 
-# The agent's work takes seconds, and a tenth of that is enough here.
+# Shorten the agent's sleeps tenfold.
 FASTER = """
 import runpy, sys, time
 sleep = time.sleep
@@ -37,6 +37,6 @@ def test_the_agent_goes_on_after_kill_9(tmp_path: Path) -> None:
     lines = output.splitlines(keepends=True)
     remembered = [line.partition(": ")[2] for line in lines if line.startswith("remembered")]
     written = [line.partition(": ")[2] for line in lines if line.startswith("written")]
-    # It may have been killed between storing a chapter and telling of it.
+    # It may have been killed between storing a chapter and printing it.
     assert remembered[:2] == seen
     assert [line[:2] for line in remembered + written] == ["1.", "2.", "3.", "4.", "5.", "6."]

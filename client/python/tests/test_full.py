@@ -1,4 +1,4 @@
-"""A server whose memory is full: each write is whole or refused, and reads and deletes go on."""
+"""Out of memory: writes are atomic, and reads and deletes keep working."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ DAY: Any = {"default_ttl": 60 * 24}
 
 
 class Server:
-    """A server whose limit can be moved: the node's, or that of a database."""
+    """A server with adjustable free memory, at node or database level."""
 
     def __init__(self, kind: str, url: str) -> None:
         self.kind, self.url = kind, url + ("/100" if kind == "database" else "")
         self.client = cairn_kv.connect(self.url)
 
     def leave(self, room_bytes: int) -> None:
-        """Let the data grow by about so much."""
+        """Leave about `room_bytes` of free space."""
         if self.kind == "redis":
             used = self.client.info("memory")["used_memory"]
             self.client.config_set("maxmemory", used + room_bytes)
@@ -43,7 +43,7 @@ class Server:
             self.client.delete("room")
 
     def fill(self) -> None:
-        """Leave no room for any write."""
+        """Leave no free space."""
         if self.kind == "redis":
             self.client.config_set("maxmemory", 1)
         elif self.kind == "database":
@@ -189,7 +189,7 @@ def test_a_version_of_a_model_is_dropped_to_make_room(server: Server) -> None:
 def test_a_write_that_is_refused_in_its_middle_leaves_nothing(
     url: str, prefix: str, refused: str
 ) -> None:
-    """A right that the user lacks stands for a lack of memory at exactly that command."""
+    """A missing ACL permission simulates OOM at a specific command."""
     owner = redis.Redis.from_url(url)
     index = INDEX if "cairn_version" in owner.info() else None
     say(graph_with("transcript", CairnSaver(owner, prefix=prefix)), 0)

@@ -1,4 +1,4 @@
-"""Graphs run over Cairn and over LangGraph's own saver in memory, which is the judge."""
+"""Compares graph runs on Cairn with LangGraph's in-memory saver."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""URLs with several hosts. The first is a faulty way to the server, and the second is sound."""
+"""Multi-host URLs. The first host is a faulty proxy, and the second is healthy."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .cut import Proxy
 
 
 class Faulty(Proxy):
-    """A host that fails from the first request with a certain word on."""
+    """A host that starts failing at the first request that contains a given word."""
 
     word, fault, held = None, "", b""
 

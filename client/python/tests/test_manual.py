@@ -1,4 +1,4 @@
-"""The Python blocks of the manual, as they are printed. Only their ports are those of a test."""
+"""Runs the manual's Python blocks verbatim, except for port numbers."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ PAGES.remove(PACKAGE / "docs/frameworks.md")
 
 
 class Reader:
-    """Somebody who has a node, and types the blocks of one page into one interpreter."""
+    """Runs one page's blocks in a shared namespace against a node."""
 
     def __init__(self, url: str, direct_port: int) -> None:
         self.url = url

@@ -143,7 +143,7 @@ async def test_a_home_that_is_full_or_read_only(near_url: str, near: Client, pre
 
 
 async def work_at_once(agents: list[Agent], runs: int) -> None:
-    """Each run appends to one file and remembers, every other one in a branch."""
+    """Each run appends to one file and stores a memory. Every second run uses a branch."""
 
     async def run(number: int) -> None:
         agent, branch = agents[number // 2 % len(agents)], f"run{number}" if number % 2 else None

@@ -1,4 +1,4 @@
-"""Search by meaning, with LangGraph's store in memory as the judge."""
+"""Semantic search, compared with LangGraph's in-memory store."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .test_store import FILTERS, KEYS, LABELS, RICH
 
 
 def embed(texts: Sequence[str]) -> list[list[float]]:
-    """Vectors that follow from their texts alone."""
+    """Return deterministic embeddings, seeded by the text."""
     return [[draw.uniform(-1, 1) for _ in range(8)] for draw in map(random.Random, texts)]
 
 

@@ -1,4 +1,4 @@
-"""Models: versions are loaded, switched and rolled back while readers go on."""
+"""Models: loading, switching and rolling back versions with concurrent readers."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def files(number: int) -> dict[str, Any]:
 
 
 def read(model: Model, name: str | None = None) -> int:
-    """The number that all files of a version agree on."""
+    """Assert that all files of a version contain the same number, and return it."""
     with model.open(name) as version:
         arrays, number = version.arrays(), int(version.files["config.json"].buffer)
     assert [arrays["a"][0], arrays["b"][-1]] == [number, number]
@@ -45,7 +45,7 @@ def published(client: Client, name: str, count: int) -> Model:
 def before(
     monkeypatch: pytest.MonkeyPatch, method: str, call: int, do: Callable[[], object]
 ) -> None:
-    """Have something happen just before a method of clients is called for the nth time."""
+    """Run `do` just before the nth call of a `Client` method."""
     original, calls = getattr(Client, method), []
 
     def patched(*args: Any) -> Any:

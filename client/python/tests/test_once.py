@@ -31,7 +31,7 @@ END = b"the end of the replies"
 
 
 class Lossy(Proxy):
-    """Gives each of the next requests with a certain word its fate. Bytes are a made-up reply."""
+    """Injects planned faults into requests that contain a word. A bytes fault is a fake reply."""
 
     def __init__(self, url: str) -> None:
         super().__init__(url)

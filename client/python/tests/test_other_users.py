@@ -1,4 +1,4 @@
-"""The recipe by which other users map models in place, with the values that the service ships."""
+"""Zero-copy model access by other users, with the packaged service's settings."""
 
 from __future__ import annotations
 

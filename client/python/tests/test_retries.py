@@ -32,7 +32,7 @@ def direct(url: str, prefix: str) -> Iterator[CairnSaver]:
 @pytest.fixture
 def cut(proxy: Proxy, prefix: str) -> Iterator[CairnSaver]:
     with CairnSaver.from_conn_string(proxy.url, prefix=prefix) as made:
-        # The server knows the scripts from here on, so the first call is executed.
+        # Preload the scripts, so that the test's first EVALSHA executes.
         config = _put(made, {"configurable": {"thread_id": "other", "checkpoint_ns": ""}}, "x")
         made.put_writes(config, [("x", "y")], "task")
         made.delete_thread("other")
@@ -73,7 +73,7 @@ def test_each_write_is_there_once(proxy: Proxy, cut: CairnSaver, direct: CairnSa
 
 
 def test_a_late_copy_undoes_nothing(proxy: Proxy, cut: CairnSaver, direct: CairnSaver) -> None:
-    """Between the two arrivals of a write, somebody else has written."""
+    """Another client writes between a write and its duplicate."""
     _put(cut, THREAD, "old")
     proxy.cut_next_script(lambda: _put(direct, THREAD, "new"))
     cut.delete_thread("t")

@@ -1,4 +1,4 @@
-"""A server of one's own, as long as a block lasts."""
+"""The `cairn_kv.server` context manager."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_it_ends_with_a_program_that_is_killed(tmp_path: Path) -> None:
     program.send_signal(signal.SIGKILL)
     program.wait()
     program.stdout.close()
-    # The next start waits for the old server to end.
+    # The next start waits for the old server to exit.
     with cairn_kv.server(tmp_path / "data") as again:
         assert _get(again, "k") == b"v"
         time.sleep(0.1)
@@ -99,6 +99,6 @@ def test_forked_children_neither_stop_it_nor_keep_it(tmp_path: Path, end: str) -
         assert program.stdout
         url, has_data = program.stdout.readline().split()
         assert has_data == "True"
-        # A server that does not hear of the end is killed after 30 seconds.
+        # Shorter than the 30 seconds after which a server that missed the stop request is killed.
         program.wait(25)
         until(lambda: not answers(url))

@@ -1,4 +1,4 @@
-"""The backend for SGLang's HiCache. SGLang is too large for a test, so its parts are stand-ins."""
+"""The SGLang HiCache backend. SGLang is too large to install here, so it is stubbed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Make = Callable[..., Any]
 
 
 class Pool:
-    """Host memory in which a page has two parts for each layer, far from each other."""
+    """Host memory in which a page has two non-contiguous parts per layer."""
 
     page_size, dtype = PAGE, "torch.uint8"
 

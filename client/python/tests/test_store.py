@@ -1,4 +1,4 @@
-"""The store, with LangGraph's stores in memory and in SQLite as the judges."""
+"""The store, compared with LangGraph's in-memory and SQLite stores."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def _found(items: list[Any]) -> list[Any]:
 
 
 def _ask(store: BaseStore, choose: random.Random) -> Any:
-    """Change something or ask something, the same for the same state of `choose`."""
+    """Run a random operation, determined by the state of `choose`."""
     kind = choose.randrange(6)
     if kind < 2:
         value = {"n": choose.randrange(4), "in": {"tags": ["a", "b"][: choose.randrange(3)]}}
@@ -60,7 +60,7 @@ def _ask(store: BaseStore, choose: random.Random) -> Any:
         wanted = choose.choice(FILTERS)
         return _found(store.search(_namespace(choose, 0), filter=wanted, limit=1000))
     if isinstance(store, InMemoryStore):
-        # It lists namespaces that were only asked for.
+        # InMemoryStore also lists namespaces that were only queried.
         for empty in [name for name, items in store._data.items() if not items]:
             del store._data[empty]
     some = {

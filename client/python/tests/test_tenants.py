@@ -1,4 +1,4 @@
-"""The methods about tenants, `cairn tenant`, and the package in a tenant's hands."""
+"""Tenant methods, `cairn tenant`, and using the package as a tenant."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .test_hosts import done
 from .test_mcp import over_stdio, use_all_tools
 from .test_users import INDEX, config, graph_of, note, notes, said
 
-# A busy machine must not make a test meet a limit.
+# Disable time limits, which a loaded machine could trigger.
 UNTIMED: Any = {"cpu_ms": 0, "time_limit_ms": 0}
 LIMITS: Any = {"policy": "allkeys-lru", "connections": 20, "ops": 3000, "cpu_ms": 900}
 LIMITS |= {"time_limit_ms": 9000, "keep": 2, "branches": 3}

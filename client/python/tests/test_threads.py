@@ -1,4 +1,4 @@
-"""Whole threads: what they cost, and how they are pruned, copied and expire."""
+"""Threads: storage size, pruning, copying and expiry."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def _config(thread: str) -> Any:
 
 
 def _bytes(client: redis.Redis, prefix: str, thread: str) -> int:
-    """All that a thread has, in bytes, without the server's own overhead."""
+    """Return a thread's size in bytes, excluding server overhead."""
     data = client.hgetall(f"{prefix}:thread:{{{thread}}}")
     index = client.zrange(f"{prefix}:thread:{{{thread}}}:index", 0, -1)
     return sum(len(name) + len(value) for name, value in data.items()) + sum(map(len, index))
@@ -77,7 +77,7 @@ def test_a_pruned_thread_goes_on(
     client: redis.Redis, saver: CairnSaver, prefix: str, channel: str
 ) -> None:
     graph = graph_with(channel, saver)
-    # The last snapshot of a delta channel is some steps back then.
+    # This leaves a delta channel's last snapshot a few steps behind.
     _talk(graph, "t", range(14))
     before, size = graph.get_state(_config("t")).values, _bytes(client, prefix, "t")
     saver.prune(["t"])
@@ -113,14 +113,14 @@ def test_pruning_leaves_what_is_written_meanwhile(url: str, saver: CairnSaver, p
     first = _put(saver, _config("t"), "1", text="first " * 100)
     second = _put(saver, first, "2", text="second " * 100)
     with Overtaken.from_url(url) as client:
-        # The first text is to go, and somebody uses it again at that moment.
+        # A concurrent write reuses the first text just as it is being pruned.
         client.meanwhile = lambda: _put(saver, second, "3", text="first " * 100)
         CairnSaver(client, prefix=prefix).prune(["t"])
     assert _texts(saver) == ["first " * 100]
 
 
 def test_a_restored_backup_is_no_trap(client: redis.Redis, saver: CairnSaver, prefix: str) -> None:
-    """A client that has seen later writes goes on after the server went back in time."""
+    """A client with a stale cache keeps working after the server is restored from a backup."""
     keys = [f"{prefix}:thread:{{t}}", f"{prefix}:thread:{{t}}:index"]
     first = _put(saver, _config("t"), "1", text="first")
     dumps = [client.dump(key) for key in keys]

@@ -1,4 +1,4 @@
-"""A cluster of three nodes, each of which takes every command."""
+"""A three-node cluster, in which any node accepts any command."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ async def test_stores_outlive_their_own_node(nodes: list[str]) -> None:
 
 def test_the_accounts_of_a_tenant_are_summed_over_the_nodes(nodes: list[str]) -> None:
     def is_made() -> bool:
-        # A new cluster may still be agreeing on its engine.
+        # A new cluster may still be negotiating its engine version.
         with suppress(redis.RedisError):
             operator.create_tenant("acme")
         return operator.tenants() == ["acme"]
@@ -126,5 +126,5 @@ def test_the_accounts_of_a_tenant_are_summed_over_the_nodes(nodes: list[str]) ->
             until(lambda url=url: _writes(url.replace("//", login)))
             stack.enter_context(redis.Redis.from_url(url.replace("//", login))).ping()
         until(lambda: counted(nodes[1].replace("127.0.0.1", "localhost")) == (3, 3))
-        # The caller has named no advertised address, so its password goes to none of them.
+        # The URL names no advertised address, so the password is not sent to any of them.
         assert counted(f"unix://{operator.info()['unixsocket']}") == (1, 1)

@@ -1,4 +1,4 @@
-"""Threads in which version 0.1.0 left a write half done, at any of its commands."""
+"""Threads with a torn write from version 0.1.0, interrupted at each possible command."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .test_graphs import CHANNELS, graph_with
 
 
 def old_commands(data: str, index: str, words: list[Any]) -> list[tuple[Any, ...]]:
-    """What the script of version 0.1.0 made of the arguments of `write.lua`, in its order."""
+    """Return the commands that version 0.1.0 of `write.lua` ran for these arguments, in order."""
     rest: Iterator[Any] = iter(words[3:])
 
     def take(width: int) -> list[list[Any]]:
@@ -28,7 +28,7 @@ def old_commands(data: str, index: str, words: list[Any]) -> list[tuple[Any, ...
 
 
 class Tearing(redis.Redis):
-    """A client whose memory runs out for good after so many commands of its writes."""
+    """A client that simulates permanent OOM after `commands_left` write commands."""
 
     commands_left = 0
 
@@ -66,7 +66,7 @@ def test_a_torn_thread_reads_is_pruned_and_goes_on(url: str, prefix: str, channe
         if commands % 2:
             saver.prune(["t"])
             assert said(graph) == before, commands
-        # The run that failed is resumed, and all of it is there once.
+        # Resuming the failed run stores each message exactly once.
         state = graph.invoke(None, THREAD)
         assert [message.type for message in state["messages"]] == ["human", "ai"] * (
             len(state["messages"]) // 2

@@ -1,4 +1,4 @@
-"""Transcripts hold to LangGraph's rules. Its saver in memory is the judge of random puts."""
+"""Transcripts follow LangGraph's contract. Random puts are compared with its in-memory saver."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def _put(
     *,
     carried: str | None = None,
 ) -> str:
-    """Put a checkpoint, and tell what came of it. `carried` is the version that a value keeps."""
+    """Put a checkpoint and return the outcome. `carried` is an unchanged value's version."""
     checkpoint = empty_checkpoint() | {"id": id, "channel_values": {"log": value}}
     checkpoint["channel_versions"] = {"log": carried or f"{id}.0"}
     config: Any = {"configurable": {**THREAD["configurable"], "checkpoint_id": parent}}
@@ -68,12 +68,12 @@ def test_random_puts_end_as_in_memory(saver: CairnSaver) -> None:
 
 
 def _compare(choose: random.Random, saver: CairnSaver) -> Iterator[str]:
-    """Put the same into both savers, and see that the same comes of it."""
+    """Apply the same puts to both savers and compare the outcomes."""
     judge = InMemorySaver()
     saver.delete_thread("t")
     names = ["a", "b", "c", "d"]
     for step in range(150):
-        # A checkpoint is put again now and then, as by a caller who had no answer.
+        # Occasionally repeat a checkpoint ID, as a retry would.
         id = f"{step - (choose.random() < 0.2):04}"
         known = [found.checkpoint["id"] for found in judge.list(THREAD, limit=6)]
         parent = choose.choice([None, *known])

@@ -1,4 +1,4 @@
-"""The server's wheel says on which machines its binary runs."""
+"""The server wheel's platform tags."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from hatchling.builders.wheel import WheelBuilder
 
 SERVER = Path(__file__).parents[1] / "server"
-# A static glibc has such names of versions in it, too.
+# A static glibc also contains such version strings.
 PROGRAM = b'int puts(const char *); int main(void) { return puts("GLIBC_2.35"); }'
 
 

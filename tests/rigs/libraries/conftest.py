@@ -1,4 +1,4 @@
-"""The servers that the libraries run on: a lone node, and three nodes with several shards."""
+"""Server fixtures: a standalone node, and a sharded three-node cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PATIENCE_S = 90
 
 
 def until(holds: Callable[[], object]) -> None:
-    """Wait for something that must come true, whatever fails meanwhile."""
+    """Poll until a condition holds, ignoring Redis errors until the timeout."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:
@@ -33,7 +33,7 @@ def until(holds: Callable[[], object]) -> None:
 
 
 class Nodes:
-    """One node, or a cluster of several, each a process of its own."""
+    """A standalone node or a cluster, one process per node."""
 
     def __init__(self, directory: Path, count: int) -> None:
         # The nodes' other ports are up to 10000 above these.
@@ -53,7 +53,7 @@ class Nodes:
             return subprocess.Popen([os.environ["CAIRN_BIN"], *words], stdout=log, stderr=log)
 
     def ready(self) -> None:
-        """Wait until every shard takes writes, through every node."""
+        """Wait until every shard accepts writes through every node."""
         for port in self._ports:
             with redis.Redis(port=port) as client:
                 until(lambda: client.delete(*(f"probe:{number}" for number in range(40))) == 0)
@@ -70,13 +70,13 @@ class Nodes:
         return self._ports[0] + 1000
 
     def crash(self) -> None:
-        """Kill the node that leads, and start it again once any other has taken over."""
+        """Kill the leader, and restart it after any failover."""
         leader = next(filter(_leads, self._ports), self._ports[0])
         self.kill(leader)
         self.revive(leader)
 
     def leader_of(self, database: str) -> int:
-        """The port of the node that leads a database. A user with that home is told."""
+        """Return the port of a database's leader, from CLUSTER SLOTS as a user with that home."""
         if len(self._ports) == 1:
             return self._ports[0]
         with redis.Redis.from_url(self.url) as client:

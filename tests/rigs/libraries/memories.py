@@ -1,4 +1,4 @@
-"""The memories that all libraries are given, and their vectors."""
+"""Test memories and embeddings shared by all libraries."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 from urllib.request import Request, urlopen
 
 DIMS = 384
-# Each question has no word in common with its memory, but for stop words.
+# A question shares only stop words with its memory.
 MEMORIES = {
     "I am allergic to peanuts.": "Which food should be avoided?",
     "My sister lives in Lisbon.": "Are there relatives in Portugal?",
@@ -17,7 +17,7 @@ MEMORIES = {
 
 
 def embed(texts: list[str]) -> list[list[float]]:
-    """Ask `model.py`."""
+    """Fetch embeddings from `model.py`."""
     body = json.dumps({"model": "any", "input": list(texts)}).encode()
     with urlopen(Request(os.environ["OPENAI_BASE_URL"] + "/embeddings", body)) as reply:
         return [one["embedding"] for one in json.load(reply)["data"]]

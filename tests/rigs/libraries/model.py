@@ -1,8 +1,8 @@
-"""A small embedding model from the Hugging Face hub, answering as OpenAI's API does.
+"""Serves a small Hugging Face embedding model through an OpenAI-compatible API.
 
     python model.py COMMAND...
 
-runs the command with OPENAI_BASE_URL naming it. So each library takes its usual way to a model.
+Runs the command with OPENAI_BASE_URL set, so that each library uses its normal embedding path.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Embeddings(BaseHTTPRequestHandler):
         self.wfile.write(body.encode())
 
     def log_message(self, *_: object) -> None:
-        """Requests are not worth a line each."""
+        """Disable request logging."""
 
 
 def _pack(vector: list[float]) -> str:

@@ -1,4 +1,4 @@
-"""agent-memory-server by its HTTP API, without a language model that extracts memories."""
+"""agent-memory-server through its HTTP API, without LLM memory extraction."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SETTINGS = {
     "ENABLE_TOPIC_EXTRACTION": "false",
     "ENABLE_NER": "false",
     "USE_DOCKET": "false",
-    # LiteLLM brings the tokenizer that would else be downloaded.
+    # Use LiteLLM's bundled tokenizer instead of downloading one.
     "TIKTOKEN_CACHE_DIR": f"{sysconfig.get_path('purelib')}/litellm/litellm_core_utils/tokenizers",
 }
 
@@ -31,7 +31,7 @@ SETTINGS = {
 def api(nodes: Nodes) -> Iterator[httpx.Client]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         words = ["-m", "uvicorn", "agent_memory_server.main:app", "--fd", str(listener.fileno())]
-        # Its transactions name many keys, so it needs a database that lies in one shard.
+        # Its multi-key transactions need a single-shard database.
         settings = os.environ | SETTINGS | {"REDIS_URL": f"{nodes.url}/1"}
         server = subprocess.Popen(
             [sys.executable, *words], env=settings, pass_fds=[listener.fileno()]

@@ -43,7 +43,7 @@ LEFT_OUT = {
 
 
 class WithShell(CairnBackend, SandboxBackendProtocol):
-    """The standard tests prepare and check files by a shell. It works on a copy of them."""
+    """Adds the shell that the standard tests need. It operates on a copy of the files."""
 
     root: Path
 

@@ -22,7 +22,7 @@ from conftest import Nodes
 
 async def test_openai_agents(nodes: Nodes) -> None:
     items = [{"role": "user", "content": "Tea?"}, {"role": "assistant", "content": "Green."}]
-    # Its transactions have keys without a common tag.
+    # Its transactions use keys without a common hash tag.
     url = nodes.url + "/1"
     await RedisSession.from_url("chat", url=url, ttl=3600).add_items(items)
     nodes.crash()

@@ -30,11 +30,10 @@ def _agent(saver: Any) -> Any:
 
 
 def _client(nodes: Nodes, way: str) -> Any:
-    """The savers delete in transactions over many keys. Where the data are spread, that takes a
-    database in one shard, or a client that knows of slots."""
+    """The savers' multi-key transactions need a single-shard database or a cluster client."""
     if way == "database":
         return redis.Redis.from_url(f"{nodes.url}/1")
-    # Through such a client redisvl reads FT.INFO as a list, which it is only in RESP2.
+    # With a cluster client, redisvl parses FT.INFO as a list, which requires RESP2.
     return redis.RedisCluster("127.0.0.1", nodes.direct_port, protocol=2)
 
 

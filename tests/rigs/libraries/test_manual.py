@@ -1,4 +1,4 @@
-"""The blocks of the page about frameworks, as they are printed."""
+"""Runs the code blocks of frameworks.md verbatim."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ def test_all_kinds_of_queries(nodes: Nodes, storage: str, algorithm: str) -> Non
     assert texts(VectorQuery(food, "v", num_results=1, **asked)) == TEXTS[:1]
     assert texts(VectorRangeQuery(food, "v", distance_threshold=0.75, **asked)) == TEXTS[:1]
     assert texts(TextQuery("hikes in the hills", "text", **words))[0] == TEXTS[3]
-    # Ranks would depend on the random keys: the texts without the word are equal, in any order.
+    # Rank fusion would depend on the random keys, because texts without the word tie.
     linear: dict[str, Any] = {"combination_method": "LINEAR", **words}
     for query in (
         HybridQuery("Lisbon", "text", food, "v", **linear),

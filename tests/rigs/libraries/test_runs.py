@@ -1,4 +1,4 @@
-"""200 runs of one user's agent at once, each in its branch, while the leader is killed."""
+"""200 concurrent runs of one user's agent, each in its own branch, while the leader is killed."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def test_only_the_runs_that_succeed_are_remembered(nodes: Nodes, moment: s
 
     async def remember(state: MessagesState, runtime: Runtime) -> dict[str, Any]:
         number = int(state["messages"][0].content)
-        # All runs move this item's deadline, and store it again as it is.
+        # Every run refreshes this item's TTL and rewrites it unchanged.
         profile = await runtime.store.aget(MEMORIES, "profile")
         await runtime.store.aput(MEMORIES, "profile", profile.value)
         for part in "ab":

@@ -1,4 +1,4 @@
-"""Our storage, under the tests that Strands has for its own. `run` unpacks them as `tests`."""
+"""Runs Strands' storage tests against our backend. `run` unpacks them as `tests`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.strands.vended_memory_stores.file_memory_store import test_store as m
 
 from conftest import Nodes
 
-# These ask for more than `Storage` has.
+# These depend on more than the `Storage` interface.
 LEFT_OUT = {
     "test_skips_keys_where_read_returns_none": "reaches into InMemoryStorage",
     "test_clear": "only InMemoryStorage has clear()",

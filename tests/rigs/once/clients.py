@@ -1,4 +1,4 @@
-"""Clients that hold each reply against their model: threads for Python, and processes for Rust."""
+"""Clients that check each reply against a model: threads for Python, processes for Rust."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _PAUSE_S, _PAUSE_S_MAX = 0.15, 1
 _ROUNDS_PER_CONNECTION = 3
 _WATCHES_MAX = 50
 
-# Clients do not pause while this is set, so that a fault finds requests under way.
+# Clients do not sleep while this is set, so that faults hit in-flight requests.
 hurry = Event()
 spread = Event()
 ending = Event()
@@ -56,8 +56,8 @@ class PythonClient(Thread):
         self.model = Model(self.name, self._random)
         self._loop = asyncio.new_event_loop()
         self._has_connected = self._is_audited = False
-        # An impatient client leaves a paused node, which then has a late copy. It sends no long
-        # values: a slow cluster would never catch up with their repetitions.
+        # A client with a short timeout fails over from a paused node, leaving a delayed duplicate
+        # there. It sends no large values, whose retries would overwhelm a slow cluster.
         self._is_patient = library == "redis-py" or number % 4 != 0
         self._client = self._connect()
         self.start()
@@ -129,7 +129,7 @@ class PythonClient(Thread):
         if request.way != "watched":
             return self._execute(pipeline, commands)
         for _ in range(_WATCHES_MAX):
-            # A failover or a move may end a watch. The next read shows that nothing was executed.
+            # A failover or migration may abort a WATCH. The next read verifies that nothing ran.
             with suppress(redis.WatchError):
                 self._done(pipeline.watch(first[1]))
                 read = self._done(pipeline.execute_command(*first))

@@ -21,7 +21,7 @@ _CLIENTS, _PEERS = "10.1.0", "10.2.0"
 
 
 class RigError(Exception):
-    """The run cannot go on."""
+    """A fatal error in the test run."""
 
 
 def until(what: str, find: Callable[[], T | None]) -> T:
@@ -66,10 +66,10 @@ class Node:
     def start(self) -> None:
         words = ["ip", "netns", "exec", self.name, os.environ["CAIRN_BIN"]]
         words += [f"--{name}={value}" for name, value in self._options.items()]
-        # A node takes variables that begin with CAIRN_ for options.
+        # The node would read CAIRN_* variables as options.
         env = {name: value for name, value in os.environ.items() if name[:6] != "CAIRN_"}
         with self._log.open("ab") as log:
-            # Linux shares processors by sessions, and a node must not starve behind the clients.
+            # Linux schedules CPU by session (autogroup), and clients must not starve the node.
             self._process = subprocess.Popen(
                 words, stdout=log, stderr=log, env=env, start_new_session=True
             )

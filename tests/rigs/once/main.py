@@ -1,4 +1,4 @@
-"""Each command once, while leaders are killed, cut off and paused, and keys move."""
+"""Tests exactly-once execution during leader crashes, partitions, pauses and key migration."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ FAULTS = {
     "paused": (Node.pause, Node.resume),
 }
 FAULTS_PER_SHARD = 8
-# A few faults outlast the ten seconds for which a node waits for another's reply.
+# A few faults outlast the ten-second timeout for replies between nodes.
 FAULTS_PER_LONG_ONE, LONG_FAULT_S = 25, 12
-# A node that hears no leader for ten seconds answers CLUSTERDOWN.
+# After ten seconds without a leader, a node returns CLUSTERDOWN.
 CUT_OFF_MAX_S = 7
-# These keys never change. They make a move last into the next fault.
+# Static keys that make a migration last until the next fault.
 BALLAST = [f"ballast:{number}" for number in range(2000)]
 
 
@@ -85,7 +85,7 @@ class Rig:
         return all(are_well) and (total, kept) == (added, len(BALLAST))
 
     def _choose(self) -> tuple[str, Node]:
-        """The rarest kind of fault that some leader may have."""
+        """Choose the least-used fault that applies to some leader, and its target."""
         leaders = self._cluster.leaders()
         if len(leaders) > 1:
             spread.set()
@@ -95,7 +95,7 @@ class Rig:
         return kind, self._random.choice(victims[kind])
 
     def _await_progress(self) -> None:
-        """Faults without a break between them would add up to an outage."""
+        """Wait for client progress, since back-to-back faults would add up to an outage."""
         before = [(client.tally, client.tally.operations) for client in self._python]
         hurry.set()
         hurry.clear()

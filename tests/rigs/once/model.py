@@ -1,4 +1,4 @@
-"""The requests of one client, each with the replies that it must get."""
+"""One client's requests and their expected replies."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, Literal, NamedTuple
 
-# All clients add to this key. Their other keys are their own.
+# All clients increment this key. Their other keys are private.
 SUM = "sum"
 ANY = object()
 _LONG_BYTES = 2 << 20
@@ -71,13 +71,13 @@ class Model:
         self.abandon_keys()
 
     def abandon_keys(self) -> None:
-        """Go on with new keys, so that a failure is counted only once."""
+        """Switch to new keys, so that a failure is counted only once."""
         self._generation += 1
         self._name = f"{self._client}:{self._generation}"
         self._slots = [Slot(f"{self._name}:{number}") for number in range(4)]
 
     def round(self, *, is_spread: bool, is_patient: bool) -> Iterator[Request]:
-        """Requests of each kind. The model takes a request for executed when it yields it."""
+        """Yield requests of each kind. The model treats a yielded request as executed."""
         kinds = [self._singles, self._pipeline, self._transactions]
         if is_spread:
             kinds.append(self._over_shards)

@@ -1,4 +1,4 @@
-"""Libraries write while the master's host is killed, cut off from the other hosts, or stopped."""
+"""Client libraries write while the master's host is killed, partitioned or stopped."""
 
 import argparse
 import os
@@ -16,7 +16,7 @@ FAULT_SECONDS = 20
 
 
 def cut_off(host: str) -> None:
-    """Clients come from 127.0.0.1, and go on reaching all hosts."""
+    """Partitions a host from the others. Clients on 127.0.0.1 can still reach all hosts."""
     others = ", ".join(other for other in HOSTS if other != host)
     rules = f"""table ip cut {{
         chain input {{
@@ -41,9 +41,9 @@ def start_writers(hosts: list[str]) -> list[Writer]:
 
 
 def measure(servers: Servers, fault: str) -> bool:
-    """Prints a line for each library. True if all came back during the fault, and lost no write."""
+    """Prints a line per library. True if all recovered during the fault and lost no write."""
     [master] = servers.masters()
-    # The Sentinel that fails is the first that each library asks.
+    # List the failing Sentinel first, so that each library tries it first.
     writers = start_writers(sorted(HOSTS, key=lambda host: host != master))
     for writer in writers:
         wait_until(writer.served, writer.name)

@@ -18,7 +18,7 @@ REQUESTS = [
     *(f"SENTINEL {word} {name}" for word in NAMED.split() for name in ("mymaster", "other", "")),
     *re.split("[,\n]", OTHERS),
 ]
-# Times, counters and settings: only their place and type are compared.
+# Times, counters and settings: only their position and type are compared.
 VARYING = re.compile(
     r"last-.*|.*-(time|epoch|offset|timeout|milliseconds|refresh|commands)|id|version"
 )

@@ -1,4 +1,4 @@
-"""Restarts each node in turn under redis-py, which must see no error and write nothing twice."""
+"""Rolling restart under redis-py, which must see no errors or duplicate writes."""
 
 import signal
 import sys
@@ -9,7 +9,7 @@ import redis
 from servers import DATA, HOSTS, SENTINEL, Cairn, ask, wait_until
 from writers import Writer
 
-# The last one asks for no notices, and shows that they make the difference.
+# The last is the control: it does not request maintenance notifications.
 KINDS = ["redis-py", "one-address", "url", "asyncio", "url-resp2"]
 DOWN_SECONDS = 6
 

@@ -19,7 +19,7 @@ DATA, SENTINEL = 6379, 26379
 
 
 def ask(host: str, port: int, request: str) -> Any:
-    """The reply as it comes, on a new connection."""
+    """Sends a request on a new connection and returns the raw reply."""
     connection: Any = redis.Connection(host, port, protocol=3, decode_responses=True)
     try:
         connection.send_command(*request.split())

@@ -1,7 +1,7 @@
-"""Runs a program of `clients/`, and keeps what it reports.
+"""Runs a program from `clients/` and records its output.
 
-Each writes the numbers from 0 on, with a pause after each, for minutes. It prints `ok N` for an
-acknowledged one, and `error TEXT` for any other. The worker of a queue prints `done N`.
+Each writes consecutive numbers from 0 at intervals, for several minutes. It prints `ok N` for an
+acknowledged write and `error TEXT` otherwise. A queue worker prints `done N`.
 """
 
 import subprocess
@@ -30,11 +30,11 @@ class Writer:
         return [rest for at, word, rest in self.lines if word == wanted and at <= until]
 
     def served(self) -> list[float]:
-        """The moments at which a write was acknowledged, or a job done."""
+        """Returns the times of acknowledged writes or completed jobs."""
         return [at for at, word, _ in self.lines if word == ("done" if self.is_queue else "ok")]
 
     def catch_up(self) -> None:
-        """Waits until ten numbers that are written from now on have been served."""
+        """Waits until ten new writes have been served."""
         last = max(map(int, self.said("ok", time.monotonic())))
         word = "done" if self.is_queue else "ok"
         wait_until(lambda: int(self.said(word, time.monotonic())[-1]) > last + 10, self.name)

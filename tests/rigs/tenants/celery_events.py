@@ -1,4 +1,4 @@
-"""Sends one task to Celery's worker, and prints which tasks and workers it has heard of."""
+"""Sends one task to a Celery worker, and prints the tasks and workers that it observes."""
 
 import sys
 import threading

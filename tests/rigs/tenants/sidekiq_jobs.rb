@@ -1,4 +1,4 @@
-# Sidekiq's jobs. Run as a program, this file is their client, and judges the worker.
+# Sidekiq jobs. When run as a program, this file enqueues them and checks the worker's results.
 require "sidekiq"
 require "sidekiq/api"
 

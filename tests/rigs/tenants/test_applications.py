@@ -1,4 +1,4 @@
-"""Two tenants run the same application with the same names, at once."""
+"""Two tenants concurrently run the same application with the same names."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def hosts(started: Nodes) -> list[str]:  # noqa: F811
 
 @pytest.fixture
 def tenants(hosts: list[str]) -> Iterator[list[User]]:
-    """Two new tenants, each at another node if there are several. Nothing may be refused them."""
+    """Two new tenants, on different nodes if possible. Asserts that no command was rejected."""
     nodes = [cairn_kv.connect(f"redis://{host}") for host in hosts]
     users, limits = [], os.environ.get("TENANT_LIMITS", "").split()
     for name, host in zip(NAMES, (hosts[0], hosts[-1]), strict=True):
@@ -68,7 +68,7 @@ def tenants(hosts: list[str]) -> Iterator[list[User]]:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    """Starts a program of a user. It ends with the test, and so do its children."""
+    """Starts a program for a user. Its process group is killed after the test."""
     processes: list[Process] = []
 
     def start(user: User, *words: object) -> Process:
@@ -93,7 +93,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 
 def meet(programs: list[Process]) -> None:
-    """Let the programs go on once all of them wait."""
+    """Barrier: release the programs once all are waiting."""
     for program in programs:
         assert "half way\n" in program.stdout
     for program in programs:

@@ -1,4 +1,4 @@
-"""Vectors of length 1, and their true neighbours."""
+"""Unit vectors and their exact nearest neighbours."""
 
 import gzip
 from pathlib import Path
@@ -24,7 +24,7 @@ def load(name: str) -> np.ndarray:
 
 
 def stretched(real: np.ndarray, count: int) -> np.ndarray:
-    """The real vectors, and beyond them mixtures of two that have the same topic."""
+    """Returns `count` vectors, padding the real ones with mixtures of same-topic pairs."""
     if count <= len(real):
         return real[:count]
     draw = np.random.default_rng(1)
@@ -38,7 +38,7 @@ def stretched(real: np.ndarray, count: int) -> np.ndarray:
 
 
 def neighbours(vectors: np.ndarray, queries: np.ndarray, nth: int = 1) -> list[set[int]]:
-    """The numbers of the nearest among every nth vector."""
+    """Returns the indexes of the nearest neighbours among every nth vector."""
     cosines = queries @ vectors[::nth].T
     count = min(K, cosines.shape[1])
     return [set((np.argpartition(row, -count)[-count:] * nth).tolist()) for row in cosines]

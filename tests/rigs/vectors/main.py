@@ -1,4 +1,4 @@
-"""Recall against pace: Cairn's FT.SEARCH and VSIM, Redis's vector sets, and faiss."""
+"""Recall versus throughput: Cairn's FT.SEARCH and VSIM, Redis's vector sets, and faiss."""
 
 import argparse
 import multiprocessing
@@ -15,14 +15,14 @@ import numpy as np
 from data import K, load, neighbours, stretched
 from servers import Client, Command, Server, running
 
-# A filter leaves every nth vector.
+# Each filter matches every nth vector.
 FILTERS = (2, 20, 1000)
 PIPELINE = 16
 POINT_S = 1.5
 
 
 class Index:
-    """An approximate field of FT.CREATE."""
+    """An FT.CREATE index with an approximate vector field."""
 
     efforts, usual = (1, 3, 5, 10, 40, 160), 10
 
@@ -64,7 +64,7 @@ class VectorSet:
 
 
 def bystander(port: int, pipe: Connection) -> None:
-    """Reads a key every millisecond until it is told to stop, and sends back its waits."""
+    """Reads a key every millisecond until stopped, then sends back the latencies."""
     client, waits_ms = Client(port), []
     while not waits_ms or not pipe.poll(0.001):
         start = time.perf_counter()

@@ -1,4 +1,4 @@
-"""Servers on this machine, and a client that takes little time itself."""
+"""Local servers and a low-overhead client."""
 
 import contextlib
 import socket

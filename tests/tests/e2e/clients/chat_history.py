@@ -1,4 +1,4 @@
-"""Conversations that LangChain keeps in a node: PORT leave|find."""
+"""LangChain chat history against a node: PORT leave|find."""
 
 import sys
 import warnings
@@ -17,7 +17,7 @@ def history(number):
 
 
 def talk(number):
-    """What is said in a conversation: who says it, and the words."""
+    """Returns a conversation as (speaker, text) pairs."""
     turns = [("human", f"question {n}: \N{SNOWMAN}") for n in range(number * 3)]
     return [turn for human in turns for turn in (human, ("ai", human[1].upper()))]
 

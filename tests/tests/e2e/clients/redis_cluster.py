@@ -1,6 +1,7 @@
-"""redis-py's client for Redis Cluster: PORT methods|count|home.
+"""redis-py's Redis Cluster client: PORT methods|count|home.
 
-`count` counts keys up until its input ends, and then says how often that was acknowledged."""
+`count` increments keys until EOF on stdin, then checks their sum against the acknowledged writes.
+"""
 
 import sys
 import threading
@@ -64,7 +65,7 @@ def methods():
     while (message := subscriber.get_sharded_message(timeout=1)) is None or message["type"] != "smessage":
         pass
     same(message["data"], "hello")
-    # A node by itself, as one that does not look for the others.
+    # Connect to a single node, bypassing cluster routing.
     own = r.get_node("127.0.0.1", port).redis_connection
     refused(lambda: own.mget("a", "b"), "don't hash to the same slot")
     refused(lambda: own.execute_command("SELECT", 1), "SELECT is not allowed in cluster mode")
@@ -79,14 +80,14 @@ def count():
     is_over, counted, failed = threading.Event(), [0, 0], [0]
 
     def work(number):
-        # A command that the client repeats by itself would look like one that a node executes twice.
+        # Disable retries, which would look like duplicate execution by a node.
         r = connect(retry=Retry(NoBackoff(), 0))
         while not is_over.is_set():
             try:
                 r.incr(names[number][counted[number] % 50])
                 counted[number] += 1
             except (RedisClusterException, RedisError, OSError):
-                # Whether it was executed nobody knows.
+                # The outcome is unknown.
                 failed[0] += 1
 
     workers = [threading.Thread(target=work, args=(number,)) for number in range(2)]
@@ -98,7 +99,7 @@ def count():
     for worker in workers:
         worker.join()
     r = connect()
-    # SCAN would ask each node for the shards that it leads, and miss one that another begins to lead meanwhile.
+    # Avoid SCAN, which could miss a shard whose leader changes during the scan.
     found = sum(int(r.get(name) or 0) for own in names for name in own)
     assert sum(counted) <= found <= sum(counted) + failed[0], (found, counted, failed)
     assert min(counted) > 100, counted

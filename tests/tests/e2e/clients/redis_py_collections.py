@@ -14,7 +14,7 @@ def same(found, wanted):
 
 
 def pairs(found):
-    """A list of members with scores, whichever way the protocol's version of redis-py nests it."""
+    """Normalizes RESP2 and RESP3 replies to (member, score) pairs."""
     return [(member, float(score)) for member, score in found]
 
 

@@ -41,7 +41,7 @@ same(sorted(message(subscriber)[2] for _ in range(3)), ["n*", "news", "sport"])
 same(r.publish("news", "nobody"), 0)
 subscriber.close()
 
-# Handlers on a thread of their own, as programs use them.
+# Handlers on a background thread, as in typical applications.
 heard, all_heard = [], threading.Event()
 
 

@@ -1,4 +1,4 @@
-"""Web sessions that Flask-Session keeps in a node: PORT leave|find COOKIES, the file of the browser."""
+"""Flask-Session against a node: PORT leave|find COOKIES (the cookie file)."""
 
 import json
 import sys

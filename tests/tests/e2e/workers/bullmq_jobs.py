@@ -32,14 +32,14 @@ async def main():
     queue = Queue("workers", {"connection": connection})
     options = {"connection": connection, "concurrency": CONCURRENCY, "runRetryDelay": 200}
     if common.TROUBLE:
-        # What a worker took and never finished comes back soon.
+        # Redeliver stalled jobs quickly.
         options |= {"lockDuration": 3000, "stalledInterval": 1000, "maxStalledCount": 20}
     worker = Worker("workers", work, options)
-    # What goes wrong with the server away is tried again.
+    # The worker retries after errors while the server is down.
     worker.on("error", lambda *_: None)
     jobs = []
     for number in numbers:
-        # Under a name of its own, a job that is sent again is the same job.
+        # An explicit job ID makes retried enqueues idempotent.
         job = {"jobId": f"work-{number}", "attempts": 5, "backoff": {"type": "fixed", "delay": 50}}
         if number % 7 == 0:
             job["delay"] = 500

@@ -8,18 +8,18 @@ PROCESSES = 2
 BATCH = 10
 
 app = Celery("celery_tasks", broker=common.url(0), backend=common.url(1))
-# For longer than a cluster takes to choose another leader.
+# Retry for longer than a leader election takes.
 app.conf.task_publish_retry_policy = {"max_retries": 100, "interval_step": 0.1, "interval_max": 0.2}
 app.conf.result_backend_always_retry = True
 if common.TROUBLE:
-    # What a worker took and never confirmed comes back after so many seconds.
+    # Redeliver unacknowledged tasks after a few seconds.
     app.conf.broker_transport_options = {
         "visibility_timeout": 3,
         "unacked_restore_interval": 1,
         "unacked_restore_throttle": 1,
     }
-    # A worker of Celery 5.7 dies of an AttributeError if it gives messages back over a connection that it has lost,
-    # with any server. So the visibility timeout alone brings them back.
+    # With any server, a Celery 5.7 worker crashes with an AttributeError if it restores messages
+    # over a lost connection. Rely on the visibility timeout instead.
     QoS.restore_at_shutdown = False
 
 
@@ -43,7 +43,7 @@ def total(numbers):
 
 
 def start(batch):
-    """The sum of a batch, one of whose tasks stumbles."""
+    """Starts a chord that sums a batch. Its first task needs retries."""
     return chord((stumble if number == batch[0] else work).s(number) for number in batch)(total.s())
 
 
@@ -72,14 +72,14 @@ def main():
             if part[0] == chords[half]:
                 common.half_way()
             if common.TROUBLE:
-                # Nobody hears what is published while the server is away: here results are asked for.
+                # Pub/sub messages are lost while the server is down, so poll for results.
                 common.growth(lambda: sum(result.ready() for _, result in part), len(part), 10)
             for batch, result in part:
                 if common.TROUBLE and not common.insist(result.successful):
                     broken += 1
                 else:
                     check(batch, result)
-        # A chord waits for ever for a task that was lost, and fails with one whose result was cut off.
+        # A chord hangs if a task is lost, and fails if storing a result is interrupted.
         assert broken <= PROCESSES, f"{broken} chords came to nothing"
         common.judge([*numbers, "late"], takers=PROCESSES)
         assert "revoked" not in common.runs(), "a revoked task ran"

@@ -1,10 +1,10 @@
-"""What the programs of this folder share. Each is run as
+"""Shared helpers for the programs in this directory. Each is run as
 
     PROGRAM [USER:PASSWORD@]HOST:PORT [TASKS [calm|trouble|paired]]
 
-against an empty server of its own, and ends with 0 or says what went wrong. It prints `half way` in the
-midst of its work. With `trouble`, that is when the server may go away and come back. With `paired`
-it waits there for a line of input, so that two programs are sure to be at work at once.
+against its own empty server, and exits with 0 or an error message. It prints `half way` mid-run.
+With `trouble`, the server may then go down and come back. With `paired`, the program waits there
+for a line of input, which ensures that two programs overlap.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ if "WORKERS_TOLD" not in os.environ:
     folder = tempfile.TemporaryDirectory()
     told = [sys.argv[1], "200", "calm", folder.name]
     told[1 : len(sys.argv) - 1] = sys.argv[2:4]
-    # The workers that this program starts are told the same.
+    # Pass the same arguments to worker subprocesses.
     os.environ["WORKERS_TOLD"] = " ".join(told)
 
 ADDRESS, TASKS, MOOD, FOLDER = os.environ["WORKERS_TOLD"].split()
@@ -35,10 +35,10 @@ HOST, PORT, TASKS, TROUBLE = SERVER.hostname, SERVER.port, int(TASKS), MOOD == "
 LOGIN = {"username": SERVER.username, "password": SERVER.password} if SERVER.username else {}
 JOURNAL = os.path.join(FOLDER, "ran")
 
-# So long may something take on a busy machine before it counts as never.
+# Timeout, generous enough for a loaded machine.
 PATIENCE_S = 60
-# So long does a lock live that nobody gives back: longer than a busy machine needs for what is done
-# under it. When the server goes away just as one is given back, all wait for its end.
+# Lock TTL, longer than the critical section on a loaded machine. If the server goes down during a
+# release, all threads wait for the lock to expire.
 LOCK_S = 20 if TROUBLE else 120
 
 
@@ -79,7 +79,7 @@ def wait_for(condition, what):
 
 
 def insist(call):
-    """Repeats a call that fails because the server is away, as a program must that outlives it."""
+    """Retries a call while the server is down."""
     if not TROUBLE:
         return call()
     deadline = time.monotonic() + PATIENCE_S
@@ -93,7 +93,7 @@ def insist(call):
 
 
 async def insist_awaiting(call):
-    """As [insist], for what is awaited."""
+    """Like `insist`, for coroutines."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:
@@ -106,7 +106,7 @@ async def insist_awaiting(call):
 
 @contextlib.contextmanager
 def worker(*words):
-    """A worker process, `python -m` with these words, which is asked to end in the end."""
+    """Runs `python -m WORDS...` as a worker, and terminates it on exit."""
     here = os.path.dirname(os.path.abspath(__file__))
     process = subprocess.Popen([sys.executable, "-B", "-m", *words], cwd=here, stdout=sys.stderr)
     try:
@@ -122,7 +122,7 @@ def worker(*words):
 
 @contextlib.contextmanager
 def lasting_worker(*words):
-    """A worker that is started again whenever it ends by itself, as the supervisors of such workers do."""
+    """Like `worker`, but in `trouble` mode restarts it whenever it exits, as a supervisor would."""
     if not TROUBLE:
         with worker(*words) as process:
             yield process
@@ -145,7 +145,7 @@ def lasting_worker(*words):
 
 
 def ran(task):
-    """Notes that a task ran, in a file: the server is no witness of its own."""
+    """Records a task run in a file, independently of the server under test."""
     with open(JOURNAL, "a") as journal:
         journal.write(f"{task}\n")
 
@@ -159,7 +159,7 @@ def runs():
 
 
 def growth(count, wanted, patience=PATIENCE_S):
-    """Waits until a count reaches what is wanted, or has not grown for so long; the count."""
+    """Waits until `count()` reaches `wanted` or stalls for `patience` seconds, and returns it."""
     most, since = 0, time.monotonic()
     while (now := insist(count)) < wanted and time.monotonic() - since < patience:
         if now > most:
@@ -169,17 +169,17 @@ def growth(count, wanted, patience=PATIENCE_S):
 
 
 def missing(wanted, patience=PATIENCE_S):
-    """Waits until all tasks ran, or none has for so long; those that did not."""
+    """Waits until all tasks have run or progress stalls. Returns those that did not run."""
     wanted = {str(task) for task in wanted}
     growth(lambda: len(wanted & set(runs())), len(wanted), patience)
     return wanted - set(runs())
 
 
 def judge(wanted, takers=0):
-    """Ends the program unless each task ran once.
+    """Exits with an error unless each task ran exactly once.
 
-    When the server went away, `takers` workers were being given a task that they may not have got, or
-    could not say that theirs was done: with Redis too, so many may be lost or run again.
+    A server failure can interrupt one delivery or acknowledgement per worker, so up to `takers`
+    tasks may then be lost or repeated, as with Redis.
     """
     allowed = takers if TROUBLE else 0
     lost = missing(wanted, 5 if TROUBLE else PATIENCE_S)

@@ -9,7 +9,7 @@ from dramatiq.results.backends import RedisBackend
 
 THREADS = 4
 
-# What a worker took comes back once that worker has been silent for so long.
+# A worker's tasks are redelivered after this long without a heartbeat.
 silence_ms = 3_000 if common.TROUBLE else 60_000
 broker = RedisBroker(
     **common.LOGIN,
@@ -19,7 +19,7 @@ broker = RedisBroker(
     maintenance_chance=100_000,
 )
 broker.add_middleware(CurrentMessage())
-# redis-py takes a server for dead that is silent for longer than this: more than any wait for a result.
+# The socket timeout must exceed any blocking wait for a result.
 patient = common.client(db=1, socket_timeout=2 * common.PATIENCE_S)
 broker.add_middleware(Results(backend=RedisBackend(client=patient)))
 dramatiq.set_broker(broker)
@@ -35,7 +35,7 @@ def work(number):
 
 
 def serve(until):
-    """Has a worker work until something returns."""
+    """Runs a worker until the callback returns."""
     with common.worker("dramatiq", "dramatiq_tasks", "-p", "1", "-t", str(THREADS)):
         return until()
 
@@ -61,7 +61,7 @@ def main():
             assert list(together.get_results(block=True, timeout=patience_ms)) == [-2, -4, -6]
         return common.missing(numbers, patience=5)
 
-    # Those whose delivery was cut off come back only when the worker that was to get them is gone.
+    # Interrupted deliveries are requeued only after their worker has exited.
     if serve(first):
         serve(lambda: common.missing(numbers))
     extra = [] if common.TROUBLE else [-1, -2, -3]

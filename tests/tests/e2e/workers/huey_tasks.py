@@ -10,7 +10,7 @@ huey = PriorityRedisHuey(
     **common.LOGIN,
     host=common.HOST,
     port=common.PORT,
-    # Longer than any wait for a result: redis-py takes a server for dead that is silent for so long.
+    # Must exceed any blocking wait for a result.
     socket_timeout=2 * common.PATIENCE_S,
     notify_result=True,
     store_intermediate_errors=False,
@@ -43,7 +43,7 @@ def main():
 
 
 if __name__ == "__main__":
-    # The worker has to find the task under the name that its own import gives it.
+    # Import by module name, so that task names match the worker's.
     import huey_tasks
 
     huey_tasks.main()

@@ -1,4 +1,4 @@
-"""limits: each strategy lets through as many as it should, however many ask at once."""
+"""limits: each strategy admits the right number of concurrent requests."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -33,7 +33,7 @@ def main():
                 common.half_way()
             for thread in asking:
                 thread.result()
-        # A hit whose answer was lost is repeated, and counts twice.
+        # A hit whose reply was lost is retried, and counts twice.
         least = allowed - (THREADS if common.TROUBLE else 0)
         assert least <= len(passed) <= allowed, f"{kind.__name__}: {len(passed)}, not {allowed}"
         assert not common.insist(lambda: limiter.test(limit, kind.__name__))

@@ -1,4 +1,4 @@
-"""Pottery's Redlock: one holder at a time, extensions, and a lock that ends by itself."""
+"""Pottery's Redlock: mutual exclusion, extension and expiry."""
 
 import threading
 import time
@@ -17,7 +17,7 @@ def lock(client, **options):
 def hold(client, held, was_held, times):
     for _ in range(times):
         mine = lock(client, auto_release_time=common.LOCK_S)
-        # It says no when the server is away, and is asked again.
+        # `acquire` returns False while the server is down, so retry.
         while not mine.acquire(timeout=common.PATIENCE_S):
             assert common.TROUBLE, "nobody gives the lock back"
         assert not held, "two hold the lock at once"
@@ -29,7 +29,7 @@ def hold(client, held, was_held, times):
             mine.extend()
             mine.release()
         except PrimitiveError:
-            # The server is away. If it still has the lock when it is back, that ends by itself.
+            # The server is down. If the lock survives, it will expire.
             if not common.TROUBLE:
                 raise
 
@@ -44,9 +44,9 @@ def main():
     common.wait_for(brief.acquire, "the lock is to be had again")
     common.wait_for(lambda: not brief.locked(), "the lock ends by itself")
 
-    # A hold is so short that a poll may miss them all.
+    # Use an event: the lock is held so briefly that polling could miss it.
     held, was_held = [], threading.Event()
-    # Whoever does not get it at once waits for up to 0.2 s.
+    # A contended acquire sleeps for up to 0.2 s.
     times = max(common.TASKS // 40, 2)
     with ThreadPoolExecutor(THREADS) as pool:
         holders = [pool.submit(hold, client, held, was_held, times) for _ in range(THREADS)]

@@ -1,4 +1,4 @@
-"""redis-py's Lock, and its pub/sub: each thread tells what it did while it held the lock."""
+"""redis-py's Lock and pub/sub: each thread publishes a counter while holding the lock."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +11,7 @@ CHANNEL = "held"
 
 
 class Counter:
-    """Counts wrongly as soon as two threads count at once."""
+    """A deliberately racy counter, which loses updates without mutual exclusion."""
 
     def __init__(self):
         self.value = 0
@@ -33,7 +33,7 @@ def hold(client, counter, times):
             lock.extend(5)
             lock.release()
         except RedisError:
-            # The server is away. If it still has the lock when it is back, that ends by itself.
+            # The server is down. If the lock survives, it will expire.
             if not common.TROUBLE:
                 raise
 
@@ -44,7 +44,7 @@ def main():
     listener = client.pubsub()
     listener.psubscribe(**{f"{CHANNEL}:*": lambda message: heard.append(int(message["data"]))})
     common.wait_for(lambda: client.pubsub_numpat() == 1, "the subscription is known")
-    # It goes on after an error: the connection is made again, and the patterns with it.
+    # After an error, the thread reconnects and resubscribes.
     listening = listener.run_in_thread(0.05, exception_handler=lambda *_: time.sleep(0.05))
 
     counter = Counter()
@@ -58,7 +58,7 @@ def main():
             holder.result()
     assert counter.value == wanted, f"{counter.value} instead of {wanted}: two held the lock at once"
 
-    # What is said while nobody can listen is not kept, nor is it by Redis.
+    # As in Redis, messages published while the subscriber is disconnected are lost.
     common.wait_for(lambda: client.publish(f"{CHANNEL}:last", 0) and 0 in heard, "the last word")
     listening.stop()
     listening.join()

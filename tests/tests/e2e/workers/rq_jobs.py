@@ -1,4 +1,4 @@
-"""RQ: retries, delays, jobs that wait for others, and results."""
+"""RQ: retries, delays, job dependencies and results."""
 
 import datetime
 
@@ -18,14 +18,14 @@ def work(number):
 
 
 def total(first, last):
-    """The sum of what a job and the one that it waited for returned."""
+    """Sums the results of a job and its dependency."""
     return sum(queue.fetch_job(job).return_value() for job in (first, last))
 
 
 def enqueue(number):
-    # Under a name of its own, a job that is sent again is the same job.
+    # An explicit job ID makes retried enqueues idempotent.
     options = {"job_id": f"work-{number}", "result_ttl": 600, "retry": Retry(max=RETRIES)}
-    # Who puts jobs off is replaced a minute after it has lost its server, at the earliest.
+    # After losing its connection, RQ's scheduler takes at least a minute to be replaced.
     if number % 7 == 0 and not common.TROUBLE:
         soon = datetime.timedelta(seconds=1)
         return common.insist(lambda: queue.enqueue_in(soon, work, number, **options))
@@ -49,7 +49,7 @@ def main():
 
 
 if __name__ == "__main__":
-    # The worker has to find the job under the name that its own import gives it.
+    # Import by module name, so that job names match the worker's.
     import rq_jobs
 
     rq_jobs.main()

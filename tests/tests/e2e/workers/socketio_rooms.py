@@ -1,4 +1,4 @@
-"""python-socketio: two servers whose clients hear the same, through the redis manager."""
+"""python-socketio: broadcasts across two servers through RedisManager."""
 
 import logging
 import threading
@@ -9,7 +9,7 @@ from engineio.payload import Payload
 from werkzeug.serving import make_server
 
 logging.getLogger("werkzeug").setLevel(logging.ERROR)
-# A client drops an answer with more events than this, which is 16 unless said otherwise.
+# A client drops responses with more events than this (default 16).
 Payload.max_decode_packets = 1_000_000
 
 
@@ -31,11 +31,11 @@ class Site:
 
 def main():
     sites = [Site(), Site()]
-    # From outside of both servers.
+    # An emitter external to both servers.
     outside = socketio.RedisManager(common.url(), write_only=True)
 
     def reach_all(number):
-        """Repeats a number until both clients have heard it: what nobody listens to is not kept."""
+        """Emits a number until both clients receive it, since pub/sub does not buffer."""
 
         def is_heard():
             outside.emit("number", number, room="room")
@@ -48,13 +48,13 @@ def main():
     for number in numbers:
         if number == common.TASKS // 2:
             common.half_way()
-        # By turns from outside, and from the server of the one client to that of the other.
+        # Rotate among the external emitter and the two servers.
         sender = [outside, sites[0].server, sites[1].server][number % 3]
         sender.emit("number", number, room="room")
     reach_all(common.TASKS + 1)
     for site in sites:
         if not common.TROUBLE:
-            # Each comes on a thread of its own, so the last word may overtake others.
+            # Each event is handled on its own thread, so the final one may overtake others.
             common.wait_for(lambda: set(numbers) <= set(site.heard), "every number is heard")
             heard = sorted(number for number in site.heard if number in numbers)
             assert heard == list(numbers), f"some came twice: {heard}"
@@ -63,7 +63,7 @@ def main():
 
 if __name__ == "__main__":
     main()
-    # The servers' threads have no end of their own.
+    # The server threads never exit on their own.
     import os
 
     os._exit(0)

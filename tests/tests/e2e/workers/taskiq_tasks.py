@@ -1,4 +1,4 @@
-"""TaskIQ on a stream with a group: what a worker took and did not confirm goes to the next."""
+"""TaskIQ on a stream consumer group: unacknowledged tasks are redelivered."""
 
 import asyncio
 import sys
@@ -13,7 +13,7 @@ TASKS_AT_ONCE = 4
 broker = (
     RedisStreamBroker(
         common.url(),
-        # From the stream's beginning: a task may be sent before the first worker is there.
+        # Read from the start of the stream: tasks may be sent before the first worker starts.
         consumer_id="0",
         xread_block=200,
         xread_count=TASKS_AT_ONCE,
@@ -36,7 +36,7 @@ async def work(number):
 
 
 async def serve():
-    """What `taskiq worker` does, which leaves processes behind when it is asked to end."""
+    """Replaces `taskiq worker`, which leaks processes when terminated."""
     await run_receiver_task(broker, run_startup=True, max_async_tasks=TASKS_AT_ONCE)
 
 
@@ -60,7 +60,7 @@ async def main():
 
 
 if __name__ == "__main__":
-    # The worker has to find the task under the name that its own import gives it.
+    # Import by module name, so that task names match the worker's.
     import taskiq_tasks
 
     asyncio.run(taskiq_tasks.serve() if sys.argv[1:] == ["serve"] else taskiq_tasks.main())

@@ -8,10 +8,10 @@ __all__ = ["main", "program"]
 
 
 def program() -> Path:
-    """Where the binary is."""
+    """Return the binary's path."""
     return Path(__file__).with_name("cairn")
 
 
 def main() -> None:
-    """The command `cairn`."""
+    """Entry point of the `cairn` command."""
     os.execv(program(), [str(program()), *sys.argv[1:]])
