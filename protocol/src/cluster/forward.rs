@@ -221,7 +221,7 @@ pub enum PeerRequest {
         /// The step to perform.
         step: BackupStep,
     },
-    /// Long-poll the change feed: the reply is a [`DeliveryPage`](super::feed::FeedPage), sent when there are
+    /// Long-poll the change feed: the reply is a [`FeedPage`](super::feed::FeedPage), sent when there are
     /// items or after a short timeout. Its `count` is 1 if it starts at the current position
     /// instead of the requested one. A follower records the subscription, in case it becomes
     /// leader.
