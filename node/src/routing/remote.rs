@@ -3,7 +3,7 @@
 //! The leader is found by asking the replicas' nodes, and cached. Replicas can move while clients
 //! wait, so each shard has one such route for the node's lifetime, which is updated in place.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub struct RemoteShard {
     places: RwLock<ReplicaLocations>,
     /// The presumed leader, which is asked first.
     asked: AtomicU64,
+    /// Whether a call has failed since a leader last answered.
+    is_unreachable: AtomicBool,
     limit: ForwardLimit,
     /// Local clients blocked on its keys.
     pub(super) waits: RemoteWaits,
@@ -58,8 +60,8 @@ struct ReplicaLocations {
 impl RemoteShard {
     /// Creates the route. It sends nothing before [`RemoteShard::set_replicas`] is called.
     pub fn new(shard: ShardId, near: Arc<Replica>) -> RemoteShard {
-        let (places, asked, limit, waits, known) = Default::default();
-        RemoteShard { shard, near, places, asked, limit, waits, known }
+        let (places, asked, is_unreachable, limit, waits, known) = Default::default();
+        RemoteShard { shard, near, places, asked, is_unreachable, limit, waits, known }
     }
 
     /// Updates the replica locations. The previous leader is still asked first, since it knows its
@@ -195,8 +197,14 @@ impl RemoteShard {
             place = self.limit.take(len_bytes) => place,
             () = line.sleep(line.request_timeout()) => return Err(AttemptError::Full),
         };
-        let (ask, kind) = line.pack(submission, session);
         let leader = self.leader();
+        // A write to a dead node has an unknown outcome, while an unsent one can be rejected.
+        let was_unreachable = self.is_unreachable.load(Ordering::Relaxed);
+        if was_unreachable && !Box::pin(line.is_alive(leader)).await {
+            self.skip_node(leader, None);
+            return Err(AttemptError::Soon);
+        }
+        let (ask, kind) = line.pack(submission, session);
         let start = line.now();
         let said = self.ask(leader, Class::Replication, ask).await;
         let took = line.now() - start;
@@ -207,6 +215,9 @@ impl RemoteShard {
                 Err(AttemptError::Soon)
             }
             Ok(forwarded) => {
+                if was_unreachable {
+                    self.is_unreachable.store(false, Ordering::Relaxed);
+                }
                 line.store_reply(leader, submission, kind, forwarded).await?;
                 submission.batch().record_round_trip(took.as_nanos() as u64);
                 Ok(())
@@ -214,6 +225,7 @@ impl RemoteShard {
             Err(error) => {
                 let again = classify_error(&error, kind.0);
                 if !matches!(again, AttemptError::Full) {
+                    self.is_unreachable.store(true, Ordering::Relaxed);
                     self.skip_node(leader, None);
                 }
                 Err(again)

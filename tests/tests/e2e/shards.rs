@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cairn_tests::cluster::{
-    Cluster, SECRET, await_sharded, call_ok, layout, open, start_replica_move,
+    Cluster, SECRET, await_sharded, call_ok, call_retrying, layout, open, start_replica_move,
 };
 use cairn_tests::node::{Node, NodeOptions, standalone_node};
 use cairn_tests::process::{assert_in_time, eventually};
@@ -531,18 +531,26 @@ fn migrate_overtaken_by_resharding_completes_and_keeps_target_keys() {
 
 #[test]
 #[ignore = "slow"]
-fn config_set_fails_if_a_shard_cannot_take_the_limit() {
+fn writes_to_a_shard_that_is_known_to_be_down_are_rejected() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start_sharded(scratch.path(), 3, 3, "1");
     let address = cluster.node(0).address();
-    let request = ["CONFIG", "SET", "hash-max-listpack-entries", "7"];
-    call_ok(address, &["CONFIG", "SET", "hash-max-listpack-entries", "8"]);
+    let call = |request: &[&str]| {
+        let reply = open(address, TIMEOUT).and_then(|mut conn| conn.call(request));
+        reply.unwrap_or_else(|error| panic!("{request:?}: {error}"))
+    };
     cluster.kill9(2);
-    let mut conn = open(address, TIMEOUT).expect("it listens");
-    // Once a read has failed, the node knows that the shard is down, and no write is in doubt.
-    assert!(
-        (0..100).any(|key| conn.call(&["GET", &key.to_string()]).expect("answered").is_error())
-    );
-    let reply = conn.call(&request).expect("answered");
-    assert!(reply.text().starts_with("CLUSTERDOWN"), "{reply:?}");
+    let lost = (0..100).map(|key| key.to_string()).find(|key| call(&["GET", key]).is_error());
+    let lost = lost.expect("each node has a shard");
+    let writes = [&["SET", &lost, "1"][..], &["CONFIG", "SET", "hash-max-listpack-entries", "7"]];
+    std::thread::scope(|scope| {
+        for write in writes {
+            scope.spawn(move || {
+                let reply = call(write);
+                assert!(reply.text().starts_with("CLUSTERDOWN"), "{write:?}: {reply:?}");
+            });
+        }
+    });
+    cluster.up(2);
+    call_retrying(address, &["CLUSTERDOWN"], &["SET", &lost, "1"]);
 }
