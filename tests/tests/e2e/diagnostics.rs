@@ -160,13 +160,16 @@ fn latency_events_are_reported_by_type() {
     let (_scratch, node) = standalone_node();
     let mut conn = node.connect();
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
-    assert_eq!(ask("CONFIG SET latency-monitor-threshold 20").text(), "OK");
+    assert_eq!(ask("CONFIG SET latency-monitor-threshold 10000").text(), "OK");
     ask("SET a 1");
-    assert!(ask("LATENCY LATEST").items().is_empty(), "nothing is to take so long");
+    assert_eq!(ask("DEBUG SLEEP 0.05").text(), "OK");
+    assert!(ask("LATENCY LATEST").items().is_empty(), "an event below the threshold");
+    assert_eq!(ask("CONFIG SET latency-monitor-threshold 50").text(), "OK");
     assert_eq!(ask("DEBUG SLEEP 0.05").text(), "OK");
     let latest = ask("LATENCY LATEST");
-    let event = latest.items()[0].items();
-    assert_eq!(event[0].text(), "command");
+    // On a busy machine, background work may exceed the threshold too.
+    let event = latest.items().iter().find(|event| event.items()[0].text() == "command");
+    let event = event.expect("the command is reported").items();
     assert!((50..5000).contains(&event[2].int().expect("milliseconds")), "{event:?}");
     assert_eq!(ask("LATENCY HISTORY command").items().len(), 1);
     assert!(ask("LATENCY DOCTOR").text().contains("SLOWLOG GET"));
