@@ -275,7 +275,10 @@ impl Replica {
         if leader.is_some() && (leader, term) != (self.view.leader(), self.view.term()) {
             let who = if leads { "this node" } else { "node" };
             let what = self.shard_suffix();
-            tracing::info!("{who} {} leads{what} in term {term}", leader.unwrap_or_default());
+            tracing::info!(
+                "{who} {} is the leader{what} in term {term}",
+                leader.unwrap_or_default()
+            );
             self.failures.record_leader(term, leader.unwrap_or_default());
         }
         self.view.update(leads, leader, term.0, until);

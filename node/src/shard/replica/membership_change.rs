@@ -284,7 +284,7 @@ impl Replica {
         });
         let removed = asked.await.unwrap_or_else(|| Err("the Raft group has stopped".to_owned()));
         if removed.is_ok() {
-            tracing::info!("node {node} was removed{}", self.shard_suffix());
+            tracing::info!("node {node} was removed as a member{}", self.shard_suffix());
         }
         removed
     }
