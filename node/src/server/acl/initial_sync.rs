@@ -60,7 +60,10 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
     let mut switch_deadline = None;
     loop {
         let is_in_touch = replica.is_caught_up_member();
-        let is_told = !is_in_touch
+        // The first message from the leader may predate this start, so a follower can appear
+        // caught up and still lack a change of the users.
+        let is_confirmed = replica.leads() || shared.acl.sync_state() == UserSyncState::Current;
+        let is_told = !(is_in_touch && is_confirmed)
             && match timeout(LEADER_TIMEOUT, fetch_users(shared, stats)).await {
                 Ok(FetchOutcome::Users(found)) => {
                     apply_users(shared, found);
