@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_protocol::cluster::forward::PeerRequest;
 use cairn_protocol::cluster::message::Forwarded;
 use cairn_protocol::command::CommandId;
-use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::ids::{LogIndex, NodeId, ShardId};
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::Argv;
 use parking_lot::RwLock;
@@ -108,6 +108,12 @@ impl RemoteShard {
         let Some(transport) = self.near.transport() else { return true };
         self.places.read().nodes.contains(&transport.node())
             && self.local().is_some_and(|here| here.replica().is_caught_up_member())
+    }
+
+    /// Returns the last entry that the local replica has applied, even if it is departing.
+    pub fn local_applied(&self) -> Option<LogIndex> {
+        let here = self.places.read().here.upgrade()?;
+        Some(here.replica().applied())
     }
 
     pub(super) fn forwarder(&self) -> Forwarder<'_> {

@@ -226,6 +226,13 @@ fn caches_are_invalidated_across_failovers() {
     });
 }
 
+fn subscribe_to_sets(address: &SocketAddr) -> Conn {
+    call_ok(*address, &["CONFIG", "SET", "notify-keyspace-events", "E$"]);
+    let mut conn = Conn::open_with(*address, 3).expect("it listens");
+    conn.call(&["SUBSCRIBE", "__keyevent@0__:set"]).expect("answered");
+    conn
+}
+
 /// Returns the keys of the events that a subscriber receives, up to and including `last`.
 fn events(conn: &mut Conn, last: &str) -> Vec<String> {
     let mut keys = Vec::new();
@@ -242,14 +249,8 @@ fn events(conn: &mut Conn, last: &str) -> Vec<String> {
 fn every_node_sends_the_events_of_all_shards_once_and_in_order() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start_sharded(scratch.path(), SHARDS, 4, "3");
-    let subscribe = |address: &SocketAddr| {
-        call_ok(*address, &["CONFIG", "SET", "notify-keyspace-events", "E$"]);
-        let mut conn = Conn::open_with(*address, 3).expect("it listens");
-        conn.call(&["SUBSCRIBE", "__keyevent@0__:set"]).expect("answered");
-        conn
-    };
     let addresses = cluster.addresses();
-    let mut subscribers: Vec<Conn> = addresses[..3].iter().map(subscribe).collect();
+    let mut subscribers: Vec<Conn> = addresses[..3].iter().map(subscribe_to_sets).collect();
     // The keys of each hash tag, and thus of one shard, in write order; and the keys with an
     // unknown outcome.
     let (mut written, mut unknown) = (BTreeMap::<u64, Vec<String>>::new(), Vec::new());
@@ -420,5 +421,45 @@ fn a_pipeline_over_shards_gets_its_own_invalidations_with_its_replies() {
             exchange(&keys.each_ref().map(|key| format!("SET {key} 1\r\n")).concat(), keys.len());
         let invalidates_all = received.contains("invalidate\r\n_");
         assert!(invalidates_all || keys.iter().all(|key| received.contains(key)), "{received}");
+    }
+}
+
+// Promise: reference/guarantees.md#pubsub-and-notifications
+#[test]
+#[ignore = "slow"]
+fn events_are_neither_repeated_nor_reordered_while_replicas_leave_and_return() {
+    let scratch = Scratch::new(Medium::Memory);
+    let cluster = Cluster::start_sharded(scratch.path(), SHARDS, 4, "3");
+    let mut subscribers: Vec<Conn> = cluster.addresses().iter().map(subscribe_to_sets).collect();
+    let mut conn = open(cluster.node(0).address(), TIMEOUT).expect("it listens");
+    let mut set =
+        |key: &str| assert_eq!(conn.call(&["SET", key, "1"]).expect("answered").text(), "OK");
+    let is_balanced = || {
+        let (layout, mut replicas) = (layout(cluster.node(0).address()), BTreeMap::new());
+        let shards = layout["shards"].as_array().expect("shards").iter().skip(1);
+        for node in shards.flat_map(|shard| shard["nodes"].as_array().expect("nodes")) {
+            *replicas.entry(node.to_string()).or_insert(0) += 1;
+        }
+        replicas.values().all(|count| *count == 3)
+    };
+    let await_balance = || assert!(eventually(TIMEOUT, || is_balanced() && is_settled(&cluster)));
+    std::thread::scope(|scope| {
+        let mover = scope.spawn(|| {
+            for _ in 0..5 {
+                await_balance();
+                // The tag `3` belongs to this shard. Rebalancing moves a replica back.
+                move_one(&cluster, 0);
+            }
+            await_balance();
+        });
+        for number in (0..).take_while(|_| !mover.is_finished()) {
+            set(&format!("{{3}}:{number:08}"));
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
+    set("{3}:last");
+    for subscriber in &mut subscribers {
+        let keys = events(subscriber, "{3}:last");
+        assert_eq!(keys.windows(2).find(|pair| pair[0] >= pair[1]), None);
     }
 }

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +26,8 @@ use crate::server::Shared;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before retrying at another node.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// How long a departing local replica may take to reach the start of the remote feed.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often followers are reminded which events to retain.
 const RETENTION_REFRESH: Duration = Duration::from_secs(1);
 /// How long a client waits for the feeds of all shards. A shard without a feed by then has no
@@ -48,50 +49,38 @@ pub enum Source {
 /// Deduplicates a shard's events while both sources supply them, as when a replica is added or
 /// removed.
 #[derive(Debug)]
-pub struct EventDedup(Mutex<Progress>);
-
-/// An empty range.
-const EMPTY_RANGE: RangeInclusive<u64> = RangeInclusive::new(1, 0);
-
-#[derive(Debug)]
-struct Progress {
+pub struct EventDedup {
     /// The last entry delivered, and its source.
-    last: (LogIndex, Source),
-    /// Entries from before the remote feed started that the local replica has yet to deliver.
-    late: RangeInclusive<u64>,
+    last: Mutex<(LogIndex, Source)>,
 }
 
 impl EventDedup {
     fn new() -> EventDedup {
-        EventDedup(Mutex::new(Progress { last: (LogIndex(0), Source::Here), late: EMPTY_RANGE }))
+        EventDedup { last: Mutex::new((LogIndex(0), Source::Here)) }
     }
 
     /// Records that a remote feed starts after `begun`. `known` is the previous feed's last entry.
     fn begin_remote(&self, begun: LogIndex, known: Option<LogIndex>) {
-        let mut progress = self.0.lock();
-        // A replica that has delivered nothing may be new and replaying old entries.
-        progress.late = match progress.last {
-            (LogIndex(last @ 1..), Source::Here) => last + 1..=begun.0,
-            _ => EMPTY_RANGE,
-        };
         if known.is_some_and(|known| begun < known) {
             // The shard lost its last entries in a crash, and their indexes are being reused.
-            progress.last = (begun, Source::There);
+            *self.last.lock() = (begun, Source::There);
         }
+    }
+
+    /// Records that the remote feed has covered the entries up to `upto`, which a new local replica
+    /// may replay.
+    fn advance_remote(&self, upto: LogIndex) {
+        self.should_deliver(upto, Source::There);
     }
 
     /// Whether `by` should deliver an entry's events. The first source to see an entry delivers all
     /// of it.
     pub fn should_deliver(&self, index: LogIndex, by: Source) -> bool {
-        let mut progress = self.0.lock();
-        if index > progress.last.0 {
-            progress.last = (index, by);
+        let mut last = self.last.lock();
+        if index > last.0 {
+            *last = (index, by);
         }
-        let is_late = by == Source::Here && progress.late.contains(&index.0);
-        if is_late {
-            progress.late = index.0..=*progress.late.end();
-        }
-        is_late || progress.last == (index, by)
+        *last == (index, by)
     }
 }
 
@@ -235,15 +224,22 @@ struct FeedPosition {
 async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
     let (shard, mut wishes) = (remote.shard(), shared.feeds.wishes.subscribe());
     let (mut place, mut reminded) = (FeedPosition::default(), None::<Instant>);
+    let (mut map_changes, mut was_local) = (shared.shards.changes(), false);
     loop {
         wishes.borrow_and_update();
+        map_changes.borrow_and_update();
         let classes = needed_classes(&shared);
         if classes == EventClasses::NONE || remote.has_local_feed() {
             (place, reminded) = Default::default();
             shared.feeds.note(shard, EventClasses::NONE, false);
             let is_idle = classes == EventClasses::NONE;
             let wait = if is_idle { Duration::MAX } else { POLL_INTERVAL };
-            let _ = timeout(wait, wishes.changed()).await;
+            was_local = !is_idle;
+            // The remote feed must start before a departing replica stops getting entries.
+            tokio::select! {
+                _ = timeout(wait, wishes.changed()) => {}
+                Ok(()) = map_changes.changed() => {}
+            }
             continue;
         }
         let told = shared.feeds.begin(shard);
@@ -257,6 +253,9 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
         match heard {
             Ok(heard) => {
                 let upto = heard.upto;
+                if std::mem::take(&mut was_local) {
+                    let _ = timeout(HANDOVER_TIMEOUT, drain_local(&shared, &remote, upto)).await;
+                }
                 deliver_batch(&shared, &told, &mut place, heard, (shard, classes)).await;
                 if reminded.is_none_or(|last| last.elapsed() >= RETENTION_REFRESH) {
                     reminded = Some(Instant::now());
@@ -275,6 +274,14 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
             }
         }
     }
+}
+
+/// Waits until the local replica has delivered the events up to `upto`, which the remote feed lacks.
+async fn drain_local(shared: &Shared, remote: &RemoteShard, upto: LogIndex) {
+    while remote.local_applied().is_some_and(|applied| applied < upto) {
+        sleep(RETRY_DELAY).await;
+    }
+    shared.tracking.wait_for_dispatch().await;
 }
 
 /// Delivers a batch of feed events to clients.
@@ -298,6 +305,7 @@ async fn deliver_batch(
     place.upto = Some(upto);
     shared.feeds.note(shard, classes, false);
     notifications::deliver(shared, happenings, Some((told, Source::There)), false).await;
+    told.advance_remote(upto);
 }
 
 #[cfg(test)]
@@ -319,8 +327,9 @@ mod tests {
         use Source::{Here, There};
         says(&[(3, Here, true), (3, Here, true)]);
         told.begin_remote(LogIndex(5), None);
-        // The local replica lags, and only it can deliver the entries up to 5.
-        says(&[(6, There, true), (6, There, true), (4, Here, true), (6, Here, false)]);
+        told.advance_remote(LogIndex(5));
+        says(&[(3, Here, false), (5, Here, false)]);
+        says(&[(6, There, true), (6, There, true), (6, Here, false)]);
         // A new local replica may replay from the first entry.
         says(&[(3, Here, false), (6, Here, false)]);
         says(&[(7, Here, true), (7, There, false), (7, Here, true), (8, There, true)]);

@@ -214,9 +214,8 @@ impl Tracking {
         EventSourceGuard { tracking: self, source }
     }
 
-    /// Waits until all local changes so far have been delivered to `tracker` or its redirect
-    /// target.
-    pub async fn wait_for_invalidations(&self, shared: &Shared, tracker: &Tracker) {
+    /// Waits until the events that local replicas have emitted so far are dispatched.
+    pub async fn wait_for_dispatch(&self) {
         let sources: Vec<Arc<Source>> = self.sources.read().clone();
         for source in sources {
             let round = source.watches.events.covering_round();
@@ -225,6 +224,12 @@ impl Tracking {
                 let _ = source.told.subscribe().wait_for(|told| *told >= round).await;
             }
         }
+    }
+
+    /// Waits until all local changes so far have been delivered to `tracker` or its redirect
+    /// target.
+    pub async fn wait_for_invalidations(&self, shared: &Shared, tracker: &Tracker) {
+        self.wait_for_dispatch().await;
         let Some(other) = shared.clients.get(tracker.wishes.redirect) else { return };
         let since = Instant::now();
         // The target is already awake and usually finishes within a timer tick, so yield first.
