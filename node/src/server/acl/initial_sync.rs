@@ -38,6 +38,8 @@ pub enum UserSyncState {
 
 /// Timeout for a query to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a follower that has caught up keeps asking. An older leader may never answer.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between queries.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between queries once clients are admitted.
@@ -57,13 +59,16 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
     let has_file = shared.config.get().defines_users();
     let awaits_file =
         || has_file && shared.acl.changes() == 0 && clock::now() - start < ACL_FILE_TIMEOUT;
-    let mut switch_deadline = None;
+    let (mut switch_deadline, mut caught_up_at) = (None, None);
     loop {
-        let is_in_touch = replica.is_caught_up_member();
         // The first message from the leader may predate this start, so a follower can appear
         // caught up and still lack a change of the users.
-        let is_confirmed = replica.leads() || shared.acl.sync_state() == UserSyncState::Current;
-        let is_told = !(is_in_touch && is_confirmed)
+        let is_in_touch = replica.is_caught_up_member()
+            && (replica.is_standalone()
+                || replica.leads()
+                || shared.acl.sync_state() == UserSyncState::Current
+                || caught_up_at.get_or_insert_with(clock::now).elapsed() >= CONFIRM_TIMEOUT);
+        let is_told = !is_in_touch
             && match timeout(LEADER_TIMEOUT, fetch_users(shared, stats)).await {
                 Ok(FetchOutcome::Users(found)) => {
                     apply_users(shared, found);
