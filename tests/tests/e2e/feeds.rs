@@ -443,6 +443,7 @@ fn events_are_neither_repeated_nor_reordered_while_replicas_leave_and_return() {
         replicas.values().all(|count| *count == 3)
     };
     let await_balance = || assert!(eventually(TIMEOUT, || is_balanced() && is_settled(&cluster)));
+    let mut written = 0;
     std::thread::scope(|scope| {
         let mover = scope.spawn(|| {
             for _ in 0..5 {
@@ -452,8 +453,9 @@ fn events_are_neither_repeated_nor_reordered_while_replicas_leave_and_return() {
             }
             await_balance();
         });
-        for number in (0..).take_while(|_| !mover.is_finished()) {
-            set(&format!("{{3}}:{number:08}"));
+        while !mover.is_finished() {
+            set(&format!("{{3}}:{written:08}"));
+            written += 1;
             std::thread::sleep(Duration::from_millis(1));
         }
     });
@@ -461,5 +463,7 @@ fn events_are_neither_repeated_nor_reordered_while_replicas_leave_and_return() {
     for subscriber in &mut subscribers {
         let keys = events(subscriber, "{3}:last");
         assert_eq!(keys.windows(2).find(|pair| pair[0] >= pair[1]), None);
+        // A node may miss events when its replica is removed, but its feed must resume.
+        assert!(keys.len() > written * 3 / 4, "{} of {written} events", keys.len());
     }
 }

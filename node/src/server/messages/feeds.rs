@@ -253,10 +253,6 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
         match heard {
             Ok(heard) => {
                 let upto = heard.upto;
-                if std::mem::take(&mut was_local) {
-                    let _ = timeout(HANDOVER_TIMEOUT, drain_local(&shared, &remote, upto)).await;
-                }
-                deliver_batch(&shared, &told, &mut place, heard, (shard, classes)).await;
                 if reminded.is_none_or(|last| last.elapsed() >= RETENTION_REFRESH) {
                     reminded = Some(Instant::now());
                     tokio::spawn(timeout(
@@ -264,6 +260,13 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
                         Arc::clone(&remote).request_feed_retention(classes, upto),
                     ));
                 }
+                if was_local && heard.is_new {
+                    // A failover can restart the feed while the replica is still departing.
+                    let drained = timeout(HANDOVER_TIMEOUT, drain_local(&shared, &remote, upto));
+                    was_local = drained.await.is_ok();
+                }
+                was_local = was_local && remote.local_applied().is_some();
+                deliver_batch(&shared, &told, &mut place, heard, (shard, classes)).await;
             }
             Err(FeedError::Soon) => sleep(RETRY_DELAY).await,
             Err(FeedError::Older) => {
