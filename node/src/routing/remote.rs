@@ -197,12 +197,6 @@ impl RemoteShard {
         session: u64,
     ) -> Result<(), AttemptError> {
         let line = self.forwarder();
-        let len_bytes = submission.batch().held_bytes();
-        let place = tokio::select! {
-            biased;
-            place = self.limit.take(len_bytes) => place,
-            () = line.sleep(line.request_timeout()) => return Err(AttemptError::Full),
-        };
         let leader = self.leader();
         // A write to a dead node has an unknown outcome, while an unsent one can be rejected.
         let was_unreachable = self.is_unreachable.load(Ordering::Relaxed);
@@ -210,6 +204,13 @@ impl RemoteShard {
             self.skip_node(leader, None);
             return Err(AttemptError::Soon);
         }
+        let len_bytes = submission.batch().held_bytes();
+        let place = tokio::select! {
+            biased;
+            place = self.limit.take(len_bytes) => place,
+            () = line.sleep(line.request_timeout()) => return Err(AttemptError::Full),
+        };
+        let leader = if was_unreachable { leader } else { self.leader() };
         let (ask, kind) = line.pack(submission, session);
         let start = line.now();
         let said = self.ask(leader, Class::Replication, ask).await;
@@ -230,8 +231,10 @@ impl RemoteShard {
             }
             Err(error) => {
                 let again = classify_error(&error, kind.0);
-                if !matches!(again, AttemptError::Full) {
+                if matches!(again, AttemptError::Soon | AttemptError::Unknown) {
                     self.is_unreachable.store(true, Ordering::Relaxed);
+                }
+                if !matches!(again, AttemptError::Full) {
                     self.skip_node(leader, None);
                 }
                 Err(again)
