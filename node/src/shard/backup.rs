@@ -282,10 +282,7 @@ impl Replica {
                 let lacks = match holds {
                     BackupPoint::Upto(upto) => format!("those up to {upto} were acknowledged"),
                     BackupPoint::Moment(_) => {
-                        format!(
-                            "the point in time that shard {} shares with all others is",
-                            self.shard()
-                        )
+                        format!("the snapshot of shard {} was taken", self.shard())
                     }
                 };
                 return Err(format!(

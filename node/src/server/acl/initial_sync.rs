@@ -64,8 +64,7 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
         // The first message from the leader may predate this start, so a follower can appear
         // caught up and still lack a change of the users.
         let is_in_touch = replica.is_caught_up_member()
-            && (replica.is_standalone()
-                || replica.leads()
+            && (replica.leads()
                 || shared.acl.sync_state() == UserSyncState::Current
                 || caught_up_at.get_or_insert_with(clock::now).elapsed() >= CONFIRM_TIMEOUT);
         let is_told = !is_in_touch

@@ -205,7 +205,7 @@ impl Replica {
             self.successor(None).filter(|best| self.leads() && best.matched >= Some(applied));
         let then = match &next {
             Some(next) => {
-                format!("transferring leadership to node {}, which will send its own", next.node)
+                format!("transferring leadership to node {}, which will send its pool", next.node)
             }
             None => "no other voter could take over, so the member cannot be synced".to_owned(),
         };

@@ -11,7 +11,7 @@ function kinds(status) {
   if (!all.length) return el('p', { class: 'quiet' }, 'None yet.');
   const time = all.reduce((sum, one) => sum + one.us, 0);
   all.sort((a, b) => b.slow_us - a.slow_us);
-  const columns = [['Command'], ['Calls', 'number'], ['Average', 'number'], ['99 of 100 within', 'number'], ['Share of the time', 'number']];
+  const columns = [['Command'], ['Calls', 'number'], ['Average', 'number'], ['p99', 'number'], ['Share of the time', 'number']];
   return el('div', { class: 'card' }, table(columns, all.slice(0, 12).map((one) =>
     [el('code', {}, text(one.name).toUpperCase().replace('|', ' ')), count(one.calls), micros(one.us / Math.max(one.calls, 1)), micros(one.slow_us), `${count(100 * one.us / Math.max(time, 1))} %`])));
 }
