@@ -379,8 +379,15 @@ fn multi_shard_snapshots_are_point_in_time() {
         })
         .collect();
     let mut conn = node.connect();
+    let count = |conn: &mut Conn, key: String| -> i64 {
+        conn.call(&["GET", &key]).expect("answered").text().parse().unwrap_or(0)
+    };
     for number in 0..10 {
-        std::thread::sleep(Duration::from_millis(50));
+        // Each snapshot must hold new writes of every client.
+        for key in (0..4).map(|client| format!("then:{client}")) {
+            let before = count(&mut conn, key.clone());
+            assert!(eventually(TIMEOUT, || count(&mut conn, key.clone()) > before));
+        }
         check(&mut conn, &[(&format!("CAIRN.SNAPSHOT CREATE s{number}"), "OK")]);
     }
     check(&mut conn, &[("CAIRN.SNAPSHOT CREATE s3", "SNAPSHOTEXISTS *")]);
@@ -390,9 +397,6 @@ fn multi_shard_snapshots_are_point_in_time() {
     assert_eq!(listed.items().len(), 10);
     stop.store(true, Ordering::Relaxed);
     counting.into_iter().for_each(|counting| counting.join().expect("all were answered"));
-    let count = |conn: &mut Conn, key: String| -> i64 {
-        conn.call(&["GET", &key]).expect("answered").text().parse().unwrap_or(0)
-    };
     let mut before = i64::MAX;
     for number in (0..10).rev() {
         check(&mut conn, &[(&format!("CAIRN.SNAPSHOT ROLLBACK s{number} DROPLATER"), "OK")]);
