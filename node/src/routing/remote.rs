@@ -210,6 +210,7 @@ impl RemoteShard {
             place = self.limit.take(len_bytes) => place,
             () = line.sleep(line.request_timeout()) => return Err(AttemptError::Full),
         };
+        // The leader may have changed during the wait, but only the probed node is known to be up.
         let leader = if was_unreachable { leader } else { self.leader() };
         let (ask, kind) = line.pack(submission, session);
         let start = line.now();

@@ -137,7 +137,7 @@ impl CallDispatcher<'_> {
                 }
                 None => return self.execute(rehearsal, stage, (spec, argv), w),
             };
-        let op = OpRef::decode(&op).expect("`blocking::read` encodes what is decoded");
+        let op = OpRef::decode(&op).expect("`parse_blocking` has just encoded it");
         let start = w.position();
         self.execute(rehearsal, stage, (op.command.spec(), op.argv()), w)?;
         if shape != ReplyShape::Same {

@@ -1,4 +1,4 @@
-//! What callers see when peers vanish, restart, go silent or are slow.
+//! Results of calls when peers vanish, restart, go silent or are slow.
 
 use std::collections::HashMap;
 use std::net::UdpSocket;
