@@ -3,6 +3,7 @@
 //! This is the node's lowest layer and imports no other. Only [`clock`] reads the wall clock, and
 //! only [`entropy`] draws randomness.
 
+pub mod backoff;
 pub mod cgroup;
 pub mod clock;
 pub mod config;
