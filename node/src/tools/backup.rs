@@ -13,8 +13,8 @@ use cairn_store::{BackupError, BackupHeader, BackupReader};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 
-use super::peer::Peer;
-use super::{eprint_line, print_line};
+use super::resp_client::Client;
+use super::{compat, eprint_line, print_line};
 use crate::ops::config::{BackupArgs, HealthArgs};
 use crate::ops::units::{human_bytes, utc_text};
 use crate::ops::{clock, entropy};
@@ -183,11 +183,11 @@ fn utc(ms: u64) -> String {
 }
 
 /// A connection to the node being backed up.
-pub(super) struct Node(Peer);
+pub(super) struct Node(Client);
 
 impl Node {
     pub(super) fn connect(args: &HealthArgs) -> Result<Node, String> {
-        Peer::connect(args, REPLY_TIMEOUT).map(Node)
+        Client::connect(args, REPLY_TIMEOUT).map(Node)
     }
 
     /// Starts the backup and returns its number of chunks.
@@ -198,7 +198,7 @@ impl Node {
         let pieces = fields.chunks(2).find(|pair| pair[0].as_bytes() == Some(b"pieces"));
         match pieces {
             Some([_, Value::Int(pieces)]) => Ok(pieces.unsigned_abs()),
-            _ => Err(format!("{} answers CAIRN.BACKUP BEGIN with {about:?}", self.0.place)),
+            _ => Err(format!("{} answers CAIRN.BACKUP BEGIN with {about:?}", self.0.address())),
         }
     }
 
@@ -213,11 +213,10 @@ impl Node {
     /// Reads the next reply, converting an error reply to `Err`.
     fn receive(&mut self) -> Result<Value, String> {
         match self.0.receive()? {
-            Value::Error(text) if text.starts_with("ERR unknown command") => Err(format!(
-                "{} runs a build without backup support: upgrade it first",
-                self.0.place
-            )),
-            Value::Error(text) => Err(self.0.refused(&text)),
+            Value::Error(text) => {
+                compat::check_backup_support(self.0.address(), &text)?;
+                Err(self.0.error_message(&text))
+            }
             value => Ok(value),
         }
     }
@@ -268,7 +267,7 @@ impl<'a> Stream<'a> {
             other => {
                 return Err(format!(
                     "{} answers CAIRN.BACKUP NEXT with {other:?}",
-                    self.node.0.place
+                    self.node.0.address()
                 ));
             }
         };

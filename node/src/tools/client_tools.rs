@@ -3,7 +3,8 @@
 
 use std::net::SocketAddr;
 
-use super::{dial, peer};
+use super::resp_client::password;
+use super::tls::client_config;
 use crate::ops::config::ClientToolArgs;
 
 /// Runs a client tool to completion.
@@ -14,13 +15,13 @@ pub fn client_tool(args: ClientToolArgs) -> Result<(), String> {
     let ClientToolArgs { tool, mut options, node, tls } = args;
     if options.password.is_none() {
         options.password =
-            Some(peer::password(&node)?).filter(|it| !it.is_empty() || !node.user.is_empty());
+            Some(password(&node)?).filter(|it| !it.is_empty() || !node.user.is_empty());
         options.username = Some(node.user).filter(|it| !it.is_empty());
     }
     if let Some(tls) = tls {
-        let is_here =
+        let all_loopback =
             options.other_addresses.iter().chain([&options.address]).all(|it| is_loopback(it));
-        options.tls = Some(dial::config(&tls, is_here)?.into());
+        options.tls = Some(client_config(&tls, all_loopback)?.into());
     }
     tool.run(options)
 }

@@ -9,8 +9,8 @@ use cairn_protocol::slot_map::Unit;
 use indicatif::ProgressBar;
 use serde_json::Value;
 
-use super::peer::Peer;
-use super::{eprint_line, print_line, progress_bar};
+use super::resp_client::Client;
+use super::{compat, eprint_line, print_line, progress_bar};
 use crate::ops::config::ClusterArgs;
 use crate::ops::units::human_bytes;
 
@@ -28,7 +28,7 @@ const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// # Errors
 /// The node is unreachable or returns an error.
 pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
-    let mut node = Peer::connect(&args.node, REPLY_TIMEOUT)?;
+    let mut node = Client::connect(&args.node, REPLY_TIMEOUT)?;
     if args.order[0] == "status" {
         let status = status(&mut node)?;
         match args.json {
@@ -43,7 +43,7 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     let words = std::iter::once("CAIRN.CLUSTER").chain(args.order.iter().map(String::as_str));
     let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
     let mut done = String::new();
-    if let Reply::Simple(text) = node.request(&words)? {
+    if let Reply::Simple(text) = node.call(&words)? {
         print_line(&text);
         done = text;
     }
@@ -72,15 +72,15 @@ fn progress(what: &'static str) -> (ProgressBar, impl FnMut(u64, u64)) {
     (bar, follow)
 }
 
-fn status(node: &mut Peer) -> Result<Value, String> {
-    let Reply::Bulk(text) = node.request(&[b"CAIRN.CLUSTER", b"STATUS"])? else {
-        return Err(format!("{}: it reports no shard status", node.place));
+fn status(node: &mut Client) -> Result<Value, String> {
+    let Reply::Bulk(text) = node.call(&[b"CAIRN.CLUSTER", b"STATUS"])? else {
+        return Err(format!("{}: it reports no shard status", node.address()));
     };
-    serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", node.place))
+    serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", node.address()))
 }
 
 /// Shows progress until resharding is complete.
-fn await_resharding(node: &mut Peer, count: &str) -> Result<(), String> {
+fn await_resharding(node: &mut Client, count: &str) -> Result<(), String> {
     let (bar, mut progress) = progress("slots");
     let mut done = 0;
     loop {
@@ -112,7 +112,7 @@ fn units_in_place(shards: &[Value]) -> u64 {
 
 /// Shows progress until a node has no replicas except that of the first shard, which every node
 /// has.
-fn await_empty(node: &mut Peer, number: &str, name: &str) -> Result<(), String> {
+fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String> {
     let (bar, mut progress) = progress("replicas");
     let mut most = 0;
     loop {
@@ -136,7 +136,7 @@ fn await_empty(node: &mut Peer, number: &str, name: &str) -> Result<(), String> 
 }
 
 /// Waits until the layout is stable. Rebalancing is automatic and moves a few replicas at a time.
-fn await_rebalance(node: &mut Peer) -> Result<(), String> {
+fn await_rebalance(node: &mut Client) -> Result<(), String> {
     let (bar, mut progress) = progress("shards");
     let (mut places, mut since) = (Vec::new(), Instant::now());
     loop {
@@ -219,10 +219,9 @@ fn text(status: &Value) -> String {
         let slots = shard["slots"].as_array().into_iter().flatten();
         let count = slots.map(|run| run[1].as_u64().zip(run[0].as_u64()));
         let assigned: u64 = count.flatten().map(|(last, first)| last + 1 - first).sum();
-        // An older build says only which slots are assigned.
         let (count, to_come) = match shard["slots_held"].as_u64() {
             Some(held) => (held, assigned.saturating_sub(held)),
-            None => (assigned, number(shard, "coming")),
+            None => compat::slot_counts(shard, assigned),
         };
         let unknown = || "?".to_owned();
         let on: Vec<String> = shard["nodes"].as_array().into_iter().flatten().map(name).collect();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
-use super::health::{NEEDS_LEADER, ask};
+use super::health::is_serving;
 use super::print_line;
 use crate::cluster::identity;
 use crate::node::CONSOLE_AT;
@@ -213,12 +213,6 @@ impl DevNode {
         let said = self.read_log();
         said.split_once(CONSOLE_AT)?.1.split_whitespace().next().map(str::to_owned)
     }
-
-    /// Whether the node answers a command that needs a leader.
-    fn answers(&self) -> bool {
-        let reply = ask(("127.0.0.1", self.port), None, &[], &[NEEDS_LEADER]);
-        reply.is_ok_and(|reply| reply.starts_with(':') || reply.starts_with("-NOAUTH"))
-    }
 }
 
 struct Nodes(Vec<DevNode>);
@@ -243,7 +237,7 @@ impl Nodes {
     async fn ready(&mut self, port: u16) -> Result<(), String> {
         let start = clock::now();
         for at in 0..self.0.len() {
-            while !self.0[at].answers() {
+            while !is_serving(self.0[at].port) {
                 for node in &mut self.0 {
                     if let Some(status) = node.ended() {
                         let words = node.log_tail();

@@ -7,23 +7,28 @@
 //! - `backup` takes a point-in-time backup, and `restore` creates a node from one.
 //! - `import` and `export` move data from and to Redis or Valkey.
 //! - `mcp`, `db`, `model` and `tenant` are only launched here; they live in `client/tools`.
+//!
+//! The other tools reach a server through `resp_client`; `compat` has their fallbacks for older
+//! builds.
 
 mod backup;
 mod call;
 mod check;
 mod client_tools;
 mod cluster;
+mod compat;
 mod dev;
-mod dial;
 mod export;
 mod files;
 mod health;
 mod import;
 mod inspect;
-mod peer;
 mod repair;
+mod resp_client;
 mod restore;
 mod snapshot;
+mod socket;
+mod tls;
 
 pub use backup::backup;
 pub use call::call;

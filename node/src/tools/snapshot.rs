@@ -1,37 +1,33 @@
 //! Fetches an RDB file from a running server, as `redis-cli --rdb` does.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 use cairn_protocol::number::parse_u64;
 
-use super::peer::Peer;
+use super::resp_client::Client;
 
-const LINE_BYTES_MAX: u64 = 64 << 10;
+const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// Requests a snapshot. Returns a reader, which ends early if the connection breaks, and the
 /// expected length.
 ///
 /// # Errors
 /// The server refuses, or does not answer.
-pub(super) fn fetch(mut peer: Peer) -> Result<(impl Read + use<>, u64), String> {
-    peer.send(&[b"SYNC"])?;
-    let place = peer.place.clone();
-    let (wire, received) = peer.into_wire();
-    let (mut from, mut line) = (BufReader::new(Cursor::new(received).chain(wire)), b"\n".to_vec());
+pub(super) fn fetch(mut client: Client) -> Result<(impl Read + use<>, u64), String> {
+    client.send(&[b"SYNC"])?;
+    let (address, mut line) = (client.address().to_owned(), b"\n".to_vec());
     // The server sends empty lines while it prepares the snapshot.
     while line == b"\n" {
-        line.clear();
-        let read = from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        read.map_err(|error| format!("{place}: {error}"))?;
+        line = client.read_line(LINE_BYTES_MAX).map_err(|error| format!("{address}: {error}"))?;
     }
     let line = line.trim_ascii_end();
     match line.strip_prefix(b"$").and_then(parse_u64) {
-        Some(len) => Ok((from.take(len), len)),
-        None if line.is_empty() => Err(format!("{place}: it closed the connection")),
+        Some(len) => Ok((client.take(len), len)),
+        None if line.is_empty() => Err(format!("{address}: it closed the connection")),
         None => {
-            Err(format!("{place}: {}", String::from_utf8_lossy(line).trim_start_matches("-ERR ")))
+            Err(format!("{address}: {}", String::from_utf8_lossy(line).trim_start_matches("-ERR ")))
         }
     }
 }
@@ -40,8 +36,8 @@ pub(super) fn fetch(mut peer: Peer) -> Result<(impl Read + use<>, u64), String> 
 ///
 /// # Errors
 /// The transfer fails, leaving the file missing or incomplete.
-pub(super) fn save(peer: Peer, path: &Path) -> Result<(), String> {
-    let (mut bytes, len) = fetch(peer)?;
+pub(super) fn save(client: Client, path: &Path) -> Result<(), String> {
+    let (mut bytes, len) = fetch(client)?;
     let mut copy =
         |to: &mut dyn Write| io::copy(&mut bytes, to).and_then(|len| to.flush().map(|()| len));
     let copied = match path == Path::new("-") {

@@ -8,9 +8,9 @@ use cairn_engine::rdb::{Part, RdbError, fields, newer, payload, read_value, writ
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::{Argv, Value};
 
-use super::key_ttls::{request_all, scan_keys};
+use super::key_ttls::scan_keys;
 use crate::ops::config::HealthArgs;
-use crate::tools::peer::Peer;
+use crate::tools::resp_client::Client;
 
 /// The offset added to expiry times: over a thousand years, and half the range of a field's expiry
 /// time.
@@ -79,7 +79,7 @@ pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
 /// The target does not reply, or returns an error.
 pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
     scan_keys(target, &[b"TYPE", b"hash"], |target, keys| {
-        let names = request_all(target, keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;
+        let names = target.pipeline(keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;
         let hashes = keys.iter().zip(&names);
         let fields = hashes.flat_map(|(key, names)| {
             let names = if let Value::Array(names) = names { &names[..] } else { &[] };
@@ -92,10 +92,10 @@ pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
     })
 }
 
-fn restore_fields(target: &mut Peer, fields: &[(&[u8], &[u8])]) -> Result<(), String> {
+fn restore_fields(target: &mut Client, fields: &[(&[u8], &[u8])]) -> Result<(), String> {
     let requests =
         fields.iter().map(|&(key, name)| vec![b"HPEXPIRETIME", key, b"FIELDS", b"1", name]);
-    let times = request_all(target, requests)?;
+    let times = target.pipeline(requests)?;
     let real_time = |reply: &Value| match reply {
         Value::Array(times) => match times[..] {
             [Value::Int(ms)] => {
@@ -113,7 +113,7 @@ fn restore_fields(target: &mut Peer, fields: &[(&[u8], &[u8])]) -> Result<(), St
     let requests = expiring.iter().map(|((key, name), time)| {
         vec![b"HPEXPIREAT", *key, time.as_bytes(), b"FIELDS", b"1", *name]
     });
-    request_all(target, requests).map(drop)
+    target.pipeline(requests).map(drop)
 }
 
 #[cfg(test)]

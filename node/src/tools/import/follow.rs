@@ -23,7 +23,7 @@ use crate::ops::config::{ImportArgs, SourceServer};
 use crate::ops::signals::Signals;
 use crate::ops::units::human_bytes;
 use crate::tools::eprint_line;
-use crate::tools::peer::Peer;
+use crate::tools::resp_client::Client;
 
 /// Intervals for polling the spool, and for querying the source's offset.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -121,7 +121,7 @@ struct Follower<'a> {
     target: Writer,
     translator: Translator,
     /// Connection for querying the source's replication offset.
-    asker: Option<Peer>,
+    asker: Option<Client>,
     report: ProgressReporter,
     decoder: RequestDecoder,
     writes: u64,
@@ -347,16 +347,12 @@ enum Offset {
     Unknown,
 }
 
-fn offset_of(server: &mut Peer) -> Offset {
-    let about = match server.info("replication") {
-        Ok(about) => about,
-        Err(why) if why.contains("NOPERM") => return Offset::Refused,
-        Err(_) => return Offset::Unknown,
-    };
-    let offset = about
-        .lines()
-        .find_map(|line| line.strip_prefix("master_repl_offset:")?.trim().parse().ok());
-    offset.map_or(Offset::Refused, Offset::At)
+fn offset_of(server: &mut Client) -> Offset {
+    match server.info("replication") {
+        Ok(info) => info.number("master_repl_offset").map_or(Offset::Refused, Offset::At),
+        Err(why) if why.contains("NOPERM") => Offset::Refused,
+        Err(_) => Offset::Unknown,
+    }
 }
 
 /// Formats a request's command name and first argument for messages.

@@ -5,13 +5,12 @@
 //! the far future during replication, and restored at the end.
 
 use cairn_protocol::number::{IntText, parse_u64};
-use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Argv, Value};
 
 use super::REPLY_TIMEOUT;
 use super::target::databases_with_keys;
 use crate::ops::config::HealthArgs;
-use crate::tools::peer::Peer;
+use crate::tools::resp_client::Client;
 
 /// Added to each expiry time. Larger than any realistic TTL.
 const OFFSET_MS: u64 = 100_000_000_000_000;
@@ -70,55 +69,26 @@ pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
 pub(super) fn scan_keys(
     target: &HealthArgs,
     filter: &[&[u8]],
-    mut each: impl FnMut(&mut Peer, Vec<&[u8]>) -> Result<(), String>,
+    mut each: impl FnMut(&mut Client, Vec<&[u8]>) -> Result<(), String>,
 ) -> Result<(), String> {
-    let mut target = Peer::connect(target, REPLY_TIMEOUT)?;
+    let mut target = Client::connect(target, REPLY_TIMEOUT)?;
     for db in databases_with_keys(&mut target)? {
-        target.request(&[b"SELECT", IntText::unsigned(db).as_bytes()])?;
-        let mut cursor = b"0".to_vec();
-        loop {
-            let found =
-                target.request(&[&[b"SCAN", &cursor[..], b"COUNT", b"1000"], filter].concat())?;
-            let Value::Array(found) = found else { break };
-            let [Value::Bulk(next), Value::Array(keys)] = &found[..] else { break };
-            each(&mut target, keys.iter().filter_map(Value::as_bytes).collect())?;
-            if parse_u64(next) == Some(0) {
-                break;
-            }
-            cursor.clone_from(next);
-        }
+        target.select(db)?;
+        target.scan(filter, &mut each)?;
     }
     Ok(())
 }
 
-fn restore_keys(target: &mut Peer, mut keys: Vec<&[u8]>) -> Result<(), String> {
+fn restore_keys(target: &mut Client, mut keys: Vec<&[u8]>) -> Result<(), String> {
     let requests = keys.iter().map(|key| vec![&b"PEXPIRETIME"[..], key]);
-    let deadlines = request_all(target, requests)?;
+    let deadlines = target.pipeline(requests)?;
     let mut deadlines = deadlines.iter();
     let is_put_off = OFFSET_MS.cast_signed()..EXPIRY_LIMIT_MS.cast_signed();
     keys.retain(|_| matches!(deadlines.next(), Some(Value::Int(at)) if is_put_off.contains(at)));
     let put_off = IntText::unsigned(OFFSET_MS);
     let requests =
         keys.iter().map(|key| vec![b"EVAL", RESTORE_SCRIPT, b"1", key, put_off.as_bytes()]);
-    request_all(target, requests).map(drop)
-}
-
-/// Pipelines the requests and returns the replies, or the first error.
-pub(super) fn request_all<'a>(
-    target: &mut Peer,
-    requests: impl Iterator<Item = Vec<&'a [u8]>>,
-) -> Result<Vec<Value>, String> {
-    let (mut sent, mut count) = (Vec::new(), 0);
-    for request in requests {
-        push_request(&mut sent, request.into_iter());
-        count += 1;
-    }
-    target.write(&sent)?;
-    let replies = (0..count).map(|_| match target.receive()? {
-        Value::Error(text) => Err(target.refused(&text)),
-        reply => Ok(reply),
-    });
-    replies.collect()
+    target.pipeline(requests).map(drop)
 }
 
 #[cfg(test)]

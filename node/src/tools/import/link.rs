@@ -9,20 +9,18 @@
 //! A thread copies all input to the spool, and acknowledges the target's applied offset every
 //! second. Based on Redis's replication documentation and the behaviour of redis-server 7.0.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_protocol::number::IntText;
-use cairn_protocol::resp::encode::push_request;
 use parking_lot::Mutex;
 
 use super::spool::Spool;
 use crate::ops::clock;
-use crate::ops::config::SourceServer;
-use crate::tools::dial::Wire;
-use crate::tools::peer::Peer;
+use crate::ops::config::{HealthArgs, SourceServer};
+use crate::tools::resp_client::Client;
 
 /// Reply timeout. A source that is preparing its snapshot sends a keepalive every second.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,9 +72,7 @@ enum Phase {
 /// The replica's end of a replication link.
 pub(super) struct Link {
     source: SourceServer,
-    wire: Wire,
-    /// Received bytes not yet processed.
-    held: Vec<u8>,
+    client: Client,
     phase: Phase,
     /// The source's replication ID.
     id: String,
@@ -90,11 +86,12 @@ pub(super) struct Link {
 ///
 /// # Errors
 /// The connection or authentication fails.
-pub(super) fn connect(source: &SourceServer, patience: Duration) -> Result<Peer, String> {
-    let at = (source.host.as_str(), source.port);
-    let mut peer = Peer::dial(at, source.tls.as_ref(), patience)?;
-    peer.log_in(&source.user, &source.password)?;
-    Ok(peer)
+pub(super) fn connect(source: &SourceServer, timeout: Duration) -> Result<Client, String> {
+    let SourceServer { host, port, tls, user, password } = source.clone();
+    Client::connect(
+        &HealthArgs { host, port, tls, user, password, ..HealthArgs::default() },
+        timeout,
+    )
 }
 
 impl Link {
@@ -106,11 +103,9 @@ impl Link {
         source: &SourceServer,
         progress: &Arc<Progress>,
     ) -> Result<(Link, Snapshot), String> {
-        let (wire, held) = handshake(source)?.into_wire();
         let mut link = Link {
             source: source.clone(),
-            wire,
-            held,
+            client: handshake(source)?,
             phase: Phase::Writes,
             id: String::new(),
             received: 0,
@@ -126,7 +121,7 @@ impl Link {
         };
         (link.id, link.received) = (id.to_owned(), offset);
         progress.applied.store(offset, Ordering::Relaxed);
-        let head = link.line()?;
+        let head = link.read_line()?;
         let (phase, len) = match head.strip_prefix('$') {
             Some(text) => match text.strip_prefix("EOF:") {
                 Some(mark) => {
@@ -145,95 +140,80 @@ impl Link {
         Ok((link, Snapshot { len }))
     }
 
-    fn address(&self) -> String {
-        format!("{}:{}", self.source.host, self.source.port)
+    fn address(&self) -> &str {
+        self.client.address()
     }
 
     fn unexpected_reply(&self, answer: &str) -> String {
-        let place = self.address();
+        let address = self.address();
         match answer.strip_prefix('-') {
             Some(error) => format!(
-                "{place} refused the replication request: {}",
+                "{address} refused the replication request: {}",
                 error.strip_prefix("ERR ").unwrap_or(error)
             ),
-            None => format!("{place} answers PSYNC with '{}'", answer.escape_debug()),
+            None => format!("{address} answers PSYNC with '{}'", answer.escape_debug()),
         }
     }
 
     /// Sends PSYNC and returns the reply.
     fn psync(&mut self, id: &str, offset: &str) -> Result<String, String> {
-        let mut request = Vec::new();
-        push_request(&mut request, [&b"PSYNC"[..], id.as_bytes(), offset.as_bytes()].into_iter());
-        self.wire.write_all(&request).map_err(|error| format!("{}: {error}", self.address()))?;
-        self.line()
+        let sent = self.client.write_command(&[b"PSYNC", id.as_bytes(), offset.as_bytes()]);
+        sent.map_err(|error| format!("{}: {error}", self.address()))?;
+        self.read_line()
     }
 
     /// Reads the next non-empty line.
-    fn line(&mut self) -> Result<String, String> {
+    fn read_line(&mut self) -> Result<String, String> {
         let mut heard = clock::now();
-        let set = self.wire.set_read_timeout(POLL_INTERVAL);
+        let set = self.client.socket().set_read_timeout(POLL_INTERVAL);
         set.map_err(|error| format!("{}: {error}", self.address()))?;
         loop {
-            while let Some(end) = self.held.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.held.drain(..=end).collect();
-                let line = String::from_utf8_lossy(&line).trim_end().to_owned();
-                if !line.is_empty() {
-                    return Ok(line);
+            match self.client.read_line(LINE_BYTES_MAX) {
+                Ok(line) if line.ends_with(b"\n") => match line.trim_ascii_end() {
+                    [] => heard = clock::now(),
+                    line => return Ok(String::from_utf8_lossy(line).into_owned()),
+                },
+                Ok(line) if line.len() == LINE_BYTES_MAX => {
+                    let address = self.address();
+                    return Err(format!("{address} answers PSYNC with an unterminated line"));
                 }
-            }
-            let mut bytes = [0; LINE_BYTES_MAX];
-            match self.wire.read(&mut bytes) {
-                Ok(0) => return Err(format!("{} closed the connection", self.address())),
-                Ok(len) => {
-                    self.held.extend_from_slice(&bytes[..len]);
-                    heard = clock::now();
-                }
+                Ok(_) => return Err(format!("{} closed the connection", self.address())),
                 Err(error) if !is_retryable(&error) => {
                     return Err(format!("{}: {error}", self.address()));
                 }
                 Err(_) if self.progress.is_ended.load(Ordering::Relaxed) => {
                     return Err("it was stopped".to_owned());
                 }
-                Err(_) if heard.elapsed() > REPLY_TIMEOUT => {
-                    return Err(format!(
-                        "{}: no answer within {} s",
-                        self.address(),
-                        REPLY_TIMEOUT.as_secs()
-                    ));
+                Err(error) if heard.elapsed() > REPLY_TIMEOUT => {
+                    return Err(self.client.disconnect_message(&error));
                 }
                 Err(_) => {}
-            }
-            if self.held.len() > LINE_BYTES_MAX && !self.held.contains(&b'\n') {
-                return Err(format!("{} answers PSYNC with an unterminated line", self.address()));
             }
         }
     }
 
     /// Copies the stream to the spool until the link fails or the import stops.
     pub(super) fn receive(mut self, spool: &Spool) {
+        spool.end(self.copy_to(spool));
+    }
+
+    fn copy_to(&mut self, spool: &Spool) -> Result<(), String> {
         let mut buffer = vec![0; 256 << 10];
-        let held = std::mem::take(&mut self.held);
-        let ended = self.accept(&held, spool).and_then(|()| {
-            while !self.progress.is_ended.load(Ordering::Relaxed) {
-                match self.wire.read(&mut buffer) {
-                    Ok(len @ 1..) => self.accept(&buffer[..len], spool)?,
-                    Ok(_) => self.resume("it closed the connection", spool)?,
-                    Err(error) if is_retryable(&error) => {}
-                    Err(error) => self.resume(&error.to_string(), spool)?,
-                }
-                if let Err(error) = self.acknowledge() {
-                    self.resume(&error.to_string(), spool)?;
-                }
+        while !self.progress.is_ended.load(Ordering::Relaxed) {
+            match self.client.read(&mut buffer) {
+                Ok(len @ 1..) => self.accept(&buffer[..len], spool)?,
+                Ok(_) => self.resume("it closed the connection", spool)?,
+                Err(error) if is_retryable(&error) => {}
+                Err(error) => self.resume(&error.to_string(), spool)?,
             }
-            Ok(())
-        });
-        spool.end(ended);
+            if let Err(error) = self.acknowledge() {
+                self.resume(&error.to_string(), spool)?;
+            }
+        }
+        Ok(())
     }
 
     fn accept(&mut self, bytes: &[u8], spool: &Spool) -> Result<(), String> {
-        if bytes.is_empty() {
-            return Ok(());
-        }
         let pushed = spool.push(bytes);
         pushed.map_err(|error| {
             format!(
@@ -272,37 +252,34 @@ impl Link {
         }
         self.acked = clock::now();
         let applied = IntText::unsigned(self.progress.applied.load(Ordering::Relaxed));
-        let mut request = Vec::new();
-        push_request(&mut request, [&b"REPLCONF"[..], b"ACK", applied.as_bytes()].into_iter());
-        self.wire.write_all(&request)
+        self.client.write_command(&[b"REPLCONF", b"ACK", applied.as_bytes()])
     }
 
     /// Reconnects and requests a partial resync.
     fn resume(&mut self, why: &str, spool: &Spool) -> Result<(), String> {
-        let place = self.address();
+        let address = self.address().to_owned();
         if !matches!(self.phase, Phase::Writes) {
             return Err(format!(
-                "the connection to {place} broke before all of its data had arrived: {why}. Start \
+                "the connection to {address} broke before all of its data had arrived: {why}. Start \
                  over"
             ));
         }
         let start = clock::now();
-        let mut peer = handshake(&self.source);
+        let mut client = handshake(&self.source);
         // A source that is running a slow script or loading is still reachable.
         let is_away = |why: &String| !["BUSY ", "LOADING "].iter().any(|code| why.contains(code));
-        while peer.as_ref().is_err_and(|why| start.elapsed() < RECONNECT_TIMEOUT || !is_away(why))
+        while client.as_ref().is_err_and(|why| start.elapsed() < RECONNECT_TIMEOUT || !is_away(why))
             && !self.progress.is_ended.load(Ordering::Relaxed)
         {
             std::thread::sleep(RETRY_DELAY);
-            peer = handshake(&self.source);
+            client = handshake(&self.source);
         }
-        (self.wire, self.held) =
-            peer.map_err(|error| format!("{why}, and then {error}"))?.into_wire();
+        self.client = client.map_err(|error| format!("{why}, and then {error}"))?;
         let (id, offset) = (self.id.clone(), (self.received + 1).to_string());
         let answer = self.psync(&id, &offset)?;
         let Some(rest) = answer.strip_prefix("+CONTINUE") else {
             return Err(format!(
-                "the connection to {place} broke ({why}), and its backlog no longer has the \
+                "the connection to {address} broke ({why}), and its backlog no longer has the \
                  missed writes: start over with --replace, and with a larger repl-backlog-size \
                  there"
             ));
@@ -311,20 +288,20 @@ impl Link {
             rest.trim().clone_into(&mut self.id);
         }
         let away = start.elapsed().as_secs_f64();
-        let news = format!("the connection to {place} broke ({why}) and resumed after {away:.1} s");
+        let news =
+            format!("the connection to {address} broke ({why}) and resumed after {away:.1} s");
         self.progress.news.lock().push(news);
-        let held = std::mem::take(&mut self.held);
-        self.accept(&held, spool)
+        Ok(())
     }
 }
 
 /// Connects to the source and announces this tool's capabilities.
-fn handshake(source: &SourceServer) -> Result<Peer, String> {
-    let mut peer = connect(source, REPLY_TIMEOUT)?;
+fn handshake(source: &SourceServer) -> Result<Client, String> {
+    let mut client = connect(source, REPLY_TIMEOUT)?;
     // Redis rejects this option, which is harmless.
-    let _ = peer.request(&[b"REPLCONF", b"version", VALKEY_VERSION]);
-    peer.request(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
-    Ok(peer)
+    let _ = client.call(&[b"REPLCONF", b"version", VALKEY_VERSION]);
+    client.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
+    Ok(client)
 }
 
 /// Whether a read only timed out or was interrupted.
@@ -334,6 +311,7 @@ fn is_retryable(error: &std::io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
     use std::net::TcpListener;
     use std::thread;
 

@@ -34,7 +34,7 @@ use self::stream::Stream;
 use self::target::{ImportCounters, Target, WriteOptions, databases_with_keys};
 use self::translate::{Databases, ScriptBodies, missing_database_message};
 use super::eprint_line;
-use super::peer::Peer;
+use super::resp_client::Client;
 use crate::ops::clock;
 use crate::ops::config::{HealthArgs, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::units::human_bytes;
@@ -154,8 +154,8 @@ impl Load {
         let target = match args.check {
             true => None,
             false => {
-                let mut peer = Peer::connect(&node, REPLY_TIMEOUT)?;
-                check_empty(&mut peer, args.existing)?;
+                let mut client = Client::connect(&node, REPLY_TIMEOUT)?;
+                check_empty(&mut client, args.existing)?;
                 libraries.node = Some(Arc::clone(&node));
                 Some(Target::connect(&node, manner)?)
             }
@@ -349,31 +349,33 @@ impl Libraries {
         let Some(node) = &self.node else { return Ok(()) };
         // Connect each time: the source may take long to prepare, and an idle connection would be
         // closed.
-        let mut peer = Peer::connect(node, REPLY_TIMEOUT)?;
+        let mut client = Client::connect(node, REPLY_TIMEOUT)?;
         if let Some(db) = db {
-            peer.request(&[b"SELECT", db.to_string().as_bytes()])?;
+            client.select(db)?;
         }
         let replaces = self.existing != ImportExisting::Keep;
         let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];
-        match replaces {
-            true => peer.send(&words)?,
-            false => peer.send(&[words[0], words[1], code])?,
-        }
-        match peer.receive()? {
+        let reply = match replaces {
+            true => client.call_raw(&words)?,
+            false => client.call_raw(&[words[0], words[1], code])?,
+        };
+        match reply {
             Value::Error(text) if !replaces && text.ends_with("already exists") => Ok(()),
-            Value::Error(text) => Err(format!("a function library: {}", peer.refused(&text))),
+            Value::Error(text) => {
+                Err(format!("a function library: {}", client.error_message(&text)))
+            }
             _ => Ok(()),
         }
     }
 }
 
 /// Rejects a non-empty target unless `--replace` or `--keep` is given.
-fn check_empty(peer: &mut Peer, existing: ImportExisting) -> Result<(), String> {
-    match (databases_with_keys(peer)?.len(), existing) {
+fn check_empty(client: &mut Client, existing: ImportExisting) -> Result<(), String> {
+    match (databases_with_keys(client)?.len(), existing) {
         (1.., ImportExisting::Refuse) => Err(format!(
             "{} holds keys already: --replace overwrites those that are also in the source, \
              --keep leaves them unchanged",
-            peer.place
+            client.address()
         )),
         _ => Ok(()),
     }

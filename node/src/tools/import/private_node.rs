@@ -15,7 +15,7 @@ use super::REPLY_TIMEOUT;
 use super::target::MEMORY_IS_FULL;
 use crate::ops::config::{DEV_VARIABLE, HealthArgs, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::entropy;
-use crate::tools::peer::Peer;
+use crate::tools::resp_client::Client;
 
 /// The node opens no other ports, never evicts, and syncs everything on shutdown.
 const FLAGS: &str = "--bind 127.0.0.1 --port 0 --http-port no --direct-port no --unixsocket no \
@@ -95,11 +95,11 @@ impl PrivateNode {
 
     /// Waits for lazy freeing, then shuts the node down gracefully. Its pool then holds all data.
     pub(super) fn stop(mut self) -> Result<(), String> {
-        let mut peer = Peer::connect(&self.node, REPLY_TIMEOUT)?;
-        while peer.info("memory")?.contains("lazyfree_pending_objects:1") {
+        let mut client = Client::connect(&self.node, REPLY_TIMEOUT)?;
+        while client.info("memory")?.number("lazyfree_pending_objects") == Some(1) {
             std::thread::sleep(Duration::from_millis(10));
         }
-        drop(peer);
+        drop(client);
         let signalled = kill_process(Pid::from_child(&self.child), Signal::TERM);
         signalled.map_err(|error| format!("cannot stop the loader process: {error}"))?;
         match self.child.wait() {

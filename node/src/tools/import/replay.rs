@@ -15,7 +15,7 @@ use super::translate::{Databases, Translator};
 use super::{Load, Postponed, field_ttls, indexes, key_ttls, pluralize};
 use crate::ops::config::ImportArgs;
 use crate::tools::eprint_line;
-use crate::tools::peer::Peer;
+use crate::tools::resp_client::Client;
 
 /// Limits of a pipelined batch, in commands and bytes.
 const BATCH_COMMANDS: usize = 1000;
@@ -35,7 +35,7 @@ pub(super) fn replay(
     let databases = Databases::of(&Arc::new(args.node.clone()));
     let mut replay = Replay {
         args,
-        target: Peer::connect(&args.node, super::REPLY_TIMEOUT)?,
+        target: Client::connect(&args.node, super::REPLY_TIMEOUT)?,
         translator: Translator::new(databases, Default::default(), args.skip_unsupported),
         requests: Vec::new(),
         sent: Vec::new(),
@@ -74,7 +74,7 @@ pub(super) fn replay(
 
 struct Replay<'a> {
     args: &'a ImportArgs,
-    target: Peer,
+    target: Client,
     translator: Translator,
     requests: Vec<u8>,
     /// For each request in flight: a prefix of its command, and whether it changes no keys.
@@ -155,13 +155,13 @@ impl Replay<'_> {
     /// Sends the batch. Every logged command originally succeeded, so an error means that the data
     /// would diverge.
     fn flush(&mut self) -> Result<(), String> {
-        self.target.write(&self.requests)?;
+        self.target.send_encoded(&self.requests)?;
         self.requests.clear();
         for (what, may_fail) in self.sent.drain(..) {
             let Value::Error(text) = self.target.receive()? else { continue };
             let (what, is_full) = (format!("the command '{what}'"), text.contains("OOM "));
             if is_full {
-                return Err(rejection_message(&self.target.place, &what, "OOM"));
+                return Err(rejection_message(self.target.address(), &what, "OOM"));
             }
             if !may_fail && !self.args.skip_unsupported {
                 return Err(format!(

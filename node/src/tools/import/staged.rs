@@ -19,7 +19,7 @@ use crate::ops::redis_files::Source;
 use crate::ops::temp_dir::TempDir;
 use crate::ops::units::human_bytes;
 use crate::ops::{entropy, host};
-use crate::tools::peer::Peer;
+use crate::tools::resp_client::Client;
 use crate::tools::{eprint_line, snapshot};
 
 /// Memory allowed for a replay, as a multiple of the final data size. No key expires until the
@@ -59,10 +59,9 @@ pub fn load_redis_files(settings: &Settings, source: &Source, dir: &Path) -> Res
 pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), String> {
     let mut memory_bytes = (host::memory_bytes().unwrap_or(0) / 2).max(MIN_MEMORY_BYTES);
     if !args.check {
-        let mut target = Peer::connect(&args.node, REPLY_TIMEOUT)?;
+        let mut target = Client::connect(&args.node, REPLY_TIMEOUT)?;
         check_empty(&mut target, args.existing)?;
-        let about = target.info("memory")?;
-        let limit = about.lines().find_map(|line| line.strip_prefix("maxmemory:")?.parse().ok());
+        let limit = target.info("memory")?.number("maxmemory");
         memory_bytes = memory_bytes.max(HEADROOM.saturating_mul(limit.unwrap_or(0)));
     }
     let dir =
@@ -71,9 +70,9 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
     let mut private = PrivateNode::start(dir.path(), memory_bytes, CLASSIC)?;
     let own = private.import_args(args.skip_unsupported, args.quiet);
     let result = replay(parts, &own, true).and_then(|()| {
-        let mut peer = Peer::connect(&own.node, REPLY_TIMEOUT)?;
-        warn_about_indexes(&mut peer)?;
-        snapshot::fetch(peer)
+        let mut client = Client::connect(&own.node, REPLY_TIMEOUT)?;
+        warn_about_indexes(&mut client)?;
+        snapshot::fetch(client)
     });
     let (bytes, len_bytes) = result.map_err(|why| {
         let if_full = format!(
@@ -86,8 +85,8 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
     import_rdb(args, Part::new("the result of the replay".to_owned(), bytes, Some(len_bytes))?)
 }
 
-fn warn_about_indexes(private: &mut Peer) -> Result<(), String> {
-    if let Value::Array(names) = private.request(&[b"FT._LIST"])? {
+fn warn_about_indexes(private: &mut Client) -> Result<(), String> {
+    if let Value::Array(names) = private.call(&[b"FT._LIST"])? {
         for name in &names {
             let name = match name {
                 Value::Simple(name) => name.clone(),

@@ -16,7 +16,8 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::ops::clock;
 use crate::ops::config::{HealthArgs, ImportExisting};
-use crate::tools::peer::Peer;
+use crate::tools::compat;
+use crate::tools::resp_client::Client;
 
 /// Several connections let execution overlap with transmission.
 const CONNECTIONS: usize = 4;
@@ -165,9 +166,9 @@ impl Target {
         let (mut lanes, mut workers) = (Vec::new(), Vec::new());
         for _ in 0..CONNECTIONS {
             let (lane, batches) = sync_channel(1);
-            let peer = Some(Peer::connect(args, REPLY_TIMEOUT)?);
+            let client = Some(Client::connect(args, REPLY_TIMEOUT)?);
             let (args, tally) = (Arc::clone(args), Arc::clone(&tally));
-            let mut worker = Worker { args, tally, manner, peer };
+            let mut worker = Worker { args, tally, manner, client };
             workers.push(std::thread::spawn(move || worker.serve(&batches)));
             lanes.push(lane);
         }
@@ -286,7 +287,7 @@ struct Worker {
     tally: Arc<ImportCounters>,
     manner: WriteOptions,
     /// `None` after a disconnect.
-    peer: Option<Peer>,
+    client: Option<Client>,
 }
 
 /// Why a batch failed.
@@ -316,7 +317,7 @@ impl Worker {
             match self.attempt(batch) {
                 Ok(()) => return Ok(()),
                 Err(BatchError::Passing(_)) if start.elapsed() < RETRY_TIMEOUT => {
-                    self.peer = None;
+                    self.client = None;
                     std::thread::sleep(RETRY_DELAY);
                 }
                 Err(BatchError::Passing(why) | BatchError::Lasting(why)) => return Err(why),
@@ -325,15 +326,15 @@ impl Worker {
     }
 
     fn attempt(&mut self, batch: &Batch) -> Result<(), BatchError> {
-        let mut peer = match self.peer.take() {
-            Some(peer) => peer,
-            None => Peer::connect(&self.args, REPLY_TIMEOUT).map_err(BatchError::Passing)?,
+        let mut client = match self.client.take() {
+            Some(client) => client,
+            None => Client::connect(&self.args, REPLY_TIMEOUT).map_err(BatchError::Passing)?,
         };
-        peer.write(&batch.requests).map_err(BatchError::Passing)?;
+        client.send_encoded(&batch.requests).map_err(BatchError::Passing)?;
         // Update the counters only after the last reply, because a retry resends the whole batch.
         let (mut imported, mut kept, mut odd) = (0u64, 0, Vec::new());
         for number in 0..batch.count {
-            match peer.receive().map_err(BatchError::Passing)? {
+            match client.receive().map_err(BatchError::Passing)? {
                 Value::Simple(_) => imported += 1,
                 Value::Null => kept += 1,
                 Value::Error(text) if text.starts_with("BUSYKEY") => kept += 1,
@@ -342,7 +343,7 @@ impl Worker {
             }
         }
         if let Some((_, text)) = odd.iter().find(|(_, text)| is_transient(text)) {
-            return Err(BatchError::Passing(peer.refused(text)));
+            return Err(BatchError::Passing(client.error_message(text)));
         }
         for (number, text) in &odd {
             let requests = Requests::of(batch).map_err(BatchError::Lasting)?;
@@ -352,12 +353,12 @@ impl Worker {
                 self.tally.skip(format!("{what}: {text}"));
                 continue;
             }
-            return Err(BatchError::Lasting(rejection_message(&peer.place, &what, text)));
+            return Err(BatchError::Lasting(rejection_message(client.address(), &what, text)));
         }
         imported = imported + batch.more_keys - u64::from(batch.selections);
         self.tally.imported.fetch_add(imported, Ordering::Relaxed);
         self.tally.kept.fetch_add(kept, Ordering::Relaxed);
-        self.peer = Some(peer);
+        self.client = Some(client);
         Ok(())
     }
 }
@@ -367,21 +368,21 @@ fn is_transient(text: &str) -> bool {
 }
 
 /// Formats the error message for a request that the target rejected.
-pub(super) fn rejection_message(place: &str, what: &str, text: &str) -> String {
+pub(super) fn rejection_message(address: &str, what: &str, text: &str) -> String {
     if text.starts_with("OOM") {
         return format!(
-            "{place}: {what}: {MEMORY_IS_FULL}. Give it more (CONFIG SET maxmemory, or --memory \
+            "{address}: {what}: {MEMORY_IS_FULL}. Give it more (CONFIG SET maxmemory, or --memory \
              and a restart) and import again: --replace writes all keys again, --keep only those \
              that are not there yet"
         );
     }
     if text.starts_with("DB index is out of range") {
-        return format!("{place}: {what}: it has fewer databases than that");
+        return format!("{address}: {what}: it has fewer databases than that");
     }
     if text.starts_with("Bad data format") || text.ends_with("cannot be restored yet") {
-        return format!("{place}: {what}: {text}. Skip unsupported data with --skip-unsupported");
+        return format!("{address}: {what}: {text}. Skip unsupported data with --skip-unsupported");
     }
-    format!("{place}: {what}: {text}")
+    format!("{address}: {what}: {text}")
 }
 
 /// The decoded requests of a batch, for error reporting.
@@ -427,21 +428,22 @@ impl Requests<'_> {
 ///
 /// # Errors
 /// The target does not respond, or rejects INFO.
-pub(super) fn databases_with_keys(peer: &mut Peer) -> Result<Vec<u64>, String> {
-    let about = peer.info("keyspace")?;
-    let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
-    let (mut found, mut cursor): (Vec<u64>, _) = (about.lines().filter_map(number).collect(), 0);
+pub(super) fn databases_with_keys(client: &mut Client) -> Result<Vec<u64>, String> {
+    let info = client.info("keyspace")?;
+    let numbers = info.fields().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok());
+    let (mut found, mut cursor): (Vec<u64>, _) = (numbers.collect(), 0);
     loop {
         let from = IntText::unsigned(cursor);
-        peer.send(&[b"CAIRN.DB", b"LIST", from.as_bytes(), b"COUNT", b"1000"])?;
-        let page = match peer.receive()? {
-            Value::Array(page) => page,
-            Value::Error(text) if !text.starts_with("ERR") && !text.starts_with("NOPERM") => {
-                return Err(peer.refused(&text));
-            }
-            // An older build has no further databases, and a user with a home sees none.
-            _ => return Ok(found),
-        };
+        let page =
+            match client.call_raw(&[b"CAIRN.DB", b"LIST", from.as_bytes(), b"COUNT", b"1000"])? {
+                Value::Array(page) => page,
+                Value::Error(text) if compat::lacks_database_list(&text) => return Ok(found),
+                // A user with a home gets NOPERM, and sees no further databases.
+                Value::Error(text) if !text.starts_with("NOPERM") => {
+                    return Err(client.error_message(&text));
+                }
+                _ => return Ok(found),
+            };
         let [Value::Bulk(next), Value::Array(listed)] = &page[..] else { return Ok(found) };
         for one in listed {
             if let Value::Array(fields) = one

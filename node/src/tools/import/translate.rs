@@ -23,10 +23,8 @@ use cairn_protocol::resp::{Argv, Value};
 
 use super::{indexes, key_ttls};
 use crate::ops::config::HealthArgs;
-use crate::tools::peer::Peer;
-
-/// Maximum arguments per command, so that it fits in a log record of any version.
-const ARGS_MAX: usize = 8000;
+use crate::tools::compat;
+use crate::tools::resp_client::Client;
 
 /// Caches which databases exist on the target.
 pub(super) struct Databases {
@@ -48,9 +46,9 @@ impl Databases {
     /// The target rejects the name.
     pub(super) fn enter_named(&mut self, name: &[u8]) -> Result<(), String> {
         let of_name = |why: String| format!("the database '{}': {why}", name.escape_ascii());
-        let mut peer = Peer::connect(&self.node, super::REPLY_TIMEOUT)?;
-        peer.request(&[b"SELECT", name]).map_err(of_name)?;
-        if let Value::Array(fields) = peer.request(&[b"CAIRN.DB", b"INFO"]).map_err(of_name)?
+        let mut client = Client::connect(&self.node, super::REPLY_TIMEOUT)?;
+        client.call(&[b"SELECT", name]).map_err(of_name)?;
+        if let Value::Array(fields) = client.call(&[b"CAIRN.DB", b"INFO"]).map_err(of_name)?
             && let [_, Value::Int(db), ..] = fields[..]
         {
             self.named = Some(db.cast_unsigned());
@@ -75,9 +73,9 @@ impl Databases {
             return Ok(*has);
         }
         // Use a new connection, since an idle one may have been closed.
-        let mut peer = Peer::connect(&self.node, super::REPLY_TIMEOUT)?;
-        let has = match peer.request(&[b"SELECT", db.to_string().as_bytes()]) {
-            Ok(_) => true,
+        let mut client = Client::connect(&self.node, super::REPLY_TIMEOUT)?;
+        let has = match client.select(db) {
+            Ok(()) => true,
             Err(why) if why.contains("out of range") => false,
             Err(why) => return Err(why),
         };
@@ -177,8 +175,8 @@ impl Translator {
             push_request(out, words.map(|(_, word)| word).collect::<Vec<_>>().into_iter());
             return Ok(1);
         }
-        if let Some((head, width)) = chunk_layout(write).filter(|_| write.len() > ARGS_MAX) {
-            return Ok(push_in_chunks(write, head, width, out));
+        if let Some(count) = compat::push_in_chunks(write, out) {
+            return Ok(count);
         }
         match key_ttls::postpone(write) {
             Some((at, later)) => {
@@ -241,39 +239,6 @@ impl Translator {
             )),
         }
     }
-}
-
-/// For a command that can be split, returns the number of leading arguments to repeat in each
-/// chunk, and the number of arguments per element.
-fn chunk_layout(write: Argv<'_>) -> Option<(usize, usize)> {
-    let is = |at: usize, words: &[&str]| {
-        let word = write.get(at).unwrap_or_default();
-        words.iter().any(|other| word.eq_ignore_ascii_case(other.as_bytes()))
-    };
-    match () {
-        () if is(0, &["DEL", "UNLINK"]) => Some((1, 1)),
-        () if is(0, &["MSET"]) => Some((1, 2)),
-        () if is(0, &["HSET", "HMSET"]) => Some((2, 2)),
-        () if is(0, &["ZADD"]) => {
-            let scores =
-                (2..write.len()).find(|at| !is(*at, &["NX", "XX", "GT", "LT", "CH", "INCR"]))?;
-            Some((scores, 2))
-        }
-        () if is(0, &["RPUSH", "LPUSH", "RPUSHX", "LPUSHX", "PFADD"]) => Some((2, 1)),
-        () if is(0, &["SADD", "SREM", "ZREM", "HDEL"]) => Some((2, 1)),
-        () => None,
-    }
-}
-
-fn push_in_chunks(write: Argv<'_>, head: usize, width: usize, out: &mut Vec<u8>) -> usize {
-    let rest: Vec<&[u8]> = write.iter().skip(head).collect();
-    let pieces = rest.chunks(ARGS_MAX / width * width);
-    pieces
-        .map(|piece| {
-            let words: Vec<&[u8]> = write.iter().take(head).chain(piece.iter().copied()).collect();
-            push_request(out, words.into_iter());
-        })
-        .count()
 }
 
 #[cfg(test)]

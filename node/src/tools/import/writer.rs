@@ -13,7 +13,7 @@ use cairn_protocol::resp::Value;
 use super::REPLY_TIMEOUT;
 use crate::ops::clock;
 use crate::ops::config::HealthArgs;
-use crate::tools::peer::Peer;
+use crate::tools::resp_client::Client;
 
 /// Interval between PINGs on an idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A connection to the target, with keepalive.
 pub(super) struct Writer {
     node: Arc<HealthArgs>,
-    peer: Peer,
+    client: Client,
     used: Instant,
 }
 
@@ -34,13 +34,13 @@ impl Writer {
     /// # Errors
     /// The connection fails.
     pub(super) fn connect(node: &Arc<HealthArgs>) -> Result<Writer, String> {
-        let peer = Peer::connect(node, REPLY_TIMEOUT)?;
-        Ok(Writer { node: Arc::clone(node), peer, used: clock::now() })
+        let client = Client::connect(node, REPLY_TIMEOUT)?;
+        Ok(Writer { node: Arc::clone(node), client, used: clock::now() })
     }
 
     /// Returns the target's address, for messages.
     pub(super) fn address(&self) -> &str {
-        &self.peer.place
+        self.client.address()
     }
 
     /// Checks the connection. If it is broken, reconnects, selects `db` and returns the reason. No
@@ -53,19 +53,18 @@ impl Writer {
         db: u64,
         is_ended: &AtomicBool,
     ) -> Result<Option<String>, String> {
-        if self.used.elapsed() < PING_INTERVAL && !self.peer.is_closed() {
+        if self.used.elapsed() < PING_INTERVAL && !self.client.socket().is_closed() {
             return Ok(None);
         }
-        let answer = self.peer.send(&[b"PING"]).and_then(|()| self.peer.receive());
+        let answer = self.client.call_raw(&[b"PING"]);
         self.used = clock::now();
         let Err(why) = answer else { return Ok(None) };
-        let (start, db) = (clock::now(), db.to_string());
+        let start = clock::now();
         loop {
-            let made = Peer::connect(&self.node, REPLY_TIMEOUT);
-            match made.and_then(|mut peer| peer.request(&[b"SELECT", db.as_bytes()]).map(|_| peer))
-            {
-                Ok(peer) => {
-                    (self.peer, self.used) = (peer, clock::now());
+            let made = Client::connect(&self.node, REPLY_TIMEOUT);
+            match made.and_then(|mut client| client.select(db).map(|()| client)) {
+                Ok(client) => {
+                    (self.client, self.used) = (client, clock::now());
                     return Ok(Some(why));
                 }
                 Err(_)
@@ -83,7 +82,7 @@ impl Writer {
     /// # Errors
     /// The connection is broken. It is then unknown which requests were applied.
     pub(super) fn write(&mut self, requests: &[u8]) -> Result<(), String> {
-        self.peer.write(requests).map_err(|why| unknown_outcome_message(&why))
+        self.client.send_encoded(requests).map_err(|why| unknown_outcome_message(&why))
     }
 
     /// Reads the next reply.
@@ -92,7 +91,7 @@ impl Writer {
     /// See [`Writer::write`].
     pub(super) fn receive(&mut self) -> Result<Value, String> {
         self.used = clock::now();
-        self.peer.receive().map_err(|why| unknown_outcome_message(&why))
+        self.client.receive().map_err(|why| unknown_outcome_message(&why))
     }
 }
 
