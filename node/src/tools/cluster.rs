@@ -17,7 +17,7 @@ use crate::ops::units::human_bytes;
 /// Reply timeout. The node may first have to find the coordinator.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between progress polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The layout counts as stable after this long without a change; the coordinator runs more often.
 const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// Interval between progress lines when there is no terminal.
@@ -92,7 +92,7 @@ fn await_resharding(node: &mut Client, count: &str) -> Result<(), String> {
         }
         done = done.max(units_in_place(shards));
         progress(done, u64::from(Unit::COUNT));
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(PROGRESS_INTERVAL);
     }
     bar.finish_and_clear();
     print_line("resharding is complete");
@@ -128,7 +128,7 @@ fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String
         }
         most = most.max(left);
         progress(most - left, most);
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(PROGRESS_INTERVAL);
     }
     bar.finish_and_clear();
     print_line(&format!("{name} is empty: CAIRN.RAFT REMOVE {name} removes it from the cluster"));
@@ -164,7 +164,7 @@ fn await_rebalance(node: &mut Client) -> Result<(), String> {
             break;
         }
         progress(placed as u64, all as u64);
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(PROGRESS_INTERVAL);
     }
     bar.finish_and_clear();
     print_line("all replicas are in place");

@@ -15,6 +15,7 @@ use super::health::is_serving;
 use super::print_line;
 use crate::cluster::identity;
 use crate::node::CONSOLE_AT;
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::ops::config::{DEV_VARIABLE, DevArgs, PEER_PORT_OFFSET, read_or_make_secret};
 use crate::ops::signals::Signals;
@@ -25,7 +26,8 @@ use cairn_protocol::ids::ShardId;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between checks for nodes that have exited.
+const REAP_INTERVAL: Duration = Duration::from_millis(50);
 /// Log lines shown for a node that fails to start.
 const TAIL_LINES: usize = 5;
 
@@ -235,7 +237,7 @@ impl Nodes {
 
     /// Waits until all nodes respond, and prints a summary.
     async fn ready(&mut self, port: u16) -> Result<(), String> {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::slow());
         for at in 0..self.0.len() {
             while !is_serving(self.0[at].port) {
                 for node in &mut self.0 {
@@ -254,7 +256,7 @@ impl Nodes {
                         self.0[at].log_tail()
                     ));
                 }
-                tokio::time::sleep(POLL_INTERVAL).await;
+                backoff.wait().await;
             }
         }
         print_line(&match self.0.len() {
@@ -296,19 +298,19 @@ impl Nodes {
             }
             tokio::select! {
                 _ = end.recv() => return Ok(()),
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = tokio::time::sleep(REAP_INTERVAL) => {}
             }
         }
     }
 
     /// Stops the nodes gracefully, or immediately on a second signal.
     async fn stop(&mut self, end: &mut Signals) {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::fast());
         self.signal(Signal::TERM);
         while self.is_any_up() && start.elapsed() < STOP_TIMEOUT {
             tokio::select! {
                 _ = end.recv() => break,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = backoff.wait() => {}
             }
         }
         self.signal(Signal::KILL);

@@ -18,6 +18,7 @@ use cairn_protocol::number::IntText;
 use parking_lot::Mutex;
 
 use super::spool::Spool;
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::ops::config::{HealthArgs, SourceServer};
 use crate::tools::resp_client::Client;
@@ -28,9 +29,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between `REPLCONF ACK`s.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
-/// Total time to retry an unreachable source, and the delay between attempts.
+/// Total time to retry an unreachable source.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum length of a reply line.
 const LINE_BYTES_MAX: usize = 1024;
 /// Length of the EOF mark that ends a snapshot of unknown size.
@@ -264,14 +264,14 @@ impl Link {
                  over"
             ));
         }
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::slow());
         let mut client = handshake(&self.source);
         // A source that is running a slow script or loading is still reachable.
         let is_away = |why: &String| !["BUSY ", "LOADING "].iter().any(|code| why.contains(code));
         while client.as_ref().is_err_and(|why| start.elapsed() < RECONNECT_TIMEOUT || !is_away(why))
             && !self.progress.is_ended.load(Ordering::Relaxed)
         {
-            std::thread::sleep(RETRY_DELAY);
+            backoff.wait_blocking();
             client = handshake(&self.source);
         }
         self.client = client.map_err(|error| format!("{why}, and then {error}"))?;

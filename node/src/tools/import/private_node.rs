@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::REPLY_TIMEOUT;
 use super::target::MEMORY_IS_FULL;
+use crate::ops::backoff::Backoff;
 use crate::ops::config::{DEV_VARIABLE, HealthArgs, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::entropy;
 use crate::tools::resp_client::Client;
@@ -96,8 +96,9 @@ impl PrivateNode {
     /// Waits for lazy freeing, then shuts the node down gracefully. Its pool then holds all data.
     pub(super) fn stop(mut self) -> Result<(), String> {
         let mut client = Client::connect(&self.node, REPLY_TIMEOUT)?;
+        let mut backoff = Backoff::fast();
         while client.info("memory")?.number("lazyfree_pending_objects") == Some(1) {
-            std::thread::sleep(Duration::from_millis(10));
+            backoff.wait_blocking();
         }
         drop(client);
         let signalled = kill_process(Pid::from_child(&self.child), Signal::TERM);

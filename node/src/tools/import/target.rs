@@ -14,6 +14,7 @@ use cairn_protocol::resp::encode::push_request;
 use cairn_protocol::resp::{Frames, Limits, Proto, RequestDecoder, Value, Writer};
 use parking_lot::{Condvar, Mutex};
 
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::ops::config::{HealthArgs, ImportExisting};
 use crate::tools::compat;
@@ -33,7 +34,6 @@ const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Total time to retry an unavailable target.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Maximum number of skipped keys to list. The rest are only counted.
 const NAMED_MAX: usize = 100;
 
@@ -312,13 +312,13 @@ impl Worker {
     }
 
     fn deliver(&mut self, batch: &Batch) -> Result<(), String> {
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::slow());
         loop {
             match self.attempt(batch) {
                 Ok(()) => return Ok(()),
                 Err(BatchError::Passing(_)) if start.elapsed() < RETRY_TIMEOUT => {
                     self.client = None;
-                    std::thread::sleep(RETRY_DELAY);
+                    backoff.wait_blocking();
                 }
                 Err(BatchError::Passing(why) | BatchError::Lasting(why)) => return Err(why),
             }

@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 use cairn_protocol::resp::Value;
 
 use super::REPLY_TIMEOUT;
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::ops::config::HealthArgs;
 use crate::tools::resp_client::Client;
 
 /// Interval between PINGs on an idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Total time to retry an unreachable target, and the delay between attempts.
+/// Total time to retry an unreachable target.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// A connection to the target, with keepalive.
 pub(super) struct Writer {
@@ -59,7 +59,7 @@ impl Writer {
         let answer = self.client.call_raw(&[b"PING"]);
         self.used = clock::now();
         let Err(why) = answer else { return Ok(None) };
-        let start = clock::now();
+        let (start, mut backoff) = (clock::now(), Backoff::slow());
         loop {
             let made = Client::connect(&self.node, REPLY_TIMEOUT);
             match made.and_then(|mut client| client.select(db).map(|()| client)) {
@@ -70,7 +70,7 @@ impl Writer {
                 Err(_)
                     if start.elapsed() < RECONNECT_TIMEOUT && !is_ended.load(Ordering::Relaxed) =>
                 {
-                    std::thread::sleep(RETRY_DELAY);
+                    backoff.wait_blocking();
                 }
                 Err(more) => return Err(format!("{why}, and then {more}")),
             }
