@@ -45,14 +45,14 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
     }
     // Give a co-located node priority, best effort.
     let _ = rustix::process::nice(NICE);
-    let mut node = Node::connect(&args.node)?;
-    let pieces = node.begin()?;
+    let mut node = BackupSession::connect(&args.node)?;
+    let chunk_count = node.begin()?;
     let start = clock::now();
     let mut to = match &args.to {
         Some(dir) => Sink::File(PartialFile::create(dir)?),
         None => Sink::Output(io::stdout()),
     };
-    let taken = download(&mut node, &mut to, pieces, args.quiet)?;
+    let taken = download(&mut node, &mut to, chunk_count, args.quiet)?;
     if let Sink::File(file) = to {
         print_line(&file.finish(taken.0.begun_ms)?.display().to_string());
     }
@@ -64,13 +64,13 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
 
 /// Downloads and verifies the backup. Returns its metadata and length.
 fn download(
-    node: &mut Node,
+    node: &mut BackupSession,
     to: &mut Sink,
-    pieces: u64,
+    chunk_count: u64,
     quiet: bool,
 ) -> Result<(BackupHeader, u64), String> {
     let mut stream = Stream::new(node, to)?;
-    let outcome = read_all(&mut stream, pieces, quiet);
+    let outcome = read_all(&mut stream, chunk_count, quiet);
     match stream.failed {
         Some(why) => Err(why),
         None => outcome.map_err(|error| format!("the backup was not received intact: {error}")),
@@ -79,21 +79,21 @@ fn download(
 
 fn read_all(
     stream: &mut Stream<'_>,
-    pieces: u64,
+    chunk_count: u64,
     quiet: bool,
 ) -> Result<(BackupHeader, u64), BackupError> {
     let mut reader = BackupReader::open(stream)?;
-    verify(&mut reader, pieces, quiet)?;
+    verify(&mut reader, chunk_count, quiet)?;
     Ok((reader.header().clone(), reader.bytes()))
 }
 
 /// Verifies a backup by reading it to the end.
 pub(super) fn verify<R: Read>(
     reader: &mut BackupReader<R>,
-    pieces: u64,
+    chunk_count: u64,
     quiet: bool,
 ) -> Result<(), BackupError> {
-    let mut progress = Progress::of(reader, pieces, quiet);
+    let mut progress = Progress::of(reader, chunk_count, quiet);
     loop {
         progress.follow(reader, |_, _| Ok::<_, BackupError>(()))?;
         if !reader.next_pool()? {
@@ -111,21 +111,21 @@ pub(super) struct Progress {
     start: Instant,
     keys: u64,
     /// Total chunks, and chunks read.
-    pieces: u64,
+    chunk_count: u64,
     seen: u64,
 }
 
 impl Progress {
-    pub(super) fn of<R: Read>(reader: &BackupReader<R>, pieces: u64, quiet: bool) -> Progress {
+    pub(super) fn of<R: Read>(reader: &BackupReader<R>, chunk_count: u64, quiet: bool) -> Progress {
         let target = match quiet {
             true => ProgressDrawTarget::hidden(),
             false => ProgressDrawTarget::stderr_with_hz(5),
         };
-        let bar = ProgressBar::with_draw_target(Some(pieces), target);
+        let bar = ProgressBar::with_draw_target(Some(chunk_count), target);
         let template = "{wide_bar} {percent} %, {msg}, {eta} left";
-        let style = ProgressStyle::with_template(template).expect("a template of indicatif's");
+        let style = ProgressStyle::with_template(template).expect("the template is valid");
         let (bar, keys) = (bar.with_style(style), reader.header().keys);
-        Progress { bar, start: clock::now(), keys, pieces: pieces.max(1), seen: 0 }
+        Progress { bar, start: clock::now(), keys, chunk_count: chunk_count.max(1), seen: 0 }
     }
 
     /// Reads all chunks of the current pool, passing each to `put`.
@@ -140,7 +140,7 @@ impl Progress {
             let bytes = reader.bytes();
             let rate = bytes as f64 / self.start.elapsed().as_secs_f64().max(0.001);
             let (bytes, rate) = (human_bytes(bytes), human_bytes(rate as u64));
-            let seen = u128::from(self.keys) * u128::from(self.seen) / u128::from(self.pieces);
+            let seen = u128::from(self.keys) * u128::from(self.seen) / u128::from(self.chunk_count);
             self.bar
                 .set_message(format!("{bytes} at {rate}/s, about {seen} of {} keys", self.keys));
             self.bar.set_position(self.seen);
@@ -156,20 +156,20 @@ impl Drop for Progress {
 }
 
 /// Summarizes a backup in one line.
-pub(super) fn summary(about: &BackupHeader, bytes: u64, start: Instant) -> String {
-    let where_from = match about.shards {
-        0 => format!("entry {} of term {}", about.applied.1, about.applied.0),
+pub(super) fn summary(header: &BackupHeader, bytes: u64, start: Instant) -> String {
+    let where_from = match header.shards {
+        0 => format!("entry {} of term {}", header.applied.1, header.applied.0),
         // The first shard holds no keys.
         shards => format!("in {} shards", shards - 1),
     };
-    let artifacts = match about.artifacts {
+    let artifacts = match header.artifacts {
         0 => String::new(),
         count => format!(" with {count} artifacts"),
     };
     format!(
         "{} keys{artifacts} as of {} ({where_from}), {} in {:.1} s",
-        about.keys,
-        utc(about.begun_ms),
+        header.keys,
+        utc(header.begun_ms),
         human_bytes(bytes),
         start.elapsed().as_secs_f64()
     )
@@ -183,22 +183,22 @@ fn utc(ms: u64) -> String {
 }
 
 /// A connection to the node being backed up.
-pub(super) struct Node(Client);
+pub(super) struct BackupSession(Client);
 
-impl Node {
-    pub(super) fn connect(args: &HealthArgs) -> Result<Node, String> {
-        Client::connect(args, REPLY_TIMEOUT).map(Node)
+impl BackupSession {
+    pub(super) fn connect(args: &HealthArgs) -> Result<BackupSession, String> {
+        Client::connect(args, REPLY_TIMEOUT).map(BackupSession)
     }
 
     /// Starts the backup and returns its number of chunks.
     pub(super) fn begin(&mut self) -> Result<u64, String> {
         self.0.send(&[b"CAIRN.BACKUP", b"BEGIN"])?;
-        let about = self.receive()?;
-        let fields = if let Value::Array(fields) = &about { &fields[..] } else { &[] };
-        let pieces = fields.chunks(2).find(|pair| pair[0].as_bytes() == Some(b"pieces"));
-        match pieces {
-            Some([_, Value::Int(pieces)]) => Ok(pieces.unsigned_abs()),
-            _ => Err(format!("{} answers CAIRN.BACKUP BEGIN with {about:?}", self.0.address())),
+        let header = self.receive()?;
+        let fields = if let Value::Array(fields) = &header { &fields[..] } else { &[] };
+        let chunk_count = fields.chunks(2).find(|pair| pair[0].as_bytes() == Some(b"pieces"));
+        match chunk_count {
+            Some([_, Value::Int(chunk_count)]) => Ok(chunk_count.unsigned_abs()),
+            _ => Err(format!("{} answers CAIRN.BACKUP BEGIN with {header:?}", self.0.address())),
         }
     }
 
@@ -245,9 +245,9 @@ impl Sink {
 
 /// Reads the backup from the node, copying each chunk to the sink first.
 pub(super) struct Stream<'a> {
-    node: &'a mut Node,
+    node: &'a mut BackupSession,
     to: &'a mut Sink,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     at: usize,
     /// The underlying error, reported instead of a truncated backup.
     pub(super) failed: Option<String>,
@@ -255,14 +255,14 @@ pub(super) struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     /// Creates the stream for a backup that has been started.
-    pub(super) fn new(node: &'a mut Node, to: &'a mut Sink) -> Result<Stream<'a>, String> {
+    pub(super) fn new(node: &'a mut BackupSession, to: &'a mut Sink) -> Result<Stream<'a>, String> {
         node.fill_pipeline()?;
-        Ok(Stream { node, to, piece: Vec::new(), at: 0, failed: None })
+        Ok(Stream { node, to, chunk: Vec::new(), at: 0, failed: None })
     }
 
     fn fetch(&mut self) -> Result<(), String> {
-        (self.piece, self.at) = match self.node.receive()? {
-            Value::Bulk(piece) => (piece, 0),
+        (self.chunk, self.at) = match self.node.receive()? {
+            Value::Bulk(chunk) => (chunk, 0),
             Value::Null => return Ok(()),
             other => {
                 return Err(format!(
@@ -272,20 +272,20 @@ impl<'a> Stream<'a> {
             }
         };
         self.node.request_chunk()?;
-        self.to.write(&self.piece)
+        self.to.write(&self.chunk)
     }
 }
 
 impl Read for Stream<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.at == self.piece.len()
+        if self.at == self.chunk.len()
             && let Err(why) = self.fetch()
         {
             self.failed = Some(why);
             return Err(io::ErrorKind::Other.into());
         }
-        let len = into.len().min(self.piece.len() - self.at);
-        into[..len].copy_from_slice(&self.piece[self.at..self.at + len]);
+        let len = into.len().min(self.chunk.len() - self.at);
+        into[..len].copy_from_slice(&self.chunk[self.at..self.at + len]);
         self.at += len;
         Ok(len)
     }
@@ -346,7 +346,7 @@ impl PartialFile {
         for number in 0.. {
             let more = if number == 0 { String::new() } else { format!("-{number}") };
             let path = self.dir.join(format!("{stem}{more}{SUFFIX}"));
-            match self.take_name(&path) {
+            match self.rename_to(&path) {
                 Ok(()) => return Ok(path),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(self.failed(&error)),
@@ -358,10 +358,10 @@ impl PartialFile {
     /// Renames the file to `path`, which must be in the same directory and not exist.
     pub(super) fn finish_as(mut self, path: &Path) -> Result<(), String> {
         self.sync()?;
-        self.take_name(path).map_err(|error| format!("{}: {error}", path.display()))
+        self.rename_to(path).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    fn take_name(&self, path: &Path) -> io::Result<()> {
+    fn rename_to(&self, path: &Path) -> io::Result<()> {
         rename_new(&self.path, path)?;
         File::open(&self.dir).and_then(|dir| dir.sync_all())
     }
@@ -394,8 +394,8 @@ fn remove_leftovers(dir: &Path) {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(UNFINISHED))
     {
-        let is_held = File::open(entry.path()).is_ok_and(|file| try_lock(&file).is_err());
-        if !is_held {
+        let is_locked = File::open(entry.path()).is_ok_and(|file| try_lock(&file).is_err());
+        if !is_locked {
             let _ = fs::remove_file(entry.path());
         }
     }

@@ -25,7 +25,7 @@ use crate::shard::recovery::{Pairing, pairing};
 #[derive(Default)]
 struct Findings {
     /// Inconsistencies that the next start repairs.
-    mends: Vec<String>,
+    repairs: Vec<String>,
     /// The problems found, possibly truncated.
     problems: Vec<String>,
     /// Number of problems not listed.
@@ -38,7 +38,7 @@ struct Findings {
 
 impl Findings {
     fn verdict(&self) -> Verdict {
-        match (self.problems.is_empty() && self.wrong_indexes.is_empty(), self.mends.is_empty()) {
+        match (self.problems.is_empty() && self.wrong_indexes.is_empty(), self.repairs.is_empty()) {
             (true, true) => Verdict::Clean,
             (true, false) => Verdict::Mendable,
             (false, _) => Verdict::Damaged,
@@ -46,7 +46,7 @@ impl Findings {
     }
 
     fn print(&self) {
-        self.mends
+        self.repairs
             .iter()
             .for_each(|mend| print_line(&format!("repaired by the next start: {mend}")));
         self.problems.iter().for_each(|problem| print_line(&format!("problem: {problem}")));
@@ -75,22 +75,22 @@ impl Findings {
 /// # Errors
 /// The check could not run.
 pub fn check(args: &CheckArgs) -> Result<Verdict, String> {
-    let place = Files::find(&args.dir)?;
+    let files = Files::find(&args.dir)?;
     let _lock = LockFile::acquire_read_only(&args.dir).map_err(|refusal| refusal.to_string())?;
     let mut findings = Findings::default();
     let mut pools = Vec::new();
-    for (shard, pool) in place.pools() {
+    for (shard, pool) in files.pools() {
         if let Some(applied) = check_pool(&pool, args.deep, &mut findings)? {
             pools.push((shard, pool, applied));
         }
     }
-    if let Some(log) = check_log(&place, &mut findings)? {
+    if let Some(log) = check_log(&files, &mut findings)? {
         for (shard, pool, applied) in pools {
-            check_pair(&place, (shard, &pool), applied, &log, &mut findings);
+            check_pair(&files, (shard, &pool), applied, &log, &mut findings);
         }
     }
     check_artifacts(args, &mut findings);
-    for (path, bytes) in place.pools().iter().filter_map(|(_, pool)| incoming(pool)) {
+    for (path, bytes) in files.pools().iter().filter_map(|(_, pool)| incoming(pool)) {
         let size = human_bytes(bytes);
         print_line(&format!(
             "{}: {size} of an incomplete snapshot transfer; the next transfer resumes or restarts \
@@ -125,7 +125,7 @@ fn check_pool(
     }
     let named = report.artifacts.iter().filter(|reference| !reference.is_staged);
     findings.artifacts.extend(named.map(|reference| (reference.artifact.id, reference.artifact)));
-    findings.mends.extend(report.note);
+    findings.repairs.extend(report.note);
     findings.unlisted += report.problem_count - report.problems.len() as u64;
     findings.problems.extend(report.problems);
     if report.leaked_blocks > 0 {
@@ -177,7 +177,7 @@ fn check_artifacts(args: &CheckArgs, findings: &mut Findings) {
         else {
             match identity::is_in(&args.dir) {
                 true => findings
-                    .mends
+                    .repairs
                     .push(format!("the artifact {id} is not here, and is fetched from the others")),
                 false => {
                     findings.problems.push(format!("the file of the artifact {id} is missing"))
@@ -185,11 +185,11 @@ fn check_artifacts(args: &CheckArgs, findings: &mut Findings) {
             }
             continue;
         };
-        let is_whole = File::open(&path).and_then(|file| {
+        let is_intact = File::open(&path).and_then(|file| {
             Ok(file.metadata()?.len() == artifact.len_bytes
                 && (!args.deep || crc32_of(&file)? == artifact.crc32))
         });
-        let why = match is_whole {
+        let why = match is_intact {
             Ok(true) => continue,
             Ok(false) => "its content has changed since it was sealed".to_owned(),
             Err(error) => error.to_string(),
@@ -214,14 +214,14 @@ fn checksums_text(deep: bool) -> &'static str {
 }
 
 /// Reads the log and verifies every checksum. Returns `None` if it cannot be opened.
-fn check_log(place: &Files, findings: &mut Findings) -> Result<Option<Recovered>, String> {
-    let path = place.log.display();
-    if !place.has_log {
+fn check_log(files: &Files, findings: &mut Findings) -> Result<Option<Recovered>, String> {
+    let path = files.log.display();
+    if !files.has_log {
         // Whether that is a problem depends on which entries the pool needs.
         print_line(&format!("log {path}: missing"));
         return Ok(Some(Recovered::default()));
     }
-    match Log::inspect(&place.log) {
+    match Log::inspect(&files.log) {
         Ok((recovered, segments)) => {
             let needed = segments.iter().filter(|segment| segment.is_needed).count();
             print_line(&format!(
@@ -229,7 +229,7 @@ fn check_log(place: &Files, findings: &mut Findings) -> Result<Option<Recovered>
                 segments.len(),
                 recovered.scanned_bytes
             ));
-            findings.mends.extend(recovered.cut.as_ref().map(|cut| {
+            findings.repairs.extend(recovered.cut.as_ref().map(|cut| {
                 format!(
                     "{}: an incomplete batch at byte {}, which was never acknowledged",
                     cut.file, cut.offset
@@ -246,13 +246,13 @@ fn check_log(place: &Files, findings: &mut Findings) -> Result<Option<Recovered>
 }
 
 fn check_pair(
-    place: &Files,
+    files: &Files,
     (shard, pool): (ShardId, &Path),
     applied: (Term, LogIndex),
     log: &Recovered,
     findings: &mut Findings,
 ) {
-    let (pool, log_dir, applied_index) = (pool.display(), place.log.display(), applied.1);
+    let (pool, log_dir, applied_index) = (pool.display(), files.log.display(), applied.1);
     match pairing(applied, log, shard) {
         Pairing::Whole => {}
         Pairing::PoolTooOld { first } => findings.problems.push(format!(

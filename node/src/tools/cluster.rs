@@ -49,10 +49,10 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     }
     match &args.order[..] {
         [order, count] if order == "shards" => await_resharding(&mut node, count),
-        [order, emptied] if order == "drain" => {
+        [order, drained] if order == "drain" => {
             // The reply has the node's id, however the node was specified.
             let number = done.split(' ').find(|word| word.parse::<u64>().is_ok());
-            await_empty(&mut node, number.unwrap_or(emptied), emptied)
+            await_empty(&mut node, number.unwrap_or(drained), drained)
         }
         _ => Ok(()),
     }
@@ -61,11 +61,11 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
 /// Reports progress as a bar on a terminal, and otherwise as periodic lines. `what` is the unit.
 fn progress(what: &'static str) -> (ProgressBar, impl FnMut(u64, u64)) {
     let (bar, mut move_bar) = progress_bar(false, what);
-    let (has_lines, mut told) = (!io::stderr().is_terminal(), Instant::now());
+    let (prints_lines, mut printed_at) = (!io::stderr().is_terminal(), Instant::now());
     let follow = move |done, total| {
         move_bar(done, total);
-        if has_lines && told.elapsed() >= PROGRESS_LINE_INTERVAL {
-            told = Instant::now();
+        if prints_lines && printed_at.elapsed() >= PROGRESS_LINE_INTERVAL {
+            printed_at = Instant::now();
             eprint_line(&format!("{done} of {total} {what} are in place"));
         }
     };
@@ -114,7 +114,7 @@ fn units_in_place(shards: &[Value]) -> u64 {
 /// has.
 fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String> {
     let (bar, mut progress) = progress("replicas");
-    let mut most = 0;
+    let mut total = 0;
     loop {
         let status = status(node)?;
         let shards = status["shards"].as_array().into_iter().flatten().skip(1);
@@ -126,8 +126,8 @@ fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String
         if left == 0 {
             break;
         }
-        most = most.max(left);
-        progress(most - left, most);
+        total = total.max(left);
+        progress(total - left, total);
         std::thread::sleep(PROGRESS_INTERVAL);
     }
     bar.finish_and_clear();
@@ -138,27 +138,27 @@ fn await_empty(node: &mut Client, number: &str, name: &str) -> Result<(), String
 /// Waits until the layout is stable. Rebalancing is automatic and moves a few replicas at a time.
 fn await_rebalance(node: &mut Client) -> Result<(), String> {
     let (bar, mut progress) = progress("shards");
-    let (mut places, mut since) = (Vec::new(), Instant::now());
+    let (mut placement, mut since) = (Vec::new(), Instant::now());
     loop {
         let status = status(node)?;
         let shards = status["shards"].as_array().map_or(&[][..], Vec::as_slice);
         let is_placed = |shard: &&Value| is_same_set(&shard["nodes"], &shard["voters"]);
         let (placed, all) = (shards.iter().filter(is_placed).count(), shards.len());
         let now: Vec<Value> = shards.iter().map(|shard| shard["nodes"].clone()).collect();
-        if now != places || placed < all || status["is_moving"] != false {
-            (places, since) = (now, Instant::now());
+        if now != placement || placed < all || status["is_moving"] != false {
+            (placement, since) = (now, Instant::now());
         }
         if since.elapsed() >= STABLE_AFTER {
-            let silent = status["nodes"].as_array().into_iter().flatten();
-            let silent: Vec<&str> = silent
+            let unreachable = status["nodes"].as_array().into_iter().flatten();
+            let unreachable: Vec<&str> = unreachable
                 .filter(|node| node["answers"] == false)
                 .filter_map(|node| node["address"].as_str())
                 .collect();
-            if !silent.is_empty() {
+            if !unreachable.is_empty() {
                 return Err(format!(
                     "{} is unreachable, and replicas are waiting for it: they are rebuilt \
                      elsewhere once it has been down for ten minutes, if there are enough nodes",
-                    silent.join(", ")
+                    unreachable.join(", ")
                 ));
             }
             break;
@@ -219,7 +219,7 @@ fn text(status: &Value) -> String {
         let slots = shard["slots"].as_array().into_iter().flatten();
         let count = slots.map(|run| run[1].as_u64().zip(run[0].as_u64()));
         let assigned: u64 = count.flatten().map(|(last, first)| last + 1 - first).sum();
-        let (count, to_come) = match shard["slots_held"].as_u64() {
+        let (count, incoming) = match shard["slots_held"].as_u64() {
             Some(held) => (held, assigned.saturating_sub(held)),
             None => compat::slot_counts(shard, assigned),
         };
@@ -231,7 +231,7 @@ fn text(status: &Value) -> String {
             number(shard, "shard"),
             shard["keys"].as_u64().map_or_else(unknown, |keys| keys.to_string()),
             shard["bytes"].as_u64().map_or_else(unknown, human_bytes),
-            to_come,
+            incoming,
             name(&shard["leader"]),
             on.join(" "),
         );

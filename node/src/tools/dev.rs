@@ -41,16 +41,16 @@ pub fn dev(args: &DevArgs) -> Result<(), String> {
     let plan = LaunchPlan::new(args)?;
     runtime.block_on(async {
         // Install the handlers first, so that no node is orphaned.
-        let mut end = Signals::install_with_hangup()?;
+        let mut signals = Signals::install_with_hangup()?;
         let mut nodes = Nodes::start(&plan)?;
         let ended = tokio::select! {
             ready = nodes.ready(args.port) => match ready {
-                Ok(()) => nodes.watch(&mut end).await,
+                Ok(()) => nodes.watch(&mut signals).await,
                 Err(why) => Err(why),
             },
-            _ = end.recv() => Ok(()),
+            _ = signals.recv() => Ok(()),
         };
-        nodes.stop(&mut end).await;
+        nodes.stop(&mut signals).await;
         ended
     })
 }
@@ -134,8 +134,8 @@ impl LaunchPlan {
             command.env("CAIRN_CLUSTER_SECRET", &self.secret);
         }
         command.env(DEV_VARIABLE, std::process::id().to_string());
-        let both = log.try_clone().map_err(text)?;
-        command.stdin(Stdio::null()).stdout(log).stderr(both);
+        let stderr_log = log.try_clone().map_err(text)?;
+        command.stdin(Stdio::null()).stdout(log).stderr(stderr_log);
         // Only this process should get Ctrl-C; it then stops the nodes.
         command.process_group(0);
         Ok(command)
@@ -198,22 +198,22 @@ impl DevNode {
 
     /// Returns this run's log output.
     fn read_log(&self) -> String {
-        let said = fs::read(&self.log).unwrap_or_default();
-        let said = said.get(self.log_from as usize..).unwrap_or_default();
-        String::from_utf8_lossy(said).into_owned()
+        let output = fs::read(&self.log).unwrap_or_default();
+        let output = output.get(self.log_from as usize..).unwrap_or_default();
+        String::from_utf8_lossy(output).into_owned()
     }
 
     /// Returns the last lines of this run's log.
     fn log_tail(&self) -> String {
-        let said = self.read_log();
-        let lines: Vec<&str> = said.lines().collect();
+        let output = self.read_log();
+        let lines: Vec<&str> = output.lines().collect();
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
     /// Returns the console's URL, if any.
     fn console(&self) -> Option<String> {
-        let said = self.read_log();
-        said.split_once(CONSOLE_AT)?.1.split_whitespace().next().map(str::to_owned)
+        let output = self.read_log();
+        output.split_once(CONSOLE_AT)?.1.split_whitespace().next().map(str::to_owned)
     }
 }
 
@@ -242,9 +242,9 @@ impl Nodes {
             while !is_serving(self.0[at].port) {
                 for node in &mut self.0 {
                     if let Some(status) = node.ended() {
-                        let words = node.log_tail();
+                        let tail = node.log_tail();
                         return Err(format!(
-                            "{} exited during startup ({status}):\n{words}",
+                            "{} exited during startup ({status}):\n{tail}",
                             node.name
                         ));
                     }
@@ -282,7 +282,7 @@ impl Nodes {
     }
 
     /// Reports node exits until a signal arrives or all have exited.
-    async fn watch(&mut self, end: &mut Signals) -> Result<(), String> {
+    async fn watch(&mut self, signals: &mut Signals) -> Result<(), String> {
         loop {
             for node in &mut self.0 {
                 if let Some(status) = node.ended() {
@@ -297,19 +297,19 @@ impl Nodes {
                 return Err("all nodes have exited".to_owned());
             }
             tokio::select! {
-                _ = end.recv() => return Ok(()),
+                _ = signals.recv() => return Ok(()),
                 () = tokio::time::sleep(REAP_INTERVAL) => {}
             }
         }
     }
 
     /// Stops the nodes gracefully, or immediately on a second signal.
-    async fn stop(&mut self, end: &mut Signals) {
+    async fn stop(&mut self, signals: &mut Signals) {
         let (start, mut backoff) = (clock::now(), Backoff::fast());
         self.signal(Signal::TERM);
         while self.is_any_up() && start.elapsed() < STOP_TIMEOUT {
             tokio::select! {
-                _ = end.recv() => break,
+                _ = signals.recv() => break,
                 () = backoff.wait() => {}
             }
         }

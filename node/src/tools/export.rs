@@ -12,7 +12,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_store::layout::backup::backup_snapshot_name;
 use cairn_store::{BackupReader, Pin, PoolOptions, Store, View};
 
-use super::backup::{Node, PartialFile, Sink, Stream};
+use super::backup::{BackupSession, PartialFile, Sink, Stream};
 use super::files::Files;
 use super::restore::{RestoreError, restore_pools};
 use super::{eprint_line, progress_bar};
@@ -42,7 +42,7 @@ pub fn export(args: &ExportArgs) -> Result<(), String> {
 }
 
 fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(), String> {
-    let mut node = Node::connect(&args.node)?;
+    let mut node = BackupSession::connect(&args.node)?;
     node.begin()?;
     let scratch = Scratch::make(dir)?;
     let mut to = Sink::Nowhere;
@@ -52,8 +52,8 @@ fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(),
             restore_pools(&mut backup, &scratch.0, args.quiet)?;
             Ok(backup.header().clone())
         });
-    let about = match (taken, stream.failed) {
-        (Ok(about), _) => about,
+    let metadata = match (taken, stream.failed) {
+        (Ok(metadata), _) => metadata,
         (Err(_), Some(why)) | (Err(RestoreError::Other(why)), None) => return Err(why),
         (Err(RestoreError::Backup(error)), None) => {
             return Err(format!("the node's data was not received intact: {error}"));
@@ -62,10 +62,10 @@ fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(),
     let first = open(&pool_path(&scratch.0, ShardId::FIRST))?;
     let others = other_pools(&scratch.0).into_iter().map(|(_, pool)| {
         let store = open(&pool)?;
-        let moment = store
-            .pin_snapshot(&backup_snapshot_name(&about.id))
+        let snapshot = store
+            .pin_snapshot(&backup_snapshot_name(&metadata.id))
             .map_err(|error| error.to_string())?;
-        moment.ok_or_else(|| format!("{} lacks the backup's snapshot", pool.display()))
+        snapshot.ok_or_else(|| format!("{} lacks the backup's snapshot", pool.display()))
     });
     let others: Vec<Pin> = others.collect::<Result<_, String>>()?;
     // No keys were migrating when the backup was taken.
@@ -75,15 +75,15 @@ fn export_running(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(),
         .chain(others.iter().map(Pin::view))
         .map(|v| (v, &units))
         .collect();
-    write(args, &shards, about.begun_ms.max(about.clock_ms), out)
+    write(args, &shards, metadata.begun_ms.max(metadata.clock_ms), out)
 }
 
 fn export_stopped(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(), String> {
-    let place = Files::find(dir)?;
+    let files = Files::find(dir)?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     if identity::is_in(dir) {
         // Only the other members know which of its log entries are committed.
-        let store = open(&place.pool)?;
+        let store = open(&files.pool)?;
         if read_shard_map(&store.view()).is_some() {
             return Err(format!(
                 "{} belongs to a member of a cluster with several shards, so it is not a \
@@ -116,7 +116,7 @@ fn export_stopped(args: &ExportArgs, dir: &Path, out: PartialFile) -> Result<(),
 
 /// Opens a pool for reading.
 fn open(pool: &Path) -> Result<Store, String> {
-    let (store, _committer, _) = PoolFile::new(pool).open_early(&pool_options(pool))?;
+    let (store, _checkpointer, _) = PoolFile::new(pool).open_early(&pool_options(pool))?;
     Ok(store)
 }
 
@@ -138,11 +138,11 @@ fn write(
     let (bar, mut progress) = progress_bar(args.quiet, "keys");
     let (seconds, mut bytes) = ((now_ms / 1000).to_string(), 0);
     // These fields identify the writer. Redis requires none of them.
-    let about = [("cairn-ver", env!("CARGO_PKG_VERSION")), ("ctime", seconds.as_str())];
-    let written = write_keys(shards, now_ms, &about, args.options, &mut |piece, keys| {
+    let metadata = [("cairn-ver", env!("CARGO_PKG_VERSION")), ("ctime", seconds.as_str())];
+    let written = write_keys(shards, now_ms, &metadata, args.options, &mut |chunk, keys| {
         progress(keys, total);
-        bytes += piece.len() as u64;
-        out.write(piece)
+        bytes += chunk.len() as u64;
+        out.write(chunk)
     });
     bar.finish_and_clear();
     let written = written?;

@@ -23,7 +23,7 @@ use crate::raft::vote::Vote;
 
 /// The results of the inspection.
 struct Findings {
-    place: Files,
+    files: Files,
     /// The pid of the node running in the directory, if any.
     running: Option<String>,
     /// Each shard's pool, starting with the first shard.
@@ -82,7 +82,7 @@ impl PoolFindings {
 /// # Errors
 /// The directory cannot be inspected.
 pub fn inspect(args: &InspectArgs) -> Result<Verdict, String> {
-    let place = Files::find(&args.dir)?;
+    let files = Files::find(&args.dir)?;
     // Hold the lock until everything has been read.
     let lock = LockFile::acquire_read_only(&args.dir);
     let running = match &lock {
@@ -90,7 +90,7 @@ pub fn inspect(args: &InspectArgs) -> Result<Verdict, String> {
         Err(LockError::Held { pid, .. }) => Some(pid.clone()),
         Err(refusal) => return Err(refusal.to_string()),
     };
-    let findings = gather_findings(place, running, args.summary)?;
+    let findings = gather_findings(files, running, args.summary)?;
     if args.json {
         print_line(&format!("{:#}", as_json(&findings)));
     } else {
@@ -100,22 +100,22 @@ pub fn inspect(args: &InspectArgs) -> Result<Verdict, String> {
 }
 
 fn gather_findings(
-    place: Files,
+    files: Files,
     running: Option<String>,
     summary: bool,
 ) -> Result<Findings, String> {
-    let holds_still = running.is_none() && !summary;
-    let log = (holds_still && place.has_log)
-        .then(|| Log::inspect(&place.log).map_err(|error| error.to_string()));
-    let pools = place.pools().into_iter().map(|(_, pool)| inspect_pool(pool, holds_still));
+    let reads_contents = running.is_none() && !summary;
+    let log = (reads_contents && files.has_log)
+        .then(|| Log::inspect(&files.log).map_err(|error| error.to_string()));
+    let pools = files.pools().into_iter().map(|(_, pool)| inspect_pool(pool, reads_contents));
     let pools = pools.collect::<Result<_, String>>()?;
-    Ok(Findings { place, running, pools, log })
+    Ok(Findings { files, running, pools, log })
 }
 
-fn inspect_pool(path: PathBuf, holds_still: bool) -> Result<PoolFindings, String> {
+fn inspect_pool(path: PathBuf, reads_contents: bool) -> Result<PoolFindings, String> {
     let meta = std::fs::metadata(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     let copies = inspect_superblocks(&path).map_err(|error| error.to_string())?;
-    let walk = holds_still.then(|| {
+    let walk = reads_contents.then(|| {
         let (bar, mut progress) = progress_bar(false, "keys");
         let report = check_file(&path, false, &mut progress);
         bar.finish_and_clear();

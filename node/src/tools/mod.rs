@@ -94,7 +94,7 @@ fn progress_bar(quiet: bool, what: &str) -> (ProgressBar, impl FnMut(u64, u64)) 
     };
     let bar = ProgressBar::with_draw_target(Some(0), target);
     let template = format!("{{wide_bar}} {{percent}} % of {{len}} {what}, {{eta}} left");
-    bar.set_style(ProgressStyle::with_template(&template).expect("a template of indicatif's"));
+    bar.set_style(ProgressStyle::with_template(&template).expect("the template is valid"));
     let moved = bar.clone();
     let progress = move |seen, total| {
         moved.set_length(total);

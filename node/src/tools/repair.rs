@@ -39,8 +39,8 @@ const DAMAGED: &str = "log.damaged";
 /// # Errors
 /// Repair is impossible; the message names an alternative.
 pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
-    let place = Files::find(&args.dir)?;
-    if let Some(verdict) = skip_stuck_operations(&place, args.accept_loss)? {
+    let files = Files::find(&args.dir)?;
+    if let Some(verdict) = skip_stuck_operations(&files, args.accept_loss)? {
         return Ok(verdict);
     }
     let lock = match args.accept_loss {
@@ -48,17 +48,17 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
         false => LockFile::acquire_read_only(&args.dir),
     };
     let _lock = lock.map_err(|refusal| refusal.to_string())?;
-    if args.accept_loss && !place.has_log && args.dir.join(REPAIRED).is_dir() {
-        put_in_place(&args.dir, &place.log)?;
+    if args.accept_loss && !files.has_log && args.dir.join(REPAIRED).is_dir() {
+        put_in_place(&args.dir, &files.log)?;
         give_to_owner(&args.dir)?;
         print_line(
             "repaired: an earlier repair was interrupted, and is now complete; start the node",
         );
         return Ok(Verdict::Clean);
     }
-    let pools = place.pools().into_iter().map(|(shard, path)| Pool::verified(shard, path));
+    let pools = files.pools().into_iter().map(|(shard, path)| Pool::verified(shard, path));
     let pools: Vec<Pool> = pools.collect::<Result<_, String>>()?;
-    let Some(wrong) = diagnose_log(&place, &pools)? else {
+    let Some(wrong) = diagnose_log(&files, &pools)? else {
         print_line("pool and log are intact and consistent: there is nothing to repair");
         return Ok(Verdict::Clean);
     };
@@ -66,7 +66,7 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     let mut kept = Vec::new();
     for pool in &pools {
         let (term, index) = pool.state.applied;
-        let salvage = Log::salvage(&place.log, pool.shard, LogId::new(term, index));
+        let salvage = Log::salvage(&files.log, pool.shard, LogId::new(term, index));
         let salvage = salvage.map_err(|error| error.to_string())?;
         if pools.len() > 1 {
             print_line(&format!("shard {}:", pool.shard));
@@ -82,8 +82,8 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
         return Ok(Verdict::Damaged);
     }
     write(&args.dir, kept, node)?;
-    let aside = set_aside(&args.dir, &place)?;
-    put_in_place(&args.dir, &place.log)?;
+    let aside = set_aside(&args.dir, &files)?;
+    put_in_place(&args.dir, &files.log)?;
     give_to_owner(&args.dir)?;
     print_line(&format!("repaired: start the node. {aside}"));
     Ok(Verdict::Clean)
@@ -92,9 +92,9 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
 /// Shows the operations on which shards are stuck, and with `accept_loss` marks them to be skipped.
 /// Returns `None` if there are none. Safe while the node runs, since it only reads the marker
 /// files.
-fn skip_stuck_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict>, String> {
+fn skip_stuck_operations(files: &Files, accept_loss: bool) -> Result<Option<Verdict>, String> {
     let mut verdict = None;
-    for (shard, path) in place.pools() {
+    for (shard, path) in files.pools() {
         let copies = inspect_superblocks(&path).into_iter().flatten();
         let applied = copies.filter_map(|copy| match copy.content {
             SuperblockCopy::Good(superblock) => Some(superblock.applied.1),
@@ -166,11 +166,11 @@ impl Pool {
 }
 
 /// Returns why startup would reject the log, if it would.
-fn diagnose_log(place: &Files, pools: &[Pool]) -> Result<Option<String>, String> {
-    if !place.has_log {
-        return Ok(Some(format!("the log {} is missing", place.log.display())));
+fn diagnose_log(files: &Files, pools: &[Pool]) -> Result<Option<String>, String> {
+    if !files.has_log {
+        return Ok(Some(format!("the log {} is missing", files.log.display())));
     }
-    let found = match Log::inspect(&place.log) {
+    let found = match Log::inspect(&files.log) {
         Ok((found, _)) => found,
         Err(LogError::Damaged { file, offset, what }) => {
             return Ok(Some(format!("{file} is damaged at offset {offset}: {what}")));
@@ -277,14 +277,14 @@ fn write(dir: &Path, kept: Vec<Salvage>, node: NodeId) -> Result<(), String> {
 }
 
 /// Moves the corrupt log aside and returns a message with its location.
-fn set_aside(dir: &Path, place: &Files) -> Result<String, String> {
-    if !place.has_log {
+fn set_aside(dir: &Path, files: &Files) -> Result<String, String> {
+    if !files.has_log {
         return Ok(String::new());
     }
     let mut names = (1u32..).map(|number| dir.join(format!("{DAMAGED}-{number}")));
     let to: PathBuf =
         names.find(|name| !name.exists()).ok_or("no unused file name for the corrupt log")?;
-    rename(&place.log, &to)?;
+    rename(&files.log, &to)?;
     Ok(format!("The corrupt log is in {}: remove it when it is no longer needed", to.display()))
 }
 

@@ -186,9 +186,9 @@ fn make<R: Read>(
     let dir = &args.dir;
     restore_pools(backup, dir, args.quiet)?;
     restore_artifacts(backup, &dir.join(file_store::DIR))?;
-    let about = backup.header();
-    let moment = Some(about.id).filter(|_| about.shards > 0);
-    prepare_pools(dir, Durability::Always, limit_bytes, moment)?;
+    let header = backup.header();
+    let backup_id = Some(header.id).filter(|_| header.shards > 0);
+    prepare_pools(dir, Durability::Always, limit_bytes, backup_id)?;
     // The first startup must check for a missing password, as it does for an empty directory.
     durable::write(&dir.join(RESTORED), "")
         .map_err(|error| format!("{}: {error}", dir.display()))?;
@@ -251,7 +251,7 @@ fn restore_pool<R: Read>(
     home: &PoolFile,
     progress: &mut Progress,
 ) -> Result<(), RestoreError> {
-    let shown = |error: TransferError| RestoreError::Other(describe_transfer_error(&error));
+    let failed = |error: TransferError| RestoreError::Other(describe_transfer_error(&error));
     let options = PoolOptions {
         // A pool may be larger than its data needs; it shrinks once the node runs.
         capacity_bytes: u64::MAX,
@@ -259,9 +259,9 @@ fn restore_pool<R: Read>(
         new_uuid: entropy::random_16(),
     };
     let mut import =
-        Import::begin(&home.incoming(), backup.head().clone(), &options).map_err(shown)?;
-    progress.follow(backup, |number, chunk| import.put(number, chunk).map_err(shown))?;
-    Ok(home.install(import.finish(&mut |_, _| {}).map_err(shown)?)?)
+        Import::begin(&home.incoming(), backup.head().clone(), &options).map_err(failed)?;
+    progress.follow(backup, |number, chunk| import.put(number, chunk).map_err(failed))?;
+    Ok(home.install(import.finish(&mut |_, _| {}).map_err(failed)?)?)
 }
 
 /// Rewords a transfer error, whose usual text refers to a peer.

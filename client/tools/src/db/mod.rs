@@ -52,14 +52,14 @@ pub async fn run(args: Args, options: Options) -> Outcome {
         }
         DbCommand::Forget { database, yes } => {
             let handle = client.database(&*database);
-            let about = history::info(&handle).await?;
-            if !yes && about["kind"] != "branch" {
+            let info = history::info(&handle).await?;
+            if !yes && info["kind"] != "branch" {
                 return Err(
                     format!("this deletes {database} with all of its history: add --yes").into()
                 );
             }
             handle.db_forget().await?;
-            let note = note_if_empty(&about);
+            let note = note_if_empty(&info);
             Report::line(format!("forgot {database}{note}"), json!({"forgotten": database}))
         }
     };
@@ -67,8 +67,8 @@ pub async fn run(args: Args, options: Options) -> Outcome {
 }
 
 /// A mistyped name selects an empty database instead of failing, so point that out.
-fn note_if_empty(about: &Json) -> &'static str {
-    if about["keys"] == 0 { "; the database had no keys" } else { "" }
+fn note_if_empty(info: &Json) -> &'static str {
+    if info["keys"] == 0 { "; the database had no keys" } else { "" }
 }
 
 async fn list(client: &Client, prefix: Option<String>, limit: usize) -> Outcome<Report> {
@@ -114,8 +114,8 @@ async fn diff(client: &Client, args: DiffArgs) -> Outcome<Report> {
 
 async fn merge(client: &Client, args: MergeArgs, as_json: bool) -> Outcome {
     let MergeArgs { branch, ours, theirs, allow_equal, dry_run, forget } = args;
-    let about = history::info(&client.database(&*branch)).await?;
-    let (Some(origin), Some(db)) = (about["merges_into"].as_u64(), about["db"].as_u64()) else {
+    let info = history::info(&client.database(&*branch)).await?;
+    let (Some(origin), Some(db)) = (info["merges_into"].as_u64(), info["db"].as_u64()) else {
         return Err(format!(
             "{branch} is not a branch, or its origin is gone: give DATABASE/BRANCH"
         )

@@ -69,8 +69,8 @@ pub fn merge(merged: &Merged, is_merged: bool) -> Report {
     for conflict in &merged.conflicts {
         let (key, part) =
             (bytes_to_json(&conflict.key), conflict.part.as_deref().map(bytes_to_json));
-        let place = part.as_ref().map(|it| format!(", {} {}", conflict.kind, plain(it)));
-        lines.push(format!("conflict in {}{}", plain(&key), place.unwrap_or_default()));
+        let location = part.as_ref().map(|it| format!(", {} {}", conflict.kind, plain(it)));
+        lines.push(format!("conflict in {}{}", plain(&key), location.unwrap_or_default()));
         conflicts.push(json!({"key": key, "kind": conflict.kind, "part": part}));
     }
     let verdict = if is_merged { "merged" } else { "not merged" };

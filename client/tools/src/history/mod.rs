@@ -32,7 +32,7 @@ pub async fn log(client: &Client) -> Outcome<Vec<Json>> {
     for branch in client.db_info().await?.branches {
         match info(&client.database(branch)).await {
             Err(error) if error.code() == Some("NOSUCHDB") => {}
-            about => log.push(entry("branch", &about?)),
+            branch_info => log.push(entry("branch", &branch_info?)),
         }
     }
     log.sort_by_key(|it| Reverse((it["made_ms"].as_u64(), it["db"].as_u64())));

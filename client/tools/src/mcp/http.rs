@@ -32,6 +32,7 @@ const CONNECTIONS_MAX: usize = 512;
 /// Maximum request body size. Fits the largest file, even if JSON escapes every byte.
 const BODY_BYTES_MAX: usize = 2 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 type HttpResponse = Response<BoxBody<Bytes, Infallible>>;
 
@@ -47,12 +48,12 @@ pub async fn serve(server: Server, address: SocketAddr, token_file: Option<&Path
     let listener = listener
         .map_err(|why| format!("cannot listen on {address}: {why}; give --http another address"))?;
     let _ = writeln!(io::stderr(), "serving http://{}/mcp", listener.local_addr()?);
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let (place, endpoint) = (places.clone().acquire_owned().await?, endpoint.clone());
+        let (permit, endpoint) = (permits.clone().acquire_owned().await?, endpoint.clone());
         let Ok((stream, _)) = listener.accept().await else {
             // The process may be out of descriptors.
-            sleep(Duration::from_millis(100)).await;
+            sleep(ACCEPT_RETRY_INTERVAL).await;
             continue;
         };
         tokio::spawn(async move {
@@ -61,7 +62,7 @@ pub async fn serve(server: Server, address: SocketAddr, token_file: Option<&Path
             let mut http = http1::Builder::new();
             let _ =
                 http.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service).await;
-            drop(place);
+            drop(permit);
         });
     }
 }

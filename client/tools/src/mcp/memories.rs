@@ -102,7 +102,7 @@ pub async fn ensure_index(db: &Client) -> Result<(), Error> {
 fn tokenize(text: &str) -> String {
     let (mut words, mut previous) = (String::new(), ' ');
     // Thai and Lao have no spaces, and single letters are not selective, so index bigrams.
-    let goes_by_pairs = |letter: char| ('\u{e00}'..='\u{eff}').contains(&letter);
+    let uses_bigrams = |letter: char| ('\u{e00}'..='\u{eff}').contains(&letter);
     for letter in text.chars() {
         let category = get_general_category(letter).abbreviation();
         match letter {
@@ -112,8 +112,8 @@ fn tokenize(text: &str) -> String {
             _ if !category.starts_with(['L', 'M', 'N']) => words.push(' '),
             // Chinese and Japanese have no spaces, and Korean has none before its particles.
             '\u{3040}'..='\u{9fff}' | '\u{ac00}'..='\u{d7a3}' => words.extend([' ', letter, ' ']),
-            _ if !goes_by_pairs(letter) => words.push(letter),
-            _ if goes_by_pairs(previous) => words.extend([previous, letter, ' ']),
+            _ if !uses_bigrams(letter) => words.push(letter),
+            _ if uses_bigrams(previous) => words.extend([previous, letter, ' ']),
             _ => words.push(' '),
         }
         previous = letter;

@@ -40,9 +40,9 @@ async fn merge_by_lines(main: &Client, branch: u64, prefer: Option<Side>) -> Out
         Err(Error::ConnectionLost(_) | Error::NotSent) => return Ok(None),
         watch => watch?.ok_or_else(|| with_program_name(TOO_LARGE))?,
     };
-    let trial =
+    let preview =
         main.db_merge(branch, MergeOptions { dry_run: true, ..MergeOptions::default() }).await?;
-    if trial.conflict_count > trial.conflicts.len() as u64 {
+    if preview.conflict_count > preview.conflicts.len() as u64 {
         return Err(with_program_name(TOO_LARGE).into());
     }
     let takes_theirs = prefer == Some(Side::Branch);
@@ -50,7 +50,7 @@ async fn merge_by_lines(main: &Client, branch: u64, prefer: Option<Side>) -> Out
     let mut writes =
         main.pipeline().cmd(Cmd::new("CAIRN.DB MERGE").uint(branch).args([winner, "FORGET"]));
     let (mut conflicts, mut uncounted) = (Vec::new(), 0);
-    for conflict in &trial.conflicts {
+    for conflict in &preview.conflicts {
         match merged_text(main, branch, &conflict.key).await? {
             Some((text, is_new)) => {
                 uncounted += u64::from(is_new && !takes_theirs);

@@ -28,7 +28,7 @@ const ERROR_BYTES_MAX: usize = 8 << 10;
 pub struct Server {
     main: Client,
     tools: Arc<[Tool]>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Server {
@@ -36,7 +36,7 @@ impl Server {
         Server {
             main,
             tools: tools::all().into(),
-            turns: Arc::new(Semaphore::new(CONCURRENT_CALLS_MAX)),
+            permits: Arc::new(Semaphore::new(CONCURRENT_CALLS_MAX)),
         }
     }
 
@@ -61,7 +61,7 @@ impl Server {
         };
         let files = files::Files { db, is_branch: branch.is_some() };
         let call = serde_json::from_value(json!({tool: arguments}));
-        let _turn = self.turns.acquire().await?;
+        let _permit = self.permits.acquire().await?;
         match call.map_err(|error| format!("wrong arguments: {error}"))? {
             Call::Remember { text } => memories::remember(db, &text).await,
             Call::Recall { query, limit, offset } => {

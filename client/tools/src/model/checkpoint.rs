@@ -27,11 +27,11 @@ pub fn check(path: &Path) -> Outcome {
         && let Ok(index) = serde_json::from_slice::<Index>(&fs::read(path)?)
     {
         let shards: BTreeSet<_> = index.weight_map.into_values().collect();
-        let is_there = |shard: &String| path.with_file_name(shard).exists();
+        let exists = |shard: &String| path.with_file_name(shard).exists();
         // Allow an index with no shards at all: a download of one format often includes another
         // format's index.
-        if shards.iter().any(is_there)
-            && let Some(shard) = shards.iter().find(|it| !is_there(it))
+        if shards.iter().any(exists)
+            && let Some(shard) = shards.iter().find(|it| !exists(it))
         {
             return Err(format!("its shard {shard} is missing: complete the download").into());
         }

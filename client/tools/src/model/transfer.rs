@@ -91,15 +91,15 @@ async fn upload(model: &Model<'_>, key: &str, path: &Path) -> Outcome<u64> {
 /// Collects files recursively. Follows symlinks, which Hugging Face's cache consists of; the OS
 /// reports loops as errors.
 fn collect_sources(root: &Path, path: &Path, sources: &mut Sources) -> Outcome {
-    let about = fs::metadata(path).map_err(|why| path_error(path, why))?;
-    if about.is_dir() {
+    let metadata = fs::metadata(path).map_err(|why| path_error(path, why))?;
+    if metadata.is_dir() {
         let entries = fs::read_dir(path).and_then(Iterator::collect);
         let mut entries: Vec<fs::DirEntry> = entries.map_err(|why| path_error(path, why))?;
         entries.retain(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
         entries.sort_by_cached_key(|it| (it.path().is_dir(), it.file_name()));
         return entries.iter().try_for_each(|it| collect_sources(root, &it.path(), sources));
     }
-    let name = path.strip_prefix(root)?.to_str().filter(|_| about.is_file());
+    let name = path.strip_prefix(root)?.to_str().filter(|_| metadata.is_file());
     let name = name
         .ok_or_else(|| path_error(path, "a version takes only plain files with names in UTF-8"))?;
     checkpoint::check(path).map_err(|why| path_error(path, why))?;
@@ -130,8 +130,9 @@ async fn download(model: &Model<'_>, entry: &VersionEntry, dir: &Path) -> Outcom
             return Err(format!("the file '{name}' would lie outside of the directory").into());
         }
         let artifact = model.client.artifact(model.file_key(entry, name)).await?;
-        let gone = || format!("the file '{name}' was deleted or evicted: push the version again");
-        let (artifact, path) = (artifact.ok_or_else(gone)?, dir.join(name));
+        let missing =
+            || format!("the file '{name}' was deleted or evicted: push the version again");
+        let (artifact, path) = (artifact.ok_or_else(missing)?, dir.join(name));
         fs::create_dir_all(path.parent().unwrap_or(dir)).map_err(|why| path_error(&path, why))?;
         artifact
             .copy_to(File::create_new(&path).await.map_err(|why| path_error(&path, why))?)

@@ -26,18 +26,18 @@ const PER_NODE_FIELDS: [&str; 8] = [
 pub async fn total_usage(client: &Client, options: &Options, name: &str) -> Outcome<Json> {
     let (run_id, mut sum) = account(client, name).await?;
     let members = members(client).await;
-    let mut asking = JoinSet::new();
+    let mut queries = JoinSet::new();
     for address in addresses(options, &members).await {
         let (mut one, name) = (options.clone(), name.to_owned());
         (one.address, one.other_addresses) = (address.clone(), Vec::new());
         (one.retry_for, one.silence_timeout, one.route_to_leaders) = (None, None, false);
         one.reply_timeout = Some(one.connect_timeout);
-        let ask = async move { account(&Client::open(one).await?, &name).await };
-        asking.spawn(async move { (address, ask.await) });
+        let query = async move { account(&Client::open(one).await?, &name).await };
+        queries.spawn(async move { (address, query.await) });
     }
     // Deduplicate by run id, since a node may have several addresses.
     let mut others = BTreeMap::new();
-    for (address, outcome) in asking.join_all().await {
+    for (address, outcome) in queries.join_all().await {
         match outcome {
             Ok((run_id, account)) => drop(others.insert(run_id, account)),
             Err(error) => warn(&format!("cannot get usage from {address}: {error}")),

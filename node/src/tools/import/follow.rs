@@ -57,12 +57,12 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         let spool = Arc::clone(&spool);
         std::thread::spawn(move || link.receive(&spool))
     };
-    let moved = (|| {
+    let migrated = (|| {
         let from = Stream::new(SpoolReader(Arc::clone(&spool)));
         let name = format!("{}:{}", source.host, source.port);
         let mut file = FileReader::open(from).map_err(|error| format!("{name}: {error}"))?;
-        let is_ended = || progress.is_ended.load(Ordering::Relaxed);
-        let read = load.read_all(&mut file, &mut report, &is_ended);
+        let is_stopping = || progress.is_stopping.load(Ordering::Relaxed);
+        let read = load.read_all(&mut file, &mut report, &is_stopping);
         let mut done = load.finish();
         let scripts = std::mem::take(&mut done.scripts);
         let read = match &file.source().failed {
@@ -80,18 +80,18 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         if snapshot.len.is_none() {
             from.take(MARK_BYTES as u64).ok_or("the source's data ends before its end marker")?;
         }
-        let (held, from) = from.into_parts();
-        Follower::new(args, source, &progress, &spool, scripts)?.run(held, from)
+        let (buffered, from) = from.into_parts();
+        Follower::new(args, source, &progress, &spool, scripts)?.run(buffered, from)
     })();
-    progress.is_ended.store(true, Ordering::Relaxed);
+    progress.is_stopping.store(true, Ordering::Relaxed);
     // The receiver polls the flag several times a second.
     let _ = receiver.join();
-    let is_right = key_ttls::restore(&args.node).map_err(|why| {
+    let restored = key_ttls::restore(&args.node).map_err(|why| {
         format!("{why}. Keys that should expire are kept in the target: start over with --replace")
     });
-    match (moved, is_right) {
+    match (migrated, restored) {
         (Err(why), Err(more)) => Err(format!("{why}. {more}")),
-        (moved, is_right) => moved.and(is_right),
+        (migrated, restored) => migrated.and(restored),
     }
 }
 
@@ -105,7 +105,7 @@ fn stop_on_signal(progress: &Arc<Progress>) {
         runtime.block_on(async {
             let Ok(mut signals) = Signals::install() else { return };
             signals.recv().await;
-            progress.is_ended.store(true, Ordering::Relaxed);
+            progress.is_stopping.store(true, Ordering::Relaxed);
             signals.recv().await;
             std::process::exit(1);
         });
@@ -121,16 +121,16 @@ struct Follower<'a> {
     target: Writer,
     translator: Translator,
     /// Connection for querying the source's replication offset.
-    asker: Option<Client>,
+    offset_client: Option<Client>,
     report: ProgressReporter,
     decoder: RequestDecoder,
     writes: u64,
     /// When the last write arrived.
-    written: Instant,
+    written_at: Instant,
     /// Replication lag in bytes at the last query. `None` if the source did not reply, for example
     /// during a slow script.
-    behind: Option<u64>,
-    was_told: bool,
+    lag: Option<u64>,
+    announced_caught_up: bool,
     /// Messages already printed about skipped writes.
     announced: BTreeSet<String>,
 }
@@ -146,7 +146,7 @@ impl<'a> Follower<'a> {
         let node = Arc::new(args.node.clone());
         let target = Writer::connect(&node)?;
         let translator = Translator::new(Databases::of(&node), scripts, args.skip_unsupported);
-        let (decoder, written) = (RequestDecoder::new(Limits::AUTHENTICATED), clock::now());
+        let (decoder, written_at) = (RequestDecoder::new(Limits::AUTHENTICATED), clock::now());
         let report = ProgressReporter::new(args.quiet, None);
         if !args.quiet {
             eprint_line(&format!(
@@ -164,54 +164,55 @@ impl<'a> Follower<'a> {
             spool,
             target,
             translator,
-            asker: None,
+            offset_client: None,
             report,
             decoder,
             writes: 0,
-            written,
-            behind: None,
-            was_told: false,
+            written_at,
+            lag: None,
+            announced_caught_up: false,
             announced: BTreeSet::new(),
         })
     }
 
-    /// Runs until the user or the source stops the import. `held` is input already buffered.
-    fn run(mut self, mut held: Vec<u8>, mut from: SpoolReader) -> Result<(), String> {
-        let (mut asked, mut pause) = (clock::now(), Duration::ZERO);
+    /// Runs until the user or the source stops the import. `buffered` is input already buffered.
+    fn run(mut self, mut buffered: Vec<u8>, mut from: SpoolReader) -> Result<(), String> {
+        let (mut queried_at, mut interval) = (clock::now(), Duration::ZERO);
         let ended = loop {
             if let Some(why) =
-                self.target.keep_alive(self.translator.target_db, &self.progress.is_ended)?
+                self.target.keep_alive(self.translator.target_db, &self.progress.is_stopping)?
             {
                 self.report.announce(&format!("{why}. Reconnected"));
             }
-            let taken = self.forward(&held)?;
-            held.drain(..taken);
-            for news in self.progress.news.lock().drain(..) {
-                self.report.announce(&news);
+            let consumed = self.forward(&buffered)?;
+            buffered.drain(..consumed);
+            for message in self.progress.messages.lock().drain(..) {
+                self.report.announce(&message);
             }
-            if asked.elapsed() >= pause {
-                self.update_lag(held.len() as u64);
-                (asked, pause) = (
+            if queried_at.elapsed() >= interval {
+                self.update_lag(buffered.len() as u64);
+                (queried_at, interval) = (
                     clock::now(),
-                    if self.behind.is_some() { OFFSET_INTERVAL } else { BUSY_OFFSET_INTERVAL },
+                    if self.lag.is_some() { OFFSET_INTERVAL } else { BUSY_OFFSET_INTERVAL },
                 );
                 if self.is_done() {
                     break Ok(());
                 }
             }
-            if self.progress.is_ended.load(Ordering::Relaxed) {
-                self.update_lag(held.len() as u64);
+            if self.progress.is_stopping.load(Ordering::Relaxed) {
+                self.update_lag(buffered.len() as u64);
                 break Ok(());
             }
-            if taken > 0 {
+            if consumed > 0 {
                 continue;
             }
             match self.spool.wait(POLL_INTERVAL) {
                 WaitOutcome::Ready => {
-                    let start = held.len();
-                    held.resize(start + BATCH_BYTES, 0);
-                    let read = from.read(&mut held[start..]).map_err(|error| error.to_string())?;
-                    held.truncate(start + read);
+                    let start = buffered.len();
+                    buffered.resize(start + BATCH_BYTES, 0);
+                    let read =
+                        from.read(&mut buffered[start..]).map_err(|error| error.to_string())?;
+                    buffered.truncate(start + read);
                 }
                 WaitOutcome::Nothing => {}
                 WaitOutcome::Ended(why) => break why,
@@ -221,7 +222,7 @@ impl<'a> Follower<'a> {
         let writes = pluralize(self.writes, "write", "writes");
         ended.map_err(|why| format!("{why}. {writes} were followed until then"))?;
         let source = format!("{}:{}", self.source.host, self.source.port);
-        let ahead = match self.behind {
+        let ahead = match self.lag {
             Some(0) => None,
             Some(bytes) => Some(format!("was {} ahead", human_bytes(bytes))),
             None => Some("did not report its replication offset".to_owned()),
@@ -233,7 +234,7 @@ impl<'a> Follower<'a> {
                 self.target.address()
             ));
         }
-        for (db, writes) in &self.translator.left_out {
+        for (db, writes) in &self.translator.skipped_writes {
             let writes = pluralize(*writes, "write", "writes");
             eprint_line(&format!("left out: {writes} to database {db}, which the target lacks"));
         }
@@ -247,12 +248,12 @@ impl<'a> Follower<'a> {
     }
 
     /// Forwards a batch of complete requests and waits for the replies. Returns the bytes consumed.
-    fn forward(&mut self, held: &[u8]) -> Result<usize, String> {
-        let (mut frames, mut taken, mut requests) = (Frames::new(), 0, Vec::new());
+    fn forward(&mut self, buffered: &[u8]) -> Result<usize, String> {
+        let (mut frames, mut consumed, mut requests) = (Frames::new(), 0, Vec::new());
         let mut sent = Vec::new();
         while sent.len() < BATCH_REQUESTS && requests.len() < BATCH_BYTES {
             frames.clear();
-            let rest = &held[taken..];
+            let rest = &buffered[consumed..];
             let used = self.decoder.decode(rest, &mut frames, 1);
             let used = used.map_err(|error| {
                 format!(
@@ -260,21 +261,21 @@ impl<'a> Follower<'a> {
                     self.source.host, self.source.port
                 )
             })?;
-            taken += used;
+            consumed += used;
             if frames.is_empty() {
                 break;
             }
             let argv = frames.argv(0, rest);
             let is = |word: &str| argv[0].eq_ignore_ascii_case(word.as_bytes());
             if is("REPLCONF") {
-                self.progress.is_asked.store(true, Ordering::Relaxed);
+                self.progress.ack_requested.store(true, Ordering::Relaxed);
             } else if !is("PING") {
                 let count = self.translator.push(argv, &mut requests)?;
                 let may_fail =
                     indexes::IndexChange::of(argv).is_some_and(|change| !change.deletes_keys);
-                sent.extend(std::iter::repeat_n((taken - used..taken, may_fail), count));
+                sent.extend(std::iter::repeat_n((consumed - used..consumed, may_fail), count));
                 if !is("SELECT") {
-                    (self.writes, self.written) = (self.writes + 1, clock::now());
+                    (self.writes, self.written_at) = (self.writes + 1, clock::now());
                 }
             }
         }
@@ -283,8 +284,8 @@ impl<'a> Follower<'a> {
         }
         for (request, may_fail) in sent {
             let Value::Error(text) = &self.target.receive()? else { continue };
-            let what = describe_request(&held[request]);
-            let news = if may_fail {
+            let what = describe_request(&buffered[request]);
+            let message = if may_fail {
                 format!("left out: {what}, which changes no key. The target says: {text}")
             } else if self.args.skip_unsupported && text.starts_with("ERR unknown command") {
                 // A module's writes go to keys that were skipped.
@@ -293,38 +294,38 @@ impl<'a> Follower<'a> {
             } else {
                 return Err(rejection_message(self.target.address(), &what, text));
             };
-            if !self.announced.contains(&news) {
-                self.report.announce(&news);
-                self.announced.insert(news);
+            if !self.announced.contains(&message) {
+                self.report.announce(&message);
+                self.announced.insert(message);
             }
         }
-        self.progress.applied.fetch_add(taken as u64, Ordering::Relaxed);
-        Ok(taken)
+        self.progress.applied.fetch_add(consumed as u64, Ordering::Relaxed);
+        Ok(consumed)
     }
 
     /// Queries the source's offset and reports the lag.
-    fn update_lag(&mut self, held: u64) {
+    fn update_lag(&mut self, buffered: u64) {
         let applied = self.progress.applied.load(Ordering::Relaxed);
-        if self.asker.is_none() {
-            self.asker = link::connect(self.source, OFFSET_TIMEOUT).ok();
+        if self.offset_client.is_none() {
+            self.offset_client = link::connect(self.source, OFFSET_TIMEOUT).ok();
         }
-        self.behind = match self.asker.as_mut().map(offset_of) {
+        self.lag = match self.offset_client.as_mut().map(offset_of) {
             Some(Offset::At(offset)) => Some(offset.saturating_sub(applied)),
             // Only the local backlog is known.
-            Some(Offset::Refused) => Some(held + self.spool.unread_bytes()),
+            Some(Offset::Refused) => Some(buffered + self.spool.unread_bytes()),
             Some(Offset::Unknown) | None => {
-                self.asker = None;
+                self.offset_client = None;
                 None
             }
         };
-        let behind = match self.behind {
+        let lag = match self.lag {
             Some(bytes) => format!("{bytes} bytes behind"),
             None => "the source does not report its replication offset".to_owned(),
         };
         let text =
-            format!("{behind}, {}", pluralize(self.writes, "write followed", "writes followed"));
-        if self.behind == Some(0) && !self.was_told && !self.args.quiet {
-            self.was_told = true;
+            format!("{lag}, {}", pluralize(self.writes, "write followed", "writes followed"));
+        if self.lag == Some(0) && !self.announced_caught_up && !self.args.quiet {
+            self.announced_caught_up = true;
             self.report.announce(&text);
         }
         self.report.set_status(|| text);
@@ -333,8 +334,8 @@ impl<'a> Follower<'a> {
     /// Whether `--until-caught-up` is satisfied: the source is idle and the lag is zero.
     fn is_done(&self) -> bool {
         self.args.until_caught_up
-            && self.behind == Some(0)
-            && self.written.elapsed() >= IDLE_THRESHOLD
+            && self.lag == Some(0)
+            && self.written_at.elapsed() >= IDLE_THRESHOLD
     }
 }
 

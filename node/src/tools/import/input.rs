@@ -42,8 +42,8 @@ impl Part {
         let mut head = Vec::new();
         let read = from.by_ref().take(HEAD_BYTES).read_to_end(&mut head);
         read.map_err(|error| format!("{name}: {error}"))?;
-        let says = |field| aux_field(&head, field).is_some_and(|value| value == b"1");
-        let is_aof = begins_commands(&head) || says("aof-preamble") || says("aof-base");
+        let has_flag = |field| aux_field(&head, field).is_some_and(|value| value == b"1");
+        let is_aof = begins_commands(&head) || has_flag("aof-preamble") || has_flag("aof-base");
         let has_rdb = is_rdb(&head);
         Ok(Part {
             name,

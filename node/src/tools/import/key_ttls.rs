@@ -23,9 +23,9 @@ const RESTORE_SCRIPT: &[u8] = b"local put_off, at = tonumber(ARGV[1]), redis.cal
     if at >= put_off then redis.call('PEXPIREAT', KEYS[1], string.format('%.0f', at - put_off)) end";
 
 /// Returns the postponed form of an expiry time.
-pub(super) fn postponed_ms(deadline_ms: u64) -> u64 {
-    let later = deadline_ms.saturating_add(OFFSET_MS);
-    if later < EXPIRY_LIMIT_MS { later } else { deadline_ms }
+pub(super) fn postponed_ms(expiry_ms: u64) -> u64 {
+    let later = expiry_ms.saturating_add(OFFSET_MS);
+    if later < EXPIRY_LIMIT_MS { later } else { expiry_ms }
 }
 
 /// Returns the index of a write's expiry argument, and its postponed value.
@@ -52,8 +52,8 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, IntText)> {
         () if is(0, &["RESTORE"]) && !is(2, &["0"]) => (2, true),
         () => return None,
     };
-    let (deadline, unit) = (parse_u64(write.get(at)?)?, if is_ms { 1 } else { 1000 });
-    Some((at, IntText::unsigned(postponed_ms(deadline.checked_mul(unit)?) / unit)))
+    let (expiry, unit) = (parse_u64(write.get(at)?)?, if is_ms { 1 } else { 1000 });
+    Some((at, IntText::unsigned(postponed_ms(expiry.checked_mul(unit)?) / unit)))
 }
 
 /// Restores the real expiry times of all keys in the target.
@@ -81,13 +81,13 @@ pub(super) fn scan_keys(
 
 fn restore_keys(target: &mut Client, mut keys: Vec<&[u8]>) -> Result<(), String> {
     let requests = keys.iter().map(|key| vec![&b"PEXPIRETIME"[..], key]);
-    let deadlines = target.pipeline(requests)?;
-    let mut deadlines = deadlines.iter();
-    let is_put_off = OFFSET_MS.cast_signed()..EXPIRY_LIMIT_MS.cast_signed();
-    keys.retain(|_| matches!(deadlines.next(), Some(Value::Int(at)) if is_put_off.contains(at)));
-    let put_off = IntText::unsigned(OFFSET_MS);
+    let expiries = target.pipeline(requests)?;
+    let mut expiries = expiries.iter();
+    let postponed = OFFSET_MS.cast_signed()..EXPIRY_LIMIT_MS.cast_signed();
+    keys.retain(|_| matches!(expiries.next(), Some(Value::Int(at)) if postponed.contains(at)));
+    let offset = IntText::unsigned(OFFSET_MS);
     let requests =
-        keys.iter().map(|key| vec![b"EVAL", RESTORE_SCRIPT, b"1", key, put_off.as_bytes()]);
+        keys.iter().map(|key| vec![b"EVAL", RESTORE_SCRIPT, b"1", key, offset.as_bytes()]);
     target.pipeline(requests).map(drop)
 }
 
@@ -117,10 +117,10 @@ mod tests {
             ("RPUSH k EX 5", None),
         ] {
             let words: Vec<&[u8]> = write.split(' ').map(str::as_bytes).collect();
-            let now = postpone(Argv::from(&words[..])).map(|(at, deadline)| {
+            let now = postpone(Argv::from(&words[..])).map(|(at, expiry)| {
                 let mut words: Vec<&str> = write.split(' ').collect();
-                let deadline = String::from_utf8(deadline.as_bytes().to_vec()).expect("digits");
-                words[at] = &deadline;
+                let expiry = String::from_utf8(expiry.as_bytes().to_vec()).expect("digits");
+                words[at] = &expiry;
                 words.join(" ")
             });
             assert_eq!(now.as_deref(), wanted, "{write}");

@@ -47,11 +47,11 @@ pub(super) struct Progress {
     /// The replication offset that the target has applied.
     pub(super) applied: AtomicU64,
     /// The source has requested an ACK.
-    pub(super) is_asked: AtomicBool,
+    pub(super) ack_requested: AtomicBool,
     /// The import is stopping.
-    pub(super) is_ended: AtomicBool,
+    pub(super) is_stopping: AtomicBool,
     /// Pending messages for the user.
-    pub(super) news: Mutex<Vec<String>>,
+    pub(super) messages: Mutex<Vec<String>>,
 }
 
 /// The RDB snapshot of the full sync.
@@ -78,7 +78,7 @@ pub(super) struct Link {
     id: String,
     /// The replication offset received so far.
     received: u64,
-    acked: Instant,
+    acked_at: Instant,
     progress: Arc<Progress>,
 }
 
@@ -109,15 +109,15 @@ impl Link {
             phase: Phase::Writes,
             id: String::new(),
             received: 0,
-            acked: clock::now(),
+            acked_at: clock::now(),
             progress: Arc::clone(progress),
         };
-        let answer = link.psync("?", "-1")?;
-        let mut words = answer.split(' ');
+        let reply = link.psync("?", "-1")?;
+        let mut words = reply.split(' ');
         let (word, id, offset) = (words.next(), words.next(), words.next());
         let offset = offset.and_then(|offset| offset.parse().ok());
         let (Some("+FULLRESYNC"), Some(id), Some(offset)) = (word, id, offset) else {
-            return Err(link.unexpected_reply(&answer));
+            return Err(link.unexpected_reply(&reply));
         };
         (link.id, link.received) = (id.to_owned(), offset);
         progress.applied.store(offset, Ordering::Relaxed);
@@ -144,14 +144,14 @@ impl Link {
         self.client.address()
     }
 
-    fn unexpected_reply(&self, answer: &str) -> String {
+    fn unexpected_reply(&self, reply: &str) -> String {
         let address = self.address();
-        match answer.strip_prefix('-') {
+        match reply.strip_prefix('-') {
             Some(error) => format!(
                 "{address} refused the replication request: {}",
                 error.strip_prefix("ERR ").unwrap_or(error)
             ),
-            None => format!("{address} answers PSYNC with '{}'", answer.escape_debug()),
+            None => format!("{address} answers PSYNC with '{}'", reply.escape_debug()),
         }
     }
 
@@ -164,13 +164,13 @@ impl Link {
 
     /// Reads the next non-empty line.
     fn read_line(&mut self) -> Result<String, String> {
-        let mut heard = clock::now();
+        let mut received_at = clock::now();
         let set = self.client.socket().set_read_timeout(POLL_INTERVAL);
         set.map_err(|error| format!("{}: {error}", self.address()))?;
         loop {
             match self.client.read_line(LINE_BYTES_MAX) {
                 Ok(line) if line.ends_with(b"\n") => match line.trim_ascii_end() {
-                    [] => heard = clock::now(),
+                    [] => received_at = clock::now(),
                     line => return Ok(String::from_utf8_lossy(line).into_owned()),
                 },
                 Ok(line) if line.len() == LINE_BYTES_MAX => {
@@ -181,10 +181,10 @@ impl Link {
                 Err(error) if !is_retryable(&error) => {
                     return Err(format!("{}: {error}", self.address()));
                 }
-                Err(_) if self.progress.is_ended.load(Ordering::Relaxed) => {
+                Err(_) if self.progress.is_stopping.load(Ordering::Relaxed) => {
                     return Err("it was stopped".to_owned());
                 }
-                Err(error) if heard.elapsed() > REPLY_TIMEOUT => {
+                Err(error) if received_at.elapsed() > REPLY_TIMEOUT => {
                     return Err(self.client.disconnect_message(&error));
                 }
                 Err(_) => {}
@@ -199,7 +199,7 @@ impl Link {
 
     fn copy_to(&mut self, spool: &Spool) -> Result<(), String> {
         let mut buffer = vec![0; 256 << 10];
-        while !self.progress.is_ended.load(Ordering::Relaxed) {
+        while !self.progress.is_stopping.load(Ordering::Relaxed) {
             match self.client.read(&mut buffer) {
                 Ok(len @ 1..) => self.accept(&buffer[..len], spool)?,
                 Ok(_) => self.resume("it closed the connection", spool)?,
@@ -236,7 +236,7 @@ impl Link {
                 last.drain(..last.len().saturating_sub(MARK_BYTES));
                 if last[..] == mark[..] {
                     self.phase = Phase::Writes;
-                    self.progress.is_asked.store(true, Ordering::Relaxed);
+                    self.progress.ack_requested.store(true, Ordering::Relaxed);
                 }
             }
         }
@@ -245,12 +245,13 @@ impl Link {
 
     /// Sends `REPLCONF ACK` if it is due or was requested.
     fn acknowledge(&mut self) -> std::io::Result<()> {
-        let is_asked = self.progress.is_asked.swap(false, Ordering::Relaxed);
-        if !matches!(self.phase, Phase::Writes) || !is_asked && self.acked.elapsed() < ACK_INTERVAL
+        let ack_requested = self.progress.ack_requested.swap(false, Ordering::Relaxed);
+        if !matches!(self.phase, Phase::Writes)
+            || !ack_requested && self.acked_at.elapsed() < ACK_INTERVAL
         {
             return Ok(());
         }
-        self.acked = clock::now();
+        self.acked_at = clock::now();
         let applied = IntText::unsigned(self.progress.applied.load(Ordering::Relaxed));
         self.client.write_command(&[b"REPLCONF", b"ACK", applied.as_bytes()])
     }
@@ -267,17 +268,17 @@ impl Link {
         let (start, mut backoff) = (clock::now(), Backoff::slow());
         let mut client = handshake(&self.source);
         // A source that is running a slow script or loading is still reachable.
-        let is_away = |why: &String| !["BUSY ", "LOADING "].iter().any(|code| why.contains(code));
-        while client.as_ref().is_err_and(|why| start.elapsed() < RECONNECT_TIMEOUT || !is_away(why))
-            && !self.progress.is_ended.load(Ordering::Relaxed)
+        let is_down = |why: &String| !["BUSY ", "LOADING "].iter().any(|code| why.contains(code));
+        while client.as_ref().is_err_and(|why| start.elapsed() < RECONNECT_TIMEOUT || !is_down(why))
+            && !self.progress.is_stopping.load(Ordering::Relaxed)
         {
             backoff.wait_blocking();
             client = handshake(&self.source);
         }
         self.client = client.map_err(|error| format!("{why}, and then {error}"))?;
         let (id, offset) = (self.id.clone(), (self.received + 1).to_string());
-        let answer = self.psync(&id, &offset)?;
-        let Some(rest) = answer.strip_prefix("+CONTINUE") else {
+        let reply = self.psync(&id, &offset)?;
+        let Some(rest) = reply.strip_prefix("+CONTINUE") else {
             return Err(format!(
                 "the connection to {address} broke ({why}), and its backlog no longer has the \
                  missed writes: start over with --replace, and with a larger repl-backlog-size \
@@ -287,10 +288,11 @@ impl Link {
         if !rest.trim().is_empty() {
             rest.trim().clone_into(&mut self.id);
         }
-        let away = start.elapsed().as_secs_f64();
-        let news =
-            format!("the connection to {address} broke ({why}) and resumed after {away:.1} s");
-        self.progress.news.lock().push(news);
+        let outage_secs = start.elapsed().as_secs_f64();
+        let message = format!(
+            "the connection to {address} broke ({why}) and resumed after {outage_secs:.1} s"
+        );
+        self.progress.messages.lock().push(message);
         Ok(())
     }
 }
@@ -322,23 +324,23 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let port = listener.local_addr().expect("it has an address").port();
         let redis = thread::spawn(move || {
-            let (mut client, _) = listener.accept().expect("somebody connects");
-            let (mut asked, mut piece) = (String::new(), [0; 1024]);
-            while let Ok(len @ 1..) = client.read(&mut piece) {
-                let request = String::from_utf8_lossy(&piece[..len]).into_owned();
+            let (mut client, _) = listener.accept().expect("a connection");
+            let (mut requests, mut buffer) = (String::new(), [0; 1024]);
+            while let Ok(len @ 1..) = client.read(&mut buffer) {
+                let request = String::from_utf8_lossy(&buffer[..len]).into_owned();
                 let is_known = !request.contains("version");
-                let answer =
+                let reply =
                     if is_known { "+OK\r\n" } else { "-ERR Unrecognized REPLCONF option\r\n" };
-                client.write_all(answer.as_bytes()).expect("it listens");
-                asked += &request;
+                client.write_all(reply.as_bytes()).expect("it listens");
+                requests += &request;
             }
-            asked
+            requests
         });
         let (user, password) = (String::new(), String::new());
         let source = SourceServer { host: "127.0.0.1".to_owned(), port, user, password, tls: None };
-        handshake(&source).map(drop).expect("Redis is content without");
-        let asked = redis.join().expect("it ends");
-        assert!(asked.contains("\r\nversion\r\n$5\r\n9.0.0\r\n"), "{asked}");
-        assert!(asked.contains("psync2"), "{asked}");
+        handshake(&source).map(drop).expect("a rejected version is ignored");
+        let requests = redis.join().expect("it ends");
+        assert!(requests.contains("\r\nversion\r\n$5\r\n9.0.0\r\n"), "{requests}");
+        assert!(requests.contains("psync2"), "{requests}");
     }
 }

@@ -72,12 +72,12 @@ fn import_rdb(args: &ImportArgs, part: Part) -> Result<(), String> {
     let start = clock::now();
     let (done, read) = load_rdb(args, part)?;
     if let Err(why) = read {
-        let there = match args.check {
+        let target_state = match args.check {
             true => "Nothing was written".to_owned(),
             false => format!("Already in the target: {}", done.keys()),
         };
         // Prefer the target's error, since it is why reading stopped.
-        return Err(format!("{}. {there}", done.failed.unwrap_or(why)));
+        return Err(format!("{}. {target_state}", done.failed.unwrap_or(why)));
     }
     if let Some(why) = &done.failed {
         return Err(format!("{why}. In the target: {}", done.keys()));
@@ -121,11 +121,11 @@ enum Postponed {
 struct Load {
     /// `None` to only verify the file.
     target: Option<Target>,
-    tally: Arc<ImportCounters>,
+    counters: Arc<ImportCounters>,
     databases: Databases,
     libraries: Libraries,
     scripts: ScriptBodies,
-    skips: bool,
+    skip_unsupported: bool,
     postponed: Postponed,
     /// Whether the expiry time of a hash field was postponed.
     has_field_ttls: bool,
@@ -136,7 +136,7 @@ struct Load {
 
 /// The outcome of a load.
 struct Loaded {
-    tally: Arc<ImportCounters>,
+    counters: Arc<ImportCounters>,
     failed: Option<String>,
     read: u64,
     expired: u64,
@@ -149,7 +149,8 @@ impl Load {
     /// Connects to the target and checks that it may receive keys.
     fn begin(args: &ImportArgs, postponed: Postponed) -> Result<Load, String> {
         let node = Arc::new(args.node.clone());
-        let manner = WriteOptions { existing: args.existing, skips: args.skip_unsupported };
+        let options =
+            WriteOptions { existing: args.existing, skip_unsupported: args.skip_unsupported };
         let mut libraries = Libraries { node: None, existing: args.existing, count: 0 };
         let target = match args.check {
             true => None,
@@ -157,17 +158,17 @@ impl Load {
                 let mut client = Client::connect(&node, REPLY_TIMEOUT)?;
                 check_empty(&mut client, args.existing)?;
                 libraries.node = Some(Arc::clone(&node));
-                Some(Target::connect(&node, manner)?)
+                Some(Target::connect(&node, options)?)
             }
         };
-        let tally = target.as_ref().map_or_else(Arc::default, |to| Arc::clone(to.counters()));
+        let counters = target.as_ref().map_or_else(Arc::default, |to| Arc::clone(to.counters()));
         Ok(Load {
             target,
-            tally,
+            counters,
             databases: Databases::of(&node),
             libraries,
             scripts: ScriptBodies::default(),
-            skips: args.skip_unsupported,
+            skip_unsupported: args.skip_unsupported,
             postponed,
             has_field_ttls: false,
             now_ms: clock::wall_ms(),
@@ -176,12 +177,12 @@ impl Load {
         })
     }
 
-    /// Sends the file's contents, stopping early if `is_ended` returns true.
+    /// Sends the file's contents, stopping early if `is_stopping` returns true.
     fn read_all<S: Source>(
         &mut self,
         file: &mut FileReader<S>,
         report: &mut ProgressReporter,
-        is_ended: &dyn Fn() -> bool,
+        is_stopping: &dyn Fn() -> bool,
     ) -> Result<(), String> {
         while let Some(item) = file.next_item().map_err(|error| error.to_string())? {
             match item {
@@ -192,7 +193,7 @@ impl Load {
                 Item::Script(code) => self.scripts.add(&code),
                 Item::ModuleData(module) => {
                     let what = format!("data of the module {module} that belong to no key");
-                    self.leave_out(what)?;
+                    self.skip(what)?;
                 }
                 Item::Indexes(names) => names.iter().for_each(|name| {
                     let name = name.escape_ascii();
@@ -207,7 +208,7 @@ impl Load {
                     report.progress(self.keys, file.offset());
                     if self.keys.is_multiple_of(1024) {
                         self.now_ms = clock::wall_ms();
-                        if is_ended() {
+                        if is_stopping() {
                             return Err("it was stopped".to_owned());
                         }
                     }
@@ -219,12 +220,12 @@ impl Load {
 
     fn send(&mut self, key: &FileKey) -> Result<(), String> {
         let FileKey { db, name, deadline_ms, value } = key;
-        let puts_off = self.postponed != Postponed::Nothing;
-        if !puts_off && deadline_ms.is_some_and(|at| at <= self.now_ms) {
+        let postpones_keys = self.postponed != Postponed::Nothing;
+        if !postpones_keys && deadline_ms.is_some_and(|at| at <= self.now_ms) {
             self.expired += 1;
             return Ok(());
         }
-        let deadline_ms = match puts_off {
+        let deadline_ms = match postpones_keys {
             true => deadline_ms.map(key_ttls::postponed_ms),
             false => *deadline_ms,
         };
@@ -238,7 +239,7 @@ impl Load {
             };
         };
         if !self.databases.has(*db)? {
-            return self.leave_out(format!("{}: {}", named(), missing_database_message(*db)));
+            return self.skip(format!("{}: {}", named(), missing_database_message(*db)));
         }
         match value {
             FileValue::String(value) => target.set(*db, name, value, deadline_ms),
@@ -262,13 +263,13 @@ impl Load {
             }
             _ => return Ok(()),
         };
-        self.leave_out(format!("{key} {why}"))
+        self.skip(format!("{key} {why}"))
     }
 
     /// Skips an unsupported item, or fails without `--skip-unsupported`.
-    fn leave_out(&mut self, what: String) -> Result<(), String> {
-        if self.skips {
-            self.tally.skip(what);
+    fn skip(&mut self, what: String) -> Result<(), String> {
+        if self.skip_unsupported {
+            self.counters.skip(what);
             return Ok(());
         }
         Err(format!("{what}: skip unsupported data with --skip-unsupported"))
@@ -276,15 +277,15 @@ impl Load {
 
     /// Waits until the target has acknowledged everything sent.
     fn finish(self) -> Loaded {
-        let Load { target, tally, libraries, scripts, keys: read, expired, .. } = self;
+        let Load { target, counters, libraries, scripts, keys: read, expired, .. } = self;
         let failed = target.and_then(|target| target.finish().err());
-        Loaded { tally, failed, read, expired, libraries: libraries.count, scripts }
+        Loaded { counters, failed, read, expired, libraries: libraries.count, scripts }
     }
 }
 
 impl Loaded {
     fn keys(&self) -> String {
-        let keys = pluralize(self.tally.imported.load(Ordering::Relaxed), "key", "keys");
+        let keys = pluralize(self.counters.imported.load(Ordering::Relaxed), "key", "keys");
         // Only whole batches are counted.
         keys + if self.failed.is_some() {
             ", and perhaps some of the batch that failed"
@@ -294,39 +295,39 @@ impl Loaded {
     }
 
     fn print_skipped(&self) {
-        let (named, skipped) =
-            (self.tally.named.lock(), self.tally.skipped.load(Ordering::Relaxed));
-        named.iter().for_each(|what| eprint_line(&format!("left out: {what}")));
-        if skipped > named.len() as u64 {
-            eprint_line(&format!("left out: {} more", skipped - named.len() as u64));
+        let (listed, skipped) =
+            (self.counters.skip_messages.lock(), self.counters.skipped.load(Ordering::Relaxed));
+        listed.iter().for_each(|what| eprint_line(&format!("left out: {what}")));
+        if skipped > listed.len() as u64 {
+            eprint_line(&format!("left out: {} more", skipped - listed.len() as u64));
         }
     }
 
     /// Prints a summary.
-    fn print_summary(&self, is_check: bool, took: Duration) {
+    fn print_summary(&self, is_check: bool, elapsed: Duration) {
         let load = |number: &std::sync::atomic::AtomicU64| number.load(Ordering::Relaxed);
         self.print_skipped();
-        let mut said = match is_check {
+        let mut summary = match is_check {
             true => format!("whole: {}", pluralize(self.read, "key", "keys")),
             false => format!("{} imported", self.keys()),
         };
         if self.libraries > 0 {
-            said += &format!(
+            summary += &format!(
                 ", {}",
                 pluralize(self.libraries, "function library", "function libraries")
             );
         }
-        said += &format!(", in {:.1} s", took.as_secs_f64());
+        summary += &format!(", in {:.1} s", elapsed.as_secs_f64());
         for (count, what) in [
             (self.expired, "had expired"),
-            (load(&self.tally.kept), "already existed and were kept"),
-            (load(&self.tally.skipped), "could not be stored by Cairn and were left out"),
+            (load(&self.counters.kept), "already existed and were kept"),
+            (load(&self.counters.skipped), "could not be stored by Cairn and were left out"),
         ] {
             if count > 0 {
-                said += &format!("; {count} {what}");
+                summary += &format!("; {count} {what}");
             }
         }
-        eprint_line(&said);
+        eprint_line(&summary);
     }
 }
 

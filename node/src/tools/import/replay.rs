@@ -21,7 +21,7 @@ use crate::tools::resp_client::Client;
 const BATCH_COMMANDS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of skipped commands to print.
-const NAMED_MAX: u64 = 100;
+const LISTED_MAX: u64 = 100;
 
 /// Applies all parts to `args.node`. `allows_truncated` is Redis's `aof-load-truncated`.
 ///
@@ -62,9 +62,9 @@ pub(super) fn replay(
             }
         }
     }
-    let left_out = replay.refused + replay.translator.left_out.values().sum::<u64>();
-    if left_out > 0 {
-        eprint_line(&format!("left out: {}", pluralize(left_out, "command", "commands")));
+    let skipped_writes = replay.refused + replay.translator.skipped_writes.values().sum::<u64>();
+    if skipped_writes > 0 {
+        eprint_line(&format!("left out: {}", pluralize(skipped_writes, "command", "commands")));
     }
     if replay.has_field_ttls {
         field_ttls::restore(&args.node)?;
@@ -129,8 +129,8 @@ impl Replay<'_> {
         done.print_skipped();
         self.translator.scripts = done.scripts;
         let offset = file.offset();
-        let (held, from) = file.into_source().into_parts();
-        Ok((Box::new(Cursor::new(held).chain(from)), offset))
+        let (buffered, from) = file.into_source().into_parts();
+        Ok((Box::new(Cursor::new(buffered).chain(from)), offset))
     }
 
     fn push(&mut self, command: Command) -> Result<(), String> {
@@ -169,7 +169,7 @@ impl Replay<'_> {
                 ));
             }
             self.refused += 1;
-            if self.refused <= NAMED_MAX {
+            if self.refused <= LISTED_MAX {
                 eprint_line(&format!("left out: {what}: {text}"));
             }
         }

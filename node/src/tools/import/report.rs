@@ -17,10 +17,10 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct ProgressReporter {
     bar: ProgressBar,
     /// Print lines instead of the bar.
-    has_lines: bool,
+    prints_lines: bool,
     start: Instant,
-    told: Instant,
-    looks: u64,
+    printed_at: Instant,
+    updates: u64,
 }
 
 impl ProgressReporter {
@@ -35,15 +35,21 @@ impl ProgressReporter {
             Some(_) => "{wide_bar} {percent} %, {msg}, {eta} left",
             None => "{spinner} {msg}",
         };
-        let style = ProgressStyle::with_template(template).expect("a template of indicatif's");
-        let (start, has_lines) = (clock::now(), !quiet && !io::stderr().is_terminal());
-        ProgressReporter { bar: bar.with_style(style), has_lines, start, told: start, looks: 0 }
+        let style = ProgressStyle::with_template(template).expect("the template is valid");
+        let (start, prints_lines) = (clock::now(), !quiet && !io::stderr().is_terminal());
+        ProgressReporter {
+            bar: bar.with_style(style),
+            prints_lines,
+            start,
+            printed_at: start,
+            updates: 0,
+        }
     }
 
     /// Records the total keys and bytes read.
     pub(super) fn progress(&mut self, keys: u64, bytes: u64) {
-        self.looks += 1;
-        if !self.looks.is_multiple_of(KEYS_PER_UPDATE) {
+        self.updates += 1;
+        if !self.updates.is_multiple_of(KEYS_PER_UPDATE) {
             return;
         }
         self.bar.set_position(bytes);
@@ -54,8 +60,8 @@ impl ProgressReporter {
 
     /// Records the total AOF bytes replayed.
     pub(super) fn replayed(&mut self, bytes: u64) {
-        self.looks += 1;
-        if self.looks.is_multiple_of(KEYS_PER_UPDATE) {
+        self.updates += 1;
+        if self.updates.is_multiple_of(KEYS_PER_UPDATE) {
             self.bar.set_position(bytes);
             self.set_status(|| format!("{} replayed", human_bytes(bytes)));
         }
@@ -63,9 +69,9 @@ impl ProgressReporter {
 
     /// Shows the current status in the bar, or as a rate-limited line.
     pub(super) fn set_status(&mut self, text: impl FnOnce() -> String) {
-        if self.has_lines {
-            if self.told.elapsed() >= LINE_INTERVAL {
-                self.told = clock::now();
+        if self.prints_lines {
+            if self.printed_at.elapsed() >= LINE_INTERVAL {
+                self.printed_at = clock::now();
                 eprint_line(&text());
             }
         } else if !self.bar.is_hidden() {
@@ -75,7 +81,7 @@ impl ProgressReporter {
 
     /// Prints a message that remains after the bar is cleared.
     pub(super) fn announce(&self, line: &str) {
-        match self.has_lines {
+        match self.prints_lines {
             true => eprint_line(line),
             false => self.bar.println(line),
         }

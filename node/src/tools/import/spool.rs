@@ -28,7 +28,7 @@ pub(super) struct Spool {
 struct State {
     written: u64,
     read: u64,
-    given_back: u64,
+    freed: u64,
     /// Set at the end of the stream, with the error if there was one.
     ended: Option<Result<(), String>>,
 }
@@ -86,11 +86,11 @@ impl Spool {
         state.written - state.read
     }
 
-    /// Waits for data, for at most `patience`.
-    pub(super) fn wait(&self, patience: Duration) -> WaitOutcome {
+    /// Waits for data, for at most `timeout`.
+    pub(super) fn wait(&self, timeout: Duration) -> WaitOutcome {
         let mut state = self.state.lock();
         if state.read == state.written && state.ended.is_none() {
-            self.arrived.wait_for(&mut state, patience);
+            self.arrived.wait_for(&mut state, timeout);
         }
         match &state.ended {
             _ if state.read < state.written => WaitOutcome::Ready,
@@ -134,21 +134,21 @@ impl Read for SpoolReader {
             }
         }
         let spool = &*self.0;
-        let (at, waiting) = {
+        let (at, unread) = {
             let state = spool.state.lock();
             (state.read, state.written - state.read)
         };
-        let len = into.len().min(usize::try_from(waiting).unwrap_or(usize::MAX));
+        let len = into.len().min(usize::try_from(unread).unwrap_or(usize::MAX));
         // No lock is needed: the writer never changes unread data.
         let read = spool.file.read_at(&mut into[..len], at)?;
         let mut state = spool.state.lock();
         state.read += read as u64;
-        if state.read - state.given_back >= PUNCH_HOLE_BYTES {
-            let (from, len) = (state.given_back, state.read - state.given_back);
+        if state.read - state.freed >= PUNCH_HOLE_BYTES {
+            let (from, len) = (state.freed, state.read - state.freed);
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             // Without hole punching, the space is freed at the end.
             let _ = retry_on_intr(|| fallocate(&spool.file, flags, from, len));
-            state.given_back = state.read;
+            state.freed = state.read;
         }
         Ok(read)
     }

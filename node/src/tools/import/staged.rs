@@ -68,9 +68,9 @@ pub(super) fn import_aof(args: &ImportArgs, parts: Vec<Part>) -> Result<(), Stri
         TempDir::create(args.temp.join(format!(".cairn-import-{:016x}", entropy::random_u64())));
     let dir = dir.map_err(|why| format!("{why}; choose another --temp"))?;
     let mut private = PrivateNode::start(dir.path(), memory_bytes, CLASSIC)?;
-    let own = private.import_args(args.skip_unsupported, args.quiet);
-    let result = replay(parts, &own, true).and_then(|()| {
-        let mut client = Client::connect(&own.node, REPLY_TIMEOUT)?;
+    let private_args = private.import_args(args.skip_unsupported, args.quiet);
+    let result = replay(parts, &private_args, true).and_then(|()| {
+        let mut client = Client::connect(&private_args.node, REPLY_TIMEOUT)?;
         warn_about_indexes(&mut client)?;
         snapshot::fetch(client)
     });

@@ -13,7 +13,7 @@ pub(super) struct Stream<R> {
     from: R,
     buffer: Vec<u8>,
     /// Bytes of the buffer already consumed.
-    taken: usize,
+    consumed: usize,
     /// The read error that ended the stream, if any.
     pub(super) failed: Option<String>,
 }
@@ -21,20 +21,20 @@ pub(super) struct Stream<R> {
 impl<R: Read> Stream<R> {
     /// Wraps a reader.
     pub(super) fn new(from: R) -> Stream<R> {
-        Stream { from, buffer: Vec::new(), taken: 0, failed: None }
+        Stream { from, buffer: Vec::new(), consumed: 0, failed: None }
     }
 
     /// Returns the unconsumed bytes and the underlying reader.
     pub(super) fn into_parts(mut self) -> (Vec<u8>, R) {
-        self.buffer.drain(..self.taken);
+        self.buffer.drain(..self.consumed);
         (self.buffer, self.from)
     }
 
     /// Reads until `len` bytes are buffered. Returns `false` on EOF or error.
     fn fill(&mut self, len: usize) -> bool {
-        if self.taken > 0 {
-            self.buffer.drain(..self.taken);
-            self.taken = 0;
+        if self.consumed > 0 {
+            self.buffer.drain(..self.consumed);
+            self.consumed = 0;
         }
         if self.buffer.capacity() > 8 * READ_AHEAD_BYTES
             && self.buffer.len().max(len) < READ_AHEAD_BYTES
@@ -42,10 +42,10 @@ impl<R: Read> Stream<R> {
             self.buffer.shrink_to(READ_AHEAD_BYTES);
         }
         while self.buffer.len() < len {
-            let held = self.buffer.len();
-            self.buffer.resize(held + READ_AHEAD_BYTES, 0);
-            let read = self.from.read(&mut self.buffer[held..]);
-            self.buffer.truncate(held + read.as_ref().copied().unwrap_or(0));
+            let buffered = self.buffer.len();
+            self.buffer.resize(buffered + READ_AHEAD_BYTES, 0);
+            let read = self.from.read(&mut self.buffer[buffered..]);
+            self.buffer.truncate(buffered + read.as_ref().copied().unwrap_or(0));
             match read {
                 Ok(0) => return false,
                 Err(error) if error.kind() != ErrorKind::Interrupted => {
@@ -62,12 +62,12 @@ impl<R: Read> Stream<R> {
 impl<R: Read> Source for Stream<R> {
     fn take(&mut self, len: u64) -> Option<&[u8]> {
         let len = usize::try_from(len).ok()?;
-        if self.buffer.len() - self.taken < len && !self.fill(len) {
+        if self.buffer.len() - self.consumed < len && !self.fill(len) {
             return None;
         }
-        let start = self.taken;
-        self.taken += len;
-        Some(&self.buffer[start..self.taken])
+        let start = self.consumed;
+        self.consumed += len;
+        Some(&self.buffer[start..self.consumed])
     }
 }
 

@@ -35,7 +35,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Total time to retry an unavailable target.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of skipped keys to list. The rest are only counted.
-const NAMED_MAX: usize = 100;
+const LISTED_MAX: usize = 100;
 
 /// The text that marks an error message as caused by OOM.
 pub(super) const MEMORY_IS_FULL: &str = "its memory is full";
@@ -107,33 +107,33 @@ pub(super) struct ImportCounters {
     /// Keys that the target does not support.
     pub(super) skipped: AtomicU64,
     /// The first skipped keys, each with the reason.
-    pub(super) named: Mutex<Vec<String>>,
+    pub(super) skip_messages: Mutex<Vec<String>>,
     failed: Mutex<Option<String>>,
-    waiting: Mutex<usize>,
-    answered: Condvar,
+    in_flight_bytes: Mutex<usize>,
+    released: Condvar,
 }
 
 impl ImportCounters {
     /// Records a skipped item.
     pub(super) fn skip(&self, what: String) {
         self.skipped.fetch_add(1, Ordering::Relaxed);
-        let mut named = self.named.lock();
-        if named.len() < NAMED_MAX {
-            named.push(what);
+        let mut skip_messages = self.skip_messages.lock();
+        if skip_messages.len() < LISTED_MAX {
+            skip_messages.push(what);
         }
     }
 
     fn reserve(&self, bytes: usize) {
-        let mut waiting = self.waiting.lock();
-        while *waiting > 0 && *waiting + bytes > IN_FLIGHT_BYTES_MAX {
-            self.answered.wait(&mut waiting);
+        let mut in_flight_bytes = self.in_flight_bytes.lock();
+        while *in_flight_bytes > 0 && *in_flight_bytes + bytes > IN_FLIGHT_BYTES_MAX {
+            self.released.wait(&mut in_flight_bytes);
         }
-        *waiting += bytes;
+        *in_flight_bytes += bytes;
     }
 
     fn release(&self, bytes: usize) {
-        *self.waiting.lock() -= bytes;
-        self.answered.notify_one();
+        *self.in_flight_bytes.lock() -= bytes;
+        self.released.notify_one();
     }
 }
 
@@ -143,17 +143,17 @@ pub(super) struct WriteOptions {
     /// How to handle existing keys.
     pub(super) existing: ImportExisting,
     /// Skip values that the target does not support.
-    pub(super) skips: bool,
+    pub(super) skip_unsupported: bool,
 }
 
 /// The node being imported into.
 pub(super) struct Target {
     batch: Batch,
-    manner: WriteOptions,
-    lanes: Vec<SyncSender<Batch>>,
+    options: WriteOptions,
+    queues: Vec<SyncSender<Batch>>,
     next: usize,
     workers: Vec<JoinHandle<()>>,
-    tally: Arc<ImportCounters>,
+    counters: Arc<ImportCounters>,
 }
 
 impl Target {
@@ -161,23 +161,23 @@ impl Target {
     ///
     /// # Errors
     /// A connection fails.
-    pub(super) fn connect(args: &Arc<HealthArgs>, manner: WriteOptions) -> Result<Target, String> {
-        let tally: Arc<ImportCounters> = Arc::default();
-        let (mut lanes, mut workers) = (Vec::new(), Vec::new());
+    pub(super) fn connect(args: &Arc<HealthArgs>, options: WriteOptions) -> Result<Target, String> {
+        let counters: Arc<ImportCounters> = Arc::default();
+        let (mut queues, mut workers) = (Vec::new(), Vec::new());
         for _ in 0..CONNECTIONS {
-            let (lane, batches) = sync_channel(1);
+            let (queue, batches) = sync_channel(1);
             let client = Some(Client::connect(args, REPLY_TIMEOUT)?);
-            let (args, tally) = (Arc::clone(args), Arc::clone(&tally));
-            let mut worker = Worker { args, tally, manner, client };
+            let (args, counters) = (Arc::clone(args), Arc::clone(&counters));
+            let mut worker = Worker { args, counters, options, client };
             workers.push(std::thread::spawn(move || worker.serve(&batches)));
-            lanes.push(lane);
+            queues.push(queue);
         }
-        Ok(Target { batch: Batch::new(), manner, lanes, next: 0, workers, tally })
+        Ok(Target { batch: Batch::new(), options, queues, next: 0, workers, counters })
     }
 
     /// Returns the import counters.
     pub(super) fn counters(&self) -> &Arc<ImportCounters> {
-        &self.tally
+        &self.counters
     }
 
     /// Sends a string.
@@ -189,10 +189,10 @@ impl Target {
         db: u64,
         key: &[u8],
         value: &[u8],
-        deadline_ms: Option<u64>,
+        expiry_ms: Option<u64>,
     ) -> Result<(), String> {
-        let is_short = key.len() + value.len() <= SMALL_STRING_BYTES_MAX;
-        if is_short && deadline_ms.is_none() && self.manner.existing != ImportExisting::Keep {
+        let is_small = key.len() + value.len() <= SMALL_STRING_BYTES_MAX;
+        if is_small && expiry_ms.is_none() && self.options.existing != ImportExisting::Keep {
             self.batch.select(db);
             let mut w = Writer::new(&mut self.batch.strings, Proto::Resp2);
             w.bulk(key);
@@ -203,12 +203,12 @@ impl Target {
             }
             return if self.batch.is_full() { self.send() } else { Ok(()) };
         }
-        let deadline = deadline_ms.map(IntText::unsigned);
+        let expiry = expiry_ms.map(IntText::unsigned);
         let mut request: Vec<&[u8]> = vec![b"SET", key, value];
-        if let Some(deadline) = &deadline {
-            request.extend([b"PXAT", deadline.as_bytes()]);
+        if let Some(expiry) = &expiry {
+            request.extend([b"PXAT", expiry.as_bytes()]);
         }
-        if self.manner.existing == ImportExisting::Keep {
+        if self.options.existing == ImportExisting::Keep {
             request.push(b"NX");
         }
         self.push(db, &request)
@@ -223,12 +223,11 @@ impl Target {
         db: u64,
         key: &[u8],
         payload: &[u8],
-        deadline_ms: Option<u64>,
+        expiry_ms: Option<u64>,
     ) -> Result<(), String> {
-        let deadline = IntText::unsigned(deadline_ms.unwrap_or(0));
-        let mut request: Vec<&[u8]> =
-            vec![b"RESTORE", key, deadline.as_bytes(), payload, b"ABSTTL"];
-        if self.manner.existing != ImportExisting::Keep {
+        let expiry = IntText::unsigned(expiry_ms.unwrap_or(0));
+        let mut request: Vec<&[u8]> = vec![b"RESTORE", key, expiry.as_bytes(), payload, b"ABSTTL"];
+        if self.options.existing != ImportExisting::Keep {
             request.push(b"REPLACE");
         }
         self.push(db, &request)
@@ -243,7 +242,7 @@ impl Target {
 
     /// Queues the batch on the next available connection.
     fn send(&mut self) -> Result<(), String> {
-        if let Some(why) = &*self.tally.failed.lock() {
+        if let Some(why) = &*self.counters.failed.lock() {
             return Err(why.clone());
         }
         self.batch.flush();
@@ -251,16 +250,16 @@ impl Target {
         if batch.count == 0 {
             return Ok(());
         }
-        self.tally.reserve(batch.requests.len());
-        for _ in 0..self.lanes.len() {
-            self.next = (self.next + 1) % self.lanes.len();
-            match self.lanes[self.next].try_send(batch) {
+        self.counters.reserve(batch.requests.len());
+        for _ in 0..self.queues.len() {
+            self.next = (self.next + 1) % self.queues.len();
+            match self.queues[self.next].try_send(batch) {
                 Ok(()) => return Ok(()),
                 Err(TrySendError::Full(back) | TrySendError::Disconnected(back)) => batch = back,
             }
         }
         // A failed worker has already recorded its error.
-        let _ = self.lanes[self.next].send(batch);
+        let _ = self.queues[self.next].send(batch);
         Ok(())
     }
 
@@ -270,11 +269,11 @@ impl Target {
     /// As [`Target::set`].
     pub(super) fn finish(mut self) -> Result<(), String> {
         let sent = self.send();
-        self.lanes.clear();
+        self.queues.clear();
         for worker in std::mem::take(&mut self.workers) {
             worker.join().map_err(|_| "a connection's thread has ended".to_owned())?;
         }
-        match self.tally.failed.lock().take() {
+        match self.counters.failed.lock().take() {
             Some(why) => Err(why),
             None => sent,
         }
@@ -284,8 +283,8 @@ impl Target {
 /// The worker for one connection.
 struct Worker {
     args: Arc<HealthArgs>,
-    tally: Arc<ImportCounters>,
-    manner: WriteOptions,
+    counters: Arc<ImportCounters>,
+    options: WriteOptions,
     /// `None` after a disconnect.
     client: Option<Client>,
 }
@@ -293,21 +292,21 @@ struct Worker {
 /// Why a batch failed.
 enum BatchError {
     /// Transient: the batch is retried.
-    Passing(String),
+    Transient(String),
     /// Permanent.
-    Lasting(String),
+    Permanent(String),
 }
 
 impl Worker {
     fn serve(&mut self, batches: &Receiver<Batch>) {
         for batch in batches {
             // After a failure, the remaining batches are discarded.
-            if self.tally.failed.lock().is_none()
+            if self.counters.failed.lock().is_none()
                 && let Err(why) = self.deliver(&batch)
             {
-                self.tally.failed.lock().get_or_insert(why);
+                self.counters.failed.lock().get_or_insert(why);
             }
-            self.tally.release(batch.requests.len());
+            self.counters.release(batch.requests.len());
         }
     }
 
@@ -316,11 +315,11 @@ impl Worker {
         loop {
             match self.attempt(batch) {
                 Ok(()) => return Ok(()),
-                Err(BatchError::Passing(_)) if start.elapsed() < RETRY_TIMEOUT => {
+                Err(BatchError::Transient(_)) if start.elapsed() < RETRY_TIMEOUT => {
                     self.client = None;
                     backoff.wait_blocking();
                 }
-                Err(BatchError::Passing(why) | BatchError::Lasting(why)) => return Err(why),
+                Err(BatchError::Transient(why) | BatchError::Permanent(why)) => return Err(why),
             }
         }
     }
@@ -328,36 +327,36 @@ impl Worker {
     fn attempt(&mut self, batch: &Batch) -> Result<(), BatchError> {
         let mut client = match self.client.take() {
             Some(client) => client,
-            None => Client::connect(&self.args, REPLY_TIMEOUT).map_err(BatchError::Passing)?,
+            None => Client::connect(&self.args, REPLY_TIMEOUT).map_err(BatchError::Transient)?,
         };
-        client.send_encoded(&batch.requests).map_err(BatchError::Passing)?;
+        client.send_encoded(&batch.requests).map_err(BatchError::Transient)?;
         // Update the counters only after the last reply, because a retry resends the whole batch.
-        let (mut imported, mut kept, mut odd) = (0u64, 0, Vec::new());
+        let (mut imported, mut kept, mut errors) = (0u64, 0, Vec::new());
         for number in 0..batch.count {
-            match client.receive().map_err(BatchError::Passing)? {
+            match client.receive().map_err(BatchError::Transient)? {
                 Value::Simple(_) => imported += 1,
                 Value::Null => kept += 1,
                 Value::Error(text) if text.starts_with("BUSYKEY") => kept += 1,
-                Value::Error(text) => odd.push((number as usize, text)),
-                other => odd.push((number as usize, format!("it answers {other:?}"))),
+                Value::Error(text) => errors.push((number as usize, text)),
+                other => errors.push((number as usize, format!("it answers {other:?}"))),
             }
         }
-        if let Some((_, text)) = odd.iter().find(|(_, text)| is_transient(text)) {
-            return Err(BatchError::Passing(client.error_message(text)));
+        if let Some((_, text)) = errors.iter().find(|(_, text)| is_transient(text)) {
+            return Err(BatchError::Transient(client.error_message(text)));
         }
-        for (number, text) in &odd {
-            let requests = Requests::of(batch).map_err(BatchError::Lasting)?;
+        for (number, text) in &errors {
+            let requests = Requests::of(batch).map_err(BatchError::Permanent)?;
             let what = requests.describe(*number);
             let text = text.strip_prefix("ERR ").unwrap_or(text);
-            if self.manner.skips && requests.is_refused_for_its_value(*number, text) {
-                self.tally.skip(format!("{what}: {text}"));
+            if self.options.skip_unsupported && requests.is_refused_for_its_value(*number, text) {
+                self.counters.skip(format!("{what}: {text}"));
                 continue;
             }
-            return Err(BatchError::Lasting(rejection_message(client.address(), &what, text)));
+            return Err(BatchError::Permanent(rejection_message(client.address(), &what, text)));
         }
         imported = imported + batch.more_keys - u64::from(batch.selections);
-        self.tally.imported.fetch_add(imported, Ordering::Relaxed);
-        self.tally.kept.fetch_add(kept, Ordering::Relaxed);
+        self.counters.imported.fetch_add(imported, Ordering::Relaxed);
+        self.counters.kept.fetch_add(kept, Ordering::Relaxed);
         self.client = Some(client);
         Ok(())
     }

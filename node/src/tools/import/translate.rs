@@ -109,19 +109,23 @@ pub(super) struct Translator {
     databases: Databases,
     pub(super) scripts: ScriptBodies,
     /// Skip writes to databases that the target lacks.
-    skips: bool,
+    skip_unsupported: bool,
     /// The selected database on the source, and on the target.
     db: u64,
     pub(super) target_db: u64,
     /// Number of skipped writes per database.
-    pub(super) left_out: BTreeMap<u64, u64>,
+    pub(super) skipped_writes: BTreeMap<u64, u64>,
 }
 
 impl Translator {
     /// `scripts` are the scripts from the source's RDB file.
-    pub(super) fn new(databases: Databases, scripts: ScriptBodies, skips: bool) -> Translator {
-        let left_out = BTreeMap::new();
-        Translator { databases, scripts, skips, db: 0, target_db: 0, left_out }
+    pub(super) fn new(
+        databases: Databases,
+        scripts: ScriptBodies,
+        skip_unsupported: bool,
+    ) -> Translator {
+        let skipped_writes = BTreeMap::new();
+        Translator { databases, scripts, skip_unsupported, db: 0, target_db: 0, skipped_writes }
     }
 
     /// Appends the requests for `write` to `out`, and returns their count.
@@ -191,13 +195,13 @@ impl Translator {
 
     /// Skips a write to a database that the target lacks, if allowed.
     fn skip_write(&mut self, db: u64) -> Result<usize, String> {
-        if !self.skips {
+        if !self.skip_unsupported {
             return Err(format!(
                 "{}, and the source writes to it: leave that out with --skip-unsupported",
                 missing_database_message(db)
             ));
         }
-        *self.left_out.entry(db).or_default() += 1;
+        *self.skipped_writes.entry(db).or_default() += 1;
         Ok(0)
     }
 
@@ -248,10 +252,10 @@ mod tests {
     use super::*;
 
     /// A translator for a target with two databases. It needs no connection.
-    fn translator(skips: bool) -> Translator {
+    fn translator(skip_unsupported: bool) -> Translator {
         let mut databases = Databases::of(&Arc::default());
         databases.known = BTreeMap::from([(0, true), (1, true), (20, false), (21, false)]);
-        Translator::new(databases, ScriptBodies::default(), skips)
+        Translator::new(databases, ScriptBodies::default(), skip_unsupported)
     }
 
     /// Returns the translated requests of a write, one string each.
@@ -309,7 +313,7 @@ mod tests {
             Ok(vec!["EVAL return 1 1 k".to_owned()])
         });
         for words in [&[&b"EVAL"[..], b"return 2", b"0"][..], &[b"SCRIPT", b"load", b"return 3"]] {
-            pushed(&mut translator, words).expect("it is handed on");
+            pushed(&mut translator, words).expect("the write is translated");
         }
         for (body, number) in [("return 2", 2), ("return 3", 3)] {
             let digest = String::from_utf8(Sha::of(body.as_bytes()).as_bytes().to_vec());
@@ -341,7 +345,7 @@ mod tests {
         ];
         let wanted = ["FLUSHALL", "SELECT 1", "SET c 3", "DEL c", "COPY d e DB 0", "MOVE d 0"];
         assert_eq!(all(&mut skipping, &writes), Ok(wanted.map(str::to_owned).to_vec()));
-        assert_eq!(skipping.left_out, BTreeMap::from([(20, 3), (21, 1)]));
+        assert_eq!(skipping.skipped_writes, BTreeMap::from([(20, 3), (21, 1)]));
         assert_eq!(skipping.target_db, 1);
         for lost in [&["SWAPDB 0 20"][..], &["SELECT 20", "MOVE b 0"]] {
             let refused = all(&mut skipping, lost).expect_err("the target has not got them");
@@ -362,7 +366,7 @@ mod tests {
             (&[b"SINTERSTORE", b"k"], 20_001, 1),
         ] {
             let write = [head, &numbers[..count]].concat();
-            let sent = pushed(&mut translator(false), &write).expect("it is handed on");
+            let sent = pushed(&mut translator(false), &write).expect("the write is translated");
             assert_eq!(sent.len(), pieces);
             let head = String::from_utf8(head.join(&b' ')).expect("text") + " ";
             let rest = sent.iter().map(|sent| sent.strip_prefix(&head).expect("its head"));

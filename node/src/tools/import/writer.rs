@@ -25,7 +25,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Writer {
     node: Arc<HealthArgs>,
     client: Client,
-    used: Instant,
+    used_at: Instant,
 }
 
 impl Writer {
@@ -35,7 +35,7 @@ impl Writer {
     /// The connection fails.
     pub(super) fn connect(node: &Arc<HealthArgs>) -> Result<Writer, String> {
         let client = Client::connect(node, REPLY_TIMEOUT)?;
-        Ok(Writer { node: Arc::clone(node), client, used: clock::now() })
+        Ok(Writer { node: Arc::clone(node), client, used_at: clock::now() })
     }
 
     /// Returns the target's address, for messages.
@@ -51,24 +51,25 @@ impl Writer {
     pub(super) fn keep_alive(
         &mut self,
         db: u64,
-        is_ended: &AtomicBool,
+        is_stopping: &AtomicBool,
     ) -> Result<Option<String>, String> {
-        if self.used.elapsed() < PING_INTERVAL && !self.client.socket().is_closed() {
+        if self.used_at.elapsed() < PING_INTERVAL && !self.client.socket().is_closed() {
             return Ok(None);
         }
-        let answer = self.client.call_raw(&[b"PING"]);
-        self.used = clock::now();
-        let Err(why) = answer else { return Ok(None) };
+        let reply = self.client.call_raw(&[b"PING"]);
+        self.used_at = clock::now();
+        let Err(why) = reply else { return Ok(None) };
         let (start, mut backoff) = (clock::now(), Backoff::slow());
         loop {
-            let made = Client::connect(&self.node, REPLY_TIMEOUT);
-            match made.and_then(|mut client| client.select(db).map(|()| client)) {
+            let connected = Client::connect(&self.node, REPLY_TIMEOUT);
+            match connected.and_then(|mut client| client.select(db).map(|()| client)) {
                 Ok(client) => {
-                    (self.client, self.used) = (client, clock::now());
+                    (self.client, self.used_at) = (client, clock::now());
                     return Ok(Some(why));
                 }
                 Err(_)
-                    if start.elapsed() < RECONNECT_TIMEOUT && !is_ended.load(Ordering::Relaxed) =>
+                    if start.elapsed() < RECONNECT_TIMEOUT
+                        && !is_stopping.load(Ordering::Relaxed) =>
                 {
                     backoff.wait_blocking();
                 }
@@ -90,7 +91,7 @@ impl Writer {
     /// # Errors
     /// See [`Writer::write`].
     pub(super) fn receive(&mut self) -> Result<Value, String> {
-        self.used = clock::now();
+        self.used_at = clock::now();
         self.client.receive().map_err(|why| unknown_outcome_message(&why))
     }
 }

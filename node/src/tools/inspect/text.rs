@@ -36,7 +36,7 @@ pub(super) fn render(findings: &Findings) -> String {
             _ if !is_first => {}
             Some(Ok((recovered, segments))) => log(&mut out, recovered, segments),
             Some(Err(error)) => out.problem("log", error),
-            None if !findings.place.has_log => out.problem("log", "missing"),
+            None if !findings.files.has_log => out.problem("log", "missing"),
             None => {}
         }
         match &found.walk {
@@ -255,8 +255,8 @@ fn tables(out: &mut Page, shape: &Shape) {
         .collect();
     out.table(&["type, encoding", "keys", "bytes", "trees", "elements in trees"], &rows);
     out.title("live blocks by kind");
-    let met = shape.kinds.iter().enumerate().filter(|(_, tally)| tally.blocks > 0);
-    let rows: Vec<Vec<String>> = met
+    let present = shape.kinds.iter().enumerate().filter(|(_, tally)| tally.blocks > 0);
+    let rows: Vec<Vec<String>> = present
         .map(|(kind, t)| named(kind_name(kind).to_owned(), &[t.blocks, t.used_bytes, t.bytes]))
         .collect();
     out.table(&["kind", "blocks", "bytes needed", "bytes taken"], &rows);
