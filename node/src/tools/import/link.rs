@@ -202,12 +202,12 @@ impl Link {
         while !self.progress.is_stopping.load(Ordering::Relaxed) {
             match self.client.read(&mut buffer) {
                 Ok(len @ 1..) => self.accept(&buffer[..len], spool)?,
-                Ok(_) => self.resume("it closed the connection", spool)?,
+                Ok(_) => self.resume("it closed the connection")?,
                 Err(error) if is_retryable(&error) => {}
-                Err(error) => self.resume(&error.to_string(), spool)?,
+                Err(error) => self.resume(&error.to_string())?,
             }
             if let Err(error) = self.acknowledge() {
-                self.resume(&error.to_string(), spool)?;
+                self.resume(&error.to_string())?;
             }
         }
         Ok(())
@@ -257,7 +257,7 @@ impl Link {
     }
 
     /// Reconnects and requests a partial resync.
-    fn resume(&mut self, why: &str, spool: &Spool) -> Result<(), String> {
+    fn resume(&mut self, why: &str) -> Result<(), String> {
         let address = self.address().to_owned();
         if !matches!(self.phase, Phase::Writes) {
             return Err(format!(
