@@ -23,6 +23,7 @@ use tokio::task::spawn_local;
 use crate::cluster::Peers;
 use crate::cluster::shards::ShardManagerThread;
 use crate::cluster::unsynced::RunMarkers;
+use crate::ops::backoff::Backoff;
 use crate::ops::config::{Settings, unknown_variables};
 use crate::ops::lock_file::LockFile;
 use crate::ops::metrics::ThreadMetrics as Stats;
@@ -36,7 +37,7 @@ use crate::server::messages::messenger::Messenger;
 use crate::server::net::port_thread::{PortThread, register};
 use crate::server::net::unix_socket::UnixSocket;
 use crate::server::stop::{Stop, StopReason};
-use crate::server::tasks::drain::drain;
+use crate::server::tasks::drain::{DRIVE_INTERVAL, drain};
 use crate::server::tasks::handshake::Handshakes;
 use crate::server::tasks::listener::{AcceptTarget, ClientDispatcher, accept_all, accept_local};
 use crate::server::{Shared, http, rdb, sentinel};
@@ -234,11 +235,12 @@ impl Node {
         let (first, others) =
             join(switchover::transfer_leadership(&self.shared, None, None), others).await;
         let (start, keeper) = (clock::now(), &self.shared.keeper);
+        let mut backoff = Backoff::fast();
         while (first || others.contains(&true))
             && keeper.first_leader().is_none()
             && start.elapsed() < SUCCESSOR_TIMEOUT
         {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            backoff.wait().await;
         }
     }
 
@@ -282,7 +284,7 @@ fn finish_forwards(shards: &Shards) {
     let here = shards.local();
     while here.iter().any(|shard| shard.is_serving()) && start.elapsed() < FORWARD_DRAIN_TIMEOUT {
         here.iter().for_each(|shard| shard.replica().drive());
-        std::thread::sleep(Duration::from_micros(500));
+        std::thread::sleep(DRIVE_INTERVAL);
     }
 }
 

@@ -16,6 +16,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use super::checksums::RunningChecksums;
 use super::file_store::Requester;
 use super::{Artifacts, Draft, run_blocking, strip_error_code};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::ShardRoute;
 
@@ -23,7 +24,6 @@ use crate::routing::ShardRoute;
 const MAX_CHUNKS_IN_FLIGHT: usize = 4;
 /// A node that cannot be reached for this long does not count towards a majority.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A fetch in progress, shared by all tasks that need the file.
 pub(super) struct Fetch {
@@ -265,11 +265,12 @@ impl Artifacts {
                 .ok_or_else(|| "its file is gone".to_owned());
         }
         let mut heard = clock::now();
+        let mut backoff = Backoff::request();
         // This node serves chunks only to known members, and its log may lag.
         while !self.shards.first().replica().has_member(node)
             && heard.elapsed() < UNREACHABLE_TIMEOUT
         {
-            tokio::time::sleep(RETRY_DELAY).await;
+            backoff.wait().await;
         }
         loop {
             // Protect the file from garbage collection: no stage references it while a slow node
@@ -280,7 +281,7 @@ impl Artifacts {
                 Ok(ArtifactReply::Failed(why)) => return Err(format!("node {node}: {why}")),
                 Ok(_) => heard = clock::now(),
                 Err(why) if heard.elapsed() > UNREACHABLE_TIMEOUT => return Err(why),
-                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(_) => backoff.wait().await,
             }
         }
     }

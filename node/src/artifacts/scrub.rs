@@ -13,7 +13,7 @@ const STEP_BYTES: u64 = 2 << 20;
 /// Slowdown factor of passes after a file's first, as for pools.
 const RESCRUB_SLOWDOWN: u32 = 20;
 /// Delay between scrub passes over all files.
-const PAUSE: Duration = Duration::from_secs(1);
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Artifacts {
     /// Scrubs all files forever at about `scrub_rate` bytes per second. Returns at once if that is
@@ -23,7 +23,7 @@ impl Artifacts {
             return;
         }
         loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(PASS_INTERVAL).await;
             if self.shelf.is_empty() {
                 continue;
             }
@@ -31,7 +31,7 @@ impl Artifacts {
             for need in self.needs(false).await.unwrap_or_default().artifacts {
                 if let Err(why) = self.scrub_one(need.artifact).await {
                     tracing::warn!("artifact {} cannot be scrubbed: {why}", need.artifact.id);
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(PASS_INTERVAL).await;
                 }
             }
         }

@@ -15,7 +15,7 @@ use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
 
 /// The delay between rounds, and the time budget of each round.
-const PAUSE: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const TIME_BUDGET: Duration = Duration::from_millis(10);
 /// A history with more blocks is measured on another thread, without the lock.
 const MAX_INLINE_BLOCKS: u64 = 2000;
@@ -30,7 +30,7 @@ pub async fn run(router: Arc<Router>, stats: Arc<Stats>) {
     let (replica, mut submission) = (router.replica(), Arc::default());
     let (mut waiting, mut resting, mut last) = (BTreeSet::new(), BTreeMap::new(), Db(0));
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(ROUND_INTERVAL).await;
         replica.wait_for_engine().await;
         waiting.append(&mut replica.read().take_unmeasured());
         if waiting.is_empty() || !replica.leads() {

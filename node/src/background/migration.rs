@@ -30,6 +30,7 @@ use futures_util::future::join;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, channel};
 
+use crate::ops::backoff::Backoff;
 use crate::ops::metrics::{Metrics, ThreadMetrics as Stats};
 use crate::raft::runtime::Executor;
 use crate::routing::client::ShardClient;
@@ -42,8 +43,6 @@ use crate::shard::replica::Replica;
 
 /// Interval between checks for pending migrations.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Delay after an error.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum size of a chunk. Databases other than 0 always migrate whole.
 const CHUNK_BYTES: u64 = 8 << 20;
 /// Minimum chunk size. Chunks shrink when space is low, because a chunk occupies both shards until
@@ -114,7 +113,7 @@ impl Migrator {
 
     /// Runs migrations for as long as the node has a replica of the shard.
     pub async fn run(mut self) {
-        let mut last_error = String::new();
+        let (mut last_error, mut backoff) = (String::new(), Backoff::slow());
         loop {
             // A replica removed from the routing table may be put back, and gets no new migrator
             // then.
@@ -123,14 +122,17 @@ impl Migrator {
             }
             let pause = match self.migrate_chunk().await {
                 Ok(true) => continue,
-                Ok(false) => POLL_INTERVAL,
+                Ok(false) => {
+                    backoff.reset();
+                    POLL_INTERVAL
+                }
                 Err(why) => {
                     if why != last_error {
                         let shard = self.replica().shard();
                         tracing::warn!("key migration from shard {shard} is delayed: {why}");
                         last_error = why;
                     }
-                    RETRY_DELAY
+                    backoff.next_delay()
                 }
             };
             self.executor().sleep(pause).await;

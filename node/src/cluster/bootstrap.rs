@@ -30,6 +30,8 @@ use crate::transport::{CallError, SharedTransport};
 
 /// Interval between rounds of introductions.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between join requests, until this node is a voter.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between identical log lines while waiting for other nodes.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A peer is forgotten after this much silence: it may have restarted with other options.
@@ -602,7 +604,7 @@ impl Bootstrap {
                     let _ = self.join_at(transport, address, 3).await;
                 }
             }
-            tokio::time::sleep(ROUND_INTERVAL * 5).await;
+            tokio::time::sleep(ANNOUNCE_INTERVAL).await;
         }
     }
 

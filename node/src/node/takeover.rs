@@ -20,6 +20,7 @@ use cairn_store::PoolOptions;
 use cairn_store::media::is_device;
 
 use crate::cluster::identity;
+use crate::ops::backoff::Backoff;
 use crate::ops::config::Settings;
 use crate::ops::lock_file::{LockError, LockFile};
 use crate::ops::redis_files::{
@@ -145,11 +146,12 @@ fn recover_staging(settings: &Settings) -> Result<bool, String> {
         return Ok(false);
     }
     let start = clock::now();
+    let mut backoff = Backoff::fast();
     while let Err(refusal @ LockError::Held { .. }) = LockFile::acquire_read_only(&staging) {
         if start.elapsed() > LOADER_EXIT_TIMEOUT {
             return Err(refusal.to_string());
         }
-        std::thread::sleep(Duration::from_millis(20));
+        backoff.wait_blocking();
     }
     let is_committed = match staging.join(LOG_DIR).exists() {
         true => {

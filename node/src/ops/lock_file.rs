@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use cairn_store::media::try_lock;
 
+use crate::ops::backoff::Backoff;
+
 /// How long to wait for a killed process to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -77,6 +79,7 @@ impl LockFile {
     pub fn acquire(dir: &Path) -> Result<LockFile, LockError> {
         let path = dir.join(LOCK_FILE);
         let start = Instant::now();
+        let mut backoff = Backoff::fast();
         loop {
             match Self::open_and_lock(&path) {
                 Ok(lock) => return Ok(lock),
@@ -85,7 +88,7 @@ impl LockFile {
                 Err(TryLockError::WouldBlock)
                     if is_terminating(&holder(&path)) && start.elapsed() < EXIT_TIMEOUT =>
                 {
-                    std::thread::sleep(Duration::from_millis(5));
+                    backoff.wait_blocking();
                 }
                 Err(TryLockError::WouldBlock) => {
                     return Err(LockError::Held { pid: holder(&path), path });

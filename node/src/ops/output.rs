@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::ops::backoff::Backoff;
+
 const MAX_BUFFERED_BYTES: usize = 1 << 20;
-/// Delay before retrying a write to a full non-blocking pipe.
-const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long to wait for the reader at process exit.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -125,12 +125,16 @@ fn lines(text: &[u8]) -> u64 {
 /// Writes as much of `text` as possible, blocking if needed. Returns the number of bytes written.
 fn write_some(writer: &mut impl Write, text: &[u8]) -> usize {
     let mut written = 0;
+    let mut backoff = Backoff::fast();
     while written < text.len() {
         match writer.write(&text[written..]) {
             Ok(0) => break,
-            Ok(taken) => written += taken,
+            Ok(taken) => {
+                written += taken;
+                backoff.reset();
+            }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(RETRY_DELAY),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => backoff.wait_blocking(),
             Err(_) => break,
         }
     }
@@ -218,7 +222,7 @@ mod tests {
         let sink = Sink { taken: Arc::clone(&taken), failing: Arc::clone(&failing) };
         let output = Output::to("test", sink);
         output.enqueue(b"patience\n");
-        std::thread::sleep(2 * RETRY_DELAY);
+        std::thread::sleep(Duration::from_millis(20));
         *failing.lock() = None;
         output.finish();
         assert_eq!(*taken.lock(), b"patience\n");

@@ -20,6 +20,7 @@ use cairn_store::{BackupError, BackupHeader, FrameWriter};
 use futures_util::future::join_all;
 
 use super::ShardManager;
+use crate::ops::backoff::Backoff;
 use crate::ops::{clock, entropy};
 use crate::shard::backup::{Backup, BackupPoint, SNAPSHOT_TIMEOUT, WRITTEN_BY};
 use crate::shard::replica::Replica;
@@ -27,7 +28,6 @@ use crate::transport::{Call, Class, SharedTransport};
 
 /// How long a backup waits for a migration to finish.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(20);
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for fetching one chunk from another node.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between keepalives to the nodes whose pools are still to be read.
@@ -185,6 +185,7 @@ where
     Done: Future<Output = Result<(), String>>,
 {
     let start = clock::now();
+    let mut backoff = Backoff::slow();
     loop {
         let id = entropy::random_16();
         let Err(why) = order(Action::Create(backup_snapshot_name(&id))).await else {
@@ -197,7 +198,7 @@ where
         if start.elapsed() > MIGRATION_TIMEOUT {
             return (id, Err(format!("{later}: take the backup when they have arrived")));
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        backoff.wait().await;
     }
 }
 

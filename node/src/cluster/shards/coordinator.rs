@@ -18,19 +18,20 @@ use super::node_status::NodeStatus;
 use super::operation::{Failure, OperationRequest};
 use super::plan::{self, ClusterView};
 use crate::cluster::placement::{Action, Node, NodeState, place, step};
+use crate::ops::backoff::Backoff;
 use crate::routing::client::ShardClient;
 use crate::shard::batch::Submission;
 use crate::shard::replica::{GroupMember, Role};
 use crate::transport::{Call, CallError, Class};
 
 /// Interval between planning passes.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PLAN_INTERVAL: Duration = Duration::from_millis(100);
 /// A status report of this age is ignored.
 const STATUS_MAX_AGE: Duration = Duration::from_secs(3);
 /// Changes stop waiting for a node after this much silence, which covers most restarts.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 /// How long placement waits for status reports from all nodes.
-const STATUS_WAIT: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an action must stay due before it starts.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 /// Shard sizes are compared in units of the smallest node's memory divided by this.
@@ -94,7 +95,7 @@ impl ShardManager {
             if self.settings.shards < 2 {
                 self.shards.wait_until_sharded().await;
             }
-            self.sleep(POLL_INTERVAL).await;
+            self.sleep(PLAN_INTERVAL).await;
             if !self.is_coordinator() {
                 continue;
             }
@@ -213,13 +214,14 @@ impl ShardManager {
     /// land on this node.
     async fn await_all_statuses(&self) -> Result<(), String> {
         let start = self.now();
+        let mut backoff = Backoff::request();
         while self.peers.is_some() && !self.has_all_statuses() {
-            if self.now() - start > STATUS_WAIT {
+            if self.now() - start > STATUS_TIMEOUT {
                 return Err("some nodes have not reported their status recently: try again once \
                             CAIRN.CLUSTER STATUS shows all running nodes"
                     .to_owned());
             }
-            self.sleep(POLL_INTERVAL).await;
+            self.sleep(backoff.next_delay()).await;
             self.refresh_statuses().await;
         }
         Ok(())
@@ -262,6 +264,7 @@ impl ShardManager {
     /// The command is rejected, or its outcome is unknown.
     pub async fn submit_admin(&self, order: AdminCommand) -> Result<String, String> {
         let start = self.now();
+        let mut backoff = Backoff::request();
         while self.now() - start < ADMIN_TIMEOUT {
             let first = self.shards.first().replica();
             let leader = match first.role() {
@@ -281,7 +284,7 @@ impl ShardManager {
                     _ => {}
                 }
             }
-            self.sleep(POLL_INTERVAL).await;
+            self.sleep(backoff.next_delay()).await;
         }
         Err("the cluster has no leader: a majority of its nodes cannot be reached".to_owned())
     }

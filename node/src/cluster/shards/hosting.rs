@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 
 use super::ShardManager;
 use super::plan::is_abandoned;
+use crate::ops::backoff::Backoff;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::raft::runtime::Instant;
 use crate::routing::client::ShardClient;
@@ -30,8 +31,8 @@ const DRAIN_TIME: (Duration, Duration) = (Duration::from_millis(500), Duration::
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The poll interval while the data is unsharded.
 const UNSHARDED_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Delay after a replica failed to start.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Interval between attempts to start a replica. Each failure is logged.
+const START_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Provides the pools and threads of a node's replicas. Implemented by [`Host`] and by the
 /// simulation.
@@ -211,7 +212,7 @@ impl ShardManager {
         // Opening a pool blocks this thread's other tasks for a few milliseconds.
         if let Err(why) = self.start_replica(shard, is_seed) {
             tracing::error!("cannot host the assigned replica of shard {shard}: {why}");
-            self.sleep(RETRY_DELAY).await;
+            self.sleep(START_RETRY_INTERVAL).await;
         }
     }
 
@@ -254,10 +255,11 @@ impl ShardManager {
         // Drain in-flight commands, however busy the machine is. Their outcome would otherwise be
         // unknown, and their clients disconnected.
         self.sleep(DRAIN_TIME.0).await;
+        let mut backoff = Backoff::fast();
         while (router.is_serving() || replica.has_pending_submissions())
             && self.now() - start < DRAIN_TIME.1
         {
-            self.sleep(POLL_INTERVAL).await;
+            self.sleep(backoff.next_delay()).await;
         }
         drop(router);
         self.host.remove_replica(replica).await;

@@ -6,10 +6,10 @@ use cairn_protocol::ids::{NodeId, ShardId};
 
 use super::plan::empty_shards;
 use super::{AdminCommand, ShardManager, safety};
+use crate::ops::backoff::Backoff;
 
 /// How long to retry before refusing: the shards that a dead member led may be electing.
-const ELECTION_WAIT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const REELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The error text of released coordinators for an unknown command.
 const UNKNOWN_COMMAND: &str = "is of a build that does not know this";
 
@@ -39,13 +39,14 @@ impl ShardManager {
 
     pub(super) async fn remove_checked(&self, node: NodeId) -> Result<String, String> {
         let start = self.now();
+        let mut backoff = Backoff::slow();
         loop {
             let since = self.survey().await;
             // The first shard checks its own quorum, and a shard without keys is simply replaced.
             let (mut groups, empty) = (self.groups(since), empty_shards(&self.shards.table().map));
             groups.retain(|group| group.shard != ShardId::FIRST && !empty.contains(&group.shard));
             let Some(why) = safety::why_not_removable(&groups, node) else { break };
-            if self.now() - start >= ELECTION_WAIT {
+            if self.now() - start >= REELECTION_TIMEOUT {
                 let remedy = match self.standings.with_report(node, |at, _| at >= since) {
                     Some(true) => format!(
                         "start the nodes that are down, or move its replicas first with CAIRN.CLUSTER DRAIN {node}"
@@ -58,7 +59,7 @@ impl ShardManager {
                 };
                 return Err(format!("{why}: {remedy}"));
             }
-            self.sleep(POLL_INTERVAL).await;
+            self.sleep(backoff.next_delay()).await;
         }
         self.shards.first().remove(node).await.map(|()| format!("node {node} was removed"))
     }

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::records::{CHANGES, USER, Users};
 use super::{apply_users, refresh_users, warn_if_open};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::ops::metrics::ThreadMetrics as Stats;
 use crate::routing::client::ShardClient;
@@ -40,12 +41,8 @@ pub enum UserSyncState {
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a follower that has caught up keeps asking. An older leader may never answer.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between queries.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval between queries once clients are admitted.
-const POLL_INTERVAL_SERVING: Duration = Duration::from_millis(100);
 /// Interval between checks while a missing password locks clients out.
-const POLL_INTERVAL_LOCKED_OUT: Duration = Duration::from_secs(5);
+const LOCKED_OUT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for the users of `--aclfile` to be committed.
 const ACL_FILE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the engine switch, which a member that is down delays indefinitely.
@@ -60,6 +57,8 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
     let awaits_file =
         || has_file && shared.acl.changes() == 0 && clock::now() - start < ACL_FILE_TIMEOUT;
     let (mut switch_deadline, mut caught_up_at) = (None, None);
+    // Retries are urgent only until clients are admitted.
+    let (mut backoff, mut serving_backoff) = (Backoff::fast(), Backoff::request());
     loop {
         // The first message from the leader may predate this start, so a follower can appear
         // caught up and still lack a change of the users.
@@ -92,10 +91,10 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
             if replica.expects_switch()
                 && now < *switch_deadline.get_or_insert(now + SWITCH_TIMEOUT)
             {
-                sleep(POLL_INTERVAL).await;
+                backoff.wait().await;
                 continue;
             }
-            if !may_serve(shared).await {
+            if !may_serve(shared, &mut backoff).await {
                 continue;
             }
             warn_if_open(shared);
@@ -111,21 +110,23 @@ pub async fn sync_users(shared: &Shared, stats: &Stats) {
         if is_in_touch && knows == UserSyncState::Current {
             return;
         }
-        sleep(if knows == UserSyncState::Nothing { POLL_INTERVAL } else { POLL_INTERVAL_SERVING })
-            .await;
+        match knows {
+            UserSyncState::Nothing => backoff.wait().await,
+            _ => serving_backoff.wait().await,
+        }
     }
 }
 
 /// Whether the password setup allows this member to serve; sleeps before returning false. With a
 /// new disk, only the peers can reveal that an empty password is a mistake.
-async fn may_serve(shared: &Shared) -> bool {
+async fn may_serve(shared: &Shared, backoff: &mut Backoff) -> bool {
     let settings = shared.config.get();
     if settings.allows_unauthenticated || !shared.acl.default_user(&settings).is_open_to_keys() {
         return true;
     }
     let Some(hint) = &settings.password_hint else { return true };
     if shared.first_replica().members().is_empty() {
-        sleep(POLL_INTERVAL).await;
+        backoff.wait().await;
         return false;
     }
     let Some(node) = shared.keeper.node_with_password().await else { return true };
@@ -134,7 +135,7 @@ async fn may_serve(shared: &Shared) -> bool {
          password, or with --allow-unauthenticated yes (CAIRN_ALLOW_UNAUTHENTICATED=yes)",
         hint.text
     );
-    sleep(POLL_INTERVAL_LOCKED_OUT).await;
+    sleep(LOCKED_OUT_INTERVAL).await;
     false
 }
 

@@ -43,6 +43,7 @@ use self::selector::denied_text;
 use self::user::{DEFAULT, User};
 use super::Shared;
 use crate::cluster::users::UserSync;
+use crate::ops::backoff::Backoff;
 use crate::ops::config::{AuthClients, Settings};
 use crate::ops::{clock, entropy};
 use crate::server::acl::records::{Rules, UserChange, Users};
@@ -327,6 +328,7 @@ pub fn refresh_users(shared: &Shared) {
 /// Waits, up to a timeout, until this node enforces change number `changes`.
 pub async fn catch_up(shared: &Shared, changes: u64) {
     let until = clock::now() + CATCH_UP_TIMEOUT;
+    let mut backoff = Backoff::fast();
     loop {
         shared.first_replica().wait_for_data().await;
         refresh_users(shared);
@@ -335,7 +337,7 @@ pub async fn catch_up(shared: &Shared, changes: u64) {
         {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        backoff.wait().await;
     }
 }
 

@@ -21,9 +21,10 @@ use super::records::{self, DELETIONS};
 use super::tenant::is_tenant;
 use super::user::User;
 use crate::cluster::users;
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::routing::ShardRoute;
-use crate::routing::multi_shard::{Fanout, MIGRATION_RETRY_DELAY, MIGRATION_TIMEOUT};
+use crate::routing::multi_shard::{Fanout, MIGRATION_TIMEOUT};
 use crate::server::Shared;
 use crate::shard::batch::Batch;
 
@@ -223,6 +224,7 @@ impl<'a> TenantStore<'a> {
     ) -> Result<Vec<Value>, WireError> {
         let asker = &self.asker;
         let (start, first) = (clock::now(), ShardRoute::Here(Arc::clone(asker.shards.first())));
+        let mut backoff = Backoff::fast();
         while start.elapsed() < MIGRATION_TIMEOUT {
             let (table, unit) = (asker.shards.table(), family.map(Unit::of_family));
             let way = unit.and_then(|unit| table.route(table.holder(unit))).unwrap_or(&first);
@@ -231,7 +233,7 @@ impl<'a> TenantStore<'a> {
                 return values_in(&answer.reply);
             };
             table.record_misroute(unit, way.shard());
-            tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
+            backoff.wait().await;
         }
         Err(IN_DOUBT)
     }

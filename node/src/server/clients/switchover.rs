@@ -11,6 +11,7 @@ use std::time::Duration;
 use cairn_protocol::ids::NodeId;
 use tokio::time::sleep;
 
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::server::Shared;
 
@@ -23,7 +24,7 @@ const LEAVE_TIME: Duration = Duration::from_millis(300);
 /// The increment by which the pause is extended. It is left to expire, since ending it would also
 /// end an operator's CLIENT PAUSE.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const PAUSE_RENEW_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Transfers leadership of the first shard to `to`, or to the best follower. Returns false if that
 /// fails or this node was not the leader. `caller` is the requesting client's id.
@@ -50,7 +51,7 @@ pub async fn transfer_leadership(shared: &Shared, to: Option<NodeId>, caller: Op
 async fn pause_writes(shared: &Shared) -> Infallible {
     loop {
         shared.pause.begin(clock::now(), PAUSE_STEP, false);
-        sleep(POLL_INTERVAL).await;
+        sleep(PAUSE_RENEW_INTERVAL).await;
     }
 }
 
@@ -58,8 +59,9 @@ async fn pause_writes(shared: &Shared) -> Infallible {
 async fn drain(shared: &Shared, caller: Option<u64>) {
     let (start, mut busy) = (clock::now(), shared.clients.all());
     busy.retain(|client| Some(client.id) != caller);
+    let mut backoff = Backoff::fast();
     while !busy.is_empty() && start.elapsed() < DRAIN_TIMEOUT {
-        sleep(POLL_INTERVAL).await;
+        backoff.wait().await;
         busy.retain(|client| client.is_being_served() && !client.is_blocked_or_paused());
     }
     sleep(READ_TIME).await;

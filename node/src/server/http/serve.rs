@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use super::Site;
 use super::relay::Accept;
 use crate::server::Shared;
+use crate::server::net::ACCEPT_RETRY_INTERVAL;
 use crate::server::net::port_thread::{PortThread, register};
 
 /// Maximum concurrent connections; further ones are closed.
@@ -67,9 +68,8 @@ async fn accept_all(listener: TcpListener, site: Rc<Site>, room: Arc<Semaphore>)
                 });
             }
             Err(error) => {
-                // Usually out of file descriptors, so wait for some to be closed.
                 tracing::warn!("cannot accept a connection for HTTP: {error}");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             }
         }
     }

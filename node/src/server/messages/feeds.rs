@@ -18,24 +18,23 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::notifications;
+use crate::ops::backoff::Backoff;
 use crate::routing::feed::{FeedError, FeedUpdate};
 use crate::routing::remote::RemoteShard;
 use crate::server::Shared;
 
 /// How often to check whether a local replica supplies a shard's events.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Delay before retrying at another node.
-const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long a departing local replica may take to reach the start of the remote feed.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often followers are reminded which events to retain.
-const RETENTION_REFRESH: Duration = Duration::from_secs(1);
+const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client waits for the feeds of all shards. A shard without a feed by then has no
 /// leader, so it cannot be read either.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retry interval for a leader that does not support feeds. Clients that need them are rejected
 /// meanwhile.
-const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_millis(500);
+const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The source of a log entry's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -225,6 +224,7 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
     let (shard, mut wishes) = (remote.shard(), shared.feeds.wishes.subscribe());
     let (mut place, mut reminded) = (FeedPosition::default(), None::<Instant>);
     let (mut map_changes, mut was_local) = (shared.shards.changes(), false);
+    let mut backoff = Backoff::fast();
     loop {
         wishes.borrow_and_update();
         map_changes.borrow_and_update();
@@ -252,11 +252,12 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
         };
         match heard {
             Ok(heard) => {
+                backoff.reset();
                 let upto = heard.upto;
-                if reminded.is_none_or(|last| last.elapsed() >= RETENTION_REFRESH) {
+                if reminded.is_none_or(|last| last.elapsed() >= RETENTION_INTERVAL) {
                     reminded = Some(Instant::now());
                     tokio::spawn(timeout(
-                        RETENTION_REFRESH,
+                        RETENTION_INTERVAL,
                         Arc::clone(&remote).request_feed_retention(classes, upto),
                     ));
                 }
@@ -268,10 +269,10 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
                 was_local = was_local && remote.local_applied().is_some();
                 deliver_batch(&shared, &told, &mut place, heard, (shard, classes)).await;
             }
-            Err(FeedError::Soon) => sleep(RETRY_DELAY).await,
+            Err(FeedError::Soon) => backoff.wait().await,
             Err(FeedError::Older) => {
                 shared.feeds.note(shard, EventClasses::NONE, true);
-                sleep(UNSUPPORTED_RETRY_DELAY).await;
+                sleep(UNSUPPORTED_RETRY_INTERVAL).await;
                 // Tracking clients would otherwise keep stale data.
                 shared.tracking.disconnect_trackers();
             }
@@ -281,8 +282,9 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
 
 /// Waits until the local replica has delivered the events up to `upto`, which the remote feed lacks.
 async fn drain_local(shared: &Shared, remote: &RemoteShard, upto: LogIndex) {
+    let mut backoff = Backoff::fast();
     while remote.local_applied().is_some_and(|applied| applied < upto) {
-        sleep(RETRY_DELAY).await;
+        backoff.wait().await;
     }
     shared.tracking.wait_for_dispatch().await;
 }

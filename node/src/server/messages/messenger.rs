@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::sync::mpsc::unbounded_channel;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::pubsub::exchange;
 use super::{feeds, notifications};
 use crate::cluster::service::MessageHandler;
+use crate::ops::backoff::Backoff;
 use crate::server::Shared;
 
 /// How long a stopping node waits for its published messages to reach the others.
@@ -49,8 +50,9 @@ impl Messenger {
                 }
                 // The sender tasks keep running meanwhile.
                 let _ = timeout(FLUSH_TIMEOUT, async {
+                    let mut backoff = Backoff::fast();
                     while !shared.pubsub.neighbours.are_flushed() {
-                        sleep(Duration::from_millis(1)).await;
+                        backoff.wait().await;
                     }
                 })
                 .await;

@@ -31,8 +31,8 @@ use crate::shard::replica::Replica;
 
 /// Events delivered before yielding to the thread's other tasks.
 const EVENTS_PER_YIELD: usize = 256;
-/// Delay before polling for the rest of a partly applied entry.
-const PARTIAL_ENTRY_DELAY: Duration = Duration::from_millis(1);
+/// Interval between polls for the rest of a partly applied entry.
+const PARTIAL_ENTRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Returns the event classes enabled by this node's setting or by any tenant's.
 pub fn events(shared: &Shared) -> EventClasses {
@@ -118,7 +118,7 @@ async fn dispatch_replica(shared: &Shared, replica: &Replica) {
         telling.mark_delivered(round);
         replica.forget_silent_readers();
         match replica.feed_is_behind() {
-            true => sleep(PARTIAL_ENTRY_DELAY).await,
+            true => sleep(PARTIAL_ENTRY_INTERVAL).await,
             false => bell.notified().await,
         }
     }

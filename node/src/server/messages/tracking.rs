@@ -21,9 +21,10 @@ use cairn_store::Db;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::tracked_keys::TrackedKeys;
+use crate::ops::backoff::Backoff;
 use crate::ops::config::Settings;
 use crate::server::Shared;
 use crate::server::clients::outbox::Message;
@@ -232,11 +233,12 @@ impl Tracking {
         self.wait_for_dispatch().await;
         let Some(other) = shared.clients.get(tracker.wishes.redirect) else { return };
         let since = Instant::now();
+        let mut backoff = Backoff::fast();
         // The target is already awake and usually finishes within a timer tick, so yield first.
         while other.outbox.has_pending() && since.elapsed() < REDIRECT_FLUSH_TIMEOUT {
             match since.elapsed() < REDIRECT_FLUSH_TIMEOUT / 10 {
                 true => yield_now().await,
-                false => sleep(REDIRECT_FLUSH_TIMEOUT / 10).await,
+                false => backoff.wait().await,
             }
         }
     }

@@ -5,3 +5,9 @@ pub mod certificate;
 pub mod port_thread;
 pub(crate) mod stream;
 pub mod unix_socket;
+
+use std::time::Duration;
+
+/// Interval between failing `accept` calls, each of which is logged. The process is usually out of
+/// file descriptors until some are closed.
+pub const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -15,6 +15,7 @@ use cairn_store::{BackupReader, Import, Pin, PoolOptions, Store, View};
 use tokio::runtime::Runtime;
 
 use crate::cluster::shards::ShardedBackup;
+use crate::ops::backoff::Backoff;
 use crate::ops::{clock, entropy};
 use crate::server::Shared;
 use crate::shard::pinned_read::PinnedRoot;
@@ -104,6 +105,7 @@ async fn catch_up(shared: &Shared, is_cancelled: &dyn Fn() -> bool) -> Result<()
         return Ok(());
     }
     let upto = router.find_acknowledged().await?;
+    let mut backoff = Backoff::fast();
     while router.replica().applied() < upto || !router.replica().is_populated() {
         if is_cancelled() {
             return Err(CANCELLED.to_owned());
@@ -111,7 +113,7 @@ async fn catch_up(shared: &Shared, is_cancelled: &dyn Fn() -> bool) -> Result<()
         if start.elapsed() > CATCH_UP_TIMEOUT {
             return Err("this node is behind its leader: retry, or ask another node".to_owned());
         }
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        backoff.wait().await;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
 use super::deployment::{Deployment, Event};
+use crate::ops::backoff::Backoff;
 use crate::ops::clock;
 use crate::server::Shared;
 
@@ -64,12 +65,13 @@ impl Monitor {
     /// Like `observe`, but waits for an ongoing election. Clients handle a short delay better than "no
     /// master".
     pub async fn observe_after_election(&self, local: IpAddr) -> Option<Deployment> {
+        let mut backoff = Backoff::fast();
         loop {
             let seen = self.observe(local)?;
             if seen.master.is_up || self.is_lost_for(&seen, ELECTION_WAIT_TIMEOUTS) {
                 return Some(seen);
             }
-            sleep(POLL_INTERVAL / 4).await;
+            backoff.wait().await;
         }
     }
 

@@ -16,6 +16,8 @@ const READ_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Overall limit for draining.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which a stopping node drives its replicas.
+pub const DRIVE_INTERVAL: Duration = Duration::from_micros(500);
 /// Interval between checks. A killed connection has until the next one to exit before it is
 /// aborted.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,7 +49,7 @@ pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
                 }
             }
         }
-        std::thread::sleep(Duration::from_micros(500));
+        std::thread::sleep(DRIVE_INTERVAL);
     }
     if closed > 0 {
         tracing::warn!(

@@ -22,7 +22,7 @@ use crate::server::net::stream::Stream;
 use crate::transport::quic::enable_fast_path;
 
 /// Maximum interval between an idle thread's wakeups.
-const TICK: Duration = Duration::from_secs(1);
+const WAKEUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A handle to a running I/O thread.
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl IoThread {
 /// becomes the earliest; without this one, the timeout of every cluster write would do so.
 async fn keep_a_timer(thread: Rc<Thread>) {
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(WAKEUP_INTERVAL).await;
         thread.long_buffers.drop_idle();
     }
 }

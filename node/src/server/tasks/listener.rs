@@ -19,6 +19,7 @@ use crate::ops::metrics::{Counter, ThreadMetrics as Stats};
 use crate::server::Shared;
 use crate::server::clients::registry::Client;
 use crate::server::connection::thread::{Accepted, IncomingConnection};
+use crate::server::net::ACCEPT_RETRY_INTERVAL;
 
 pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 
@@ -121,9 +122,8 @@ pub async fn accept_local(listener: UnixListener, dealer: ClientDispatcher) {
 
 pub(crate) async fn accepted<T>(outcome: io::Result<T>) -> Option<T> {
     if let Err(error) = &outcome {
-        // Usually out of file descriptors, so wait for some to be closed.
         tracing::warn!("cannot accept a connection: {error}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
     }
     outcome.ok()
 }

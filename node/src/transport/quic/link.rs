@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{self, Instant};
 
 use super::{CallError, Class, Limits, MessageWriter, Net, close_code, dial, serve, unreachable};
+use crate::ops::backoff::Backoff;
 use crate::transport::{LinkState, LinkStatus};
 
 /// A live peer acknowledges a probe within this time, or within three round trips.
@@ -173,8 +174,9 @@ pub(super) async fn close_if_dead(connection: Connection) {
     let received = connection.stats().udp_rx.datagrams;
     let answer = async {
         send_probe(&connection);
+        let mut backoff = Backoff::fast();
         while connection.stats().udp_rx.datagrams == received {
-            time::sleep(PROBE_TIMEOUT / 20).await;
+            backoff.wait().await;
         }
     };
     let patience = PROBE_TIMEOUT.max(connection.rtt() * 3);

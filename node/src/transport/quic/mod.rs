@@ -66,11 +66,10 @@ use super::{
     BoxFuture, CLASSES, Call, CallError, Class, Handler, Incoming, PeerStatus, RefusedCounts,
     Transport, refused,
 };
+use crate::ops::backoff::Backoff;
 
 /// How long closing waits for peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Poll interval while waiting for in-progress requests to finish.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Minimum interval between logged refusals. The longer one applies if source and reason are
 /// unchanged. All refusals are counted.
 const WARN_INTERVAL: Duration = Duration::from_secs(1);
@@ -570,8 +569,9 @@ impl Net {
     /// Waits up to [`CLOSE_TIMEOUT`] for all incoming requests to be answered.
     async fn drain_requests(&self) {
         let answered = async {
+            let mut backoff = Backoff::fast();
             while self.answering.load(Ordering::Relaxed) > 0 {
-                time::sleep(DRAIN_POLL_INTERVAL).await;
+                backoff.wait().await;
             }
         };
         let _ = time::timeout(CLOSE_TIMEOUT, answered).await;

@@ -6,7 +6,8 @@ use cairn_protocol::ids::NodeId;
 use cairn_protocol::operation::{Action, Committed};
 
 use super::super::{ADMIN_TIMEOUT, ShardManager};
-use super::{Failure, POLL_INTERVAL};
+use super::Failure;
+use crate::ops::backoff::Backoff;
 use crate::shard::replica::Role;
 use crate::transport::CallError;
 
@@ -80,6 +81,7 @@ impl ShardManager {
         let mut request = OperationRequest { action, id, retried_since: None };
         let since = self.stored_map().map_or(0, |map| map.revision);
         let mut start = self.now();
+        let mut backoff = Backoff::request();
         while self.now() - start < ADMIN_TIMEOUT {
             let tried = match first.role() {
                 Role::Leader if first.is_in_term() => Some(self.coordinate(&request).await),
@@ -94,7 +96,7 @@ impl ShardManager {
                 Some(done) => return done.map_err(Failure::into_text),
                 None => {}
             }
-            self.sleep(POLL_INTERVAL).await;
+            self.sleep(backoff.next_delay()).await;
         }
         Err(match request.retried_since {
             Some(_) => Failure::Deposed.into_text(),
@@ -111,8 +113,9 @@ impl ShardManager {
     ) -> Option<Result<(), Failure>> {
         let first = self.shards.first().replica();
         let is_replaced = async {
+            let mut backoff = Backoff::request();
             while first.role() == Role::Follower(Some(leader)) {
-                self.sleep(POLL_INTERVAL).await;
+                self.sleep(backoff.next_delay()).await;
             }
         };
         let answer = tokio::select! {

@@ -14,13 +14,12 @@ use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
 use cairn_protocol::slot_map::UnitRange;
 
 use super::super::ShardManager;
+use crate::ops::backoff::Backoff;
 use crate::raft::runtime::PausePoint;
 use crate::shard::batch::{Batch, Submission};
 
 /// How long a step is retried. Blocked clients wait twice as long.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Initial and maximum retry delay.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 
 impl ShardManager {
     /// Returns the names of a shard's snapshots, newest first.
@@ -110,7 +109,7 @@ impl ShardManager {
         self.shards.first().replica().executor().may_pause(PausePoint::BeforeStep).await;
         let mut last_error = None;
         let attempts = async {
-            let mut backoff = BACKOFF.0;
+            let mut backoff = Backoff::fast();
             loop {
                 match self.ask_once(shard, fence, &fill).await {
                     Some(Value::Error(why)) if is_final(&why) => return Err(why),
@@ -118,8 +117,7 @@ impl ShardManager {
                     Some(reply) => return Ok(reply),
                     None => {}
                 }
-                self.sleep(backoff).await;
-                backoff = BACKOFF.1.min(backoff * 2);
+                self.sleep(backoff.next_delay()).await;
             }
         };
         tokio::select! {

@@ -20,11 +20,11 @@ use crate::transport::{Call, Class, SharedTransport};
 /// Interval between refreshes of the peer list.
 const PEER_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// An idle stream sends a keepalive at this interval.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a peer to deliver a batch.
-const DEADLINE: Duration = Duration::from_secs(5);
-/// Delay before restarting a stream.
-const RESTART_DELAY: Duration = Duration::from_millis(50);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between restarts of a stream. No backoff: the peer misses messages meanwhile.
+const RESTART_INTERVAL: Duration = Duration::from_millis(50);
 /// A batch from a peer, with the channel for its acknowledgment.
 pub struct IncomingBatch {
     from: NodeId,
@@ -97,7 +97,7 @@ async fn stream_to_peer(
                 class: Class::Messages,
                 shard: ShardId::NONE,
                 request: Request::Messages(messages),
-                deadline: DEADLINE,
+                deadline: DELIVERY_TIMEOUT,
             };
             let reply = transport.call(call).await;
             answered = matches!(reply, Ok(Reply::Messages(_)));
@@ -106,13 +106,13 @@ async fn stream_to_peer(
             }
             neighbour.mark_acknowledged();
             // On timeout, the next batch is an empty keepalive.
-            let _ = timeout(KEEP_ALIVE, neighbour.wait()).await;
+            let _ = timeout(KEEPALIVE_INTERVAL, neighbour.wait()).await;
         }
         neighbour.close();
         if !answered {
             // An unreachable peer's subscribers must not be counted.
             neighbour.forget();
         }
-        sleep(RESTART_DELAY).await;
+        sleep(RESTART_INTERVAL).await;
     }
 }
