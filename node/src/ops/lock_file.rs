@@ -91,7 +91,9 @@ impl LockFile {
                     backoff.wait_blocking();
                 }
                 Err(TryLockError::WouldBlock) => {
-                    return Err(LockError::Held { pid: holder(&path), path });
+                    // The holder may have exited before its state was read.
+                    let last_attempt = Self::open_and_lock(&path);
+                    return last_attempt.map_err(|_| LockError::Held { pid: holder(&path), path });
                 }
                 Err(TryLockError::Error(source)) => return Err(LockError::Io { path, source }),
             }
